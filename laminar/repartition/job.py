@@ -56,6 +56,7 @@ from laminar.repartition.scheduler import (
 )
 from laminar.repartition.skew import skew_notes
 from laminar.repartition.spec import JobSpec
+from laminar.repartition.stragglers import Stragglers
 from laminar.repartition.summary import OnProgress, Snapshot, Summary
 from laminar.repartition.tables import add_output, open_table
 from laminar.repartition.worker_pool import Crew, Ended, Member, Overdue, hire
@@ -151,6 +152,7 @@ class _Run:
         """As it is shown: what an earlier run has read does not count."""
         self._packs: list[tuple[Split, ...]] = []
         """What the scheduler calls a split."""
+        self._stragglers = Stragglers(())
         self._progress: list[Progress | None] = [None] * request.spec.workers
         self._losses = Losses()
         self._samples: list[tuple[int, Mapping[str, int]]] = []
@@ -162,6 +164,7 @@ class _Run:
         self.show("starting")
         self._plan = plan = await self._prepare()
         self._packs = list(pack(plan.splits, self._spec.workers))
+        self._stragglers = Stragglers([sum(one.size_bytes for one in of) for of in self._packs])
         absent = [member.number for member in self._crew.members if not member.address]
         scheduler = Scheduler(len(self._packs), self._spec.workers, absent=absent)
         if self._before is not None:
@@ -192,6 +195,7 @@ class _Run:
                 member.address = message.address
                 await member.tell(self._assignment(member, plan, self._begun(), scheduler.reads))
             await self._carry_out(self._take(scheduler, member, message))
+            await self._carry_out(self._relieve(scheduler, member, done=isinstance(message, Done)))
             await self._carry_out(await self._saves.next(plan, scheduler, self.files))
         if self._losses.count:  # spread partitions are left, and who was given up may have gone on
             await self._delete_begun(range(self._spec.partitions))
@@ -251,6 +255,18 @@ class _Run:
             case _:
                 return _orders(scheduler, by, message)
         return ()
+
+    def _relieve(self, scheduler: Scheduler, member: Member, *, done: bool) -> list[Order]:
+        """Time the reads of a worker that was just heard, and recall them if it straggles."""
+        by, now = member.number, time.perf_counter()
+        if done:
+            self._stragglers.done(by, now)
+        self._stragglers.observe(by, scheduler.reading(by), now)
+        orders = scheduler.recall(by) if self._stragglers.is_overdue(by, now) else []
+        if orders:
+            self._stragglers.recalled(by)
+            self._losses.told.append(f"{member.name} reads slowly; others take over its splits")
+        return orders
 
     async def _carry_out(self, orders: Iterable[Order]) -> None:
         for number, order in orders:

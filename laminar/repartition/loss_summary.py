@@ -14,7 +14,7 @@ class Losses:
 
     def __init__(self) -> None:
         self.told: list[str] = []
-        """A line for each."""
+        """A line for each, and for each straggler."""
         self.count = 0
         self.progress: list[Progress] = []
         """The last reports of those workers."""

@@ -15,6 +15,7 @@ in a long run, now and then::
 and when a worker was lost::
 
     job     → others   Forget; Readmit, once the next process in that place is Ready
+    job     → all      Recall, when one reads far too slowly
     others  → job      Forgot; Readmitted
 
 The job's process only ever handles names and numbers: planning, too, is a worker's task.
@@ -48,7 +49,7 @@ from laminar.repartition.input_options import CsvOptions, InputOptions
 from laminar.repartition.location import location
 from laminar.repartition.output_options import OutputOptions
 from laminar.repartition.plan import Layout, Plan, Split
-from laminar.repartition.scheduler import Counts, Finish, Forget, Read, Readmit, Save
+from laminar.repartition.scheduler import Counts, Finish, Forget, Read, Readmit, Recall, Save
 from laminar.repartition.spec import JobSpec
 
 OUT_OF_MEMORY: Final = "memory ran out (give it more, or lower --memory-limit or --workers)"
@@ -176,7 +177,7 @@ class Received:
 
 @dataclass(frozen=True, slots=True)
 class Forgot:
-    """The answer to ``Forget``: what came of the read that was under way, if one was."""
+    """The answer to ``Forget`` and ``Recall``: what came of the read under way, if one was."""
 
     lost: int
     read: int | None
@@ -226,7 +227,7 @@ class Finished:
 
 
 ToWorker: TypeAlias = (
-    Membership | PlanRequest | Assignment | Work | Forget | Readmit | Save | Finish
+    Membership | PlanRequest | Assignment | Work | Forget | Recall | Readmit | Save | Finish
 )
 FromWorker: TypeAlias = (
     Ready
@@ -252,6 +253,7 @@ _KINDS: Final[dict[str, type[Any]]] = {
         Assignment,
         Work,
         Forget,
+        Recall,
         Readmit,
         Save,
         Finish,

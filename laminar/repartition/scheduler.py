@@ -60,6 +60,15 @@ class Forget:
 
 
 @dataclass(frozen=True, slots=True)
+class Recall:
+    """Take no more rows of ``reader``, who stops reading; answer as to :class:`Forget`."""
+
+    reader: int
+    reads: int
+    """Its reads all have lower numbers."""
+
+
+@dataclass(frozen=True, slots=True)
 class Readmit:
     """Take part with the new process of ``back``, and tell: :meth:`Scheduler.readmitted`."""
 
@@ -87,7 +96,7 @@ class GiveUp:
     """What others were reading, too, when they were lost."""
 
 
-Order: TypeAlias = tuple[int, Read | Replace | Forget | Readmit | Save | Finish | GiveUp]
+Order: TypeAlias = tuple[int, Read | Replace | Forget | Recall | Readmit | Save | Finish | GiveUp]
 """For which worker, and what."""
 
 
@@ -131,6 +140,8 @@ class _Worker:
     """What it has been told to read and has not yet."""
     reads: int = 0
     """How many it has read."""
+    straggles: bool = False
+    """Whether its reads were recalled: this process gets no others."""
     awaits: set[int] = field(default_factory=set)
     """Who has to readmit it."""
     life: int = 0
@@ -174,6 +185,8 @@ class Scheduler:
         self._parked: list[int] = []
         self._reads: dict[int, tuple[int, Read, set[int]]] = {}
         """By number: who reads, what, and who does not have it yet."""
+        self._recalled: set[int] = set()
+        """Those of them that were taken from their reader."""
         self._next = 0
         self._blame = [0] * splits
         """How many workers were lost while they read a split."""
@@ -219,6 +232,22 @@ class Scheduler:
             received.partly.pop(split, None)
         return list(self._finish(by))
 
+    # -- stragglers -----------------------------------------------------------------------
+
+    def reading(self, by: int) -> Read | None:
+        """What worker ``by`` is at."""
+        return next(iter(self._workers[by].reading), None)
+
+    def recall(self, slow: int) -> list[Order]:
+        """Give the reads of worker ``slow`` to others, if any of them has nothing to read."""
+        worker = self._workers[slow]
+        if not worker.reading or all(self._workers[by].reading for by in self._readers()):
+            return []
+        worker.straggles = True
+        worker.reading.clear()
+        self._recalled |= {number for number, (by, *_) in self._reads.items() if by == slow}
+        return [(by, Recall(slow, self._next)) for by in self._living()]
+
     # -- losses ---------------------------------------------------------------------------
 
     def lost(self, lost: int) -> list[Order]:
@@ -244,11 +273,7 @@ class Scheduler:
                     self._owe(split, lost)
                     if had.whole[split] or split in had.partly:
                         again.add(split)
-        orders: list[Order] = [
-            (number, Forget(lost, self._next))
-            for number, other in enumerate(self._workers)
-            if other.state is not _State.ABSENT
-        ]
+        orders: list[Order] = [(by, Forget(lost, self._next)) for by in self._living()]
         if not self.done:
             orders.append((lost, Replace(len(again))))
         for other in self._workers:
@@ -256,7 +281,7 @@ class Scheduler:
         return [*orders, *self._let_in()]
 
     def forgot(self, by: int, lost: int, number: int | None, counts: Counts) -> list[Order]:
-        """Of a lost worker's reads, ``by`` has ``counts`` of ``number``, and nothing of others."""
+        """Of the reads of ``lost``, ``by`` has ``counts`` of ``number``, and nothing of others."""
         missing = [
             (other, read.split)
             for other, (reader, read, waiting) in self._reads.items()
@@ -275,12 +300,8 @@ class Scheduler:
         What it may get of the :attr:`reads` until now was for the process before.
         """
         worker = self._workers[back]
-        worker.state, worker.life = _State.JOINING, life
-        worker.awaits = {
-            number
-            for number, other in enumerate(self._workers)
-            if other.state is not _State.ABSENT and number != back
-        }
+        worker.state, worker.life, worker.straggles = _State.JOINING, life, False
+        worker.awaits = set(self._living()) - {back}
         readmit = Readmit(back, life, address)
         orders: list[Order] = [(by, readmit) for by in sorted(worker.awaits)]
         return [*orders, *self._let_in()]
@@ -340,12 +361,20 @@ class Scheduler:
         everybody = enumerate(self._workers)
         return [number for number, worker in everybody if worker.state is _State.PRESENT]
 
+    def _living(self) -> list[int]:
+        everybody = enumerate(self._workers)
+        return [number for number, worker in everybody if worker.state is not _State.ABSENT]
+
+    def _readers(self) -> list[int]:
+        return [by for by in self._present() if not self._workers[by].straggles]
+
     def _settle(self, number: int, by: int) -> None:
         """Nothing more of a read gets to worker ``by``."""
         waiting = self._reads[number][2]
         waiting.discard(by)
         if not waiting:
             del self._reads[number]
+            self._recalled.discard(number)
 
     def _owe(self, split: int, to: int) -> None:
         owed = self._owed[split]
@@ -356,12 +385,14 @@ class Scheduler:
 
     def _assign(self) -> Iterator[Order]:
         """Keep all who are present reading."""
+        if self._recalled:  # until all have answered: then one read does for all of them
+            return
         present = self._present()
         typical = sum(self._workers[by].reads for by in present) / max(1, len(present))
         for depth in range(1, OUTSTANDING_READS + 1):
             for by in present:
                 worker = self._workers[by]
-                if len(worker.reading) >= depth:
+                if worker.straggles or len(worker.reading) >= depth:
                     continue
                 if depth > 1 and worker.reads < typical / 2:
                     continue  # in the end the others would wait for what it has not begun

@@ -52,7 +52,7 @@ from laminar.repartition.protocol import (
 )
 from laminar.repartition.readers import Reader
 from laminar.repartition.row_buffer import Holding, Run, sample
-from laminar.repartition.scheduler import Finish, Forget, Read, Readmit, Save
+from laminar.repartition.scheduler import Finish, Forget, Read, Readmit, Recall, Save
 from laminar.repartition.schema import physical_schema, selected, unpack_schema, without
 from laminar.repartition.spec import default_workers
 from laminar.repartition.write_queue import Flusher, Outputs
@@ -129,6 +129,7 @@ class Worker:
         self._flusher = Flusher(self._open_output, self._threads)
         self._room = self._new_room()
         self._read_limiter = CapacityLimiter(1)
+        self._read_scope = anyio.CancelScope()
         self._rows_read = 0
         self._bytes_read = 0.0
         self._bytes_held = 0
@@ -169,6 +170,8 @@ class Worker:
                     fabric.forget(message.lost, message.reads)
                     partly = self._arrivals.forget(message.lost, message.reads)
                     self._say(Forgot(message.lost, *partly))
+                elif isinstance(message, Recall):
+                    self._recall(message)
                 elif isinstance(message, Readmit):
                     fabric.readmit(message.back, message.life, message.address)
                     self._say(Readmitted(message.back, message.life))
@@ -187,14 +190,21 @@ class Worker:
     def _miss(self, worker: int, life: int, reason: str) -> None:
         self._say(Unreachable(worker, life, reason))
 
+    def _recall(self, order: Recall) -> None:
+        if order.reader == self._number:
+            self._read_scope.cancel()
+        self._say(Forgot(order.reader, *self._arrivals.forget(order.reader, order.reads)))
+
     async def _read(
         self, works: MemoryObjectReceiveStream[Work], pieces: MemoryObjectSendStream[Piece]
     ) -> None:
-        async for work in works:
-            self._reading = True
-            await pieces.send(work.read)
-            await pieces.send(sum([await self._read_split(split, pieces) for split in work.splits]))
-            self._reading = works.statistics().current_buffer_used > 0
+        with self._read_scope:
+            async for work in works:
+                self._reading = True
+                await pieces.send(work.read)
+                await pieces.send(sum([await self._read_split(one, pieces) for one in work.splits]))
+                self._reading = works.statistics().current_buffer_used > 0
+        self._reading = False
 
     async def _read_split(self, split: Split, pieces: MemoryObjectSendStream[Piece]) -> int:
         """Pass on the rows of a split, and return how many they were."""

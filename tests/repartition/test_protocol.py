@@ -39,7 +39,7 @@ from laminar.repartition.protocol import (
     packed,
     unpacked,
 )
-from laminar.repartition.scheduler import Finish, Forget, Read, Readmit, Save
+from laminar.repartition.scheduler import Finish, Forget, Read, Readmit, Recall, Save
 from laminar.repartition.spec import JobSpec
 
 SPEC = JobSpec(
@@ -69,6 +69,7 @@ MESSAGES = [
     Work(Read(3, 0, (0, 1)), SPLITS),
     Work(Read(4, 1, (1,), {3: 70, 12: 1}), SPLITS[1:]),
     Forget(1, 5),
+    Recall(1, 5),
     Readmit(1, 2, "127.0.0.1:1"),
     Finish(),
     Ready("127.0.0.1:1"),

@@ -10,6 +10,7 @@ import pytest
 
 from laminar.errors import WorkerError
 from laminar.repartition import job as job_module
+from laminar.repartition import stragglers
 from laminar.repartition.input_options import InputOptions
 from laminar.repartition.job import run_job
 from laminar.repartition.output_options import OutputOptions
@@ -171,3 +172,32 @@ async def test_a_file_that_crashes_whoever_reads_it_is_named(orders, write, tmp_
 async def test_who_has_finished_its_files_need_not_do_it_again(orders, source, multiset, tmp_path):
     killer = Killer((when_finished(0), 0))
     await check(killer, orders, source, tmp_path / "out", multiset, workers=3)
+
+
+HANGING = """
+import sys, threading
+from laminar.repartition.readers import Reader
+batches = Reader.batches
+def hang(reader, split):
+    for batch in batches(reader, split):
+        if sys.argv[1] == "1":
+            yield batch.slice(0, 9)
+            threading.Event().wait()
+        yield batch
+Reader.batches = hang
+"""
+
+
+async def test_the_splits_of_a_straggler_go_to_others(
+    orders, source, multiset, tmp_path, monkeypatch
+):
+    """Worker 1 sends a few rows, and then its storage never answers again."""
+    (tmp_path / "sitecustomize.py").write_text(HANGING)
+    monkeypatch.setenv("PYTHONPATH", str(tmp_path))
+    monkeypatch.setattr(stragglers, "OVERDUE_MIN_S", 0.5)
+    snapshots = []
+    with anyio.fail_after(TEST_LIMIT_S):
+        await run_job(spec(source, tmp_path / "out"), snapshots.append)
+    assert multiset((tmp_path / "out").iterdir()) == multiset(orders)
+    slow = f"worker 1 (pid {snapshots[-1].pids[1]})"
+    assert snapshots[-1].losses == (f"{slow} reads slowly; others take over its splits",)

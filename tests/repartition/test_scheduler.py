@@ -16,6 +16,7 @@ from laminar.repartition.scheduler import (
     GiveUp,
     Read,
     Readmit,
+    Recall,
     Replace,
     Scheduler,
 )
@@ -41,6 +42,8 @@ class Process:
     """Who was forgotten."""
     since: int = 0
     """Reads before this one were not for it."""
+    recalled: dict = field(default_factory=dict)
+    """By sender: nor does it take those before this one."""
     rows: list = field(default_factory=list)
     """What it holds."""
     saving: list | None = None
@@ -66,13 +69,15 @@ class Model:
         self.losses = 0
         self.gave_up = None
 
-    def run(self, losses):
+    def run(self, losses, recalls=False):
         self.carry_out(self.scheduler.begin())
         for _ in range(STEPS_MAX):
             if self.scheduler.done or self.gave_up:
                 return
             if self.losses < losses and self.rng.random() < 0.02:
                 self.lose(self.rng.randrange(self.workers))
+            elif recalls and self.rng.random() < 0.1:
+                self.carry_out(self.scheduler.recall(self.rng.randrange(self.workers)))
             else:
                 steps = self.steps()
                 assert steps, "the run stands still"
@@ -146,6 +151,13 @@ class Model:
                 for r in process.reads
             )
             process.sending = [(to, what) for to, what in process.sending if to != order.lost]
+        elif isinstance(order, Recall):
+            process.recalled[order.reader] = order.reads
+            number, counts = process.current.pop(order.reader, (None, Counter()))
+            process.said.append(("forgot", worker, order.reader, number, counts))
+            if order.reader == worker:
+                process.reads.clear()
+                del process.sending[self.rng.randrange(4) :]
         elif isinstance(order, Readmit):
             process.absent.discard(order.back)
             process.said.append(("readmitted", worker, order.back, order.life))
@@ -184,7 +196,7 @@ class Model:
         process = self.processes[worker]
         what, value = process.arriving[sender].popleft()
         if what == "begin":
-            if value >= process.since:
+            if value >= process.recalled.get(sender, process.since):
                 process.current[sender] = value, Counter()
         elif sender not in process.current:
             pass  # sent to the life before
@@ -229,6 +241,26 @@ def test_every_row_is_written_once_whatever_is_lost_and_when(splits, workers, se
         model = Model(splits, workers, seed, late & set(range(workers)))
         model.run(losses)
     model.check()
+
+
+@pytest.mark.parametrize("losses", [0, 6])
+def test_every_row_is_written_once_whatever_is_recalled_and_when(losses, monkeypatch):
+    monkeypatch.setattr(module, "LOSSES_MAX", 100)
+    for seed in range(200):
+        model = Model(6, 2 + seed % 3, seed)
+        model.run(losses, recalls=True)
+        model.check()
+
+
+def test_the_rest_of_a_recalled_split_is_read_once_for_all_by_an_idle_worker():
+    scheduler = Scheduler(3, 3)
+    scheduler.begin()
+    assert scheduler.recall(0) == []  # nobody has time for it
+    scheduler.read(2, 2)
+    assert scheduler.recall(0) == [(by, Recall(0, 3)) for by in range(3)]
+    orders = [order for by in range(3) for order in scheduler.forgot(by, 0, 0, {by: 7})]
+    assert orders == [(2, Read(3, 0, (0, 1, 2), {0: 7, 1: 7, 2: 7}))]
+    assert scheduler.recall(2) == []  # the straggler is idle, but no help
 
 
 def _takes_all_again(scheduler, by, lost, number, counts):
