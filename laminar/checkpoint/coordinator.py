@@ -96,6 +96,8 @@ class Coordinator:
         """Whose connection broke, and when each of them counts as lost."""
         self._epoch: _Running | None = None
         self._next_trigger = now
+        self._new_bytes = 0 if self.checkpoint is None else self.checkpoint.bytes
+        """What the last checkpoint has written; after a restart the next one writes everything."""
         self._in_vain = 0
         """Epochs that have ended since the last checkpoint."""
         self._not_before = now
@@ -285,10 +287,17 @@ class Coordinator:
         if all(report.drained for report in reports):
             epoch.last = True
             self._trigger(epoch, now)
-        elif len(epoch.begun) < self._config.checkpoints_in_flight_max:
+        elif self._has_room(len(epoch.begun)):
             if now >= self._next_trigger:
                 self._trigger(epoch, now)
             self._wake(self._next_trigger)
+
+    def _has_room(self, in_flight: int) -> bool:
+        """Whether another checkpoint may begin: captured state is in memory until it is stored."""
+        return not in_flight or (
+            in_flight < self._config.checkpoints_in_flight_max
+            and (in_flight + 1) * self._new_bytes <= self._config.checkpoints_in_flight_bytes_max
+        )
 
     def _hurry(self, epoch: _Running, now: float) -> None:
         """Have the barriers of the oldest checkpoint overtake rows if it takes long."""
@@ -397,6 +406,8 @@ class Coordinator:
 
     def _commit(self, record: Checkpoint) -> None:
         """The checkpoint of ``record`` counts."""
+        older = () if self.checkpoint is None else self.checkpoint.chunks()
+        self._new_bytes = sum(chunk.bytes for chunk in set(record.chunks()).difference(older))
         self.checkpoint, self.restores = record, self.newest
         self._kept = [*self._kept, self.newest][-self._config.checkpoints_kept_max :]
         self._oldest = record.oldest

@@ -22,6 +22,10 @@ class JobConfig:
     checkpoints_in_flight_max: int = 4
     """Most checkpoints under way at once; the next one waits."""
 
+    checkpoints_in_flight_bytes_max: int = 1 << 30
+    """Most captured state under way at once, of all nodes; each checkpoint is reckoned at what the
+    last one has written. One may always be under way, however large."""
+
     checkpoints_kept_max: int = 3
     """Older checkpoints are deleted, with all that only they refer to."""
 

@@ -11,7 +11,7 @@ from laminar.checkpoint.history import read_history
 from laminar.checkpoint.log import StoreLog
 from laminar.checkpoint.messages import Failure, Orders, Report
 from laminar.checkpoint.records import Checkpoint, Finished, Generation
-from laminar.checkpoint.snapshot import NodeSnapshot
+from laminar.checkpoint.snapshot import ChunkRef, NodeSnapshot
 from laminar.config import JobConfig
 from laminar.errors import AlreadyExistsError, NotFoundError
 from laminar.testing.faulty_store import FaultyStore
@@ -260,6 +260,20 @@ def test_barriers_overtake_in_time_though_nobody_says_anything():
     assert core.wake_at == now + CONFIG.unaligned_after_s
     core.tick(core.wake_at)
     assert core.orders.overtakes == core.orders.begun[0]
+
+
+@pytest.mark.parametrize(("changed_mib", "in_flight"), [(1, 4), (400, 2), (5000, 1)])
+def test_checkpoints_behind_a_slow_store_are_bounded_by_count_and_bytes(changed_mib, in_flight):
+    core = Coordinator("job", "boss", "", read_history(Log()), ["a"], 1, CONFIG, 0.0)
+    base, delta = ChunkRef("base", 1 << 40, 0, 1), ChunkRef("delta", changed_mib << 20, 0, 1)
+    for second, chunks in enumerate([[], [], [base], [base, delta]]):
+        saved = dict.fromkeys(core.orders.begun, NodeSnapshot(state={"sums": chunks}))
+        report = Report(number=second, follows="boss", epoch=1, ready=True, saved=saved)
+        core.reported("a", report, second)
+        core.recorded(second)
+    for second in range(4, 20):
+        core.tick(second)
+    assert len(core.orders.begun) == in_flight
 
 
 BUGS = {

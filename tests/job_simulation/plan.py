@@ -74,6 +74,7 @@ def plan_of(seed: int) -> Plan:
             checkpoint_every_s=rng.choice((0.2, 0.5, 2.0)),
             unaligned_after_s=hurry.choice((0.001, 0.1, inf)),
             checkpoints_in_flight_max=rng.choice((1, 2, 4)),
+            checkpoints_in_flight_bytes_max=1 if seed % 5 == 4 else 1 << 30,
             checkpoints_kept_max=rng.choice((1, 2, 3)),
             vnodes_max=16,
             start_timeout_s=rng.choice((2.0, 10.0)),
