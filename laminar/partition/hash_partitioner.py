@@ -50,7 +50,7 @@ class HashPartitioner:
             else _checked_placement(placement, vnodes, len(self.nodes))
         )
         # The rank of a vnode in the order (node, vnode), and the first rank of each node.
-        # Up to 16 bits wide: sorts of so small integers are radix sorts.
+        # As narrow as can be: sorts of up to 16 bits are radix sorts.
         by_node = np.argsort(self.placement, kind="stable")
         self._ranks = np.empty(vnodes, np.min_scalar_type(vnodes - 1))
         self._ranks[by_node] = np.arange(vnodes)
@@ -62,7 +62,7 @@ class HashPartitioner:
             check_key_type(schema.field(column_index(schema, column)).type, column)
 
     def vnodes(self, batch: pa.RecordBatch) -> VNodes:
-        """The vnode of each row: ``uint16[batch.num_rows]``.
+        """The vnode of each row: ``uint32[batch.num_rows]``.
 
         Raises :class:`UnsupportedKeyError` when a key column is missing, ambiguous or of a
         type outside the hash contract.

@@ -28,11 +28,11 @@ from laminar.partition.gather import gather
 HASH_VERSION: Final = 1
 """Version of the contract. Nodes with different versions must not share an exchange."""
 
-VNODES_MAX: Final = 65_536
-"""Most vnodes a hash can be reduced to; a vnode fits ``uint16``."""
+VNODES_MAX: Final = 131_072
+"""Most vnodes a hash can be reduced to."""
 
 Hashes: TypeAlias = npt.NDArray[np.uint64]
-VNodes: TypeAlias = npt.NDArray[np.uint16]
+VNodes: TypeAlias = npt.NDArray[np.uint32]
 
 # Families keep equal bits of different kinds apart. The numbers are the first outputs of
 # SplitMix64 seeded with 0: arbitrary, and easy to check.
@@ -94,7 +94,7 @@ def hash_array(array: pa.Array[Any]) -> Hashes:
 
 
 def vnodes_of(hashes: Hashes, vnodes: int) -> VNodes:
-    """Reduce ``uint64[n]`` hashes to vnodes ``0 … vnodes - 1``: ``uint16[n]``.
+    """Reduce ``uint64[n]`` hashes to vnodes ``0 … vnodes - 1``: ``uint32[n]``.
 
     ``((hash >> 32) * vnodes) >> 32``: unbiased, no division, and the vnodes of twice the
     number are halves of the old ones. Raises :class:`ConfigError` unless
@@ -105,7 +105,7 @@ def vnodes_of(hashes: Hashes, vnodes: int) -> VNodes:
     reduced = np.right_shift(hashes, np.uint64(32))
     reduced *= np.uint64(vnodes)
     reduced >>= np.uint64(32)
-    return reduced.astype(np.uint16)
+    return reduced.astype(np.uint32)
 
 
 def check_key_type(key_type: pa.DataType, name: str = "") -> None:

@@ -74,7 +74,7 @@ class Router:
         self._turns: dict[int, int] = {}
         """Rows of each of those so far, which decide whose turn it is."""
         by_owner = np.argsort(self._owners, kind="stable")
-        self._ranks = np.empty(len(self._owners), np.uint16)
+        self._ranks = np.empty(len(self._owners), np.min_scalar_type(len(self._owners) - 1))
         self._ranks[by_owner] = np.arange(len(self._owners))
         self.to: set[int] = set()
         """Who gets anything, marks included."""

@@ -16,8 +16,8 @@ from laminar.repartition.output_options import OutputOptions
 
 OutputFormat: TypeAlias = Literal["parquet", "arrow"]
 
-PARTITIONS_MAX: Final = 65_536
-"""More partitions than this do not fit the vnode type (and hardly any open-file limit)."""
+PARTITIONS_MAX: Final = 100_000
+"""The names of files have five digits for the partition."""
 
 SHUFFLE_WORKERS_MAX: Final = 1000
 """Each worker has a connection to and from every other one."""

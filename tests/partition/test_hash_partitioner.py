@@ -78,7 +78,7 @@ def test_vnodes_are_those_of_the_hash_contract():
     batch = numbered([1, None, 3])
     partitioner = HashPartitioner(["row", "key"], ["a", "b"], 1000)
     expected = vnodes_of(hash_columns([batch["row"], batch["key"]]), 1000)
-    assert partitioner.vnodes(batch).dtype == np.uint16
+    assert partitioner.vnodes(batch).dtype == np.uint32
     assert partitioner.vnodes(batch).tolist() == expected.tolist()
 
 

@@ -490,7 +490,7 @@ def test_a_key_needs_a_column():
 @given(st.lists(st.integers(0, MASK), max_size=20), st.integers(1, VNODES_MAX))
 def test_vnodes_are_the_upper_half_scaled(hashes, vnodes):
     reduced = vnodes_of(np.array(hashes, np.uint64), vnodes)
-    assert reduced.dtype == np.uint16
+    assert reduced.dtype == np.uint32
     assert reduced.tolist() == [((value >> 32) * vnodes) >> 32 for value in hashes]
 
 

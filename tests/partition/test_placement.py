@@ -84,7 +84,7 @@ def test_the_load_is_what_chance_gives():
     ("vnodes", "nodes", "message"),
     [
         (0, ["a"], "vnodes must be 1 to"),
-        (65_537, ["a"], "vnodes must be 1 to"),
+        (131_073, ["a"], "vnodes must be 1 to"),
         (4, [], "number of nodes must be 1 to"),
         (4, ["a", "b", "a"], "listed once.*: a$"),
     ],

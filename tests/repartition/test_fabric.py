@@ -5,7 +5,7 @@ import anyio
 import numpy as np
 import pyarrow as pa
 import pytest
-from hypothesis import given
+from hypothesis import example, given
 from hypothesis import strategies as st
 
 from laminar import ShuffleReceiver, ShuffleSender
@@ -13,10 +13,12 @@ from laminar.partition.hash_partitioner import HashPartitioner, runs
 from laminar.repartition.fabric import BEGINS, ENDS, Fabric, Router, marked, node_name
 from laminar.repartition.placement import owners
 from laminar.repartition.scheduler import Read
+from laminar.repartition.spec import PARTITIONS_MAX
 from tests.wiring import TEST_LIMIT_S
 
 
 @given(st.integers(1, 5), st.integers(1, 40), st.integers(0, 300))
+@example(1000, PARTITIONS_MAX, 3000)
 def test_parts_are_whole_in_order_and_independent(workers, partitions, rows):
     nodes = [f"n{i}" for i in range(workers)]
     placement = owners(partitions, workers)

@@ -27,10 +27,10 @@ def test_defaults():
         ({"by": ()}, "--by names"),
         ({"by": ("id", "")}, "--by names"),
         ({"by": ("id", "id")}, "'id' twice"),
-        ({"partitions": 0}, "--partitions is between 1 and 65,536, got 0"),
+        ({"partitions": 0}, "--partitions is between 1 and 100,000, got 0"),
         ({"workers": 1001}, "--workers is between 1 and 1,000, got 1,001"),
         ({"workers": 500, "memory_limit_bytes": 128 << 20}, "--memory-limit is at least 500MiB"),
-        ({"partitions": 65_537}, "--partitions"),
+        ({"partitions": 100_001}, "--partitions"),
         ({"workers": 0}, "--workers"),
         ({"memory_limit_bytes": MEMORY_LIMIT_BYTES_MIN - 1}, "--memory-limit is at least 64MiB"),
         (
