@@ -75,6 +75,9 @@ class MetadataConfig:
     request_timeout_s: float = 10.0
     """Longest time for one call, all attempts and the election of a leader counted."""
 
+    leader_lease_s: float = 5.0
+    """With etcd or Kubernetes, another node leads so long after the leader was last heard of."""
+
     def __post_init__(self) -> None:
         check_positive(self)
         if max(self.key_bytes_max, self.value_bytes_max) > self.transaction_bytes_max:

@@ -14,6 +14,7 @@ from laminar.consensus.replicated_log import ReplicatedLog
 from laminar.consensus.statistics import ConsensusStatistics
 from laminar.errors import Backpressure, ConfigError, LaminarError, PeerUnreachableError
 from laminar.metadata.client import MetadataClient
+from laminar.metadata.election import lead
 from laminar.metadata.leader_calls import LeaderCalls
 from laminar.metadata.server import MetadataServer
 from laminar.metadata.store import MetadataStore
@@ -112,9 +113,14 @@ class ControlPlane:
 
     def lead(self, name: str) -> AbstractAsyncContextManager[int]:
         """See :meth:`laminar.Node.lead`."""
-        if self._log is None:
-            raise ConfigError(f"{self._node} elects nobody: give `voters` and a `replica_folder`")
-        return self._log.lead(name)
+        if self._log is not None:
+            return self._log.lead(name)
+        if self._metadata is None or self._config.voters:
+            raise ConfigError(
+                f"{self._node} elects nobody: give `voters` and a `replica_folder`, `etcd` or "
+                "`kubernetes`"
+            )
+        return lead(self._metadata, name, self._node, self._config.metadata.leader_lease_s)
 
     def statistics(self) -> ConsensusStatistics | None:
         """Of the replica, if the node has one."""

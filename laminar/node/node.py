@@ -368,6 +368,8 @@ class Node:
         block of that ``name``. ``term`` is higher than in any block before: have whatever the block
         writes to reject lower ones, since a node that stood still learns late that it was replaced.
         The block is then cancelled, and left with :class:`~laminar.errors.NotLeaderError`.
+
+        With ``etcd`` or ``kubernetes`` instead of voters, whoever gets a lease on ``name`` leads.
         """
         return self._require(self._control_plane).lead(name)
 
