@@ -25,6 +25,11 @@ from laminar.hosting.host import Host, WorkerProcess
 FAILURE_NOTICE_S: Final = 3.0
 """A worker is replaced that has failed by itself, and the job has not within this time."""
 
+SILENCE_CHECK_S: Final = 10.0
+SILENCE_MAX_S: Final = 300.0
+"""A worker that says nothing for so long is replaced. One that computes goes on reporting, unless a
+single call keeps the interpreter's lock all that time."""
+
 
 @dataclass(slots=True)
 class Worker:
@@ -35,6 +40,7 @@ class Worker:
     """Rows ``read``, ``written`` and ``late``."""
     watermark: int | None = None
     """The event time up to which it has read, in microseconds since 1970."""
+    silent_s: float = 0.0
 
 
 class WorkerPool:
@@ -64,6 +70,7 @@ class WorkerPool:
         Raises :class:`~laminar.errors.WorkerError` when they cannot even start.
         """
         async with anyio.create_task_group() as tasks:
+            tasks.start_soon(self._watch_silence)
             while True:
                 before = self.membership.members
                 self._start(tasks)
@@ -110,13 +117,27 @@ class WorkerPool:
             raise WorkerError(f"workers end before they are ready: {child.obituary(code)}")
         self._change()
 
+    async def _watch_silence(self) -> None:
+        """Time is counted in checks: a supervisor that was stopped itself blames no worker."""
+        while True:
+            await anyio.sleep(SILENCE_CHECK_S)
+            for name in self.membership.ready:
+                worker = self.workers[name]
+                silence = f"has said nothing for {worker.silent_s:.0f} s"
+                if worker.silent_s >= SILENCE_MAX_S:
+                    worker.process.kill(f"{silence}: it was stopped, or hangs")
+                elif worker.silent_s == SILENCE_CHECK_S:
+                    self._say(f"{worker.process.name} {silence}; end it to have it replaced now")
+                worker.silent_s += SILENCE_CHECK_S
+
     def _heard(self, name: str, line: bytes) -> None:
         said = json.loads(line)
         if name in self.membership.starting:
             self.membership.came(name, anyio.current_time())
             self._change()
-        self.workers[name].watermark = said["watermark"]
-        self.workers[name].counts = Counter(said["counts"])
+        worker = self.workers[name]
+        worker.watermark, worker.counts = said["watermark"], Counter(said["counts"])
+        worker.silent_s = 0.0
 
     def _change(self) -> None:
         self._changed.set()

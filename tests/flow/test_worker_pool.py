@@ -3,6 +3,8 @@
 from collections import defaultdict
 
 import anyio
+import pytest
+from trio.testing import MockClock
 
 from laminar.flow import worker_membership
 from laminar.flow.worker_pool import WorkerPool
@@ -11,7 +13,7 @@ from laminar.flow.worker_pool import WorkerPool
 class Process:
     """A worker that says something once, if it is ready, and ends when it is told to."""
 
-    pid = 1
+    pid, name, why = 1, "it", ""
 
     def __init__(self, ready, end):
         self.ready, self.end = ready, end
@@ -23,7 +25,14 @@ class Process:
         if self.ready:
             heard(b'{"counts": {}, "watermark": null}')
         await self.end.wait()
-        return 0
+        return -9 if self.why else 0
+
+    def kill(self, why):
+        self.why = why
+        self.end.set()
+
+    def obituary(self, code):
+        return self.why
 
     async def aclose(self):
         pass
@@ -55,3 +64,16 @@ async def test_the_end_of_a_job_does_not_wait_for_a_worker_that_stands_by(monkey
             host.ends["worker-1"].set()
             await pool.leave()
             tasks.cancel_scope.cancel()
+
+
+@pytest.mark.parametrize("anyio_backend", [("trio", {"clock": MockClock(autojump_threshold=0)})])
+async def test_a_worker_that_stands_still_is_named_and_then_replaced(anyio_backend):
+    host, said = Host(), []
+    async with anyio.create_task_group() as tasks:
+        tasks.start_soon(WorkerPool(host, assign=str, say=said.append).run)
+        await host.started["worker-3"].wait()
+        tasks.cancel_scope.cancel()
+    assert said == [
+        "it has said nothing for 10 s; end it to have it replaced now",
+        "has said nothing for 300 s: it was stopped, or hangs",
+    ]
