@@ -6,21 +6,29 @@ Invariant: the job's log says whose job it is. That a node leads only says that 
 from __future__ import annotations
 
 import logging
+import secrets
 from collections.abc import Callable, Sequence
-from typing import Final
+from typing import Final, TypeAlias
 
 import anyio
 
-from laminar.errors import JobTakenError, NotLeaderError, StoreError
+from laminar.checkpoint.history import is_finished
+from laminar.checkpoint.log import StoreLog
+from laminar.errors import JobTakenError, StoreError, WorkerError
+from laminar.flow.job_claim import JobClaim
 from laminar.flow.supervisor import Progress, Supervisor
 from laminar.hosting.local import ChildProcess, LocalHost
 from laminar.node.config import NodeConfig
 from laminar.node.node import Node
 from laminar.repartition.worker import root_cause
+from laminar.storage.store import Store
 
 MODULE: Final = "laminar.flow"
 FINISHED_INTERVAL_S: Final = 2.0
 """How often those who stand by look whether the job is finished."""
+
+Begin: TypeAlias = Callable[[], Callable[[], Supervisor] | None]
+"""Prepares the job, unless it is finished. Blocks."""
 
 _log = logging.getLogger(__name__)
 
@@ -47,52 +55,90 @@ class LoadedHost(LocalHost):
         return self._loaded.pop(name, None) or await super().start(name, module, arguments)
 
 
-async def run_in_turn(
-    config: NodeConfig,
-    name: str,
-    host: LoadedHost,
-    begin: Callable[[], Callable[[], Supervisor] | None],
-    is_finished: Callable[[], bool],
-    say: Callable[[str], None],
-) -> Progress | None:
-    """Run the job ``name`` while the node of ``config`` leads, and stand by while it does not.
+class Outcome:
+    """How the job ``name`` ends. It is in the store: the last node that stands by has no quorum."""
 
-    ``begin`` prepares it, unless it is finished. Returns ``None`` when somebody else has run it.
-    """
+    def __init__(self, store: Store, name: str) -> None:
+        self.name = name
+        self._store, self._prefix = store, f"{name}/failures/"
+        self._earlier = set(store.names(self._prefix))
 
-    def finished() -> bool:
+    def is_finished(self) -> bool:
+        """Raises :class:`~laminar.errors.WorkerError` when it has failed meanwhile. Blocks."""
         try:
-            return is_finished()
+            for failure in set(self._store.names(self._prefix)) - self._earlier:
+                raise WorkerError(self._store.read(failure).to_pybytes().decode())
+            return is_finished(StoreLog(self._store, self.name))
         except StoreError as error:  # it may be back before the job is anybody's to run
-            _log.warning("job %s: %s", name, error)
+            _log.warning("job %s: %s", self.name, error)
             return False
 
-    async with Node(config) as node:
-        while not await anyio.to_thread.run_sync(finished):
-            try:
-                async with host, anyio.create_task_group() as tasks:
-                    await host.load()
-                    say(f"{node.id} stands by to run the job {name!r}")
-                    standing_by = anyio.CancelScope()
-                    tasks.start_soon(_end_when, finished, standing_by, tasks.cancel_scope)
-                    async with node.lead(f"job {name}"):
-                        standing_by.cancel()
-                        say(f"{node.id} runs the job {name!r}")
-                        await node.metadata.commit({f"jobs/{name}/coordinator": node.id.encode()})
-                        supervisor = await anyio.to_thread.run_sync(begin)
-                        return None if supervisor is None else await supervisor().run()
-            except Exception as error:
-                if not isinstance(root_cause(error), NotLeaderError | JobTakenError):
-                    raise
-                say(f"another node is to run the job {name!r}")
-    say(f"the job {name!r} is finished")
-    return None
+    def fail(self, reason: str) -> None:
+        """Tell those who stand by. Where that cannot be done, the next one tries. Blocks."""
+        try:
+            self._store.create(self._prefix + secrets.token_hex(8), reason.encode())
+            for failure in self._earlier:
+                self._store.delete(failure)
+        except StoreError as error:
+            _log.warning("job %s: other nodes are not told of its failure: %s", self.name, error)
 
 
-async def _end_when(
-    is_finished: Callable[[], bool], during: anyio.CancelScope, what: anyio.CancelScope
-) -> None:
-    with during:
-        while not await anyio.to_thread.run_sync(is_finished):  # noqa: ASYNC110 - a store is silent
-            await anyio.sleep(FINISHED_INTERVAL_S)
-        what.cancel()
+async def run_in_turn(
+    config: NodeConfig,
+    outcome: Outcome,
+    host: LoadedHost,
+    begin: Begin,
+    say: Callable[[str], None],
+) -> Progress | None:
+    """Run a job from when the node of ``config`` leads until another does; else stand by.
+
+    Returns ``None`` when somebody else has finished it.
+    """
+    name = outcome.name
+    progress: Progress | None = None
+    async with Node(config) as node, anyio.create_task_group() as tasks:
+        claim = JobClaim(node, name)
+        tasks.start_soon(claim.campaign)
+        while progress is None:
+            async with host:
+                await host.load()
+                say(f"{node.id} stands by to run the job {name!r}")
+                if not await _wait_for_turn(claim, outcome):
+                    say(f"the job {name!r} is finished")
+                    break
+                say(f"{node.id} runs the job {name!r}")
+                try:
+                    progress = await _run_until_taken(claim, begin)
+                except Exception as error:
+                    cause = root_cause(error)
+                    if not isinstance(cause, JobTakenError):
+                        await anyio.to_thread.run_sync(outcome.fail, f"on {node.id}: {cause}")
+                        raise
+                    say(f"another node is to run the job {name!r}")
+        tasks.cancel_scope.cancel()
+    return progress
+
+
+async def _wait_for_turn(claim: JobClaim, outcome: Outcome) -> bool:
+    """Whether the job is this node's to run, rather than finished."""
+    held = False
+    while not await anyio.to_thread.run_sync(outcome.is_finished):
+        if held:
+            return True
+        with anyio.move_on_after(FINISHED_INTERVAL_S):
+            await claim.wait_held()
+            held = True
+    return False
+
+
+async def _run_until_taken(claim: JobClaim, begin: Begin) -> Progress | None:
+    async def give_way() -> None:
+        await claim.wait_taken()
+        raise JobTakenError("another node has claimed the job")
+
+    async with anyio.create_task_group() as tasks:
+        tasks.start_soon(give_way)
+        supervisor = await anyio.to_thread.run_sync(begin)
+        progress = None if supervisor is None else await supervisor().run()
+        tasks.cancel_scope.cancel()
+    return progress

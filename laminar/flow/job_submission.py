@@ -14,13 +14,13 @@ from typing import Final, TypeVar
 
 import anyio
 
-from laminar.checkpoint.history import is_finished, read_history
+from laminar.checkpoint.history import read_history
 from laminar.checkpoint.log import StoreLog
 from laminar.checkpoint.snapshot import Json
 from laminar.config import WORKERS_MAX, JobConfig
 from laminar.errors import ConfigError, InputError
 from laminar.flow.execution_plan import Plan, describe, make_plan
-from laminar.flow.failover import LoadedHost, run_in_turn
+from laminar.flow.failover import LoadedHost, Outcome, run_in_turn
 from laminar.flow.progress_display import Terminal, outcome
 from laminar.flow.sinks import Sink
 from laminar.flow.stream import Job
@@ -64,8 +64,8 @@ def run(
     on standard error unless ``on_progress`` takes it; so is why a worker was replaced, and what
     workers print, unless ``on_event`` does.
 
-    With ``node``, one of the ``voters`` of a cluster, the same call on the others stands by, and
-    goes on with the job when this node dies.
+    With ``node``, one that can :meth:`~laminar.Node.lead`, the same call on the others stands by,
+    and goes on with the job when this node dies.
 
     Returns the last figures, or None when the job was finished before. Raises
     :class:`~laminar.errors.ConfigError` when the job is another one than it was, and
@@ -97,8 +97,8 @@ def run(
         if on is not None:
             raise ConfigError("`node` is for workers on the machines of the nodes, not `on` others")
         loaded = LoadedHost(workers or default_workers())
-        finished = partial(is_finished, log)
-        work = partial(run_in_turn, node, name, loaded, partial(begin, loaded), finished, say)
+        ending = Outcome(opened, name)
+        work = partial(run_in_turn, node, ending, loaded, partial(begin, loaded), say)
     else:
         host: Host = LocalHost(workers or default_workers())
         if on is not None:

@@ -1,7 +1,8 @@
 """A job that takes some seconds, to be killed: numbers the rows of each user, one by one.
 
 In whatever order workers get them, a user with n rows has the numbers 1 to n in the output, each
-once: a row that is lost or counted twice shows.
+once: a row that is lost or counted twice shows. It crawls while its folder has a file ``linger``,
+and raises when that has a file ``fail``.
 """
 
 import os
@@ -42,7 +43,9 @@ def slowly(batch):
     if CUTS_S and not pid.exists():
         threading.Thread(target=cut_connections, daemon=True).start()
     pid.touch()
-    time.sleep(PAUSE_S)
+    if (FOLDER / "fail").exists():
+        raise ValueError("told to fail")
+    time.sleep(1.0 if (FOLDER / "linger").exists() else PAUSE_S)
     return batch
 
 

@@ -1,17 +1,16 @@
-"""A job goes on at another node when that which runs it is killed."""
+"""A job of three nodes goes on whichever of them dies. ``benchmarks/outage.py`` says how soon."""
 
-import os
 import signal
-import sys
 import time
 from contextlib import ExitStack
-from itertools import pairwise
-from pathlib import Path
 
+import psutil
 import pytest
 
 from tests.flow.killing import KilledJob
 from tests.wiring import free_addr
+
+pytestmark = pytest.mark.timeout(240)
 
 SETTINGS = """
 node = "{name}"
@@ -19,29 +18,19 @@ listen = "{listen}"
 seeds = {seeds}
 voters = ["a", "b", "c"]
 replica_folder = "{name}"
-[consensus]
-election_timeout_s = 0.5
-heartbeat_s = 0.05
 """
-SILENCE_S_MAX = float(os.environ.get("FAILOVER_S_MAX", "30"))
-"""Longest time without output. It is 3 s on a machine that has nothing else to do."""
 
 
-def coordinator_of(worker):
-    """The process that has started ``worker``."""
-    return int(Path(f"/proc/{worker}/stat").read_text().rpartition(")")[2].split()[1])
-
-
-def silence(folder):
-    """Longest time between two files of the output, in seconds."""
-    times = sorted(path.stat().st_ctime for path in folder.glob("*.parquet"))
-    return max(later - earlier for earlier, later in pairwise(times))
-
-
-@pytest.mark.skipif(sys.platform != "linux", reason="/proc tells who has started a worker")
-@pytest.mark.timeout(180)
-def test_another_node_goes_on_when_that_of_the_coordinator_dies(tmp_path):
+@pytest.fixture
+def job(tmp_path):
     job = KilledJob(tmp_path / "job", rows=100_000)
+    (job.folder / "linger").touch()
+    return job
+
+
+@pytest.fixture
+def nodes(job, tmp_path):
+    """Their processes once there is output, first the one that runs the job."""
     addrs = {name: free_addr() for name in "abc"}
     with ExitStack() as stack:
         processes = []
@@ -50,12 +39,52 @@ def test_another_node_goes_on_when_that_of_the_coordinator_dies(tmp_path):
             seeds = [addr for addr in addrs.values() if addr != listen]
             file.write_text(SETTINGS.format(name=name, listen=listen, seeds=seeds))
             processes.append(stack.enter_context(job.run(1, "--node", str(file))))
-        while not any((job.folder / "out").glob("*.parquet")):
-            time.sleep(0.02)  # a folder tells nobody
-        killed = coordinator_of(job.workers()[0])
-        os.kill(killed, signal.SIGKILL)
-        for process in processes:
-            _, said = process.communicate(timeout=120)
-            assert process.returncode == (-signal.SIGKILL if process.pid == killed else 0), said
+        wait_for_files(job, 1)
+        assert job.wait_for_rows(processes[0])
+        coordinator = psutil.Process(job.workers()[0]).ppid()
+        yield sorted(processes, key=lambda process: process.pid != coordinator)
+
+
+def wait_for_files(job, more):
+    before = len(list(job.folder.glob("out/*.parquet")))
+    while len(list(job.folder.glob("out/*.parquet"))) < before + more:
+        time.sleep(0.02)  # a folder tells nobody
+
+
+def finish(job, processes):
+    """What each has said."""
+    (job.folder / "linger").unlink()
+    said = [process.communicate(timeout=120)[1] for process in processes]
+    assert {process.returncode for process in processes} == {0}, said
     assert job.difference() == (0, 0)
-    assert silence(job.folder / "out") < SILENCE_S_MAX
+    return said
+
+
+def test_another_node_goes_on_when_that_of_the_coordinator_dies(job, nodes):
+    nodes[0].kill()
+    finish(job, nodes[1:])
+
+
+@pytest.mark.nightly
+def test_a_coordinator_that_stood_still_gives_way_to_its_successor(job, nodes):
+    nodes[0].send_signal(signal.SIGSTOP)
+    wait_for_files(job, 3)
+    nodes[0].send_signal(signal.SIGCONT)
+    wait_for_files(job, 3)
+    assert "another node is to run the job" in finish(job, nodes)[0]
+
+
+@pytest.mark.nightly
+def test_the_job_goes_on_while_nobody_leads(job, nodes):
+    for other in nodes[1:]:
+        other.kill()
+    wait_for_files(job, 4)  # a second apart: it has stepped down by then
+    finish(job, nodes[:1])
+
+
+@pytest.mark.nightly
+def test_a_job_that_fails_ends_on_all_nodes_with_the_reason(job, nodes):
+    (job.folder / "fail").touch()
+    for process in nodes:
+        assert "told to fail" in process.communicate(timeout=120)[1]
+        assert process.returncode == 1
