@@ -154,6 +154,7 @@ nightly: $(VENV)/dev/.ready
 	$(DEV)/$(PYTEST) -m nightly $(PYTEST_ARGS)
 	$(DEV)/$(PYTEST) --every-loop $(PYTEST_ARGS)
 	HYPOTHESIS_PROFILE=explore $(DEV)/$(PYTEST) -m hypothesis --timeout 3600 $(PYTEST_ARGS)
+	@$(MAKE) test-clusters PYTEST_ARGS="-m nightly"
 	@$(MAKE) simulate simulate-gossip simulate-jobs simulate-consensus
 
 simulate: $(VENV)/dev/.ready

@@ -110,6 +110,7 @@ def kill_until_finished(
             out, err = process.communicate(timeout=120)
             job.wait_for_the_end_of_workers()
             if process.returncode == 0:
+                assert len(left) < len(victims), "it was finished before the first kill"
                 return
             if process.returncode != -signal.SIGKILL:
                 raise AssertionError(f"{process.returncode}: {out}{err}")

@@ -3,6 +3,7 @@
 import json
 import logging
 import random
+import re
 import shutil
 import subprocess
 import sys
@@ -104,6 +105,8 @@ def run_kills(servers, source, folder, runs, seed):
             hits += 1
         else:
             usual_s = min(usual_s, seconds)
+        lost = re.findall(r"(worker \d) .*another process takes its place", said)
+        assert node or len(lost) <= 1, said  # the other one goes on with what it has
         log.info("%d: %s, %.1f s %s", hits, "node" if node else "worker", seconds, told)
         check(source, out)
         servers.mend()

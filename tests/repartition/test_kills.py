@@ -96,12 +96,13 @@ def check_kill(source, out, rng, usual_s, *, everything):
     assert bool(resumed) == bool(kept)
     if hit and not everything:
         assert f"(pid {hit[0]}) was killed by SIGKILL" in said or "lost and replaced" not in said
+        assert said.count("another process takes its place") <= 1  # the other one goes on
     return seconds, said
 
 
 def run_kills(source, folder, runs, seed, *, every=5):
-    """``runs`` of them; in one of ``every`` so many, all processes are killed."""
-    rng = random.Random(seed)
+    """``runs`` of them; in one of ``every`` so many, all processes are killed. Returns the hits."""
+    rng, hits = random.Random(seed), 0
     began = time.monotonic()
     finish(start(source, folder / "undisturbed"))
     usual_s = time.monotonic() - began
@@ -112,6 +113,8 @@ def run_kills(source, folder, runs, seed, *, every=5):
         )
         told = [line for line in said.splitlines() if "resumed" in line or "replaced" in line]
         log.info("%d: %s, %.1f s %s", number, "all" if everything else "one", seconds, told[-1:])
+        hits += bool(told)
+    return hits
 
 
 def test_killed_runs_have_every_row_once(lineitem, tmp_path):
@@ -121,4 +124,4 @@ def test_killed_runs_have_every_row_once(lineitem, tmp_path):
 @pytest.mark.nightly
 @pytest.mark.timeout(3600)
 def test_fifty_killed_runs_have_every_row_once(lineitem, tmp_path):
-    run_kills(lineitem(1), tmp_path, runs=50, seed=2)
+    assert run_kills(lineitem(1), tmp_path, runs=50, seed=2) >= 25  # others come too late
