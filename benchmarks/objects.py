@@ -28,6 +28,7 @@ from benchmarks.parquet import (
     run_peer,
 )
 from benchmarks.process import ChildError, PeerMissing, laminar_command, run_command
+from benchmarks.replicas import free_addresses
 from benchmarks.settings import Settings
 
 DUCKDB_VARIABLE = "DUCKDB_S3_PYTHON"
@@ -97,8 +98,7 @@ def _start(name: str, run: Trial, source: Path, rows: int, settings: Settings) -
     shutil.rmtree(root, ignore_errors=True)
     (root / "data" / "lake").mkdir(parents=True)
     (root / "metadata").mkdir()
-    with socket.create_server(("127.0.0.1", 0)) as free:
-        address = f"127.0.0.1:{free.getsockname()[1]}"
+    (address,) = free_addresses(1)
     os.environ.update(
         AWS_ACCESS_KEY_ID="bench", AWS_SECRET_ACCESS_KEY="bench", AWS_REGION="us-east-1"
     )

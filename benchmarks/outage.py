@@ -1,14 +1,15 @@
-"""How long it takes until a stream of which a worker is killed has new rows for all keys."""
+"""How long it takes until a stream that loses a process has new rows for all keys."""
 
 from __future__ import annotations
 
 import os
 import re
 import shutil
+import signal
 import subprocess
 import time
 from collections.abc import Callable, Iterable, Iterator
-from contextlib import AbstractContextManager, contextmanager
+from contextlib import AbstractContextManager, ExitStack, contextmanager
 from functools import partial
 from pathlib import Path
 
@@ -17,9 +18,16 @@ import pyarrow.parquet as pq
 from benchmarks.contest import Contest, Contestant, Sample
 from benchmarks.nexmark import BYTEWAX, FLINK, OURS, WORKERS, flink_python
 from benchmarks.process import Child, ChildError, descendants, end_all
+from benchmarks.replicas import free_addresses
 from benchmarks.settings import Settings
 
-WORKERS_OF = {OURS: "laminar.flow", BYTEWAX: "bytewax:ticks", FLINK: "TaskManagerRunner"}
+NODES = "Laminar flow on three nodes"
+WORKERS_OF = {
+    OURS: "laminar.flow",
+    NODES: "laminar.flow",
+    BYTEWAX: "bytewax:ticks",
+    FLINK: "TaskManagerRunner",
+}
 """What is in the command lines of worker processes; they have no children."""
 
 STEADY_S = 8.0
@@ -33,6 +41,27 @@ PRINTED = re.compile(rb"(\d+)\D+\d+\D+(\d{13})\D")
 
 
 def contests(settings: Settings) -> Iterator[Contest]:
+    """The loss of a worker, and that of the node which runs the job."""
+    yield _worker_loss(settings)
+    yield _node_loss(settings)
+
+
+def _node_loss(settings: Settings) -> Contest:
+    trial = partial(_trial, NODES, partial(_nodes, settings), settings)
+    return Contest(
+        title="The node that runs a stream gets a SIGKILL: time until all keys have new rows",
+        unit="seconds",
+        higher_is_better=False,
+        groups=[[Contestant.afresh(NODES, trial, ours=True)]],
+        remark=(
+            "The stream that loses a worker above, on three voters with default settings. The "
+            "leader dies with its workers; the others elect one, which goes on with its own."
+        ),
+        warm_ups=0,
+    )
+
+
+def _worker_loss(settings: Settings) -> Contest:
     """Laminar against two that go on when a process dies."""
     starts: dict[str, Callable[[Path], AbstractContextManager[None]]] = {
         OURS: partial(_child, "laminar_flow:ticks", settings),
@@ -43,7 +72,7 @@ def contests(settings: Settings) -> Iterator[Contest]:
         Contestant.afresh(name, partial(_trial, name, start, settings), ours=name == OURS)
         for name, start in starts.items()
     )
-    yield Contest(
+    return Contest(
         title="One of two workers of a stream gets a SIGKILL: time until all keys have new rows",
         unit="seconds",
         higher_is_better=False,
@@ -76,7 +105,7 @@ def _trial(
         ]
         busiest = max(workers, key=lambda worker: worker.cpu_times().user)  # others stand by
         killed_at = time.time()
-        busiest.kill()
+        os.kill(busiest.ppid() if name == NODES else busiest.pid, signal.SIGKILL)
         _wait(folder / "out", killed_at)
         return Sample(time.time() - killed_at)
 
@@ -105,12 +134,26 @@ def _newest(file: Path) -> Iterable[tuple[int, int]]:
 
 
 @contextmanager
-def _child(entry: str, settings: Settings, folder: Path) -> Iterator[None]:
-    child = Child(entry, settings.logs, folder=str(folder), workers=WORKERS)
+def _child(entry: str, settings: Settings, folder: Path, **more: str) -> Iterator[None]:
+    child = Child(entry, settings.logs, folder=str(folder), workers=WORKERS, **more)
     try:
         yield
     finally:
         child.stop()
+
+
+@contextmanager
+def _nodes(settings: Settings, folder: Path) -> Iterator[None]:
+    names, seeds = ["a", "b", "c"], free_addresses(3)
+    with ExitStack() as stack:
+        for name, listen in zip(names, seeds, strict=True):
+            file = folder / f"{name}.toml"
+            file.write_text(
+                f"node = {name!r}\nlisten = {listen!r}\nseeds = {seeds}\n"
+                f"voters = {names}\nreplica_folder = {name!r}\n"
+            )
+            stack.enter_context(_child("laminar_flow:ticks", settings, folder, node=str(file)))
+        yield
 
 
 @contextmanager

@@ -44,7 +44,8 @@ class Replicas(Protocol):
         """
 
 
-def _addresses(count: int) -> list[str]:
+def free_addresses(count: int) -> list[str]:
+    """So many on loopback, at which nobody listens now."""
     sockets = [socket.create_server(("127.0.0.1", 0)) for _ in range(count)]
     try:
         return [f"127.0.0.1:{each.getsockname()[1]}" for each in sockets]
@@ -67,7 +68,7 @@ class LaminarReplicas:
 
     def __init__(self, folder: Path, settings: Settings) -> None:
         self._folder, self._logs = folder, settings.logs
-        self._addresses = dict(zip(NAMES, _addresses(len(NAMES)), strict=True))
+        self._addresses = dict(zip(NAMES, free_addresses(len(NAMES)), strict=True))
         self._nodes: dict[str, Child] = {}
         self._leader = ""
 
@@ -127,8 +128,8 @@ class EtcdReplicas:
             raise PeerMissing("the command etcd is not installed (Debian's package etcd-server)")
         self._program, self._folder = program, folder
         self._client = _build_client(settings)
-        self._clients = [f"http://{address}" for address in _addresses(len(NAMES))]
-        self._peers = [f"http://{address}" for address in _addresses(len(NAMES))]
+        self._clients = [f"http://{address}" for address in free_addresses(len(NAMES))]
+        self._peers = [f"http://{address}" for address in free_addresses(len(NAMES))]
         self._members: list[subprocess.Popen[bytes]] = []
         self._leader = 0
 

@@ -13,6 +13,7 @@ import pyarrow.compute as pc
 
 from benchmarks.child import Link
 from laminar import flow
+from laminar.node.settings import read_config
 
 TICK_S = 0.01
 ROWS_PER_TICK = 10
@@ -155,8 +156,9 @@ def _ticks(start: int, split: int) -> Iterator[pa.RecordBatch]:
         yield pa.record_batch({"key": keys, "at": [time.time_ns() // 1_000_000] * ROWS_PER_TICK})
 
 
-def ticks(link: Link, *, folder: str, workers: int) -> None:
-    """The newest time of each key, for ever."""
+def ticks(link: Link, *, folder: str, workers: int, node: str = "") -> None:
+    """The newest time of each key, for ever; ``node`` is a file with the settings of one."""
     rows = flow.read(flow.batches(_ticks, splits=workers)).key_by("key")
     job = rows.aggregate(at=("at", "max"), rows="count").write(flow.parquet(f"{folder}/out"))
-    flow.run(job, workers=workers, store=f"{folder}/state")
+    config = read_config(node, environ={}) if node else None
+    flow.run(job, workers=workers, store=f"{folder}/state", node=config)
