@@ -14,3 +14,9 @@ from tests.consensus_simulation.test_planted_bugs import BUGS
 def test_every_promise_is_kept_where_mistakes_would_show(seed):
     """The second run of a seed is the same as the first."""
     assert run_seed(seed) == run_seed(seed)
+
+
+@pytest.mark.parametrize("first", range(0, 500, 50))
+def test_every_promise_is_kept(first):
+    for seed in range(first, first + 50):
+        run_seed(seed)
