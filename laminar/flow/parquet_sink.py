@@ -110,6 +110,7 @@ class ParquetFile:
             return None
         try:
             self._writer.close()
+            self._file.flush()
             os.fsync(self._file.fileno())
             self._file.close()
             sync_folder(self._folder)

@@ -33,6 +33,18 @@ def test_rows_are_seen_once_they_are_committed(sink):
     assert pq.read_table(sink.path)["n"].to_pylist() == [1, 2, 3]
 
 
+def test_every_file_is_whole_when_it_is_synchronised(sink, monkeypatch):
+    """What Python still buffers then, such as a footer, is lost when the power fails."""
+    synchronised = []
+    monkeypatch.setattr(os, "fsync", lambda file: synchronised.append(os.fstat(file)))
+    transaction = sink.begin(1, "a-1")
+    transaction.write(rows(1))
+    sink.commit([transaction.prepare()])
+    sizes = {file.st_ino: file.st_size for file in synchronised}
+    for file in list(os.scandir(sink.path)):
+        assert sizes[file.stat().st_ino] == file.stat().st_size
+
+
 def test_published_files_may_be_taken_away(sink):
     for number in (1, 2):
         transaction = sink.begin(1, f"a-{number}")
