@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager
 from typing import Any, Final
 
 import dask
@@ -14,6 +15,8 @@ from laminar.hosting import agent
 from laminar.hosting.agent import Ticket
 
 CONNECT_S: Final = 10.0
+RETURN_S: Final = 30.0
+"""How long a cluster may be without any worker: nannies and autoscalers start others."""
 
 
 def _run(ticket: Ticket) -> None:
@@ -49,7 +52,7 @@ class DaskCluster:
             self.close()
             raise WorkerError(
                 f"the Dask cluster has no room for {self.workers or 'any'} workers: {free} of its "
-                "threads are free. Lower --workers, or add Dask workers"
+                f"threads are free. Add Dask workers{', or lower --workers' if free else ''}"
             )
 
     def _free_threads(self) -> Mapping[str, int]:
@@ -66,10 +69,29 @@ class DaskCluster:
         found: Mapping[str, Any] = self._client.scheduler_info(n_workers=-1)["workers"]
         return found
 
+    @contextmanager
+    def _connected(self) -> Iterator[None]:
+        try:
+            yield
+        except Exception as error:  # a client without a scheduler fails in many ways
+            if self._client.status == "running" and not isinstance(error, OSError):
+                raise
+            raise WorkerError(
+                f"the scheduler of Dask at {self.address} is gone: run this again when it is back"
+            ) from error
+
     def launch(self, ticket: Ticket) -> None:
-        free = self._free_threads()
-        if not free:
-            raise WorkerError("the Dask cluster has lost all its workers")
+        with self._connected():
+            self._launch(ticket)
+
+    def _launch(self, ticket: Ticket) -> None:
+        while not (free := self._free_threads()):
+            try:
+                self._client.wait_for_workers(1, RETURN_S)
+            except TimeoutError:
+                raise WorkerError(
+                    f"the Dask cluster has had no worker for {RETURN_S:g} s: add some"
+                ) from None
         place = max(free, key=lambda name: free[name])
         task = self._client.submit(
             _run,
@@ -82,8 +104,10 @@ class DaskCluster:
         self._tasks[ticket.agent] = place, task
 
     def ended(self) -> Mapping[str, str]:
-        if not self._tasks:
-            return {}
+        with self._connected():
+            return self._ended() if self._tasks else {}
+
+    def _ended(self) -> Mapping[str, str]:
         workers, ended = self._workers(), {}
         for name, (place, task) in list(self._tasks.items()):
             if place not in workers:

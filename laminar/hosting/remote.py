@@ -249,6 +249,8 @@ class RemoteHost:
 
     async def start(self, name: str, module: str, arguments: Sequence[str] = ()) -> RemoteProcess:
         """See :class:`~laminar.hosting.host.Host`."""
+        if self._tasks.cancel_scope.cancel_called:  # by an error, which is about to end the block
+            await anyio.sleep_forever()
         order = Start(module, tuple(arguments), os.getcwd())
         process = RemoteProcess(name, order, self._killed)
         self._pool.ask(process)

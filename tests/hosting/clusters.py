@@ -97,7 +97,7 @@ class DaskServers(_Servers):
 
         scheduler = ["-m", "distributed.cli.dask_scheduler", "--host", "127.0.0.1", "--port", "0"]
         file = self.folder / "scheduler.json"
-        self.start(*scheduler, "--no-dashboard", "--scheduler-file", str(file))
+        self.scheduler = self.start(*scheduler, "--no-dashboard", "--scheduler-file", str(file))
         wait_for(file.exists)
         self._client = self._stack.enter_context(
             Client(scheduler_file=str(file), set_as_default=False)

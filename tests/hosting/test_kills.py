@@ -18,6 +18,8 @@ import pyarrow as pa
 import pyarrow.parquet as pq
 import pytest
 
+from tests.hosting.clusters import DaskServers, kill_all, missing
+
 log = logging.getLogger(__name__)
 
 VERIFY = Path(__file__).parents[2] / "examples" / "verify_repartition.py"
@@ -117,6 +119,29 @@ def run_kills(servers, source, folder, runs, seed):
 
 def test_killed_runs_have_every_row_once(servers, source, tmp_path):
     run_kills(servers, source, tmp_path, runs=2, seed=1)
+
+
+@missing("dask")
+@pytest.mark.nightly
+def test_a_run_waits_for_the_workers_of_dask_and_ends_with_its_scheduler(source, tmp_path):
+    out = tmp_path / "out"
+    with DaskServers(tmp_path) as servers:
+        process = start(source, out, servers)
+        wait_for_rows(process, out)
+        for node in servers.nodes:
+            kill_all(node)
+            node.wait()
+        servers.mend()
+        finish(process)
+        check(source, out)
+        process = start(source, out, servers)
+        wait_for_rows(process, out)
+        servers.workers()[0].suspend()  # or the run may be over first
+        servers.scheduler.kill()
+        _, said = process.communicate(timeout=RUN_LIMIT_S)
+    assert process.returncode == 1
+    assert f"the scheduler of Dask at {servers.address.removeprefix('tcp://')} is gone" in said
+    assert "Traceback" not in said
 
 
 @pytest.mark.nightly
