@@ -8,6 +8,7 @@ import secrets
 from typing import Final
 
 from laminar.cli.main import build_parser
+from laminar.cli.shuffle import job_spec
 from laminar.config import KEY_BYTES_TYPICAL
 from laminar.errors import ConfigError
 from laminar.hosting.manifest import Volume, manifest
@@ -40,9 +41,8 @@ def run(arguments: argparse.Namespace) -> int:
         )
     memory_bytes = None
     if arguments.job == "shuffle":
-        memory_bytes = (
-            job.memory_limit + 2 * FIXED_PART_BYTES
-        )  # of the worker, and the command itself
+        # A fixed part for the worker, and one for the command itself.
+        memory_bytes = job_spec(job).memory_limit_bytes + 2 * FIXED_PART_BYTES
         if not job.resume:
             command.append("--resume")  # should the first pod be replaced
     key = secrets.token_bytes(KEY_BYTES_TYPICAL)
@@ -55,6 +55,8 @@ def run(arguments: argparse.Namespace) -> int:
             job.workers,
             memory_bytes=memory_bytes,
             volumes=volumes,
+            secrets=arguments.env_secret,
+            account=arguments.service_account,
         ),
         end="",
     )

@@ -205,6 +205,14 @@ def _add_manifest(add: Adder) -> None:
         metavar="CLAIM:PATH",
         help="mount a volume claim, which all pods may write to; may be repeated",
     )
+    option(
+        "--env-secret",
+        action="append",
+        default=[],
+        metavar="NAME",
+        help="a Secret whose keys become variables, such as AWS_ACCESS_KEY_ID; may be repeated",
+    )
+    option("--service-account", default="default", metavar="NAME", help="as whom the pods run")
     option("job", choices=["shuffle", "run"], help="what the pods are to run")
     option("arguments", nargs=argparse.REMAINDER, metavar="…", help="as that command has them")
 

@@ -54,6 +54,7 @@ spec:
   template:
     spec:
       subdomain: {name}
+      serviceAccountName: {account}
       restartPolicy: Never
       containers:
         - name: laminar
@@ -62,6 +63,7 @@ spec:
           env:
             - name: LAMINAR_KEYS_FILE
               value: {keys}/keys
+          envFrom: {secrets}
           resources:
             requests: {requests}
           volumeMounts:
@@ -105,10 +107,13 @@ def manifest(
     *,
     memory_bytes: int | None = None,
     volumes: Sequence[Volume] = (),
+    secrets: Sequence[str] = (),
+    account: str = "default",
 ) -> str:
     """YAML for ``kubectl apply``: ``pods`` pods run ``command``, and know ``key``.
 
-    Each asks for a CPU, and for ``memory_bytes`` if that is known.
+    Each asks for a CPU, and for ``memory_bytes`` if that is known. It runs as the service
+    ``account``, with the keys of ``secrets`` as environment variables.
     """
     requests = {"cpu": "1", **({"memory": str(memory_bytes)} if memory_bytes else {})}
     where = ["--on", "kubernetes", "--advertise", f"{name}-0.{name}:{PORT}"]
@@ -122,6 +127,8 @@ def manifest(
         command=json.dumps([*command, *where]),
         requests=json.dumps(requests),
         keys=KEYS,
+        account=json.dumps(account),
+        secrets=json.dumps([{"secretRef": {"name": secret}} for secret in secrets]),
         mounts="".join(MOUNT.format(number=n, path=json.dumps(it.path)) for n, it in numbered),
         volumes="".join(VOLUME.format(number=n, claim=json.dumps(it.claim)) for n, it in numbered),
     )

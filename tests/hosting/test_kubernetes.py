@@ -54,6 +54,16 @@ def test_manifests_are_valid(manifest):
 
 
 @missing("kubernetes")
+def test_pods_get_credentials_for_buckets(manifest):
+    shuffle = ["shuffle", "s3://b/in", "--by=id", "--out=s3://b/out", "--workers=2"]
+    *_, job = manifest("--env-secret=aws", "--service-account=lake", *shuffle)
+    check([job])
+    pod = job["spec"]["template"]["spec"]
+    assert pod["serviceAccountName"] == "lake"
+    assert pod["containers"][0]["envFrom"] == [{"secretRef": {"name": "aws"}}]
+
+
+@missing("kubernetes")
 def test_the_key_is_in_the_secret_only(manifest):
     secret, *others = manifest("--volume=lake:/lake", "run", "a.py", "--store=/lake", "--workers=2")
     assert secret["kind"] == "Secret"
@@ -65,6 +75,7 @@ def test_the_key_is_in_the_secret_only(manifest):
     [
         (["shuffle", "in", "--by=id", "--out=/lake/out", "--workers=2"], "--volume CLAIM:PATH"),
         (["--volume=lake:/lake", "shuffle", "in", "--by=id", "--out=/lake/out"], "--workers N"),
+        (["shuffle", "s3://b/in", "--out=s3://b/out", "--workers=2"], "--by"),
         (["--name=My_Job", "run", "job.py", "--store=s3://b/state", "--workers=2"], "--name"),
         (["--volume=lake", "run", "job.py", "--store=/lake", "--workers=2"], "CLAIM:/PATH"),
         (["run", "job.py", "--store=s3://b/state", "--workers=2", "--on=ray"], "leave --on out"),
