@@ -55,7 +55,10 @@ def check_appendable(spec: JobSpec, schema: pa.Schema) -> None:
             raise OutputError(f"cannot append to {out}: {name}: {reason(error)}") from error
         difference = _difference(found, without(schema, folders))
         if difference is not None:
-            raise _unlike(spec, name, difference)
+            raise OutputError(
+                f"cannot append to {out}: {name} {difference}: make the columns the same, by "
+                "--select or --csv-types"
+            )
         for key, value in keys_of(name):
             rows = rows.append_column(key, column(value, schema.field(key).type, rows.num_rows))
         if set(hashing.vnodes(rows).tolist()) - {partition_of(name)}:

@@ -12,7 +12,7 @@ from typing import Final
 
 import pyarrow as pa
 
-from laminar.errors import ColumnTypeError, InputError, OutputError
+from laminar.errors import ColumnTypeError, ConfigError, InputError, OutputError
 from laminar.partition.hashing import check_key_type
 from laminar.repartition.appending import check_appendable
 from laminar.repartition.category_order import category_order
@@ -112,7 +112,7 @@ def divide(spec: JobSpec, facts: Sequence[FileFacts], table: Table | None = None
         )
         schema = stored
     if spec.reading.where is not None:
-        facts = _filtered(RowFilter(spec.reading.where, schema, facts[0].source.name), facts)
+        facts = _filtered(_row_filter(spec.reading.where, schema, facts), facts)
     _check_memory(spec, facts)
     dictionaries = _dictionary_columns(spec, facts)
     kept = selected(schema, spec.reading.select)
@@ -170,6 +170,17 @@ def read_schema(spec: JobSpec, facts: Sequence[FileFacts]) -> tuple[pa.Schema, t
     for column in spec.by:
         check_key_type(schema.field(column).type, column)
     return schema, differences(schemas, schema)
+
+
+def _row_filter(where: str, schema: pa.Schema, facts: Sequence[FileFacts]) -> RowFilter:
+    columns = columns_in(where)
+    try:
+        return RowFilter(where, schema, facts[0].source.name)
+    except ConfigError as error:
+        if all(fact.source.format != "csv" for fact in facts):
+            raise
+        types = ", ".join(f"{it.name!r} is {it.type}" for it in selected(schema, columns))
+        raise ConfigError(f"{error}; by the first rows {types}: see --csv-types") from error
 
 
 def _filtered(rows: RowFilter, facts: Sequence[FileFacts]) -> list[FileFacts]:

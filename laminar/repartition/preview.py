@@ -33,7 +33,7 @@ class Preview:
     least_memory_limit_bytes: int
     """The smallest limit for a worker with which the job would run."""
     spilled_bytes: int | None
-    """What is on disk for a while, beside the output, if rows have to wait for others."""
+    """What is on disk for a while, if rows have to wait for others."""
     notes: tuple[str, ...]
 
 

@@ -150,6 +150,7 @@ class JobSpec:
 
     def _check_memory(self) -> None:
         least = self.least_memory_bytes
+        _check_range("--memory-limit, in bytes,", self.memory_limit_bytes, 0, 1 << 60)
         if self.memory_limit_bytes < least:
             raise ConfigError(
                 f"--memory-limit is at least {-(-least >> 20):,}MiB per worker for "
@@ -174,5 +175,7 @@ class JobSpec:
 
 
 def _check_range(option: str, value: int, low: int, high: int) -> None:
+    if not hasattr(value, "__index__"):
+        raise ConfigError(f"{option} is a whole number, got {value!r}")
     if not low <= value <= high:
         raise ConfigError(f"{option} is between {low:,} and {high:,}, got {value:,}")

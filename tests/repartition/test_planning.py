@@ -8,8 +8,9 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from laminar.errors import InputError, OutputError, UnsupportedKeyError
+from laminar.errors import ConfigError, InputError, OutputError, UnsupportedKeyError
 from laminar.repartition.file_facts import FileFacts, Piece
+from laminar.repartition.input_options import InputOptions
 from laminar.repartition.memory_budget import MIB
 from laminar.repartition.plan import SPLITS_PER_WORKER
 from laminar.repartition.planning import (
@@ -128,3 +129,10 @@ def test_what_does_not_fit_into_memory_is_refused_before_the_run(tmp_path):
         with pytest.raises(InputError, match=f"{name}: {unit}.*--memory-limit {least}MiB or more"):
             make_plan(small)
         make_plan(dataclasses.replace(small, memory_limit_bytes=least * MIB))
+
+
+def test_a_condition_that_does_not_fit_inferred_types_names_them(tmp_path):
+    (tmp_path / "a.csv").write_text("id,amount\n1,7\n2,1.5\n")
+    given = {"inputs": (str(tmp_path / "a.csv"),), "by": ("id",), "out": tmp_path / "out"}
+    with pytest.raises(ConfigError, match="'amount' is string: see --csv-types"):
+        make_plan(JobSpec(**given, reading=InputOptions(where="amount > 2")))

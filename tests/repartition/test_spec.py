@@ -31,6 +31,7 @@ def test_defaults():
         ({"workers": 1001}, "--workers is between 1 and 1,000, got 1,001"),
         ({"workers": 500, "memory_limit_bytes": 128 << 20}, "--memory-limit is at least 500MiB"),
         ({"partitions": 100_001}, "--partitions"),
+        ({"memory_limit_bytes": "1GiB"}, "in bytes, is a whole number, got '1GiB'"),
         ({"workers": 0}, "--workers"),
         ({"memory_limit_bytes": MEMORY_LIMIT_BYTES_MIN - 1}, "--memory-limit is at least 64MiB"),
         (
