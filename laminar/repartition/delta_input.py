@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 from collections.abc import Iterator
 from typing import Any
 from urllib.parse import unquote
@@ -10,8 +9,9 @@ from urllib.parse import unquote
 import pyarrow as pa
 
 from laminar.errors import ConfigError, InputError
-from laminar.repartition.location import is_uri
-from laminar.repartition.sources import SourceFile, reason
+from laminar.repartition.location import below, is_uri
+from laminar.repartition.sources import SourceFile
+from laminar.repartition.tables import reason
 
 
 def delta_files(table: str) -> Iterator[SourceFile]:
@@ -21,12 +21,14 @@ def delta_files(table: str) -> Iterator[SourceFile]:
     """
     try:
         import deltalake
+
+        from laminar.repartition.delta_table import reached
     except ImportError as error:
         raise ConfigError(
             f"Delta tables are an extra (pip install 'laminar-fabric[delta]'): {error}"
         ) from error
     try:
-        opened: Any = deltalake.DeltaTable(table.partition("?")[0])
+        opened: Any = deltalake.DeltaTable(**reached(table))
         schema = pa.schema(opened.schema().to_arrow())
         files = pa.table(opened.get_add_actions(flatten=True))
     except (deltalake.exceptions.DeltaError, OSError, ValueError) as error:
@@ -43,18 +45,11 @@ def delta_files(table: str) -> Iterator[SourceFile]:
     texts: Any = [files[f"partition.{name}"].cast(pa.string()) for name in folders]
     rows: Any = files.select(["path", "size_bytes"]).to_pylist()
     for row, *values in zip(rows, *texts, strict=True):
-        path = unquote(row["path"])
+        path = row["path"]
         yield SourceFile(
-            path if is_uri(path) else _beside(table, path),
+            path if is_uri(path) else below(table, unquote(path)),
             "parquet",
             row["size_bytes"],
             keys=tuple((name, value.as_py()) for name, value in zip(folders, values, strict=True)),
             schema=schema,
         )
-
-
-def _beside(table: str, path: str) -> str:
-    if not is_uri(table):
-        return os.path.join(table, path)
-    place, question, query = table.partition("?")
-    return f"{place.rstrip('/')}/{path}{question}{query}"

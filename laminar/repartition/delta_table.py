@@ -15,9 +15,10 @@ from deltalake.transaction import AddAction, create_table_with_add_actions
 
 from laminar.errors import OutputError
 from laminar.repartition.hive import keys_of
-from laminar.repartition.location import shown
+from laminar.repartition.location import is_uri, shown
 from laminar.repartition.protocol import File
 from laminar.repartition.spec import JobSpec
+from laminar.storage.aws_settings import aws_settings
 
 _SIGNED: Final = {
     pa.uint8(): pa.int16(),
@@ -38,14 +39,14 @@ class DeltaTable:
     """A table in a folder or at a URI, or one that is not there yet; see :class:`.tables.Table`."""
 
     def __init__(self, place: str, spec: JobSpec) -> None:
-        self._place = place
+        self._place = reached(place)
         self._folder = _within(place, spec.out)
         self._partition_by = list(spec.writing.partition_by)
         self._replace = spec.writing.replace_rows
         self._table: Any = None
-        if not deltalake.DeltaTable.is_deltatable(place):
+        if not deltalake.DeltaTable.is_deltatable(**self._place):
             return
-        self._table = deltalake.DeltaTable(place)
+        self._table = deltalake.DeltaTable(**self._place)
         folders = self._table.metadata().partition_columns
         if folders != self._partition_by:
             raise OutputError(f"{place} has --partition-by {','.join(folders) or 'nothing'}")
@@ -86,10 +87,10 @@ class DeltaTable:
         columns = deltalake.Schema.from_arrow(schema)
         if self._table is None:
             create_table_with_add_actions(
-                self._place, columns, actions, partition_by=self._partition_by
+                **self._place, schema=columns, add_actions=actions, partition_by=self._partition_by
             )
             return
-        if self._replace and deltalake.DeltaTable(self._place).version() != self._table.version():
+        if self._replace and deltalake.DeltaTable(**self._place).version() != self._table.version():
             raise OutputError("others have changed it meanwhile")
         self._table.create_write_transaction(
             actions,
@@ -97,6 +98,12 @@ class DeltaTable:
             self._table.schema(),
             partition_by=self._partition_by,
         )
+
+
+def reached(place: str) -> dict[str, Any]:
+    """The arguments by which ``deltalake`` finds a table."""
+    uri = place.partition("?")[0] if is_uri(place) else place
+    return {"table_uri": uri, "storage_options": aws_settings(place) or None}
 
 
 def _within(place: str, out: Path | str) -> str:

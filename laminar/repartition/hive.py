@@ -37,7 +37,7 @@ _INTEGER = re.compile(r"-?[0-9]{1,18}")
 
 def keys_of(name: str) -> Keys:
     """The keys in the name of a file, a path or URI as its user gave it."""
-    path = name.partition("?")[0] if "://" in name else name
+    path = unquote(name.partition("?")[0]) if "://" in name else name
     found: dict[str, str | None] = {}
     for folder in path.split("/")[:-1]:
         match = _FOLDER.fullmatch(folder)

@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import os
 import re
 from pathlib import Path
+from urllib.parse import quote
 
 _URI = re.compile(r"^[A-Za-z][A-Za-z0-9+.-]*://")
 
@@ -19,6 +21,14 @@ def shown(place: Path | str) -> str:
         return str(place)
     scheme, _, rest = place.partition("?")[0].partition("://")
     return f"{scheme}://{rest.rpartition('@')[2]}"
+
+
+def below(folder: str, path: str) -> str:
+    """The name of ``path`` in a local folder or at a URI, where it is percent-encoded."""
+    if not is_uri(folder):
+        return os.path.join(folder, path)
+    place, question, query = folder.partition("?")
+    return f"{place.removesuffix('/')}/{quote(path, safe='/=')}{question}{query}"
 
 
 def location(name: str) -> Path | str:

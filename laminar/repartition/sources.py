@@ -13,6 +13,7 @@ from concurrent.futures import Future
 from dataclasses import dataclass
 from pathlib import PurePosixPath
 from typing import Final
+from urllib.parse import quote
 
 import pyarrow as pa
 import pyarrow.fs as pafs
@@ -20,9 +21,10 @@ import pyarrow.fs as pafs
 from laminar.errors import InputError
 from laminar.repartition.glob import WILDCARD, matching
 from laminar.repartition.hive import Keys
-from laminar.repartition.location import is_uri
+from laminar.repartition.location import below, is_uri
 from laminar.repartition.naming import DELTA_LOG
 from laminar.repartition.plan import SourceFormat
+from laminar.storage.aws_settings import ENDPOINT, aws_settings
 from laminar.storage.azure_account import SCHEMES as AZURE_SCHEMES
 from laminar.storage.azure_account import arrow_options, azure_place
 
@@ -52,7 +54,7 @@ FIRST_RETRIES_S: Final = 5
 
 S3_REASONS: Final = {
     "ACCESS_DENIED": "access denied, or no credentials: set AWS_PROFILE, or AWS_ACCESS_KEY_ID and "
-    "AWS_SECRET_ACCESS_KEY",
+    "AWS_SECRET_ACCESS_KEY, where the workers run",
     "NETWORK_CONNECTION": "no answer: check the network, and AWS_ENDPOINT_URL",
     "SLOW_DOWN": "the service is too busy",
     "UNKNOWN (HTTP status 400)": "refused: is the bucket in another region? set AWS_REGION",
@@ -95,14 +97,24 @@ def locate(name: str) -> tuple[pafs.FileSystem, str]:
     """
     if not is_uri(name):
         return pafs.LocalFileSystem(), os.path.abspath(name)
+    uri = _for_arrow(name)
     try:
         if name.partition("://")[0].lower() in AZURE_SCHEMES:
             place = azure_place(name)
             return pafs.AzureFileSystem(**arrow_options(place)), f"{place.container}/{place.path}"
-        filesystem, path = pafs.FileSystem.from_uri(name)
+        filesystem, path = pafs.FileSystem.from_uri(uri)
     except (pa.ArrowException, OSError, ValueError) as error:
         raise InputError(f"{name}: not a location Arrow can open: {reason(error)}") from error
     return filesystem, path
+
+
+def _for_arrow(uri: str) -> str:
+    """Arrow takes only ASCII without spaces, and does not know the endpoint of a profile."""
+    settings = aws_settings(uri)
+    if ENDPOINT in settings and "endpoint_override=" not in uri:
+        scheme, _, host = settings[ENDPOINT].rpartition("://")
+        uri += f"{'&' if '?' in uri else '?'}scheme={scheme or 'https'}&endpoint_override={host}"
+    return quote(uri, safe="%/:?@&=+$,;!*'()[]")
 
 
 def local_path(name: str) -> str | None:
@@ -283,8 +295,9 @@ def _expand_uri(given: str, kinds: Kinds) -> Iterator[SourceFile]:
     rest, question, query = rest.partition("?") if scheme != "file" else (rest, "", "")
     wildcard = WILDCARD.search(rest)
     base = rest if wildcard is None else rest[: wildcard.start()].rpartition("/")[0] or "/"
+    folder = f"{scheme}://{base}{question}{query}"
     try:
-        filesystem, info = _first_look(f"{scheme}://{base}{question}{query}")
+        filesystem, info = _first_look(folder)
         root = info.path
         if info.type == pafs.FileType.NotFound:
             raise InputError(f"{given}: not found")
@@ -305,9 +318,7 @@ def _expand_uri(given: str, kinds: Kinds) -> Iterator[SourceFile]:
         if pattern is None and entry.base_name == DELTA_LOG
     ]
     for table in tables:
-        within = table.removeprefix(root).strip("/")
-        place = f"{scheme}://{base}/{within}".rstrip("/")
-        yield from _delta_files(f"{place}{question}{query}")
+        yield from _delta_files(below(folder, table.removeprefix(root).strip("/")))
     for entry in sorted(listed, key=lambda entry: entry.path):
         relative = PurePosixPath(entry.path).relative_to(PurePosixPath(root))
         if entry.type != pafs.FileType.File or any(
@@ -321,8 +332,7 @@ def _expand_uri(given: str, kinds: Kinds) -> Iterator[SourceFile]:
         if pattern is None and _is_iceberg_metadata(*os.path.split(entry.path)):
             raise _iceberg_table(entry.path)
         if kinds.knows(entry.path):
-            name = f"{scheme}://{base.rstrip('/')}/{relative}{question}{query}"
-            yield _named_file(name, entry.path, entry.size, kinds)
+            yield _named_file(below(folder, str(relative)), entry.path, entry.size, kinds)
 
 
 def _first_look(uri: str) -> tuple[pafs.FileSystem, pafs.FileInfo]:

@@ -8,9 +8,10 @@ Light to import: the libraries are extras, and are loaded when a table is named.
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterable, Sequence
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Protocol
+from typing import TYPE_CHECKING, Any, Final, Protocol
 
 from laminar.errors import ConfigError, LaminarError, OutputError
 from laminar.repartition.naming import IN_A_TABLE
@@ -20,6 +21,8 @@ if TYPE_CHECKING:
 
     from laminar.repartition.protocol import File
     from laminar.repartition.spec import JobSpec
+
+REASON_MAX: Final = 500
 
 
 class Table(Protocol):
@@ -56,7 +59,7 @@ def open_table(spec: JobSpec) -> Table | None:
     except LaminarError:
         raise
     except Exception as error:  # of many libraries
-        raise OutputError(f"{name}: {_reason(error)}") from error
+        raise OutputError(f"{name}: {reason(error)}") from error
 
 
 def add_output(table: Table, spec: JobSpec, files: Iterable[File], schema: str) -> None:
@@ -74,7 +77,7 @@ def add_output(table: Table, spec: JobSpec, files: Iterable[File], schema: str) 
     except Exception as error:  # of many libraries
         raise OutputError(
             f"{shown(spec.out)} is complete, but adding it to {spec.writing.table} failed: "
-            f"{_reason(error)}: see whether the table has it before you delete it"
+            f"{reason(error)}: see whether the table has it before you delete it"
         ) from error
 
 
@@ -132,5 +135,7 @@ def _stored(ours: Any, there: Any) -> Any | None:
     return there if wider(there, ours) == there else None
 
 
-def _reason(error: BaseException) -> str:
-    return str(error).strip().partition("\n")[0] or type(error).__name__
+def reason(error: BaseException) -> str:
+    """An error of these libraries in a line; ``deltalake`` has each cause in one, in colour."""
+    lines = re.sub(r"\x1b\[[0-9;]*m|↳", "", str(error)).splitlines()
+    return ": ".join(filter(None, map(str.strip, lines)))[:REASON_MAX] or type(error).__name__

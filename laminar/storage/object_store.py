@@ -13,6 +13,7 @@ from typing import Any
 import pyarrow as pa
 
 from laminar.errors import ConfigError, CorruptObjectError, NotFoundError, StoreError
+from laminar.storage.aws_settings import aws_settings
 from laminar.storage.store import Data, check_name, check_same, parts_of
 
 
@@ -20,7 +21,7 @@ class ObjectStore:
     """Objects in a bucket; it needs the extra ``objects``.
 
     ``bucket`` is a URL such as ``s3://bucket/folder``, with region and credentials from the
-    environment, or a store of ``obstore`` that was set up otherwise. The service must support
+    environment or the profile, or a store of ``obstore``. The service must support
     conditional writes. Raises :class:`~laminar.errors.ConfigError` when there is no such store.
     """
 
@@ -39,8 +40,10 @@ class ObjectStore:
         self._failed: tuple[type[Exception], ...] = (BaseError, OSError)
         self._shown = str(bucket).rstrip("/")
         if isinstance(bucket, str):
+            settings: Any = aws_settings(bucket)
+            client: Any = {"allow_http": True} if settings.pop("aws_allow_http", None) else None
             try:
-                bucket = from_url(bucket)
+                bucket = from_url(bucket, config=settings or None, client_options=client)
             except BaseError as error:
                 raise ConfigError(f"{self._shown} is no store: {_first_line(error)}") from error
         self._bucket: Any = bucket

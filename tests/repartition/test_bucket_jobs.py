@@ -19,6 +19,7 @@ from laminar.repartition.output_options import OutputOptions
 from laminar.repartition.sources import find_sources, locate
 from laminar.repartition.spec import JobSpec
 from laminar.storage.bucket import open_bucket
+from laminar.storage.opening import open_store
 from tests.repartition.test_recovery import Killer
 from tests.storage import azurite, moto_server
 from tests.wiring import TEST_LIMIT_S
@@ -95,9 +96,38 @@ async def test_from_a_bucket_to_a_bucket_with_a_busy_service(service, lake, orde
     check(lake, orders, multiset)
 
 
+def test_objects_are_read_whatever_their_names(service, lake):
+    names = sorted(["a%41", "aA", "a b", "a+b", "a#1", "a?b", "ü", "h=10%3A00/a"])
+    for name in names:
+        key = f"{lake.removeprefix('s3://lake/')}/öd d/{name}.csv"
+        service.client.put_object(Bucket="lake", Key=key, Body=name.encode())
+    found = [locate(file.name) for file in find_sources([f"{lake}/öd d"])]
+    assert [within.open_input_file(path).read().decode() for within, path in found] == names
+
+
+@pytest.mark.parametrize("table", [False, pytest.param(True, marks=pytest.mark.nightly)])
+def test_folders_of_values_are_read_as_they_were_written(lake, multiset, tmp_path, table):
+    rows = pa.table({"id": range(4), "c": ["a/b", "a%2Fb", "ü x", "10:00"]})
+    options = {"by": "id", "workers": 1, "partitions": 1}
+    delta = f"delta:{lake}/t" if table else None
+    laminar.run_shuffle(rows, out=f"{lake}/t/1", partition_by="c", table=delta, **options)
+    laminar.run_shuffle(f"{lake}/t", out=tmp_path / "back", **options)
+    assert multiset((tmp_path / "back").iterdir()) == multiset(rows)
+
+
+def test_inputs_and_checkpoints_are_at_the_endpoint_of_the_profile(
+    service, lake, monkeypatch, tmp_path
+):
+    (tmp_path / "config").write_text(f"[profile p]\nendpoint_url = {service.url}\n")
+    monkeypatch.delenv("AWS_ENDPOINT_URL")
+    monkeypatch.setenv("AWS_CONFIG_FILE", str(tmp_path / "config"))
+    monkeypatch.setenv("AWS_PROFILE", "p")
+    assert len(find_sources([f"{lake}/in"])) == len(open_store(f"{lake}/in").names()) == 2
+
+
 async def test_a_delta_table_in_a_bucket(lake, orders, multiset, monkeypatch):
-    monkeypatch.setenv("AWS_ALLOW_HTTP", "true")
     await run_job(spec(lake, writing=OutputOptions(table=f"delta:{lake}")))
+    monkeypatch.setenv("AWS_ALLOW_HTTP", "true")
     assert multiset(pa.table(DeltaTable(lake).scan())) == multiset(orders)
     assert len(find_sources([lake])) == len(DeltaTable(lake).file_uris()) == 5
     with pytest.raises(OutputError, match="is not replaced: it holds '_IN_A_TABLE'"):
