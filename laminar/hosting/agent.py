@@ -16,7 +16,7 @@ from typing import Final
 import anyio
 from anyio.abc import Process, TaskGroup
 
-from laminar.bus.bus import Bus
+from laminar.bus.bus import Bus, Dial
 from laminar.bus.subscription import Subscription
 from laminar.errors import PeerLostError, PeerUnreachableError, WorkerError
 from laminar.hosting.conversation import JOB, TOPIC, Conversation, bus_config
@@ -39,7 +39,9 @@ from laminar.model import Incarnation, NodeId
 from laminar.net.address import format_addr
 from laminar.net.udp import source_host
 from laminar.security.keyring import Keyring
-from laminar.wire.dialler import Dialler
+from laminar.wire.dial_budget import DialBudget
+from laminar.wire.dialler import Dialled, Dialler
+from laminar.wire.messages import Purpose
 
 REACH_S: Final = 10.0
 """The job's process has to answer a new agent within this time."""
@@ -78,8 +80,8 @@ async def serve(ticket: Ticket) -> None:
     """
     local, config = NodeId(ticket.agent), bus_config(ticket.key)
     life = Incarnation(time.time_ns())
-    dialler = Dialler(local, life, config, Keyring(config.keys), None)
-    async with Bus(local, life, dialler.dial, secrets.SystemRandom(), config) as bus:
+    dial = _to_one_process(Dialler(local, life, config, Keyring(config.keys), None).dial)
+    async with Bus(local, life, dial, secrets.SystemRandom(), config) as bus:
         packets = bus.subscribe(TOPIC)
         bus.join(JOB, ticket.address)
         await _reach(bus)
@@ -93,6 +95,23 @@ async def serve(ticket: Ticket) -> None:
             tasks.cancel_scope.cancel()
         if not released:
             raise PeerLostError(f"{platform.node()} has lost the job's process", peer=JOB)
+
+
+def _to_one_process(dial: Dial) -> Dial:
+    """Connect only to the process that answers first.
+
+    One that replaces it at its address knows nothing of the conversation, or of the worker.
+    """
+    first: dict[NodeId, Incarnation] = {}
+
+    async def checked(peer: NodeId, addr: str, purpose: Purpose, budget: DialBudget) -> Dialled:
+        dialled = await dial(peer, addr, purpose, budget)
+        if first.setdefault(peer, dialled.incarnation) != dialled.incarnation:
+            dialled.stream.close()
+            raise PeerLostError(f"another process answers at {addr} now", peer=peer)
+        return dialled
+
+    return checked
 
 
 async def _reach(bus: Bus) -> None:

@@ -161,6 +161,21 @@ async def test_a_connection_that_breaks_costs_nothing(module):
         assert broken
 
 
+@limited
+async def test_an_agent_does_not_go_on_with_the_next_job_process_at_the_same_address(module):
+    name = module("import sys; sys.stdin.read()")
+    cluster = ProcessCluster(
+        1, f"from laminar.hosting import agent\nagent.ALONE_MAX_S = 1{PROGRAM}"
+    )
+    async with RemoteHost(cluster) as host, started(host, name) as process:
+        await eventually(lambda: process.pid)
+        host._bus._incarnation += 1
+        for connection in host._bus._connections.values():
+            connection.abort()
+        _, end = await follow(process)
+        assert "has lost the job's process" in end
+
+
 JOB = """
 import anyio
 from laminar.hosting.remote import RemoteHost
