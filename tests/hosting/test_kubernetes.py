@@ -8,13 +8,16 @@ from contextlib import ExitStack
 from pathlib import Path
 
 import duckdb
+import psutil
 import pyarrow as pa
 import pyarrow.parquet as pq
 import pytest
 
 from laminar.cli.main import main
 from laminar.hosting.kubernetes import API_HOST, INDEX
-from tests.hosting.clusters import missing
+from laminar.repartition.naming import MANIFEST
+from tests.flow.killing import JOB, KilledJob
+from tests.hosting.clusters import kill_all, missing, wait_for
 from tests.hosts import lan
 from tests.hosts.processes import SOURCES
 from tests.wiring import TEST_LIMIT_S
@@ -77,39 +80,104 @@ def test_what_pods_cannot_run_is_refused(arguments, why, capsys):
     assert why in printed.err
 
 
+@pytest.fixture
+def pods(manifest, tmp_path):
+    """Applies the manifest of a command for two pods; what that returns starts one by its index.
+
+    They are processes on hosts of their own, whose names are those of the pods.
+    """
+
+    def apply(*command):
+        secret, _, job = manifest(
+            "--name=lan", f"--volume=lake:{tmp_path}", *command, "--workers=2"
+        )
+        laminar = (sys.executable, "-m", "laminar.cli")
+        container = job["spec"]["template"]["spec"]["containers"][0]
+        keys = tmp_path / "secret"
+        keys.write_text(secret["stringData"]["keys"])
+        keys.chmod(0o400)
+        environment = {each["name"]: str(keys) for each in container["env"]}
+        environment |= {API_HOST: hosts.ip("lan-1"), "PYTHONPATH": SOURCES}
+
+        def start(index):
+            pod = subprocess.Popen(
+                [*hosts.inside(f"lan-{index}"), *laminar, *container["command"][1:]],
+                env={**os.environ, **environment, INDEX: str(index)},
+                stderr=subprocess.PIPE,
+                stdout=subprocess.PIPE,
+                text=True,
+            )
+            stack.enter_context(pod)
+            stack.callback(kill_all, psutil.Process(pod.pid))
+            return pod
+
+        return start
+
+    with lan.Lan("lan-0", "lan-1") as hosts, ExitStack() as stack:
+        yield apply
+
+
+def finish(*pods):
+    """All that they print."""
+    output = ""
+    for pod in pods:
+        output += "".join(pod.communicate(timeout=3 * TEST_LIMIT_S))
+        assert pod.returncode == 0, output
+    return output
+
+
+def shuffle_of(folder, rows):
+    """Write an input; the command that shuffles it."""
+    table = pa.table({"id": pa.array(range(rows)), "text": pa.repeat("some text", rows)})
+    pq.write_table(table, folder / "in.parquet", row_group_size=5_000)
+    return ["shuffle", f"{folder}/in.parquet", "--by=id", f"--out={folder}/out"]
+
+
+def check_output(folder, rows):
+    query = f"select count(*), count(distinct id), max(id) + 1 from '{folder}/out/*.parquet'"
+    assert duckdb.sql(query).fetchall() == [(rows, rows, rows)]
+
+
 @lan.missing
 @missing("kubernetes")
-def test_pods_do_the_job(manifest, tmp_path):
-    """As processes on hosts of their own, whose names are those of the pods."""
-    rows = pa.table({"id": pa.array(range(100_000)), "text": ["some text"] * 100_000})
-    pq.write_table(rows, tmp_path / "in.parquet", row_group_size=5_000)
-    shuffle = ["shuffle", f"{tmp_path}/in.parquet", "--by=id", f"--out={tmp_path}/out"]
-    secret, _, job = manifest("--name=lan", f"--volume=lake:{tmp_path}", *shuffle, "--workers=2")
-    laminar = (sys.executable, "-m", "laminar.cli")
-    container = job["spec"]["template"]["spec"]["containers"][0]
-    keys = tmp_path / "secret"
-    keys.write_text(secret["stringData"]["keys"])
-    keys.chmod(0o400)
-    environment = {each["name"]: str(keys) for each in container["env"]}
-    with lan.Lan("lan-0", "lan-1") as hosts, ExitStack() as stack:
-        environment |= {API_HOST: hosts.ip("lan-1"), "PYTHONPATH": SOURCES}
-        pods = [
-            stack.enter_context(
-                subprocess.Popen(
-                    [*hosts.inside(f"lan-{index}"), *laminar, *container["command"][1:]],
-                    env={**os.environ, **environment, INDEX: str(index)},
-                    stderr=subprocess.PIPE,
-                    stdout=subprocess.PIPE,
-                    text=True,
-                )
-            )
-            for index in (1, 0)
-        ]
-        for pod in pods:
-            printed, said = pod.communicate(timeout=TEST_LIMIT_S)
-            assert pod.returncode == 0, said
+def test_pods_do_the_job(pods, tmp_path):
+    start = pods(*shuffle_of(tmp_path, 100_000))
+    other = start(1)
+    printed = finish(start(0), other)
     assert "100,000 rows in 16 partitions" in printed
     assert "on the wire between 2 workers" in printed
-    found = f"select id from '{tmp_path}/out/*.parquet'"
-    wanted = f"select id from '{tmp_path}/in.parquet'"
-    assert duckdb.sql(f"{wanted} except all {found}").fetchall() == []
+    check_output(tmp_path, 100_000)
+
+
+@pytest.mark.nightly
+@pytest.mark.timeout(300)
+@lan.missing
+@missing("kubernetes")
+def test_the_next_first_pod_resumes_a_shuffle(pods, tmp_path):
+    start = pods(*shuffle_of(tmp_path, 5_000_000), "--save-every=0.05", "--memory-limit=64MiB")
+    other, first = start(1), start(0)
+    wait_for(lambda: list(tmp_path.glob(f".out.*/{MANIFEST}")))
+    kill_all(psutil.Process(first.pid))
+    first.wait()
+    assert "resumed: " in finish(start(0), other)
+    check_output(tmp_path, 5_000_000)
+
+
+@pytest.mark.nightly
+@pytest.mark.timeout(300)
+@lan.missing
+@missing("kubernetes")
+def test_pods_run_a_streaming_job_and_the_next_first_pod_resumes_it(pods, tmp_path, monkeypatch):
+    job = KilledJob(tmp_path, rows=100_000)
+    monkeypatch.setenv("KILLED_JOB", str(tmp_path))
+    start = pods("run", str(JOB), f"--store={tmp_path}/state", "--checkpoint-every=0.2")
+    with monkeypatch.context() as patch:
+        patch.setenv("KILLED_JOB_PAUSE_S", "0.5")  # the first pod 0 does not get to the end
+        start(1)
+        first = start(0)
+    published = wait_for(lambda: len(job.workers()) == 2 and {*tmp_path.glob("out/*.parquet")})
+    kill_all(psutil.Process(first.pid))
+    first.wait()
+    finish(start(0))  # Kubernetes ends the others then
+    assert published < {*tmp_path.glob("out/*.parquet")}
+    assert job.difference() == (0, 0)
