@@ -67,6 +67,8 @@ class Outcome:
         self.totals = {}
         """By node, once it is done."""
         self.saves = 0
+        self.may_begin = None
+        """An event, if sources are to wait for one."""
         self.may_end = anyio.Event()
         """Before it is set, no source ends."""
         self._changed = anyio.Event()
@@ -123,6 +125,8 @@ class Sums:
 
     async def read(self, epoch, rows):
         async with rows.source() as source:
+            if self.outcome.may_begin is not None:
+                await self.outcome.may_begin.wait()
             for split in self.share(epoch):
                 for first in range(epoch.positions.get(split, 0), self.rows, self.batch_rows):
                     until = min(self.rows, first + self.batch_rows)

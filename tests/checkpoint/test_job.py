@@ -1,5 +1,6 @@
 """Jobs over real nodes and sockets, the long ones on one event loop."""
 
+from collections import Counter
 from dataclasses import replace
 
 import anyio
@@ -10,11 +11,13 @@ from laminar.checkpoint.in_flight import exchanges_in
 from laminar.checkpoint.job import Job
 from laminar.checkpoint.log import StoreLog
 from laminar.checkpoint.metadata_log import MetadataLog
-from laminar.config import JobConfig, ShuffleConfig
+from laminar.config import GossipConfig, JobConfig, MetadataConfig, ShuffleConfig
+from laminar.consensus.replicated_log import ReplicatedLog
 from laminar.node.node import Node
 from laminar.storage.folder_store import FolderStore
 from tests.checkpoint.sums import Outcome, Sums, expected
 from tests.node.clusters import cluster, config_of
+from tests.wiring import eventually, limited
 
 QUICK = JobConfig(checkpoint_every_s=0.05)
 HURRIED = replace(QUICK, unaligned_after_s=0.01)
@@ -41,6 +44,38 @@ async def test_a_bounded_job_counts_every_row_and_finishes(tmp_path, voters):
                     job = Job(node, "sums", NAMES, store=store, config=QUICK, log=log)
                     tasks.start_soon(job.run, work)
     assert outcome.sum() == expected(200)
+
+
+@pytest.mark.nightly
+@limited
+async def test_without_a_quorum_rows_go_on_and_decisions_wait(tmp_path, monkeypatch, caplog):
+    store, outcome = FolderStore(tmp_path / "store"), Outcome()
+    outcome.may_begin = anyio.Event()
+    works, jobs = [Sums(name, outcome, rows=100) for name in NAMES], []
+    voters = cluster(
+        *NAMES,
+        voters=tuple(NAMES),
+        gossip=GossipConfig(),
+        metadata=MetadataConfig(request_timeout_s=1.0),
+        settings_of=lambda name: {"replica_folder": str(tmp_path / name)},
+    )
+    async with voters as nodes, anyio.create_task_group() as tasks:
+        for node, work in zip(nodes, works, strict=True):
+            log = MetadataLog(node.metadata, store, "sums")
+            jobs.append(Job(node, "sums", NAMES, store=store, config=QUICK, log=log))
+            tasks.start_soon(jobs[-1].run, work)
+        await eventually(lambda: any(job.checkpoint for job in jobs))
+        with monkeypatch.context() as patch:
+            patch.setattr(ReplicatedLog, "receive", lambda *message: None)
+            await eventually(lambda: not any(node.statistics().consensus.leads for node in nodes))
+            caplog.clear()
+            await eventually(lambda: "job sums waits" in caplog.text)
+            decided, totals = [job.checkpoint for job in jobs], expected(100)
+            outcome.may_begin.set()
+            await eventually(lambda: sum((work.totals for work in works), Counter()) == totals)
+            assert [job.checkpoint for job in jobs] == decided
+        outcome.may_end.set()
+    assert outcome.sum() == totals
 
 
 class Lives:
