@@ -16,6 +16,7 @@ from laminar.errors import (
     ConfigError,
     CorruptObjectError,
     JobTakenError,
+    NotDurableError,
     SchemaError,
     StoreError,
     WorkerError,
@@ -33,6 +34,19 @@ async def interrupted(cluster, saves=12):
         for name in NAMES:
             cluster.network.host(name).crash()
             cluster.scopes[name].cancel()
+
+
+def fail_one_fsync(cluster, which):
+    """Of an object with ``which`` in its name. A second attempt would succeed, as on Linux."""
+    create = cluster.store.create
+
+    def fail(name, data):
+        create(name, data)
+        if which in name and cluster.outcome.saves > 3:
+            cluster.store.create = create
+            raise NotDurableError(f"{name} may be lost")
+
+    cluster.store.create = fail
 
 
 @scenario
@@ -60,6 +74,21 @@ async def test_the_functions_own_exception_is_raised_there_and_named_elsewhere(c
     for name in ("a", "c"):
         assert isinstance(cluster.raised[name], WorkerError)
         assert "b: SchemaError: column total has changed" in str(cluster.raised[name])
+
+
+@scenario
+async def test_a_failed_fsync_of_state_ends_the_job(cluster):
+    fail_one_fsync(cluster, "/state/")
+    await cluster.run_all()
+    assert {type(error) for error in cluster.raised.values()} == {NotDurableError, WorkerError}
+    assert all("may be lost" in str(error) for error in cluster.raised.values())
+
+
+@scenario
+async def test_a_failed_fsync_of_a_record_ends_the_coordinator(cluster):
+    fail_one_fsync(cluster, "/log/")
+    await cluster.run("a", cluster.work("a"), nodes=["a"])
+    assert isinstance(cluster.raised["a"], NotDurableError)
 
 
 @scenario

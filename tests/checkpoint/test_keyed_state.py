@@ -420,3 +420,18 @@ def test_a_checkpoint_stores_what_has_changed():
     assert chunks[: len(whole)] == whole
     assert [chunk.rows for chunk in chunks[len(whole) :]] == [5, 995]
     assert sum(chunk.bytes for chunk in chunks[len(whole) :]) < 0.05 * whole[0].bytes
+
+
+def test_a_survivor_rolls_back_without_reading_the_store():
+    state, store = KeyedState(["k"]), FaultyStore(Random(1))
+    saved = pa.table({"k": [1, 2], "v": [10, 20]})
+    state.put(saved)
+    parts = [(state.capture().write(store, "job/1"), range(VNODES), VNODES)]
+    state.put(pa.table({"k": [2, 3], "v": [21, 30]}))
+    state.capture().write(store, "job/2")
+    state.delete(pa.table({"k": [1]}))
+    empty = FaultyStore(Random(1))
+    with pytest.raises(StoreError):
+        KeyedState(["k"]).restore(parts, empty)
+    state.restore(parts, empty)
+    assert state.rows().sort_by("k") == saved
