@@ -33,6 +33,17 @@ def test_rows_are_seen_once_they_are_committed(sink):
     assert pq.read_table(sink.path)["n"].to_pylist() == [1, 2, 3]
 
 
+def test_a_rename_that_a_crash_has_undone_is_done_again(sink):
+    transaction = sink.begin(1, "a-1")
+    transaction.write(rows(1, 2))
+    prepared = transaction.prepare()
+    sink.commit([prepared])
+    os.rename(f"{sink.path}/{prepared}.parquet", f"{sink.path}/.flow-{prepared}")
+    sink.abandon(2, [prepared])
+    sink.commit([prepared])
+    assert pq.read_table(sink.path)["n"].to_pylist() == [1, 2]
+
+
 def test_published_files_may_be_taken_away(sink):
     for number in (1, 2):
         transaction = sink.begin(1, f"a-{number}")
