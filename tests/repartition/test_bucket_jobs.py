@@ -4,6 +4,7 @@ import re
 import signal
 import subprocess
 import sys
+from math import inf
 
 import anyio
 import pyarrow as pa
@@ -46,7 +47,8 @@ def lake(service, monkeypatch, request, orders, write, tmp_path):
         file = write(rows, tmp_path / f"{number}.parquet", row_group_size=100)
         key = f"{place}/in/{number}/a.parquet"
         service.client.put_object(Bucket="lake", Key=key, Body=file.read_bytes())
-    return f"s3://lake/{place}"
+    yield f"s3://lake/{place}"
+    service.refuse(0, "")
 
 
 def spec(lake, **changes):
@@ -207,3 +209,56 @@ async def test_what_is_wrong_is_said_in_a_line(service, lake, monkeypatch):
     monkeypatch.setenv("AWS_ENDPOINT_URL", "http://127.0.0.1:1")
     with pytest.raises(InputError, match="no answer"):
         await run_job(spec(lake, out="out"))
+
+
+@pytest.mark.parametrize(
+    ("status", "code", "says"),
+    [
+        ("301 Moved Permanently", "PermanentRedirect", "another region. set AWS_REGION"),
+        ("400 Bad Request", "AuthorizationHeaderMalformed", "another region. set AWS_REGION"),
+        ("403 Forbidden", "AccessDenied", "access denied, or no credentials: set AWS_PROFILE"),
+    ],
+    ids=["moved", "other region", "denied"],
+)
+def test_a_refused_input_says_what_to_do(service, lake, status, code, says):
+    service.refuse(inf, "", (status, f"<Error><Code>{code}</Code></Error>".encode()))
+    for given in (f"{lake}/in", "s3://lake"):
+        with pytest.raises(InputError, match=f"^{given}: .*{says}.*$"):
+            find_sources([given])
+
+
+def test_an_input_in_a_missing_bucket_is_not_found(lake):
+    with pytest.raises(InputError, match=r"^s3://missing/in: not found$"):
+        find_sources(["s3://missing/in"])
+
+
+def run_command(lake):
+    command = [sys.executable, "-m", "laminar.cli", "shuffle", f"{lake}/in", "--by=id"]
+    command += [f"--out={lake}/out", "--partitions=1", "--workers=1", "--quiet"]
+    return subprocess.run(command, capture_output=True, text=True, timeout=300, check=False)
+
+
+@pytest.mark.nightly
+@pytest.mark.timeout(360)  # the pauses between attempts are up to two minutes together
+def test_an_output_that_is_throttled_without_end_fails_in_a_line(service, lake):
+    service.refuse(inf, "PUT .*partNumber")
+    done = run_command(lake)
+    assert done.returncode == 1
+    assert re.fullmatch(f"laminar: .*{lake}/out.*: the service is too busy\n", done.stderr)
+    assert outputs(service, lake) == uploads(service, lake) == []
+
+
+@pytest.mark.nightly
+def test_credentials_come_from_a_profile(service, lake, orders, multiset, monkeypatch, tmp_path):
+    file = tmp_path / "credentials"
+    file.write_text("[team]\naws_access_key_id = team-key\naws_secret_access_key = secret\n")
+    with monkeypatch.context() as patch:
+        patch.delenv("AWS_ACCESS_KEY_ID")
+        patch.delenv("AWS_SECRET_ACCESS_KEY")
+        patch.setenv("AWS_SHARED_CREDENTIALS_FILE", str(file))
+        patch.setenv("AWS_PROFILE", "team")
+        service.authorizations.clear()
+        done = run_command(lake)
+    assert done.returncode == 0, done.stderr
+    assert all("Credential=team-key/" in each for each in service.authorizations)
+    check(lake, orders, multiset)

@@ -42,6 +42,7 @@ class MotoServer:
         self._server.daemon_threads = True
         self._lock = threading.Lock()
         self.url = f"http://127.0.0.1:{self._server.server_port}"
+        self.authorizations = []
         self.refuse(0, "")
         self.hold("^$")
 
@@ -75,7 +76,7 @@ class MotoServer:
     def _serve(self, environ, respond):
         request = f"{environ['REQUEST_METHOD']} {environ['PATH_INFO']}?{environ['QUERY_STRING']}"
         with self._lock:
-            self.authorization = environ.get("HTTP_AUTHORIZATION")
+            self.authorizations.append(environ.get("HTTP_AUTHORIZATION", ""))
             refused = self.refusals > 0 and re.search(self._pattern, request) is not None
             self.refusals -= refused
         self._wait(request)

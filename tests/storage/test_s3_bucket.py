@@ -90,7 +90,7 @@ def test_google_takes_the_same_requests_with_its_own_token(service, monkeypatch)
     bucket = open_bucket(f"gs://lake/there?endpoint_override={service.url[7:]}&scheme=http")
     upload = bucket.begin("google")
     bucket.complete(upload, [bucket.send(upload, 1, io.BytesIO(b"content"))])
-    assert service.authorization == "Bearer a-token"
+    assert service.authorizations[-1] == "Bearer a-token"
     assert bucket.read("google") == b"content"
     bucket.delete(["google"])
     assert "google" not in bucket.names()
