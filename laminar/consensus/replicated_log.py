@@ -333,6 +333,12 @@ class ReplicatedLog:
             self._wake()
 
     def _restore(self, snapshot: Snapshot) -> None:
+        _log.info(
+            "%s loads a snapshot up to entry %d (%d bytes)",
+            self._lifecycle.id,
+            snapshot.index,
+            len(snapshot.state),
+        )
         self._machine.load(snapshot.state)
         self._applied = snapshot.index
         for index in [index for index in self._proposals if index <= snapshot.index]:

@@ -2,6 +2,7 @@
 
 import shutil
 from contextlib import asynccontextmanager, suppress
+from dataclasses import replace
 
 import anyio
 import pytest
@@ -49,8 +50,8 @@ async def until(condition):
 class Trio:
     """Three nodes, of which some run."""
 
-    def __init__(self, folder):
-        self.folder = folder
+    def __init__(self, folder, config=QUICK):
+        self.folder, self.config = folder, config
         self.logs, self.machines, self.errors = {}, {}, []
         self.cut = False
 
@@ -63,7 +64,7 @@ class Trio:
                 self.logs[peer].receive(name, data)
 
         log = ReplicatedLog(
-            name, self.folder / name, voters, machine, send, self.errors.append, QUICK
+            name, self.folder / name, voters, machine, send, self.errors.append, self.config
         )
         async with log:
             self.logs[name] = log
@@ -98,15 +99,19 @@ async def test_what_one_proposes_all_apply(tmp_path):
             await follower.propose(b"three")
 
 
-async def test_who_was_away_gets_what_was_compacted(tmp_path):
-    trio = Trio(tmp_path)
+async def test_who_was_away_gets_what_was_compacted(tmp_path, caplog):
+    caplog.set_level("INFO", replicated_log.__name__)
+    trio = Trio(tmp_path, replace(QUICK, entries_kept_max=1))
     async with trio.running("a"), trio.running("b"):
-        async with trio.running("c"):
+        async with trio.running("c") as log:
             await trio.propose(b"0")
+            await until(lambda: trio.machines["c"].texts)
         for number in range(1, 100):
             await trio.propose(b"%d " % number * 20)
         async with trio.running("c"):
             await until(lambda: trio.machines["c"].texts == trio.machines["a"].texts)
+    for step in ("has joined the cluster", "has the log up to entry", "loads a snapshot up to"):
+        assert f"{log.statistics(bool).replica} {step}" in caplog.text
 
 
 async def test_who_lost_its_disk_is_taken_in_again(tmp_path):
