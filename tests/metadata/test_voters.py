@@ -1,12 +1,13 @@
 """Who keeps the store: asked and changed while it is used."""
 
+import errno
 from contextlib import suppress
 
 import anyio
 import pytest
 
 from laminar.config import ConsensusConfig
-from laminar.errors import ConfigError
+from laminar.errors import ConfigError, NotDurableError
 from laminar.node.node import Node
 from tests.metadata.test_client import running
 from tests.node.clusters import config_of
@@ -69,3 +70,29 @@ async def test_another_node_leads_before_the_leader_stops(tmp_path):
             await eventually(lambda: b.bus.is_connected(c.id) and c.bus.is_connected(b.id))
             leaving.set()
             await eventually(lambda: b.statistics().consensus.leader in ("b", "c"))
+
+
+@limited
+async def test_a_stopped_voter_is_named_as_down(tmp_path):
+    def voter(name, *seeds):
+        return Node(config_of(name, *seeds, voters=tuple("abc"), replica_folder=tmp_path / name))
+
+    async with voter("a") as a, voter("b", a.local_addr):
+        async with voter("c", a.local_addr):
+            await joined(a)
+            await eventually(lambda: a.statistics().consensus.down == ())
+        await eventually(lambda: a.statistics().consensus.down == ("c",))
+
+
+@limited
+async def test_a_failed_fsync_ends_the_node(tmp_path, monkeypatch):
+    def fail(descriptor):
+        raise OSError(errno.EIO, "Input/output error")
+
+    async def vote():
+        async with running(tmp_path, "a") as (node,):
+            monkeypatch.setattr("laminar.storage.disk._synchronise", fail)
+            await node.metadata.commit({"k": b"1"})
+
+    with pytest.raises(NotDurableError, match="Input/output error"):
+        await vote()

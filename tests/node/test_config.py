@@ -2,7 +2,7 @@
 
 import pytest
 
-from laminar.config import EtcdConfig, GossipConfig, ShuffleConfig
+from laminar.config import EtcdConfig, GossipConfig, KubernetesConfig, ShuffleConfig
 from laminar.errors import ConfigError
 from laminar.node.config import NodeConfig
 
@@ -19,6 +19,9 @@ from laminar.node.config import NodeConfig
         ({"peers": {"b": "c"}}, "address"),
         ({"peers": {"b c": "h:1"}}, "printable"),
         ({"seeds": ("h:1",), "etcd": EtcdConfig()}, "seeds and etcd"),
+        ({"voters": ("b",), "etcd": EtcdConfig()}, "one authority .* `voters` and `etcd`"),
+        ({"voters": ("b",), "kubernetes": KubernetesConfig()}, "`voters` and `kubernetes`"),
+        ({"etcd": EtcdConfig(), "kubernetes": KubernetesConfig()}, "`etcd` and `kubernetes`"),
         ({"shuffle": ShuffleConfig(keepalive_interval_s=4.5)}, r"must be at least .* \(9\.0\)"),
         ({"keys_file": "k", "shuffle": ShuffleConfig(keys=(bytes(16),))}, "not from both"),
     ],
