@@ -150,6 +150,32 @@ def test_what_the_cluster_agrees_on(start, tmp_path):
         assert "has not asked to vote" in run("voters", "add", "w", *admin).stderr
 
 
+@pytest.mark.nightly
+def test_metadata_is_watched_while_a_voter_is_added_and_removed(start, tmp_path):
+    def voter(name, *arguments):
+        file = tmp_path / f"{name}.toml"
+        file.write_text(f'voters = ["v"]\nreplica_folder = "{name}"\n{SETTINGS}')
+        return start(name, "--config", file, *arguments)
+
+    with voter("v") as v, voter("w", "--seed", v.addr):
+        admin = "--admin", v.until("admin")["addr"]
+        line = command("metadata", "watch", "reports/", *admin)
+        with subprocess.Popen(line, stdout=subprocess.PIPE, text=True) as watch:
+            try:
+                run("metadata", "set", "reports/owner", "a", *admin)
+                assert watch.stdout.readline().endswith("  reports/owner = a\n")
+                for action, voters in (("add", ["v", "w"]), ("remove", ["v"])):
+                    while "has not asked" in (done := run("voters", action, "w", *admin)).stderr:
+                        pass
+                    assert (done.returncode, done.stderr) == (0, "")
+                    assert [row.split()[0] for row in done.stdout.splitlines()[1:]] == voters
+                revision = run("metadata", "delete", "reports/owner", *admin).stdout.split()[1]
+                assert watch.stdout.readline() == f"{revision}  reports/owner deleted\n"
+            finally:
+                watch.send_signal(signal.SIGINT)
+        assert watch.returncode == 130
+
+
 def test_watching_until_stopped(pair, start):
     a, _ = pair
     line = command("members", "--watch", "--json", "--admin", a.admin)
