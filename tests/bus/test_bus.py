@@ -1,7 +1,7 @@
 """The bus over simulated connections: whatever they do, at most once and in order."""
 
 import random
-from contextlib import suppress
+from contextlib import closing, suppress
 from itertools import permutations, product
 
 import anyio
@@ -10,14 +10,18 @@ from anyio.lowlevel import checkpoint
 
 from laminar.bus.bus import Bus
 from laminar.bus.connection import BusConnection, Ending
-from laminar.config import BusConfig, ShuffleConfig
+from laminar.config import BusConfig, GossipConfig, ShuffleConfig
 from laminar.errors import Backpressure, ConfigError, PeerUnreachableError
 from laminar.model import Incarnation, node_id
+from laminar.net.tcp import TcpNetwork
 from laminar.testing.faults import Faults
 from laminar.testing.simulation import simulate
 from laminar.wire.acceptor import Acceptor
+from laminar.wire.dial_budget import DialBudget
 from laminar.wire.dialler import Dialler
 from laminar.wire.messages import Purpose
+from tests.node.clusters import cluster
+from tests.wiring import TEST_LIMIT_S, limited
 
 SHUFFLE = ShuffleConfig(
     allow_unauthenticated=True,
@@ -121,7 +125,8 @@ def test_there_is_one_connection_a_pair_and_the_lower_id_dials_it():
     simulate(2, scenario)
 
 
-def test_a_connection_may_end_after_the_one_that_took_its_place(monkeypatch):
+@pytest.mark.parametrize("order", [(1, 2), (2, 1)], ids=["before", "after"])
+def test_a_connection_may_end_before_or_after_the_one_that_took_its_place(monkeypatch, order):
     ends = {}
 
     async def run(connection, decoder, frames):
@@ -135,10 +140,10 @@ def test_a_connection_may_end_after_the_one_that_took_its_place(monkeypatch):
             for _ in range(2):
                 tasks.start_soon(bus._serve, bus._install("a", None, life), None, life)
                 await anyio.sleep(1)
-            for generation in (2, 1):
+            for generation in order:
                 ends[generation].set()
                 await anyio.sleep(1)
-                assert not bus.is_connected("a")
+                assert bus.is_connected("a") == (not ends[2].is_set())
 
     monkeypatch.setattr(BusConnection, "run", run)
     monkeypatch.setattr(BusConnection, "abort", lambda connection: None)
@@ -167,6 +172,26 @@ def test_a_peer_that_takes_nothing_fills_its_own_queue_only():
             simulation.network.host("b").resume()
 
     simulate(3, scenario)
+
+
+@limited
+async def test_a_peer_that_never_reads_its_socket_delays_nobody_else():
+    patient = ShuffleConfig(keepalive_timeout_s=2 * TEST_LIMIT_S)
+    dialler = Dialler(node_id("a"), Incarnation(1), patient, None, TcpNetwork())
+    async with cluster("b", "c", shuffle=patient, gossip=GossipConfig()) as (b, c):
+        await b.bus.wait_connected("c")
+        received, refused_in_a_row = c.bus.subscribe("t"), 0
+        deaf = await dialler.dial(b.id, b.local_addr, Purpose.BUS, DialBudget(patient))
+        with closing(deaf.stream):
+            while refused_in_a_row < 200:  # the queue stays full only when the kernel's buffers are
+                try:
+                    b.bus.try_send("a", "t", bytes(100_000))
+                    refused_in_a_row = 0
+                except Backpressure:
+                    refused_in_a_row += 1
+                b.bus.try_send("c", "t", b"served")
+                assert await anext(received) == ("b", b"served")
+            assert b.bus.statistics().peers["a"].sent > 0
 
 
 def test_what_was_queued_for_a_lost_connection_does_not_go_over_the_next_one():
