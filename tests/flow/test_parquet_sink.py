@@ -45,6 +45,17 @@ def test_every_file_is_whole_when_it_is_synchronised(sink, monkeypatch):
         assert sizes[file.stat().st_ino] == file.stat().st_size
 
 
+def test_a_rename_that_a_crash_has_undone_is_done_again(sink):
+    transaction = sink.begin(1, "a-1")
+    transaction.write(rows(1, 2))
+    prepared = transaction.prepare()
+    sink.commit([prepared])
+    os.rename(f"{sink.path}/{prepared}.parquet", f"{sink.path}/.flow-{prepared}")
+    sink.abandon(2, [prepared])
+    sink.commit([prepared])
+    assert pq.read_table(sink.path)["n"].to_pylist() == [1, 2]
+
+
 def test_published_files_may_be_taken_away(sink):
     for number in (1, 2):
         transaction = sink.begin(1, f"a-{number}")
