@@ -222,8 +222,7 @@ class KeyedState:
         """The first ``count`` columns of the state in ``batch``, checked."""
         names = self.schema.names[:count] or self.by
         indices = [column_index(batch.schema, name) for name in names]
-        columns = [batch.column(index) for index in indices]
-        columns = [decoded(each) if _is_encoded(each.type) else each for each in columns]
+        columns = [kept_values(batch.column(index)) for index in indices]
         self._check_types(pa.schema(list(zip(names, (each.type for each in columns), strict=True))))
         return columns
 
@@ -324,6 +323,11 @@ def kept_type(kind: Any) -> pa.DataType:
     """The type that a column of ``kind`` has in state: that of its values."""
     value_type: pa.DataType = kind.value_type if _is_encoded(kind) else kind
     return value_type
+
+
+def kept_values(column: pa.Array[Any]) -> pa.Array[Any]:
+    """``column`` with its :func:`kept_type`."""
+    return decoded(column) if _is_encoded(column.type) else column
 
 
 def _is_encoded(kind: pa.DataType) -> bool:

@@ -14,6 +14,7 @@ import numpy.typing as npt
 import pyarrow as pa
 import pyarrow.compute as pyarrow_compute
 
+from laminar.checkpoint.keyed_state import kept_values
 from laminar.errors import ConfigError
 from laminar.flow.fold_operators import Keep
 from laminar.flow.stream import Join
@@ -60,7 +61,7 @@ class Joining:
 
     def process(self, side: int, batch: pa.RecordBatch) -> Iterator[pa.RecordBatch]:
         """See :class:`~laminar.flow.fold_operators.Operator`."""
-        batch = self._on_time(side, batch)
+        batch = self._on_time(side, self._as_kept(batch))
         own, other = self._sides[side], self._sides[1 - side]
         for indices, found in other.partners(batch):
             pair = (batch.take(_array(indices)), found)
@@ -81,6 +82,12 @@ class Joining:
                 for side in self._sides:
                     side.evict(limit)
         yield from ()
+
+    def _as_kept(self, batch: pa.RecordBatch) -> pa.RecordBatch:
+        """The columns as they come out of the state: either row of a pair may be from there."""
+        by = self._join.by
+        names = [*by, *(name for name in batch.schema.names if name not in by)]
+        return pa.record_batch([kept_values(batch[name]) for name in names], names)
 
     def _on_time(self, side: int, batch: pa.RecordBatch) -> pa.RecordBatch:
         """The rows that can have partners: with a key, and not late."""

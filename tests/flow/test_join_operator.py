@@ -86,3 +86,11 @@ def test_a_column_that_the_join_needs_itself_is_refused():
     job = SOURCE.key_by("user").join(SOURCE.key_by("user")).write(SINK)
     with pytest.raises(ConfigError, match="rename that one"):
         outputs(job, [(0, pa.record_batch({"user": [1], "#": [1]}))])
+
+
+def test_pairs_have_the_same_columns_whichever_side_came_first():
+    operator, _ = operator_with_state(SOURCE.key_by("user").join(SOURCE.key_by("user")).write(SINK))
+    kind = pa.array(["x"]).dictionary_encode()
+    row = pa.record_batch({"kind": kind, "user": kind})
+    made = [batch.schema for side in (0, 1, 0) for batch in operator.process(side, row)]
+    assert made == [pa.schema(dict.fromkeys(["user", "kind", "kind_right"], pa.string()))] * 2
