@@ -18,6 +18,7 @@ import pyarrow as pa
 from laminar.checkpoint.snapshot import Json
 from laminar.errors import ConfigError, InputError
 from laminar.flow.sources import Item, Source
+from laminar.repartition.file_facts import FileFacts
 from laminar.repartition.footers import inspect
 from laminar.repartition.location import is_uri
 from laminar.repartition.memory_budget import Budget, divide
@@ -25,7 +26,7 @@ from laminar.repartition.plan import Split
 from laminar.repartition.planning import split_of, unify
 from laminar.repartition.readers import Reader
 from laminar.repartition.schema_union import common_schema
-from laminar.repartition.sources import SourceFile, find_sources
+from laminar.repartition.sources import Kinds, SourceFile, find_sources, has_content, walk
 
 LANES: Final = 64
 """Pieces are dealt out to so many splits, so that positions stay few, whatever the input."""
@@ -104,40 +105,42 @@ class Folder:
         A position is the files that were read and are still there, and how far another one was:
         move files away that are done, and they are forgotten.
         """
-        done = {lane: set((at or {}).get("done", ())) for lane, at in positions.items()}
+        done = {lane: dict((at or {}).get("done", {})) for lane, at in positions.items()}
         begun = {at["file"]: at for at in positions.values() if at and "file" in at}
         while True:
             files = self._files()
             for name in begun.keys() - files.keys():
                 raise InputError(f"{self.path}/{name}: moved away before it was read whole")
             fresh = False
-            for name, file in files.items():
+            for name in dict.fromkeys([*begun, *files]):  # a position has room for one begun file
                 lane = lane_of(name)
-                if lane in done and name not in done[lane]:
-                    fresh = True
-                    done[lane] &= files.keys()
-                    before = sorted(done[lane])
-                    for at, batch in self._read(file, begun.pop(name, None)):
-                        rest = {"done": [*before, name]} if at is None else {"done": before, **at}
-                        yield lane, rest, batch
-                    done[lane].add(name)
+                if lane not in done or _is_read(files[name], done[lane].get(name)):
+                    continue
+                fresh = True
+                (fact,) = unify([inspect(files[name])])
+                before = {one: of for one, of in done[lane].items() if one in files and one != name}
+                done[lane] = {**before, name: fact.fingerprint}
+                for at, batch in self._read(fact, begun.pop(name, None)):
+                    rest = {"done": done[lane]} if at is None else {**at, "done": before}
+                    yield lane, rest, batch
             if not fresh:
                 yield None
 
     def _files(self) -> dict[str, SourceFile]:
         """The files in the folder by their names in it, oldest first."""
-        try:
-            found = find_sources([self.path])
-        except InputError:
-            if os.path.isdir(self.path):  # there is none yet
-                return {}
-            raise
-        found.sort(key=lambda file: (os.stat(file.name).st_mtime_ns, file.name))
-        return {os.path.relpath(file.name, self.path): file for file in found}
+        while True:
+            try:
+                found = list(walk(self.path, Kinds()))
+                found.sort(key=lambda file: (os.stat(file.name).st_mtime_ns, file.name))
+                return {os.path.relpath(file.name, self.path): file for file in found}
+            except (InputError, FileNotFoundError) as error:
+                missed = getattr(error.__cause__ or error, "filename", self.path)
+                if missed == self.path or os.path.lexists(missed):  # else it was moved meanwhile
+                    raise
 
-    def _read(self, file: SourceFile, begun: Json) -> Iterator[tuple[Json, pa.RecordBatch]]:
+    def _read(self, fact: FileFacts, begun: Json) -> Iterator[tuple[Json, pa.RecordBatch]]:
         """The rows behind a position within the file, with the next ones; None is the end."""
-        (fact,) = unify([inspect(file)])
+        file = fact.source
         check_columns(self.columns, fact.schema, file.name)
         name = os.path.relpath(file.name, self.path)
         at = begun or {"file": name, "of": fact.fingerprint, "piece": 0, "rows": 0}
@@ -206,6 +209,14 @@ def check_columns(columns: Sequence[str] | None, schema: pa.Schema, name: str) -
 def lane_of(name: str) -> str:
     """The split that reads the file of this name."""
     return str(zlib.crc32(name.encode()) % LANES)
+
+
+def _is_read(file: SourceFile, fingerprint: str | None) -> bool:
+    """Whether ``file`` is the one of its name that was read, which had that ``fingerprint``."""
+    try:
+        return fingerprint is not None and has_content(file.name, fingerprint)
+    except FileNotFoundError:  # moved away since the folder was listed
+        return True
 
 
 def _absolute(given: str) -> str:

@@ -142,6 +142,15 @@ def fingerprint(name: str) -> str:
     return f"{size} {info.mtime_ns} {inode} {tail}"
 
 
+def has_content(path: str, known: str) -> bool:
+    """Whether a local file is that of the fingerprint ``known``, maybe touched or copied since."""
+    size, mtime_ns, _, tail = known.split()
+    status = os.stat(path)
+    if status.st_size != int(size):
+        return False
+    return status.st_mtime_ns == int(mtime_ns) or fingerprint(path).endswith(tail)
+
+
 class Kinds:
     """Tells the formats of files by their names, and remembers those of unknown kinds."""
 
@@ -248,12 +257,12 @@ def _expand_local(given: str, kinds: Kinds) -> Iterator[SourceFile]:
             raise InputError(f"{error.filename}: {reason(error)}") from error
         for match in matches:
             if os.path.isdir(match):
-                yield from _walk(match, kinds)
+                yield from walk(match, kinds)
             elif kinds.knows(match):
                 yield _named_file(match, match, _local_size(match), kinds)
         return
     if os.path.isdir(given):
-        yield from _walk(given, kinds)
+        yield from walk(given, kinds)
         return
     yield _named_file(given, given, _local_size(given), kinds)
 
@@ -272,7 +281,9 @@ def _is_iceberg_metadata(folder: str, name: str) -> bool:
     return name.endswith(ICEBERG_METADATA) and os.path.basename(folder) == "metadata"
 
 
-def _walk(folder: str, kinds: Kinds) -> Iterator[SourceFile]:
+def walk(folder: str, kinds: Kinds) -> Iterator[SourceFile]:
+    """The files in a local folder and below it, but for hidden ones; there may be none."""
+
     def refuse(error: OSError) -> None:
         raise InputError(f"{error.filename}: {reason(error)}") from error
 

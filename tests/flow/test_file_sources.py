@@ -103,7 +103,7 @@ def test_files_that_were_moved_away_are_forgotten_unless_they_were_not_done(fold
     assert next(reading) is None
     name = next(name for i in itertools.count() if lane_of(name := f"{i}.x.parquet") == items[0][0])
     add(folder, name, range(10))
-    assert next(reading)[1] == {"done": [name]}
+    assert list(next(reading)[1]["done"]) == [name]
 
 
 def test_a_file_that_changed_since_the_checkpoint_is_refused(folder):
@@ -112,3 +112,36 @@ def test_a_file_that_changed_since_the_checkpoint_is_refused(folder):
     add(folder, "0.parquet", range(5000, 6000))
     with pytest.raises(InputError, match="changed since the last checkpoint"):
         list(itertools.islice(source.read(whole(source) | {first[0]: first[1]}), 9))
+
+
+def test_another_file_of_an_old_name_is_read_and_one_that_was_only_touched_is_not(folder):
+    source, _ = flow.folder(folder).planned()
+    reading = source.read(whole(source))
+    done = whole(source) | {split: at for split, at, _ in itertools.takewhile(bool, reading)}
+    os.utime(folder / "1.parquet", (1, 1))
+    add(folder, "0.parquet", range(5000, 6000))
+    for each in (reading, source.read(done)):
+        assert numbers(itertools.takewhile(bool, each)) == list(range(5000, 6000))
+
+
+def test_a_half_read_file_comes_before_an_older_one_that_would_take_its_position(folder):
+    source, _ = flow.folder(folder).planned()
+    lane, at, _ = next(source.read(whole(source)))
+    name = next(name for i in itertools.count() if lane_of(name := f"{i}.x.parquet") == lane)
+    add(folder, name, range(10))
+    os.utime(folder / name, (1, 1))
+    assert numbers([next(source.read({lane: at}))]) == list(range(300, 600))
+
+
+@pytest.mark.parametrize("looks", [1, 2])
+def test_a_file_may_be_moved_away_while_the_folder_is_listed(folder, monkeypatch, looks):
+    source, _ = flow.folder(folder).planned()
+    stat, counted = os.stat, itertools.count(1)
+
+    def move_away(path, **options):
+        if str(path).endswith("0.parquet") and next(counted) == looks:
+            os.unlink(path)
+        return stat(path, **options)
+
+    monkeypatch.setattr(os, "stat", move_away)
+    assert len(numbers(itertools.takewhile(bool, source.read(whole(source))))) == 2000
