@@ -10,15 +10,16 @@ from dataclasses import replace
 from functools import partial
 from itertools import zip_longest
 from pathlib import Path
-from typing import Final, TypeVar
+from typing import Final, TypedDict, TypeVar
 
 import anyio
+import msgspec
 
 from laminar.checkpoint.history import read_history
 from laminar.checkpoint.log import StoreLog
 from laminar.checkpoint.snapshot import Json
 from laminar.config import WORKERS_MAX, JobConfig
-from laminar.errors import ConfigError, InputError
+from laminar.errors import ConfigError, CorruptObjectError, InputError
 from laminar.flow.execution_plan import Plan, describe, make_plan
 from laminar.flow.failover import LoadedHost, Outcome, run_in_turn
 from laminar.flow.progress_display import Terminal, outcome
@@ -34,9 +35,17 @@ from laminar.repartition.worker import root_cause
 from laminar.storage.opening import open_store
 from laminar.storage.store import Store, check_name
 
-FORMAT: Final = 1
+FORMAT: Final = 2
 
 _T = TypeVar("_T")
+
+
+class _Facts(TypedDict):
+    """What has to stay the same for a job to go on from a checkpoint."""
+
+    format: int
+    steps: list[str]
+    inputs: dict[str, Json]
 
 
 def run(
@@ -160,15 +169,20 @@ def prepared(plan: Plan, store: Store, name: str, *, resuming: bool) -> Plan:
     return planned
 
 
-def _compare(store: Store, name: str, facts: dict[str, Json], resuming: bool) -> None:
+def _compare(store: Store, name: str, facts: _Facts, resuming: bool) -> None:
     """Raise unless ``facts`` are those of the checkpoint; without one, remember them."""
     record = f"{name}/plan"
     if not resuming:
         store.delete(record)  # of a run that never got to a checkpoint
         store.create(record, json.dumps(facts).encode())
         return
-    known = json.loads(store.read(record).to_pybytes())
     anew = "run it under another name, or with another store, to begin anew"
+    try:
+        known = msgspec.json.decode(store.read(record).to_pybytes(), type=_Facts)
+    except msgspec.MsgspecError as error:
+        raise CorruptObjectError(
+            f"{store}/{record} is truncated or was altered: restore it, or {anew}"
+        ) from error
     if known["format"] != facts["format"]:
         raise ConfigError(f"the checkpoints of {name!r} are of another version of Laminar: {anew}")
     for number, (before, now) in enumerate(zip_longest(known["steps"], facts["steps"])):

@@ -39,7 +39,7 @@ class Sink(Protocol):
         """
 
     def begin(self, epoch: int, name: str) -> Transaction:
-        """Begin a transaction. No other one of the job has this ``name``, not even a failed one."""
+        """Begin a transaction. No other one, of any job, has this ``name``, failed or not."""
 
     def commit(self, prepared: Sequence[Json]) -> None:
         """Publish transactions. Again and again, if need be: only the first time counts.

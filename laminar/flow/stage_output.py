@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import secrets
 from collections import Counter
 from collections.abc import Iterator, Sequence
 from typing import Protocol
@@ -68,6 +69,8 @@ class ToSink:
         self._epoch = epoch
         self._node = node
         self._counts = counts
+        self._writer = f"{node}-{secrets.token_hex(6)}"
+        """Workers of other runs and jobs have the same names, and a sink may remember theirs."""
         self._begun = 0
         self._transaction = self._begin()
         self._transactions = epoch.sink(name, self._commit)
@@ -94,7 +97,7 @@ class ToSink:
 
     def _begin(self) -> Transaction:
         self._begun += 1
-        return self._sink.begin(self._epoch.number, f"{self._node}-{self._begun:06}")
+        return self._sink.begin(self._epoch.number, f"{self._writer}-{self._begun:06}")
 
     def clean(self) -> None:
         """Remove what earlier epochs have left and nobody will commit. Blocks."""

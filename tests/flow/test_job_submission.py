@@ -16,7 +16,7 @@ import pyarrow.parquet as pq
 import pytest
 
 from laminar import flow
-from laminar.errors import ConfigError, InputError, JobError, OutputError
+from laminar.errors import ConfigError, CorruptObjectError, InputError, JobError, OutputError
 from laminar.flow.execution_plan import make_plan
 from laminar.flow.job_submission import _in_loop, prepared
 from laminar.storage.folder_store import FolderStore
@@ -74,6 +74,14 @@ def test_a_job_goes_on_as_it_was(numbers):
     prepare(numbers, counting(numbers), resuming=True)
     with pytest.raises(ConfigError, match=r"other steps than its checkpoint.*count=count"):
         prepare(numbers, counting(numbers, sum=("n", "sum")), resuming=True)
+
+
+@pytest.mark.parametrize("content", [b"", b"[]", b'{"format": 2}'])
+def test_a_damaged_plan_is_named(numbers, content):
+    prepare(numbers, counting(numbers), resuming=False)
+    (numbers / "state/job/plan").write_bytes(content)
+    with pytest.raises(CorruptObjectError, match="state/job/plan is truncated or was altered"):
+        prepare(numbers, counting(numbers), resuming=True)
 
 
 def test_changed_inputs_are_named(numbers):
@@ -134,7 +142,7 @@ class Table:
         return self
 
     def begin(self, epoch, name):
-        return Rows(f"{epoch}-{name}")
+        return Rows(name)
 
     def commit(self, prepared):
         with closing(sqlite3.connect(self.path, timeout=30)) as database, database:
@@ -157,12 +165,13 @@ class Rows:
         return [self.name, self.rows] if self.rows else None
 
 
-def test_a_database_takes_the_rows_once(numbers):
+def test_a_database_takes_the_rows_of_each_job_once(numbers):
     cloudpickle.register_pickle_by_value(sys.modules[__name__])
     source = flow.files(numbers / "in")
     keyed = flow.read(source).key_by("n").at_end()
     job = keyed.aggregate(count="count").write(Table(numbers / "db"))
-    flow.run(job, workers=2, store=numbers / "state", on_event=print)
+    for store in ("state", "anew"):  # no transaction is taken for one of the job before
+        flow.run(job, workers=2, store=numbers / store, on_event=print)
     with closing(sqlite3.connect(numbers / "db")) as database:
         found = database.execute("select count(*), sum(count) from numbers").fetchall()
-    assert found == [(100, 20_000)]
+    assert found == [(2 * 100, 2 * 20_000)]
