@@ -58,7 +58,12 @@ class Aggregates:
         for name, _, function in self.columns:
             kind = fresh[name].type
             one, other = (values.cast(_merged_as(kind)) for values in (before[name], fresh[name]))
-            merged = _MERGE[function](one, other).cast(kind)
+            try:
+                merged = _MERGE[function](one, other).cast(kind)
+            except pa.ArrowInvalid as error:
+                raise InputError(
+                    f"{name!r} does not fit {kind} any more: give its column a wider type first"
+                ) from error
             fresh = fresh.set_column(fresh.schema.get_field_index(name), name, merged)
         state.put(fresh)
         return fresh

@@ -68,8 +68,8 @@ class ParquetFolder:
             except FileNotFoundError:
                 if not shown.exists() and _published(mark) < number:
                     raise OutputError(
-                        f"{hidden} is gone, which has rows of a committed checkpoint: somebody "
-                        "deleted it, and the output lacks them"
+                        f"{hidden} is gone, which has rows of a committed checkpoint: the "
+                        "output lacks them. Was it deleted, or did the job write to another folder?"
                     ) from None
             except OSError as error:
                 raise OutputError(f"cannot publish {shown}: {error.strerror}") from error
@@ -95,9 +95,16 @@ class ParquetFile:
         self._file: Any = None
         self._held: list[pa.RecordBatch] = []
         self._rows = 0
+        self._schema: pa.Schema | None = None
 
     def write(self, batch: pa.RecordBatch) -> None:
         """See :class:`~laminar.flow.sinks.Transaction`. Rows are gathered into row groups."""
+        self._schema = self._schema or batch.schema
+        if batch.schema != self._schema:
+            raise OutputError(
+                f"rows for {self._folder} had the columns {_columns(self._schema)}, and now have "
+                f"{_columns(batch.schema)}: have functions return the same for all batches"
+            )
         self._held.append(batch)
         self._rows += batch.num_rows
         if self._rows >= ROW_GROUP_ROWS:
@@ -136,6 +143,10 @@ class ParquetFile:
             self._writer.write_table(table)
         except OSError as error:
             raise OutputError(f"cannot write to {self._folder}: {error}") from error
+
+
+def _columns(schema: pa.Schema) -> str:
+    return ", ".join(f"{it.name} {it.type}{'' if it.nullable else ' not null'}" for it in schema)
 
 
 def mark_of(name: str) -> str:

@@ -82,6 +82,8 @@ def outcome(progress: Progress) -> str:
     seconds = progress.seconds
     speed = progress.rows_read / seconds if seconds else 0.0
     text = f"finished: {progress.rows_read:,} rows read, {progress.rows_written:,} written"
+    if progress.rows_late:
+        text += f", {progress.rows_late:,} too late to count"
     if progress.restarts:
         who = "a worker was" if progress.restarts == 1 else f"{progress.restarts} workers were"
         text += f", with what was done again when {who} replaced"

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import dis
+import inspect
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Protocol, TypeAlias, runtime_checkable
@@ -63,6 +65,7 @@ class Batches:
 
     def planned(self) -> tuple[Source, Json]:
         """See :class:`Source`."""
+        _check_uses_start(self.function)
         return self, self.split_count
 
     def splits(self) -> Sequence[str]:
@@ -85,6 +88,22 @@ class Batches:
         made = self.function(*arguments)
         for number, data in enumerate(made, start + 1):
             yield split, number, single_batch(data)  # one, as there is one position behind it
+
+
+def _check_uses_start(function: object) -> None:
+    """Refuse a function that never looks where to begin; the first failure would repeat rows.
+
+    Its code is asked, as calling it on trial could block, or take rows from a queue.
+    """
+    if not inspect.isfunction(function) or not function.__code__.co_argcount:
+        return
+    start = function.__code__.co_varnames[0]
+    operands = [step.argval for step in dis.get_instructions(function)]
+    if not any(start in (each if isinstance(each, tuple) else [each]) for each in operands):
+        raise ConfigError(
+            f"{function.__name__} does not use `{start}`, so it cannot be read again after a "
+            "failure: have it yield the batches from that number on"
+        )
 
 
 def batches(function: Callable[..., Iterator[ArrowData]], *, splits: int = 1) -> Source:

@@ -174,6 +174,7 @@ class Stream:
 
     def write(self, sink: Sink) -> Job:
         """Write the rows, each exactly once, and complete the job."""
+        _check_sink(sink)
         return Job(Step(Write(sink), (self.step,)))
 
     def _then(self, operation: Operation) -> Stream:
@@ -205,6 +206,8 @@ class KeyedStream:
         Behind another window, rows that are keyed by ``window`` have their span: leave ``length``
         out.
         """
+        if late is not None:
+            _check_sink(late)
         if self.stream.time is None:
             raise ConfigError("a window needs times: say .event_time(column) before .key_by")
         if (length is None) != (WINDOW in self.columns):
@@ -250,8 +253,8 @@ class KeyedStream:
         """Pair the rows of both streams that have equal keys; an inner join.
 
         With ``within``, only rows that happened at most so far apart: state is dropped as time goes
-        on. Without it, all rows are kept. Columns of ``other`` whose names are taken get the
-        suffix ``_right``.
+        on. Without it, all rows are kept. Pairs have the keys first; columns of ``other`` whose
+        names are taken get the suffix ``_right``.
         """
         if self.columns != other.columns:
             mine, others = ", ".join(self.columns), ", ".join(other.columns)
@@ -297,6 +300,14 @@ def read(source: Source) -> Stream:
             "flow.folder(…), or flow.batches(function) with a function that begins anywhere"
         )
     return Stream(Step(Read(source)))
+
+
+def _check_sink(sink: object) -> None:
+    if not isinstance(sink, Sink):
+        raise ConfigError(
+            f"{type(sink).__name__} is no sink: give flow.parquet(…), or an object with kind, "
+            "planned, begin, commit and abandon, as help(flow.Sink) describes them"
+        )
 
 
 def _is_keyed(step: Step) -> bool:

@@ -61,6 +61,8 @@ def main() -> NoReturn:
     """The entry point."""
     pa.set_cpu_count(1)
     logging.getLogger("laminar.node").setLevel(logging.ERROR)  # the supervisor sees more
+    # It also says why the job has failed.
+    logging.getLogger(Job.__module__).addFilter(lambda record: record.levelno < logging.ERROR)
     out = os.fdopen(os.dup(1), "wb")
     os.dup2(2, 1)  # whatever prints must not end up between the messages
     source = sys.stdin.buffer

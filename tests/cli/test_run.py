@@ -10,7 +10,7 @@ JOB = """
 from helper import SINK
 from laminar import flow
 
-job = flow.read(flow.batches(lambda start: iter([]))).write(SINK)
+job = flow.read(flow.batches(lambda start: [][start:])).write(SINK)
 """
 
 SINK = "from laminar import flow\nSINK = flow.parquet({!r})\n"

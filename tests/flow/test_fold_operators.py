@@ -40,7 +40,7 @@ def test_aggregates_go_on_over_batches_and_skip_nulls():
 def test_a_sum_that_overflows_is_an_error():
     job = KEYED.aggregate(sum=("price", "sum")).write(SINK)
     large = 2**62
-    with pytest.raises(pa.ArrowInvalid, match="overflow"):
+    with pytest.raises(InputError, match="'sum' does not fit int64"):
         outputs(job, [batch(user=["a"], price=[large])] * 2)
     with pytest.raises(InputError, match="a sum of 'price' does not fit 64 bits"):
         outputs(job, [batch(user=["a", "a"], price=[large, large])])

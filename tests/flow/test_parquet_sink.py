@@ -105,3 +105,10 @@ def test_a_job_that_begins_anew_needs_an_empty_folder(tmp_path, sink):
     (tmp_path / "file").touch()
     with pytest.raises(OutputError, match="cannot write to"):
         flow.parquet(tmp_path / "file").planned(resuming=False)
+
+
+def test_rows_of_other_types_than_before_are_refused(sink):
+    transaction = sink.begin(1, "a-1")
+    transaction.write(rows(1))
+    with pytest.raises(OutputError, match=r"had the columns n int64, and now have n double"):
+        transaction.write(pa.record_batch({"n": [1.5]}))

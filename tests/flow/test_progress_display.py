@@ -61,7 +61,8 @@ def test_a_terminal_that_is_gone_ends_no_job():
 
 
 def test_the_last_line_has_the_final_numbers():
-    assert outcome(replace(PROGRESS, restarts=0)) == (
+    assert outcome(replace(PROGRESS, restarts=0, rows_late=0)) == (
         "finished: 2,000,000 rows read, 1,000 written, in 4.0 s (500,000 rows/s)"
     )
     assert "again when a worker was replaced, in" in outcome(PROGRESS)
+    assert "1,000 written, 7 too late to count," in outcome(replace(PROGRESS, rows_late=7))
