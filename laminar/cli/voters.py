@@ -10,6 +10,7 @@ from urllib.parse import quote
 
 from laminar.admin.client import AdminClient
 from laminar.cli.admin_request import ask
+from laminar.cli.streams import complain
 from laminar.cli.text import count, printable, table
 
 HEAD: Final = ("ID", "ROLE", "LAG", "STATE")
@@ -23,6 +24,10 @@ def run(arguments: argparse.Namespace) -> int:
 
 
 async def _work(action: str, client: AdminClient, *, node: str, as_json: bool) -> None:
+    if action == "remove":
+        before = await client.get("/voters")
+        if node not in (*before["voters"], *before["learners"]):
+            complain(f"laminar: {printable(node)} is no voter; nothing changes")
     if action == "list":
         status = await client.get("/voters")
     else:

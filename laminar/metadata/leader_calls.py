@@ -57,7 +57,7 @@ class LeaderCalls:
     ``voters`` say who leads them; the first is asked first.
     """
 
-    advice = "do most of the voters run, and reach each other?"
+    advice = "do most of the voters run, on the disks that they had, and reach each other?"
 
     def __init__(self, bus: Bus, voters: Iterable[NodeId], rng: random.Random) -> None:
         self._bus, self._voters, self._rng = bus, tuple(voters), rng

@@ -117,8 +117,8 @@ class ControlPlane:
             return self._log.lead(name)
         if self._metadata is None or self._config.voters:
             raise ConfigError(
-                f"{self._node} elects nobody: give `voters` and a `replica_folder`, `etcd` or "
-                "`kubernetes`"
+                f"{self._node} elects nobody: give `voters` and a `replica_folder` (of shards, "
+                "only the first has it), `etcd` or `kubernetes`"
             )
         return lead(self._metadata, name, self._node, self._config.metadata.leader_lease_s)
 

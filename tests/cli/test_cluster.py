@@ -169,6 +169,7 @@ def test_metadata_is_watched_while_a_voter_is_added_and_removed(start, tmp_path)
                         pass
                     assert (done.returncode, done.stderr) == (0, "")
                     assert [row.split()[0] for row in done.stdout.splitlines()[1:]] == voters
+                assert "zz is no voter" in run("voters", "remove", "zz", *admin).stderr
                 revision = run("metadata", "delete", "reports/owner", *admin).stdout.split()[1]
                 assert watch.stdout.readline() == f"{revision}  reports/owner deleted\n"
             finally:
