@@ -20,7 +20,7 @@ from laminar.durable import replace_file, sync_folder
 from laminar.errors import ConfigError, OutputError
 from laminar.flow.sinks import Sink, Transaction
 from laminar.repartition.location import is_uri
-from laminar.repartition.writers import SAMPLE_ROWS, dictionary_columns
+from laminar.repartition.writers import SAMPLE_ROWS, Encoding, dictionary_columns, parquet_writer
 
 Codec: TypeAlias = Literal["snappy", "zstd", "lz4", "gzip", "brotli", "none"]
 
@@ -133,13 +133,15 @@ class ParquetFile:
         try:
             if self._writer is None:
                 self._file = open(self._folder / f"{HIDDEN}{self._name}", "xb")  # noqa: SIM115
-                dictionaries: Any = list(dictionary_columns(table[:SAMPLE_ROWS]))
-                self._writer = pq.ParquetWriter(
-                    self._file,
+                encoding = Encoding(
                     table.schema,
-                    compression=self._compression,
-                    use_dictionary=dictionaries,
+                    table.schema,
+                    "parquet",
+                    self._compression,
+                    decimals_as_integers=False,
+                    dictionaries=dictionary_columns(table[:SAMPLE_ROWS]),
                 )
+                self._writer = parquet_writer(self._file, encoding)
             self._writer.write_table(table)
         except OSError as error:
             raise OutputError(f"cannot write to {self._folder}: {error}") from error

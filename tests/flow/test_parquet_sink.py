@@ -112,3 +112,18 @@ def test_rows_of_other_types_than_before_are_refused(sink):
     transaction.write(rows(1))
     with pytest.raises(OutputError, match=r"had the columns n int64, and now have n double"):
         transaction.write(pa.record_batch({"n": [1.5]}))
+
+
+def test_columns_keep_their_types(sink):
+    columns = {
+        "view": pa.array(["a", None], pa.string_view()),
+        "category": pa.array(["a", "b"]).dictionary_encode(),
+        "at": pa.array([1, -(2**62)], pa.timestamp("ns", "Europe/Amsterdam")),
+        "took": pa.array([1, None], pa.duration("ms")),
+        "large": pa.array([0, 2**64 - 1], pa.uint64()),
+        "nested": pa.array([[{"n": 1}], None]),
+    }
+    transaction = sink.begin(1, "a-1")
+    transaction.write(pa.record_batch(columns))
+    sink.commit([transaction.prepare()])
+    assert pq.read_table(sink.path) == pa.table(columns)
