@@ -8,7 +8,7 @@ import shutil
 import socket
 import subprocess
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
 from functools import partial
 from pathlib import Path
@@ -41,24 +41,30 @@ PEERS = {
     RAY_BY_DISK: "ray:parquet_by_disk",
 }
 TARGETS = {(OURS, DUCKDB): 1.2, **{(OURS, peer): 4.0 for peer in PEERS}}
+SCALE_LARGE = 5
 START_SECONDS = 10.0
 TIMEOUT_SECONDS = 400.0
 SOURCE, OUTPUT = "s3://lake/lineitem", "s3://lake/out"
 
 
 def contests(settings: Settings) -> Iterator[Contest]:
-    """Laminar against each of five, all with a service of their own."""
-    scale = SCALE_QUICK if settings.quick else SCALE
+    """Laminar against each of five, and against the fastest where the start counts for less."""
+    yield _contest(settings, SCALE_QUICK if settings.quick else SCALE, PEERS)
+    if not settings.quick:
+        yield _contest(settings, SCALE_LARGE, {})
+
+
+def _contest(settings: Settings, scale: float, others: Mapping[str, str]) -> Contest:
     source = data.lineitem_plain_strings(settings.cache, scale)
     rows = pyarrow.dataset.dataset(source).count_rows()
     runs: dict[str, Trial] = {OURS: partial(_run, _laminar), DUCKDB: partial(_run, _duckdb)}
-    for name, entry in PEERS.items():
+    for name, entry in others.items():
         runs[name] = partial(run_peer, entry, SOURCE, KEY, OUTPUT, settings)
     ours, *peers = (
         Contestant(name, partial(_start, name, run, source, rows, settings), ours=name == OURS)
         for name, run in runs.items()
     )
-    yield Contest(
+    return Contest(
         title=f"S3 to S3: lineitem SF {scale:g} by {KEY} into {PARTITIONS}",
         unit="seconds",
         higher_is_better=False,
@@ -103,7 +109,9 @@ def _start(name: str, run: Trial, source: Path, rows: int, settings: Settings) -
         AWS_ACCESS_KEY_ID="bench", AWS_SECRET_ACCESS_KEY="bench", AWS_REGION="us-east-1"
     )
     service = [program, "--port", address, "--access", "bench", "--secret", "bench", "--quiet"]
-    service += ["--keep-alive", "posix", "--sidecar", str(root / "metadata"), str(root / "data")]
+    if name not in (DASK, RAY, RAY_BY_DISK):  # it fails to parse some requests of Arrow's writer
+        service.append("--keep-alive")
+    service += ["posix", "--sidecar", str(root / "metadata"), str(root / "data")]
     with subprocess.Popen(service, stdout=subprocess.DEVNULL) as process:
         try:
             _wait(address)
