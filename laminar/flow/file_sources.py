@@ -10,7 +10,9 @@ import os
 import zlib
 from collections.abc import Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
 from dataclasses import dataclass, replace
+from hashlib import file_digest
 from typing import Final
 
 import pyarrow as pa
@@ -26,7 +28,7 @@ from laminar.repartition.plan import Split
 from laminar.repartition.planning import split_of, unify
 from laminar.repartition.readers import Reader
 from laminar.repartition.schema_union import common_schema
-from laminar.repartition.sources import Kinds, SourceFile, find_sources, has_content, walk
+from laminar.repartition.sources import Kinds, SourceFile, find_sources, walk
 
 LANES: Final = 64
 """Pieces are dealt out to so many splits, so that positions stay few, whatever the input."""
@@ -114,12 +116,12 @@ class Folder:
             fresh = False
             for name in dict.fromkeys([*begun, *files]):  # a position has room for one begun file
                 lane = lane_of(name)
-                if lane not in done or _is_read(files[name], done[lane].get(name)):
+                if lane not in done or _is_read(files[name].name, name, done[lane]):
                     continue
                 fresh = True
                 (fact,) = unify([inspect(files[name])])
                 before = {one: of for one, of in done[lane].items() if one in files and one != name}
-                done[lane] = {**before, name: fact.fingerprint}
+                done[lane] = {**before, name: _version(fact.source.name)}
                 for at, batch in self._read(fact, begun.pop(name, None)):
                     rest = {"done": done[lane]} if at is None else {**at, "done": before}
                     yield lane, rest, batch
@@ -130,13 +132,19 @@ class Folder:
         """The files in the folder by their names in it, oldest first."""
         while True:
             try:
-                found = list(walk(self.path, Kinds()))
+                # A file is read once, and under its own name rather than that of a link to it.
+                links_first = sorted(walk(self.path, Kinds()), key=self._is_direct)
+                found = list({os.path.realpath(file.name): file for file in links_first}.values())
                 found.sort(key=lambda file: (os.stat(file.name).st_mtime_ns, file.name))
                 return {os.path.relpath(file.name, self.path): file for file in found}
             except (InputError, FileNotFoundError) as error:
                 missed = getattr(error.__cause__ or error, "filename", self.path)
                 if missed == self.path or os.path.lexists(missed):  # else it was moved meanwhile
                     raise
+
+    def _is_direct(self, file: SourceFile) -> bool:
+        real = os.path.relpath(os.path.realpath(file.name), os.path.realpath(self.path))
+        return real == os.path.relpath(file.name, self.path)
 
     def _read(self, fact: FileFacts, begun: Json) -> Iterator[tuple[Json, pa.RecordBatch]]:
         """The rows behind a position within the file, with the next ones; None is the end."""
@@ -211,12 +219,25 @@ def lane_of(name: str) -> str:
     return str(zlib.crc32(name.encode()) % LANES)
 
 
-def _is_read(file: SourceFile, fingerprint: str | None) -> bool:
-    """Whether ``file`` is the one of its name that was read, which had that ``fingerprint``."""
-    try:
-        return fingerprint is not None and has_content(file.name, fingerprint)
-    except FileNotFoundError:  # moved away since the folder was listed
-        return True
+def _version(path: str) -> Json:
+    """The size of a file, its time of change, and a hash of its content."""
+    with open(path, "rb") as file:
+        status = os.fstat(file.fileno())
+        return [status.st_size, status.st_mtime_ns, file_digest(file, "sha256").hexdigest()[:16]]
+
+
+def _is_read(path: str, name: str, done: dict[str, Json]) -> bool:
+    """Whether a file has the content that was read as ``name``; ``done`` learns of a new time."""
+    if name not in done:
+        return False
+    with suppress(FileNotFoundError):  # moved away since the folder was listed
+        status = os.stat(path)
+        if done[name][:2] != [status.st_size, status.st_mtime_ns]:
+            version = _version(path)
+            if version[-1] != done[name][-1]:
+                return False
+            done[name] = version
+    return True
 
 
 def _absolute(given: str) -> str:

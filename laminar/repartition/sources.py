@@ -142,15 +142,6 @@ def fingerprint(name: str) -> str:
     return f"{size} {info.mtime_ns} {inode} {tail}"
 
 
-def has_content(path: str, known: str) -> bool:
-    """Whether a local file is that of the fingerprint ``known``, maybe touched or copied since."""
-    size, mtime_ns, _, tail = known.split()
-    status = os.stat(path)
-    if status.st_size != int(size):
-        return False
-    return status.st_mtime_ns == int(mtime_ns) or fingerprint(path).endswith(tail)
-
-
 class Kinds:
     """Tells the formats of files by their names, and remembers those of unknown kinds."""
 

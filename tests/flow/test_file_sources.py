@@ -145,3 +145,21 @@ def test_a_file_may_be_moved_away_while_the_folder_is_listed(folder, monkeypatch
 
     monkeypatch.setattr(os, "stat", move_away)
     assert len(numbers(itertools.takewhile(bool, source.read(whole(source))))) == 2000
+
+
+def test_a_file_that_differs_only_in_its_first_row_is_another_one(tmp_path):
+    source, _ = flow.folder(tmp_path).planned()
+    reading = source.read(whole(source))
+    for first in (1, 2):
+        (tmp_path / "a.csv").write_text(f"n\n{first}\n" + "0\n" * 50_000)
+        os.utime(tmp_path / "a.csv", (first, first))
+        assert sum(numbers(itertools.takewhile(bool, reading))) == first
+
+
+def test_a_link_to_a_file_of_the_folder_is_not_another_one(folder):
+    source, _ = flow.folder(folder).planned()
+    reading = source.read(whole(source))
+    assert len(numbers(itertools.takewhile(bool, reading))) == 3000
+    for name in ("00.parquet", "latest.parquet"):
+        (folder / name).symlink_to("1.parquet")
+    assert next(reading) is None
