@@ -108,11 +108,9 @@ async def run_in_turn(
                     break
                 say(f"{node.id} runs the job {name!r}")
                 try:
-                    progress = await _run_until_taken(claim, begin)
+                    progress = await _run_until_taken(claim, begin, outcome)
                 except Exception as error:
-                    cause = root_cause(error)
-                    if not isinstance(cause, JobTakenError):
-                        await anyio.to_thread.run_sync(outcome.fail, f"on {node.id}: {cause}")
+                    if not isinstance(root_cause(error), JobTakenError):
                         raise
                     say(f"another node is to run the job {name!r}")
         tasks.cancel_scope.cancel()
@@ -131,14 +129,21 @@ async def _wait_for_turn(claim: JobClaim, outcome: Outcome) -> bool:
     return False
 
 
-async def _run_until_taken(claim: JobClaim, begin: Begin) -> Progress | None:
+async def _run_until_taken(claim: JobClaim, begin: Begin, outcome: Outcome) -> Progress | None:
     async def give_way() -> None:
         await claim.wait_taken()
         raise JobTakenError("another node has claimed the job")
 
+    prepared = await anyio.to_thread.run_sync(begin)
+    if prepared is None:
+        return None
+    supervisor = prepared()
     async with anyio.create_task_group() as tasks:
         tasks.start_soon(give_way)
-        supervisor = await anyio.to_thread.run_sync(begin)
-        progress = None if supervisor is None else await supervisor().run()
+        try:
+            progress = await supervisor.run()
+        finally:
+            if isinstance(supervisor.failure, WorkerError):  # it would on the next node, too
+                await anyio.to_thread.run_sync(outcome.fail, str(supervisor.failure))
         tasks.cancel_scope.cancel()
     return progress

@@ -79,6 +79,8 @@ class Supervisor:
         say: Callable[[str], None],
     ) -> None:
         """``host`` runs the workers. ``show`` is called again and again, ``say`` for each event."""
+        self.failure: LaminarError | None = None
+        """Why the job has failed once it ran, rather than this machine at starting it."""
         self._name = name
         self._plan = plan
         self._store = store
@@ -119,15 +121,14 @@ class Supervisor:
             )
             tasks.start_soon(self._follow_members, job, members)
             tasks.start_soon(self._show_progress)
-            failure: LaminarError | None = None
             try:
                 await job.run(None)
             except LaminarError as error:
-                failure = error
+                self.failure = error
             with anyio.move_on_after(LEAVE_TIMEOUT_S):
                 await self._pool.leave()  # their last words: totals, or where one has failed
-            if failure is not None:
-                raise failure
+            if self.failure is not None:
+                raise self.failure
             tasks.cancel_scope.cancel()
         return self._progress()
 

@@ -7,7 +7,7 @@ from contextlib import ExitStack
 import psutil
 import pytest
 
-from tests.flow.killing import KilledJob
+from tests.flow.killing import START_TIMEOUT_S, KilledJob
 from tests.wiring import free_addr
 
 pytestmark = pytest.mark.timeout(240)
@@ -46,8 +46,10 @@ def nodes(job, tmp_path):
 
 
 def wait_for_files(job, more):
+    deadline = time.monotonic() + START_TIMEOUT_S
     before = len(list(job.folder.glob("out/*.parquet")))
     while len(list(job.folder.glob("out/*.parquet"))) < before + more:
+        assert time.monotonic() < deadline
         time.sleep(0.02)  # a folder tells nobody
 
 
