@@ -5,6 +5,8 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Final
 
+from laminar.storage.bucket import without_password
+
 if TYPE_CHECKING:
     from laminar.repartition.preview import Preview
     from laminar.repartition.summary import Summary
@@ -85,8 +87,8 @@ def preview_lines(preview: Preview) -> list[str]:
 
 
 def one_line(error: Exception) -> str:
-    """What an error says, whatever it quotes."""
-    return " ".join(str(error).split())
+    """What an error says, whatever it quotes, but for passwords."""
+    return " ".join(without_password(str(error)).split())
 
 
 def printable(text: str) -> str:

@@ -19,6 +19,7 @@ from laminar.repartition.location import is_uri, shown
 from laminar.repartition.protocol import File
 from laminar.repartition.spec import JobSpec
 from laminar.storage.aws_settings import aws_settings
+from laminar.storage.bucket import without_password
 
 _SIGNED: Final = {
     pa.uint8(): pa.int16(),
@@ -102,7 +103,7 @@ class DeltaTable:
 
 def reached(place: str) -> dict[str, Any]:
     """The arguments by which ``deltalake`` finds a table."""
-    uri = place.partition("?")[0] if is_uri(place) else place
+    uri = without_password(place).partition("?")[0] if is_uri(place) else place
     return {"table_uri": uri, "storage_options": aws_settings(place) or None}
 
 

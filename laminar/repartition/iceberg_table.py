@@ -2,10 +2,8 @@
 
 from __future__ import annotations
 
-import re
 from collections.abc import Sequence
 from pathlib import Path
-from typing import Final
 
 import pyarrow as pa
 from pyiceberg.catalog import load_catalog
@@ -15,8 +13,7 @@ from pyiceberg.io.pyarrow import pyarrow_to_schema
 from laminar.errors import OutputError
 from laminar.repartition.protocol import File
 from laminar.repartition.spec import JobSpec
-
-_CREDENTIALS: Final = re.compile("//[^/@]*:[^/@]*@")
+from laminar.storage.bucket import without_password
 
 
 class IcebergTable:
@@ -35,7 +32,7 @@ class IcebergTable:
         self._folder = (
             f"file://{spec.out.resolve()}"
             if isinstance(spec.out, Path)
-            else _CREDENTIALS.sub("//", spec.out.partition("?")[0].rstrip("/"))
+            else without_password(spec.out.partition("?")[0].rstrip("/"))
         )
 
     def schema_for(self, schema: pa.Schema) -> pa.Schema:

@@ -24,25 +24,37 @@ def aws_settings(uri: str) -> dict[str, str]:
     """
     if not uri.lower().startswith("s3://"):
         return {}
-    parts, profile, variable = urlsplit(uri), _profile(), os.environ.get
+    parts = urlsplit(uri)
     query = dict(parse_qsl(parts.query))
-    endpoint = variable("AWS_ENDPOINT_URL_S3") or variable("AWS_ENDPOINT_URL")
-    if "endpoint_override" in query:
-        endpoint = f"{query.get('scheme', 'https')}://{query['endpoint_override']}"
-    endpoint = endpoint or profile.get("endpoint_url", "")
-    region = query.get("region") or variable("AWS_REGION") or variable("AWS_DEFAULT_REGION")
+    identity = parts.password or _variable("AWS_ACCESS_KEY_ID", "AWS_WEB_IDENTITY_TOKEN_FILE")
+    profile = _profile(needed=not identity)
+    endpoint = _endpoint(query, profile)
+    region = query.get("region") or _variable("AWS_REGION", "AWS_DEFAULT_REGION")
     found = {ENDPOINT: endpoint, "aws_region": region or profile.get("region")}
     if endpoint.startswith("http://"):
         found["aws_allow_http"] = "true"
     if parts.username and parts.password:
         found["aws_access_key_id"] = unquote(parts.username)
         found["aws_secret_access_key"] = unquote(parts.password)
-    elif not variable("AWS_ACCESS_KEY_ID") and "role_arn" not in profile:
+    elif not identity and "role_arn" not in profile:
         found |= {name: profile.get(name) for name in _CREDENTIALS}
     return {name: value for name, value in found.items() if value}
 
 
-def _profile() -> dict[str, str]:
+def _endpoint(query: dict[str, str], profile: dict[str, str]) -> str:
+    if "endpoint_override" in query:
+        return f"{query.get('scheme', 'https')}://{query['endpoint_override']}"
+    # The second one is of obstore and deltalake alone, and the profile is not to beat it.
+    if _variable("AWS_IGNORE_CONFIGURED_ENDPOINT_URLS") == "true" or _variable("AWS_ENDPOINT"):
+        return ""
+    return _variable("AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL") or profile.get("endpoint_url", "")
+
+
+def _variable(*names: str) -> str:
+    return next(filter(None, map(os.environ.get, names)), "")
+
+
+def _profile(*, needed: bool) -> dict[str, str]:
     name = os.environ.get("AWS_PROFILE") or "default"
     files = [
         os.environ.get("AWS_CONFIG_FILE", "~/.aws/config"),
@@ -54,6 +66,6 @@ def _profile() -> dict[str, str]:
     except (configparser.Error, UnicodeDecodeError):  # whose text would show secrets
         raise ConfigError(f"{' or '.join(files)} is no file of profiles: correct it") from None
     sections = [each for each in (f"profile {name}", name) if each in parser]
-    if not sections and name != "default":
+    if needed and not sections and name != "default":
         raise ConfigError(f"AWS_PROFILE is {name!r}, which is not in {' or '.join(files)}")
     return {key: value for each in sections for key, value in parser[each].items()}

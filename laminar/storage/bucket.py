@@ -8,6 +8,7 @@ Calls block, and may be made by several threads at a time.
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from typing import IO, Final, Protocol
@@ -68,6 +69,11 @@ class Bucket(Protocol):
 
     def uploads(self) -> Iterator[Upload]:
         """All that have begun and were neither completed nor aborted."""
+
+
+def without_password(text: str) -> str:
+    """``text`` without the credentials of the URIs in it."""
+    return re.sub(r"//[^/@\s]*:[^/@\s]*@", "//", text)
 
 
 def open_bucket(uri: str, *, known: bool = False) -> Bucket:

@@ -14,6 +14,7 @@ import pyarrow as pa
 
 from laminar.errors import ConfigError, CorruptObjectError, NotFoundError, StoreError
 from laminar.storage.aws_settings import aws_settings
+from laminar.storage.bucket import without_password
 from laminar.storage.store import Data, check_name, check_same, parts_of
 
 
@@ -38,7 +39,7 @@ class ObjectStore:
         self._api: Any = obstore
         self._exists: type[Exception] = AlreadyExistsError
         self._failed: tuple[type[Exception], ...] = (BaseError, OSError)
-        self._shown = str(bucket).rstrip("/")
+        self._shown = without_password(str(bucket)).rstrip("/")
         if isinstance(bucket, str):
             settings: Any = aws_settings(bucket)
             client: Any = {"allow_http": True} if settings.pop("aws_allow_http", None) else None

@@ -91,3 +91,7 @@ def test_cells_are_below_one_another():
 
 def test_an_error_is_one_line_whatever_it_quotes():
     assert one_line(ValueError("a\nb  c")) == "a b c"
+
+
+def test_errors_show_no_password():
+    assert one_line(OSError("s3://id:secret@lake/in:\nnot found")) == "s3://lake/in: not found"

@@ -4,6 +4,7 @@ import pytest
 
 from laminar.errors import ConfigError
 from laminar.storage.aws_settings import ENDPOINT, aws_settings
+from laminar.storage.object_store import ObjectStore
 
 
 @pytest.fixture(autouse=True)
@@ -41,3 +42,15 @@ def test_a_profile_that_cannot_be_read_is_named(config, text, why):
     config.write_text(text)
     with pytest.raises(ConfigError, match=why):
         aws_settings("s3://b")
+
+
+def test_the_profile_does_not_beat_what_libraries_read_themselves(monkeypatch, config):
+    monkeypatch.setenv("AWS_ENDPOINT", "https://variable")
+    monkeypatch.setenv("AWS_WEB_IDENTITY_TOKEN_FILE", "token")
+    assert aws_settings("s3://b") == {}
+    config.unlink()
+    assert aws_settings("s3://b") == {}
+
+
+def test_a_store_does_not_show_the_secret_in_its_uri():
+    assert str(ObjectStore("s3://id:secret@b/x")) == "s3://b/x"
