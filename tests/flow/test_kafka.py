@@ -4,11 +4,14 @@
 """
 
 import os
+import signal
+import time
 import uuid
 
 import pyarrow as pa
 import pytest
 
+from laminar import flow
 from laminar.errors import InputError, OutputError
 
 confluent_kafka = pytest.importorskip("confluent_kafka", reason="the extra kafka is not installed")
@@ -53,6 +56,15 @@ def values(source, positions=None):
     ]
 
 
+def committed(servers, topic, least):
+    """A broker answers a commit before it has marked it in each partition."""
+    deadline = time.monotonic() + 30
+    while True:
+        found = values(kafka.source(servers, topic, endless=False).planned()[0])
+        if len(found) >= least or time.monotonic() > deadline:
+            return found
+
+
 def test_a_topic_is_read_to_where_it_ended_from_any_position(servers, topic):
     source, facts = kafka.source(servers, topic, endless=False).planned()
     assert facts == [topic, 4]
@@ -76,8 +88,7 @@ def test_rows_are_in_the_topic_once_they_are_committed(servers, topic, tmp_path)
     count = len(values(kafka.source(servers, topic, endless=False).planned()[0]))
     for _ in range(2 if REAL else 1):  # the mock forgets what was noted
         sink.commit([prepared])
-        found = values(kafka.source(servers, topic, endless=False).planned()[0])
-        assert len(found) == count + 2
+        assert len(committed(servers, topic, count + 2)) == count + 2
     assert list((tmp_path / "waiting").iterdir()) == []
 
 
@@ -97,3 +108,25 @@ def test_rows_without_a_value_are_refused(servers, topic, tmp_path):
     sink = kafka.sink(servers, topic, waiting=tmp_path)
     with pytest.raises(OutputError, match="value and key"):
         sink.begin(1, "a-1").write(pa.record_batch({"n": [1]}))
+
+
+@pytest.mark.nightly
+@pytest.mark.timeout(300)
+@pytest.mark.skipif(not REAL, reason="NOT TESTED WITH Kafka: name a broker in KAFKA_SERVERS")
+def test_each_job_adds_its_rows_once_though_a_worker_is_killed(servers, topic, tmp_path):
+    def numbers(start):
+        for number in range(start, 100):
+            time.sleep(0.1)  # so that the job has several checkpoints
+            yield pa.record_batch({"value": [str(1000 + number)]})
+
+    def kill(progress):
+        if progress.checkpoint > 2 and store not in struck:
+            struck.add(store)
+            os.kill(progress.pids[0], signal.SIGKILL)
+
+    struck = set()
+    job = flow.read(flow.batches(numbers)).write(kafka.sink(servers, topic, waiting=tmp_path / "w"))
+    for store in ("first", "second"):
+        assert flow.run(job, workers=1, store=tmp_path / store, on_progress=kill).restarts == 1
+    found = committed(servers, topic, 600)
+    assert sorted(value for *_, value in found)[400:] == sorted([*range(1000, 1100)] * 2)
