@@ -275,7 +275,7 @@ class Coordinator:
     def _go_on(self, epoch: _Running, reports: Sequence[Report], now: float) -> None:
         """Begin a checkpoint if it is time, or a new epoch if others are here."""
         self._hurry(epoch, now)
-        joined = self._nodes & self._here.keys() - epoch.lives.keys()
+        joined = self._nodes & self._here.keys() - self._absent.keys() - epoch.lives.keys()
         if joined and epoch.switch_after is None and not epoch.last:
             epoch.switch_after = self._trigger(epoch, now)
         elif epoch.switch_after is not None and epoch.committed >= epoch.switch_after:

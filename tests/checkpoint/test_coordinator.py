@@ -276,6 +276,19 @@ def test_checkpoints_behind_a_slow_store_are_bounded_by_count_and_bytes(changed_
     assert len(core.orders.begun) == in_flight
 
 
+def test_no_epoch_is_ended_for_a_node_that_came_and_has_no_connection_now():
+    """The next one would be without it as well, and so on, as fast as records are written."""
+    core = Coordinator("job", "boss", "", read_history(Log()), ["a"], 1, CONFIG, 0.0)
+    for node in "ab":
+        core.reported(node, Report(follows="boss", epoch=1, ready=True), 0.0)
+    core.recorded(0.0)
+    core.disconnected("b", 0.0)
+    core.set_nodes(["a", "b"], 0.0)
+    assert not core.orders.begun
+    core.reported("b", Report(number=1, follows="boss"), 0.0)
+    assert core.orders.begun
+
+
 BUGS = {
     "ids of checkpoints that failed are used again": (
         Coordinator._used,
