@@ -3,9 +3,9 @@
 import json
 import shutil
 import subprocess
-from collections import defaultdict
+from collections import Counter, defaultdict
 from contextlib import suppress
-from dataclasses import asdict
+from dataclasses import asdict, replace
 from math import inf
 from pathlib import Path
 from random import Random
@@ -33,23 +33,41 @@ SEEDS = 500
 ROUNDS = 30
 
 
-def judge(file, histories):
-    """The verdict on ``histories``, by key: ``Ok``, ``Illegal`` or ``Unknown``.
+def reduced(history):
+    """A history that is linearizable just if this one is, with fewer orders to try.
 
-    A write was done at the latest when a read of its value ended. One that was neither answered nor
-    read counts for nothing. So porcupine has to try no more than it can.
+    A write was done at the latest when a read of its value ended; one that was neither answered nor
+    read counts for nothing. One that nobody has read fits right before any write within its time,
+    and a read right behind any operation on its value within its time.
     """
+    read = defaultdict(lambda: inf)
+    for each in history:
+        if not each.writes:
+            read[each.value] = min(read[each.value], each.ended)
+    ended = [
+        replace(it, ended=min(it.ended, read[it.value])) if it.writes else it for it in history
+    ]
+    kept = []
+    for each in sorted(ended, key=lambda it: it.ended - it.began):
+        within = [it for it in kept if each.began <= it.began and it.ended <= each.ended]
+        if each.writes:
+            fits = read[each.value] == inf and any(it.writes for it in within)
+        else:
+            fits = any(it.value == each.value for it in within)
+        if each.ended < inf and not fits:
+            kept.append(each)
+    return kept
+
+
+def judge(file, histories):
+    """The verdict on ``histories``, by key: ``Ok``, ``Illegal`` or ``Unknown``."""
     with file.open("w") as lines:
         for key, history in histories.items():
-            read = defaultdict(lambda: inf)
-            for each in history:
-                if not each.writes:
-                    read[each.value] = min(read[each.value], each.ended)
-            for each in history:
-                ended = min(each.ended, read[each.value]) if each.writes else each.ended
-                if ended < inf:
-                    operation = {"key": str(key), **asdict(each), "ended": ended}
-                    lines.write(json.dumps(operation) + "\n")
+            operations = reduced(history)
+            reads = Counter(each.value for each in operations if not each.writes)
+            for each in operations:
+                line = {"key": str(key), **asdict(each), "reads": reads[each.value]}
+                lines.write(json.dumps(line) + "\n")
     command = ["go", "run", ".", str(file)]
     said = subprocess.run(command, cwd=JUDGE, capture_output=True, text=True, check=False)
     assert said.returncode == 0, said.stderr

@@ -23,7 +23,12 @@ type operation struct {
 	Value  int
 	Began  float64
 	Ended  float64
+	Reads  int // how many reads of the history have this value
 }
+
+// state is the value, and how many of its reads are yet to come. No value is written twice, so an
+// order that overwrites one before its last read is given up at once.
+type state struct{ value, reads int }
 
 // register begins with 0.
 var register = porcupine.Model{
@@ -39,10 +44,13 @@ var register = porcupine.Model{
 		}
 		return parts
 	},
-	Init: func() any { return 0 },
-	Step: func(state, input, _ any) (bool, any) {
-		asked := input.(operation)
-		return asked.Writes || asked.Value == state.(int), asked.Value
+	Init: func() any { return state{} },
+	Step: func(before, input, _ any) (bool, any) {
+		held, asked := before.(state), input.(operation)
+		if asked.Writes {
+			return held.reads <= 0, state{asked.Value, asked.Reads}
+		}
+		return asked.Value == held.value, state{held.value, held.reads - 1}
 	},
 }
 
