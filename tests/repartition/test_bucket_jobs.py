@@ -167,7 +167,8 @@ async def test_a_killed_run_leaves_no_output_and_the_next_one_tidies(
 
 @pytest.mark.nightly
 async def test_a_worker_is_lost_while_it_uploads(service, lake, orders, multiset):
-    service.hold("PUT .*/out/part-.*partNumber")
+    # A partition of the victim's own: held up by nothing, it might finish before it is killed.
+    service.hold("PUT .*/out/part-00000.*partNumber")
     killer = Killer((lambda _: service.held.is_set(), 0))
 
     def watch(snapshot):
