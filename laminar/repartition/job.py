@@ -10,6 +10,7 @@ import secrets
 import time
 from collections import Counter
 from collections.abc import Container, Iterable, Mapping
+from contextlib import ExitStack
 from dataclasses import replace
 from typing import Final
 
@@ -98,14 +99,12 @@ async def _attempt(
 ) -> Summary:
     run_id = secrets.token_hex(4)
     table = await anyio.to_thread.run_sync(open_table, spec)
-    with open_output(spec, run_id) as output:
-        request = PlanRequest(spec, whole_csv, output.place)
-        before = Manifest.decode(output.saved(), output.place) if output.resumed else None
-        if before is not None:
-            before.check_options(spec)
-            request = replace(before.request, spec=spec, place=output.place)
+    with ExitStack() as stack:
         try:
             async with hire(host, spec.workers, spec.memory_limit_bytes, run_id) as crew:
+                # Opened while the workers load, and tidied when none of them writes any more.
+                output = stack.enter_context(open_output(spec, run_id))
+                request, before = _request(spec, output, whole_csv=whole_csv)
                 run = _Run(request, output, run_id, started, crew, on_progress, before)
                 async with anyio.create_task_group() as watching:
                     watching.start_soon(run.watch_silence)
@@ -122,6 +121,17 @@ async def _attempt(
     if table is not None:
         await anyio.to_thread.run_sync(add_output, table, spec, run.files.values(), run.schema)
     return run.summary(notes)
+
+
+def _request(
+    spec: JobSpec, output: Output, *, whole_csv: bool
+) -> tuple[PlanRequest, Manifest | None]:
+    """What is to be planned, and the manifest of the run that is resumed."""
+    if not output.resumed:
+        return PlanRequest(spec, whole_csv, output.place), None
+    before = Manifest.decode(output.saved(), output.place)
+    before.check_options(spec)
+    return replace(before.request, spec=spec, place=output.place), before
 
 
 class _Run:
