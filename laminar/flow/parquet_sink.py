@@ -138,7 +138,6 @@ class ParquetFile:
                     table.schema,
                     "parquet",
                     self._compression,
-                    decimals_as_integers=False,
                     dictionaries=dictionary_columns(table[:SAMPLE_ROWS]),
                 )
                 self._writer = parquet_writer(self._file, encoding)

@@ -49,8 +49,6 @@ class FileFacts:
     """Estimated size of a row in memory."""
     low_cardinality: frozenset[str] = field(default_factory=frozenset)
     """Text columns that are small dictionaries in the file."""
-    decimals_as_integers: bool = False
-    """Whether decimals are stored as integers (Parquet)."""
     unit: Unit = Unit()
     fingerprint: str = ""
     """Of the file that was looked at; see :func:`~laminar.repartition.sources.fingerprint`."""

@@ -93,10 +93,6 @@ def _inspect_parquet(
     with pq.ParquetFile(path, filesystem=filesystem, pre_buffer=False) as file:
         metadata, schema = file.metadata, file.schema_arrow
         leaves = [file.schema.column(i) for i in range(len(file.schema))]
-        decimals = any(
-            leaf.logical_type.type == "DECIMAL" and leaf.physical_type in ("INT32", "INT64")
-            for leaf in leaves
-        )
         pieces = _parquet_pieces(metadata, source.size_bytes, compared)
         step = max(1, metadata.num_row_groups // SAMPLED_ROW_GROUPS)
         groups = [metadata.row_group(i) for i in range(0, metadata.num_row_groups, step)]
@@ -110,7 +106,6 @@ def _inspect_parquet(
             _parquet_row_bytes(pa.schema([one for one in schema if one.name in read]), groups)
             + _repeated_bytes(source.name, groups, read),
             _low_cardinality(schema, groups),
-            decimals,
             _largest_page(source.name, metadata, read),
             intervals=tuple(leaf.name for leaf in leaves if leaf.converted_type == "INTERVAL"),
         )

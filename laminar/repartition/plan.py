@@ -51,7 +51,6 @@ class Layout:
     """
     dictionary_columns: tuple[str, ...]
     """Text columns that are held as dictionary indices."""
-    decimals_as_integers: bool
     row_bytes: float
     """Estimated size of a row in memory."""
     unit_bytes: int = 0

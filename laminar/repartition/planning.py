@@ -127,7 +127,6 @@ def divide(spec: JobSpec, facts: Sequence[FileFacts], table: Table | None = None
         layout=Layout(
             schema=pack_schema(schema),
             dictionary_columns=dictionaries,
-            decimals_as_integers=any(fact.decimals_as_integers for fact in facts),
             row_bytes=max(fact.row_bytes for fact in facts),
             unit_bytes=max(fact.unit.size_bytes for fact in facts),
         ),

@@ -44,7 +44,6 @@ def inspect_csv(source: SourceFile, whole: bool, options: CsvOptions) -> FileFac
         schema,
         (piece,),
         row_bytes,
-        decimals_as_integers=True,
         fitting=tuple(types),
         options=hints,
     )

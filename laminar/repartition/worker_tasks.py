@@ -118,7 +118,6 @@ class Worker:
             physical_schema(kept, layout.dictionary_columns),
             spec.output_format,
             spec.codec,
-            layout.decimals_as_integers,
             order=tuple(
                 key._replace(categories=tuple(layout.categories.get(key.column, ())))
                 for key in spec.writing.order

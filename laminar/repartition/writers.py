@@ -68,7 +68,6 @@ class Encoding:
     physical: pa.Schema
     output_format: OutputFormat
     codec: str
-    decimals_as_integers: bool
     dictionaries: tuple[str, ...] | None = None
     """Columns that get a Parquet dictionary; None before the first rows were seen."""
     order: tuple[SortKey, ...] = ()
@@ -189,7 +188,7 @@ class ParquetFile:
 
 
 def parquet_writer(where: Any, encoding: Encoding) -> pq.ParquetWriter:
-    """A writer that leaves the schema as it is: names of list elements, stored types, ids."""
+    """A writer that leaves the schema as it is: names of list elements, types, ids."""
     make_writer: Any = pq.ParquetWriter
     writer: pq.ParquetWriter = make_writer(
         where,
@@ -199,7 +198,7 @@ def parquet_writer(where: Any, encoding: Encoding) -> pq.ParquetWriter:
         column_encoding=dict.fromkeys(_with_differences(encoding), "DELTA_BINARY_PACKED"),
         write_statistics=_with_statistics(encoding),
         store_schema=False,
-        store_decimal_as_integer=encoding.decimals_as_integers,
+        store_decimal_as_integer=True,
         use_compliant_nested_type=False,
         sorting_columns=_sorting_columns(encoding),
         write_page_index=bool(encoding.order),  # for readers to skip pages, too
@@ -240,7 +239,7 @@ def _with_differences(encoding: Encoding) -> list[str]:
         if field.name not in (encoding.dictionaries or ())
         and times[field.name] == 1
         and "." not in field.name
-        and (_is_whole(field.type) or (encoding.decimals_as_integers and _is_short(field.type)))
+        and (_is_whole(field.type) or _is_short(field.type))
     ]
 
 
@@ -390,7 +389,7 @@ def check_writable(
     sink = pa.BufferOutputStream()
     try:
         if output_format == "parquet":
-            parquet_writer(sink, Encoding(logical, physical, "parquet", codec, False)).close()
+            parquet_writer(sink, Encoding(logical, physical, "parquet", codec)).close()
             written = pq.read_schema(pa.BufferReader(sink.getvalue()))
         else:
             with arrow_writer(sink, logical, codec) as writer:

@@ -24,13 +24,7 @@ def test_parquet(orders, write, tmp_path):
     ]
     assert 0.9 < sum(piece.size_bytes for piece in facts.pieces) / path.stat().st_size <= 1
     assert facts.low_cardinality == {"status"}
-    assert not facts.decimals_as_integers
     assert 20 < facts.row_bytes < 200
-
-
-def test_parquet_with_decimals_as_integers(orders, write, tmp_path):
-    path = write(orders, tmp_path / "x.parquet", store_decimal_as_integer=True)
-    assert look(path).decimals_as_integers
 
 
 def test_text_without_a_dictionary_is_not_taken_for_one(orders, write, tmp_path):

@@ -292,7 +292,7 @@ async def test_views_metadata_and_ids_are_kept(orders, write, multiset, tmp_path
         for i, field in enumerate(orders.schema)
     ]
     table = orders.cast(pa.schema(fields, metadata={"made": "by hand"}))
-    source = write(table, tmp_path / "in.parquet", store_decimal_as_integer=True)
+    source = write(table, tmp_path / "in.parquet")
     await run_job(spec(source, tmp_path / "out", compression="zstd"))
     check_whole(tmp_path / "out", orders, ["id"], multiset, pq.read_schema(source))
     metadata = pq.read_metadata(next((tmp_path / "out").iterdir()))

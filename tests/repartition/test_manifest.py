@@ -14,7 +14,7 @@ from laminar.repartition.spec import JobSpec
 
 SPEC = JobSpec(inputs=("in",), by=("x", "y"), out=Path("out"), workers=2)
 SPLITS = tuple(Split(f"{name}.parquet", "parquet", (0,), 10, 100, name) for name in "abc")
-PLAN = Plan(Layout("schema", (), False, 12.5), SPLITS, 3, 30, 300, ())
+PLAN = Plan(Layout("schema", (), 12.5), SPLITS, 3, 30, 300, ())
 FILES = (File("part-00001-12ab.parquet", 1, 17, 1_000, "print"),)
 RECEIVED = (Received(bytearray([1, 0, 1]), {1: {0: 7, 14: 3}}), Received(bytearray(3)))
 WHOLE = Manifest(PlanRequest(SPEC, True, Path("left"), FILES), PLAN, RECEIVED, {0: 10, 2: 10})

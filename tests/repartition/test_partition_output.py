@@ -33,7 +33,7 @@ def rows():
 def written(folder, rows, options, *, last=True, room_bytes=1 << 20, output_format="parquet"):
     """Write in several parts; returns what :meth:`PartitionOutput.close` does."""
     kept = without(rows.schema, options.partition_by)
-    encoding = Encoding(kept, kept, output_format, "none", False, order=options.order)
+    encoding = Encoding(kept, kept, output_format, "none", order=options.order)
     output = PartitionOutput(
         FolderFiles(folder), NAME, encoding, Room(1 << 20, room_bytes), options
     )
@@ -105,7 +105,7 @@ def test_a_partition_without_rows(rows, tmp_path):
         (OutputOptions(sort_by=("id",)), [NAME]),
         (OutputOptions(partition_by=("day",)), []),
     ):
-        encoding = Encoding(rows.schema, rows.schema, "parquet", "none", False)
+        encoding = Encoding(rows.schema, rows.schema, "parquet", "none")
         output = PartitionOutput(
             FolderFiles(tmp_path), NAME, encoding, Room(1 << 20, 1 << 20), options
         )

@@ -54,7 +54,7 @@ SPEC = JobSpec(
     ),
     writing=OutputOptions(sort_by=("x desc",), file_bytes=7),
 )
-LAYOUT = Layout("schema", ("c",), True, 12.5)
+LAYOUT = Layout("schema", ("c",), 12.5)
 SPLITS = (
     Split("file\nname.parquet", "parquet", (1, 2), 10, 100, "a1"),
     Split("b.csv", "csv", (0,), None, 7, "b2", (("day", "1"), ("who", None))),

@@ -32,7 +32,7 @@ def anyio_backend():
 @pytest.mark.parametrize(("every_s", "saved"), [(1e-9, True), (math.inf, False)])
 async def test_a_manifest_is_written_when_it_is_time_and_all_have_saved(tmp_path, every_s, saved):
     spec = JobSpec(inputs=("in",), by=("x",), out=tmp_path, workers=1, save_every_s=every_s)
-    plan = Plan(Layout("", (), False, 1.0), (), 0, 0, 0, ())
+    plan = Plan(Layout("", (), 1.0), (), 0, 0, 0, ())
     files = {"part-00000-1a.parquet": File("part-00000-1a.parquet", 0, 7, 100, "print")}
     scheduler = Scheduler(2, 1)
     scheduler.begin()

@@ -59,7 +59,7 @@ def test_the_schema_comes_back_as_it_was(field, output_format, tmp_path):
     rows = conform(pa.record_batch([column.cast(logical.field(0).type)], schema=logical), physical)
     file = open_partition(
         part_files(tmp_path).create("part"),
-        Encoding(logical, physical, output_format, "none", False),
+        Encoding(logical, physical, output_format, "none"),
         ROOM,
     )
     file.write(pa.Table.from_batches([rows]))
@@ -75,7 +75,7 @@ def test_the_schema_comes_back_as_it_was(field, output_format, tmp_path):
 def test_text_held_as_dictionaries_comes_back_as_text(tmp_path):
     logical = pa.schema([("s", pa.string_view()), ("t", pa.string())])
     physical = physical_schema(logical, ["s", "t"])
-    encoding = Encoding(logical, physical, "parquet", "snappy", False)
+    encoding = Encoding(logical, physical, "parquet", "snappy")
     file = open_partition(
         part_files(tmp_path).create("part"), encoding, Room(1 << 20, row_group_bytes=1)
     )
@@ -97,7 +97,7 @@ def test_dictionaries_of_an_arrow_file_grow(tmp_path):
     physical = physical_schema(logical, [])
     file = open_partition(
         part_files(tmp_path).create("part"),
-        Encoding(logical, physical, "arrow", "lz4", False),
+        Encoding(logical, physical, "arrow", "lz4"),
         ROOM,
     )
     for values in (["a", "b"], ["c", "b"], ["d", None]):
@@ -112,7 +112,7 @@ def test_dictionaries_of_an_arrow_file_grow(tmp_path):
 @pytest.mark.parametrize("output_format", ["parquet", "arrow"])
 def test_a_partition_without_rows_is_a_file_with_the_schema(output_format, tmp_path):
     logical = pa.schema([("s", pa.string_view())])
-    encoding = Encoding(logical, physical_schema(logical, ["s"]), output_format, "none", False)
+    encoding = Encoding(logical, physical_schema(logical, ["s"]), output_format, "none")
     open_partition(part_files(tmp_path).create("part"), encoding, ROOM).close()
     schema, table = read_back(tmp_path / "part", output_format)
     assert schema == logical
@@ -145,25 +145,22 @@ def test_whole_numbers_without_a_dictionary_are_written_as_differences(tmp_path)
             "share": [0.5, None, 1.0, 2.0],
         }
     )
-    for as_integers in (True, False):
-        encoding = Encoding(
-            rows.schema, rows.schema, "parquet", "snappy", as_integers, dictionaries=("few",)
-        )
-        file = open_partition(part_files(tmp_path).create("part"), encoding, ROOM)
-        file.write(rows, last=True)
-        file.close()
-        assert pq.read_table(tmp_path / "part").equals(rows)
-        group = pq.read_metadata(tmp_path / "part").row_group(0)
-        chunks = [group.column(i) for i in range(group.num_columns)]
-        different = {c.path_in_schema for c in chunks if "DELTA_BINARY_PACKED" in c.encodings}
-        assert different == {"id", "count", "day", *(["price"] if as_integers else [])}
+    encoding = Encoding(rows.schema, rows.schema, "parquet", "snappy", dictionaries=("few",))
+    file = open_partition(part_files(tmp_path).create("part"), encoding, ROOM)
+    file.write(rows, last=True)
+    file.close()
+    assert pq.read_table(tmp_path / "part").equals(rows)
+    group = pq.read_metadata(tmp_path / "part").row_group(0)
+    chunks = [group.column(i) for i in range(group.num_columns)]
+    different = {c.path_in_schema for c in chunks if "DELTA_BINARY_PACKED" in c.encodings}
+    assert different == {"id", "count", "day", "price"}
 
 
 def test_columns_that_share_a_name_are_written_alike(tmp_path):
     """Encodings go by name, and by path: a dot in a name looks like a struct."""
     columns = [pa.array([1, 2]), pa.array(["x", "y"]), pa.array([3, 4]), pa.array([{"b": "z"}] * 2)]
     rows = pa.Table.from_arrays(columns, ["a", "a", "s.b", "s"])
-    encoding = Encoding(rows.schema, rows.schema, "parquet", "snappy", True, dictionaries=())
+    encoding = Encoding(rows.schema, rows.schema, "parquet", "snappy", dictionaries=())
     file = open_partition(part_files(tmp_path).create("part"), encoding, ROOM)
     file.write(rows, last=True)
     file.close()
@@ -189,7 +186,7 @@ def test_a_path_that_cannot_be_written_is_named(output_format, tmp_path):
     path = tmp_path / "missing" / "part"
     file = open_partition(
         FolderFile(path, lambda: None),
-        Encoding(logical, logical, output_format, "none", False),
+        Encoding(logical, logical, output_format, "none"),
         ROOM,
     )
     with pytest.raises(OutputError) as refused:
@@ -209,7 +206,7 @@ def test_small_row_groups_and_too_many_are_spilled(tmp_path, sizes, footers, gro
     """All rows come out in order, and what writers remember has its limit."""
     schema = pa.schema([("x", pa.int64()), ("s", pa.dictionary(pa.int32(), pa.string()))])
     room = Room(footers_bytes=footers, row_group_bytes=group_bytes)
-    encoding = Encoding(schema, schema, "parquet", "snappy", False, ("s",))
+    encoding = Encoding(schema, schema, "parquet", "snappy", ("s",))
     file = open_partition(part_files(tmp_path).create("part"), encoding, room, tmp_path)
     start = 0
     for i, rows in enumerate(sizes):
