@@ -61,12 +61,17 @@ class Outcome:
     def __init__(self, store: Store, name: str) -> None:
         self.name = name
         self._store, self._prefix = store, f"{name}/failures/"
-        self._earlier = set(store.names(self._prefix))
+        self._earlier: set[str] | None = None
+        """The failures of other runs: those that were there when the store first answered."""
+        self.is_finished()
 
     def is_finished(self) -> bool:
         """Raises :class:`~laminar.errors.WorkerError` when it has failed meanwhile. Blocks."""
         try:
-            for failure in set(self._store.names(self._prefix)) - self._earlier:
+            failures = set(self._store.names(self._prefix))
+            if self._earlier is None:
+                self._earlier = failures
+            for failure in failures - self._earlier:
                 raise WorkerError(self._store.read(failure).to_pybytes().decode())
             return is_finished(StoreLog(self._store, self.name))
         except StoreError as error:  # it may be back before the job is anybody's to run
@@ -77,7 +82,7 @@ class Outcome:
         """Tell those who stand by. Where that cannot be done, the next one tries. Blocks."""
         try:
             self._store.create(self._prefix + secrets.token_hex(8), reason.encode())
-            for failure in self._earlier:
+            for failure in self._earlier or ():
                 self._store.delete(failure)
         except StoreError as error:
             _log.warning("job %s: other nodes are not told of its failure: %s", self.name, error)

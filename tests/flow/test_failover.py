@@ -7,6 +7,9 @@ from contextlib import ExitStack
 import psutil
 import pytest
 
+from laminar.errors import WorkerError
+from laminar.flow.failover import Outcome
+from laminar.storage.folder_store import FolderStore
 from tests.flow.killing import START_TIMEOUT_S, KilledJob
 from tests.wiring import free_addr
 
@@ -90,3 +93,18 @@ def test_a_job_that_fails_ends_on_all_nodes_with_the_reason(job, nodes):
     for process in nodes:
         assert "told to fail" in process.communicate(timeout=120)[1]
         assert process.returncode == 1
+
+
+def test_a_store_that_fails_at_first_is_asked_again(tmp_path):
+    store = FolderStore(tmp_path / "state")
+    Outcome(store, "job").fail("of an earlier run")
+    (tmp_path / "state").rename(tmp_path / "away")
+    (tmp_path / "state").touch()
+    outcome = Outcome(store, "job")
+    assert not outcome.is_finished()
+    (tmp_path / "state").unlink()
+    (tmp_path / "away").rename(tmp_path / "state")
+    assert not outcome.is_finished()
+    Outcome(store, "job").fail("of this run")
+    with pytest.raises(WorkerError, match="of this run"):
+        outcome.is_finished()
