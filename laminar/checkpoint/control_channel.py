@@ -233,7 +233,7 @@ class ControlChannel:
 
     async def _lead(self, tasks: TaskGroup) -> None:
         """Coordinate whenever that is up to this node, until the job is over."""
-        while not self._released.is_set():
+        while True:
             if self._election.leader(anyio.current_time()) != self._node.id:
                 await self.wait()
                 continue
@@ -241,6 +241,7 @@ class ControlChannel:
                 try:
                     await self._coordinate(tasks)
                     self._released.set()
+                    return  # the driver stays, to tell how the job has ended
                 except AlreadyExistsError as error:
                     await self._give_way(error)
             self.coordinator_driver = None

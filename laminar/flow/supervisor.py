@@ -93,7 +93,7 @@ class Supervisor:
         self._gossip = GossipConfig(suspicion_intervals_max=SUSPICION_INTERVALS)
         self._job: CoordinatedJob | None = None
         self._checkpoint: Checkpoint | None = None
-        self._checkpoint_bytes = self._epochs = 0
+        self._checkpoint_bytes = 0
         self._began = time.monotonic()
 
     async def run(self) -> Progress:
@@ -163,8 +163,6 @@ class Supervisor:
         if self._job is not None and self._job.checkpoint not in (None, self._checkpoint):
             self._checkpoint = self._job.checkpoint
             self._checkpoint_bytes = self._checkpoint.bytes
-        if self._job is not None:  # which has no coordinator to ask once it is finished
-            self._epochs = self._job.epochs or self._epochs
         checkpoint = self._checkpoint
         return Progress(
             rows_read=total["read"],
@@ -177,7 +175,7 @@ class Supervisor:
             checkpoint_s=0.0 if checkpoint is None else checkpoint.duration_s,
             checkpoint_bytes=self._checkpoint_bytes,
             checkpoint_at=0.0 if checkpoint is None else checkpoint.created_at,
-            epochs=self._epochs,
+            epochs=0 if self._job is None else self._job.epochs,
             seconds=time.monotonic() - self._began,
             pids=tuple(worker.process.pid for worker in members),
         )
