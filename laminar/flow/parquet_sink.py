@@ -117,7 +117,6 @@ class ParquetFile:
             return None
         try:
             self._writer.close()
-            self._file.flush()
             os.fsync(self._file.fileno())
             self._file.close()
             sync_folder(self._folder)
@@ -132,7 +131,7 @@ class ParquetFile:
         self._held, self._rows = [], 0
         try:
             if self._writer is None:
-                self._file = open(self._folder / f"{HIDDEN}{self._name}", "xb")  # noqa: SIM115
+                self._file = pa.OSFile(str(self._folder / f"{HIDDEN}{self._name}"), "wb")
                 encoding = Encoding(
                     table.schema,
                     table.schema,
@@ -164,7 +163,7 @@ def epoch_of(hidden: str) -> int:
     return int(hidden.removeprefix(HIDDEN).partition("-")[0])
 
 
-def parquet(path: str | os.PathLike[str], *, compression: Codec = "zstd") -> Sink:
+def parquet(path: str | os.PathLike[str], *, compression: Codec = "snappy") -> Sink:
     """Write Parquet files into a folder: every row once, and only whole files can be seen.
 
     Each worker adds one at every checkpoint, if it has rows. The folder must be empty when the job

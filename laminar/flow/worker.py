@@ -7,6 +7,7 @@ The end of its standard input means that the supervisor is gone: it exits at onc
 
 from __future__ import annotations
 
+import gc
 import json
 import logging
 import os
@@ -68,6 +69,7 @@ def main() -> NoReturn:
     source = sys.stdin.buffer
     network = WorkerNetwork.read(source) or leave(0)
     warm_up()
+    gc.freeze()  # what is loaded stays: no collection is to search it again
     head = json.loads(source.readline() or leave(0))
     # Where the user's modules are found; on another machine the libraries may be elsewhere.
     sys.path[:] = [*head["path"], *(path for path in sys.path if path not in head["path"])]
