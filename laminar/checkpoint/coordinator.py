@@ -374,7 +374,7 @@ class Coordinator:
         first = CheckpointId(record.ids_after + 1)
         self._epoch = _Running(Epoch(self.newest), lives, first)
         # Output is only seen at a checkpoint, and after a recovery people wait for it.
-        self._next_trigger = now + self._config.checkpoint_every_s / 2
+        self._next_trigger = now + self._config.checkpoint_every_s / 4
         for node in record.nodes:
             if node not in lives:  # meanwhile
                 self._break(f"{node} is gone")

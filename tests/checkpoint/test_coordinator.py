@@ -250,7 +250,7 @@ def test_barriers_overtake_in_time_though_nobody_says_anything():
     world = World(0)
     world.calm = True
     world.begin()
-    for _ in range(4):
+    for _ in range(3):
         world.step()
     (core,) = world.coordinators
     assert core.orders.begun == ()
