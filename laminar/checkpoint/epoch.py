@@ -13,6 +13,7 @@ from laminar.checkpoint.exchange import JobExchange
 from laminar.checkpoint.in_flight import exchanges_in, in_flight_into, read_rows
 from laminar.checkpoint.participant_driver import Commit, ParticipantDriver
 from laminar.checkpoint.records import Checkpoint, Generation
+from laminar.checkpoint.retention import chunk_prefix
 from laminar.checkpoint.snapshot import Capturable, Captured, Json, StateParts
 from laminar.model import CheckpointId
 from laminar.partition.hash_partitioner import HashPartitioner
@@ -121,7 +122,8 @@ class JobEpoch:
         self, operator: str, name: str, checkpoint: CheckpointId, captured: Captured
     ) -> None:
         """Store the state of ``operator`` in objects called ``name``."""
-        to = f"{self._generation.job}/state/{checkpoint:012}/{self._node.id}/{name}"
+        prefix = chunk_prefix(self._generation.job, checkpoint)
+        to = f"{prefix}{self.nodes.index(self.node)}-{name.replace('/', '+')}"
         self._participant.save(checkpoint, operator, captured, to)
 
     def sink(self, name: str, commit: Commit) -> Sink:

@@ -45,7 +45,7 @@ class CapturedState:
     deltas: Sequence[Delta]
 
     def write(self, store: Store, prefix: str, /) -> Sequence[ChunkRef]:
-        """Store below ``prefix`` what is not stored yet; returns all chunks, in order.
+        """Store with ``prefix`` what is not stored yet; returns all chunks, in order.
 
         Later ones override earlier ones. May be called in any thread, and again after an error.
         """

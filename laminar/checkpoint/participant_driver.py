@@ -141,7 +141,7 @@ class ParticipantDriver:
     # -- state and output ----------------------------------------------------------------------
 
     def save(self, checkpoint: CheckpointId, operator: str, captured: Captured, to: str) -> None:
-        """Store what was ``captured`` of ``operator``, below ``to``."""
+        """Store what was ``captured`` of ``operator``, with the prefix ``to``."""
 
         async def store() -> None:
             chunks = await anyio.to_thread.run_sync(

@@ -13,8 +13,11 @@ from laminar.storage.store import Store
 
 
 def chunk_prefix(job: str, checkpoint: int) -> str:
-    """Below which chunks are stored that were written for ``checkpoint``."""
-    return f"{job}/state/{checkpoint:012}/"
+    """How the names of chunks begin that were written for ``checkpoint``.
+
+    All are in one folder: a store keeps its folders, and takes an fsync to make one.
+    """
+    return f"{job}/state/{checkpoint:012}-"
 
 
 def clean(store: Store, log: JobLog, job: str) -> None:

@@ -54,7 +54,10 @@ class Captured(Protocol):
     """The state of an operator at a barrier, which changes no more."""
 
     def write(self, store: Store, prefix: str, /) -> Sequence[ChunkRef]:
-        """Store what is not stored yet, below ``prefix``, and refer to all. Called in a thread."""
+        """Store what is not stored yet, and refer to all. Called in a thread.
+
+        Names of new objects begin with ``prefix``. Add no ``/``: that folder would stay for ever.
+        """
 
 
 class Capturable(Protocol):

@@ -90,7 +90,7 @@ class Delta:
         self._writing = threading.Lock()
 
     def store(self, store: Store, prefix: str) -> Sequence[ChunkRef]:
-        """The chunks, which are stored below ``prefix`` unless they are already."""
+        """The chunks, which are stored with ``prefix`` unless they are already."""
         with self._writing:
             if self._refs is None:
                 batches = [each for each in self._batches() if each[0].num_rows]
@@ -98,7 +98,7 @@ class Delta:
                 small = sum(batch.nbytes for batch, _ in batches) <= BLOCK_BYTES
                 blocks = self._blocks(batches, small=small)
                 compression = None if small else _COMPRESSION
-                self._refs = write_blocks(store, f"{prefix}/{self._name}", blocks, compression)
+                self._refs = write_blocks(store, f"{prefix}@{self._name}", blocks, compression)
                 self._rows = self._removed = ()
             return self._refs
 

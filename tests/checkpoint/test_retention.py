@@ -21,25 +21,25 @@ def store():
     refs = {}
     for id_, names in ((1, ["old", "gone"]), (2, ["old"]), (3, ["old", "new"])):
         for name in names:
-            refs.setdefault(name, ChunkRef(f"sums/state/{id_:012}/a/{name}", 1, 0, 1))
+            refs.setdefault(name, ChunkRef(f"sums/state/{id_:012}-0-{name}", 1, 0, 1))
             store.create(refs[name].name, b"x")
         state = {"totals": {"a": [refs[name] for name in names]}}
         log.append(id_ + 1, checkpoint(id_, state=state, oldest=3 if id_ == 3 else 1))
-    store.create("sums/state/000000000002/a/failed", b"x")
-    store.create("sums/state/000000000004/a/under-way", b"x")
-    store.create("others/state/000000000001/a/theirs", b"x")
+    store.create("sums/state/000000000002-0-failed", b"x")
+    store.create("sums/state/000000000004-0-under-way", b"x")
+    store.create("others/state/000000000001-0-theirs", b"x")
     return store
 
 
 def test_only_what_no_kept_checkpoint_needs_is_deleted(store):
     clean(store, StoreLog(store, "sums"), "sums")
     assert store.names() == [
-        "others/state/000000000001/a/theirs",
+        "others/state/000000000001-0-theirs",
         "sums/log/000000000003",
         "sums/log/000000000004",
-        "sums/state/000000000001/a/old",
-        "sums/state/000000000003/a/new",
-        "sums/state/000000000004/a/under-way",
+        "sums/state/000000000001-0-old",
+        "sums/state/000000000003-0-new",
+        "sums/state/000000000004-0-under-way",
     ]
     clean(store, StoreLog(store, "sums"), "sums")
     assert len(store.names()) == 6

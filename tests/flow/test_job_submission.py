@@ -175,3 +175,10 @@ def test_a_database_takes_the_rows_of_each_job_once(numbers):
     with closing(sqlite3.connect(numbers / "db")) as database:
         found = database.execute("select count(*), sum(count) from numbers").fetchall()
     assert found == [(2 * 100, 2 * 20_000)]
+
+
+def test_checkpoints_leave_no_folders_behind(numbers):
+    """Retention deletes files only: a folder for each checkpoint would stay for ever."""
+    flow.run(counting(numbers), workers=1, store=numbers / "state", checkpoint_every_s=0.01)
+    made = list((numbers / "state/job").rglob("*"))
+    assert sorted(path.name for path in made if path.is_dir()) == ["log", "state"]
