@@ -160,8 +160,8 @@ class World:
             Coordinator("job", "boss", life, history, NAMES, 1, CONFIG, self.now)
         )
 
-    def step(self):
-        self.now += self.rng.choice((0.01, 0.2))
+    def step(self, seconds=None):
+        self.now += seconds or self.rng.choice((0.01, 0.2))
         for node in self.nodes:
             node.work(self.rng)
         for core in list(self.coordinators):
@@ -250,11 +250,11 @@ def test_barriers_overtake_in_time_though_nobody_says_anything():
     world = World(0)
     world.calm = True
     world.begin()
-    for _ in range(3):
-        world.step()
+    for _ in range(4):
+        world.step(0.01)  # all get ready before the first checkpoint is due
     (core,) = world.coordinators
     assert core.orders.begun == ()
-    now = world.now + CONFIG.checkpoint_every_s
+    now = CONFIG.checkpoint_every_s
     core.tick(now)
     assert core.orders.begun
     assert core.wake_at == now + CONFIG.unaligned_after_s
