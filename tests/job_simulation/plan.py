@@ -48,6 +48,8 @@ class Plan:
     faults: Faults
     store_faults: StoreFaults
     store_delay_s: float
+    lost_renames: float
+    """The chance that a node loses power in a commit, of which only a part is on disk."""
     troubles: tuple[Trouble, ...]
     gone_at_s: float | None
     """When the last node is killed for good, if it is."""
@@ -85,6 +87,7 @@ def plan_of(seed: int) -> Plan:
         faults=_faults(rng),
         store_faults=_store_faults(rng),
         store_delay_s=rng.choice((0.0, 0.01, 0.1)),
+        lost_renames=0.15 if seed % 4 == 3 else 0.0,
         troubles=_troubles(rng, (*nodes, SUPERVISOR) if supervised else nodes),
         gone_at_s=rng.uniform(0, 3)
         if (supervised or len(nodes) > 2) and rng.random() < 0.3

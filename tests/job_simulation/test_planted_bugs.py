@@ -4,6 +4,7 @@ import pytest
 
 from laminar.checkpoint.epoch import JobEpoch
 from laminar.checkpoint.exchange import JobExchange
+from laminar.checkpoint.participant import Participant
 from laminar.checkpoint.participant_driver import ParticipantDriver
 from laminar.shuffle.aligner import BarrierAligner
 from laminar.testing.simulation import SimulationHungError
@@ -34,6 +35,10 @@ BUGS = {
     "rows that a barrier has overtaken are not saved": (
         (JobExchange._overtake, "if batches:", "if not batches:"),
         4,
+    ),
+    "a commit whose renames were lost is not repeated": (
+        (Participant.__init__, "for data in left", "for data in ()"),
+        35,
     ),
 }
 """Each with a seed that finds it."""

@@ -10,6 +10,7 @@ import zlib
 from collections import Counter
 from contextlib import contextmanager
 from dataclasses import replace
+from functools import partial
 from unittest.mock import patch
 
 import anyio
@@ -80,7 +81,7 @@ def read_chunk(store, chunk):
 
 
 class Table:
-    """A database outside, which nothing ever goes wrong with."""
+    """A database outside."""
 
     def __init__(self) -> None:
         self.prepared: dict[str, list] = {}
@@ -176,14 +177,23 @@ class World:
     async def kill_for_good(self, name: str) -> None:
         await anyio.sleep(self.plan.gone_at_s)
         self.finished.add(name)
+        self.crash(name)
+
+    def crash(self, name: str) -> None:
         self.network.host(name).crash()
         self.scopes[name].cancel()
+
+    def commit(self, name: str, transactions) -> None:
+        chance = self.plan.lost_renames
+        if chance and anyio.current_time() < CALM_S and self.rng.random() < chance:
+            transactions = self.rng.sample(transactions, self.rng.randrange(len(transactions)))
+            self.crash(name)
+        self.table.commit(transactions)
 
     async def trouble(self, trouble) -> None:
         _, kind, host, *_ = trouble
         if kind == "crash":
-            self.network.host(host).crash()
-            self.scopes[host].cancel()
+            self.crash(host)
         else:
             await strike(self.network, trouble)
 
@@ -250,7 +260,7 @@ class Work:
     async def __call__(self, epoch) -> None:
         self.world.epochs += 1
         self.counts.restore(epoch.state("counts"), epoch.store)
-        out = epoch.sink("table", self.world.table.commit)
+        out = epoch.sink("table", partial(self.world.commit, self.name))
         async with (
             epoch.exchange("first", ["key"]) as first,
             epoch.exchange("second", ["split"], forwards=True) as second,
