@@ -22,7 +22,7 @@ from laminar.repartition.spec import JobSpec
 from laminar.storage.bucket import open_bucket
 from laminar.storage.opening import open_store
 from tests.repartition.test_recovery import Killer
-from tests.storage import azurite, moto_server
+from tests.storage import azurite, gcs_server, moto_server
 from tests.wiring import TEST_LIMIT_S
 
 pytestmark = moto_server.missing
@@ -293,3 +293,12 @@ def test_credentials_come_from_a_profile(service, lake, orders, multiset, monkey
     assert done.returncode == 0, done.stderr
     assert all("Credential=team-key/" in each for each in service.authorizations)
     check(lake, orders, multiset)
+
+
+@gcs_server.missing
+def test_from_google_to_a_folder(orders, multiset, write, tmp_path):
+    write(orders[:900], tmp_path / "buckets/lake/in/a b.parquet")
+    write(orders[900:], tmp_path / "buckets/lake/in/more/c.parquet")
+    with gcs_server.serving(tmp_path / "buckets") as options:
+        laminar.run_shuffle(f"gs://anonymous@lake/in?{options}", by="id", out=tmp_path / "out")
+    assert multiset((tmp_path / "out").iterdir()) == multiset(orders)
