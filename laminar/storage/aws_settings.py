@@ -9,7 +9,7 @@ from __future__ import annotations
 import configparser
 import os
 from typing import Final
-from urllib.parse import parse_qsl, unquote, urlsplit
+from urllib.parse import SplitResult, parse_qsl, unquote, urlsplit
 
 from laminar.errors import ConfigError
 
@@ -25,11 +25,11 @@ def aws_settings(uri: str) -> dict[str, str]:
     if not uri.lower().startswith("s3://"):
         return {}
     parts = urlsplit(uri)
-    query = dict(parse_qsl(parts.query))
+    given = endpoint_of(parts)
     identity = parts.password or _variable("AWS_ACCESS_KEY_ID", "AWS_WEB_IDENTITY_TOKEN_FILE")
     profile = _profile(needed=not identity)
-    endpoint = _endpoint(query, profile)
-    region = query.get("region") or _variable("AWS_REGION", "AWS_DEFAULT_REGION")
+    endpoint = given.get("endpoint_url") or _configured_endpoint(profile)
+    region = given.get("region_name") or _variable("AWS_REGION", "AWS_DEFAULT_REGION")
     found = {ENDPOINT: endpoint, "aws_region": region or profile.get("region")}
     if endpoint.startswith("http://"):
         found["aws_allow_http"] = "true"
@@ -41,9 +41,18 @@ def aws_settings(uri: str) -> dict[str, str]:
     return {name: value for name, value in found.items() if value}
 
 
-def _endpoint(query: dict[str, str], profile: dict[str, str]) -> str:
-    if "endpoint_override" in query:
-        return f"{query.get('scheme', 'https')}://{query['endpoint_override']}"
+def endpoint_of(uri: SplitResult) -> dict[str, str]:
+    """Where the service is, if the URI says so; named as ``botocore`` does."""
+    given = dict(parse_qsl(uri.query))
+    options = {}
+    if "region" in given:
+        options["region_name"] = given["region"]
+    if "endpoint_override" in given:
+        options["endpoint_url"] = f"{given.get('scheme', 'https')}://{given['endpoint_override']}"
+    return options
+
+
+def _configured_endpoint(profile: dict[str, str]) -> str:
     # The second one is of obstore and deltalake alone, and the profile is not to beat it.
     if _variable("AWS_IGNORE_CONFIGURED_ENDPOINT_URLS") == "true" or _variable("AWS_ENDPOINT"):
         return ""

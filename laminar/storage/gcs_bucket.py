@@ -13,7 +13,8 @@ from botocore.config import Config
 from google.auth.exceptions import GoogleAuthError
 
 from laminar.errors import StoreError
-from laminar.storage.s3_bucket import S3Bucket, endpoint_of, new_session
+from laminar.storage.aws_settings import endpoint_of
+from laminar.storage.s3_bucket import S3Bucket, new_session
 
 ENDPOINT: Final = "https://storage.googleapis.com"
 SCOPE: Final = "https://www.googleapis.com/auth/devstorage.read_write"

@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import cache
 from itertools import islice
 from typing import IO, Any, Final
-from urllib.parse import SplitResult, parse_qs, unquote, urlsplit
+from urllib.parse import SplitResult, unquote, urlsplit
 
 import botocore.loaders
 import botocore.session
@@ -19,6 +19,7 @@ from botocore.config import Config
 from botocore.exceptions import BotoCoreError, ClientError
 
 from laminar.errors import StoreError
+from laminar.storage.aws_settings import endpoint_of
 from laminar.storage.bucket import Upload
 
 CONNECTIONS: Final = 32
@@ -208,17 +209,6 @@ def new_session() -> Any:
 def _loader(data_path: str | None) -> Any:
     """What reads the descriptions of services, which takes longer than all the rest, only once."""
     return botocore.loaders.create_loader(data_path)
-
-
-def endpoint_of(uri: SplitResult) -> dict[str, str]:
-    """Where the service is, if the URI says so."""
-    given = {name: values[-1] for name, values in parse_qs(uri.query).items()}
-    options = {}
-    if "region" in given:
-        options["region_name"] = given["region"]
-    if "endpoint_override" in given:
-        options["endpoint_url"] = f"{given.get('scheme', 'https')}://{given['endpoint_override']}"
-    return options
 
 
 def _is_gone(error: BaseException | None) -> bool:
