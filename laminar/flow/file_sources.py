@@ -133,18 +133,17 @@ class Folder:
         while True:
             try:
                 # A file is read once, and under its own name rather than that of a link to it.
-                links_first = sorted(walk(self.path, Kinds()), key=self._is_direct)
-                found = list({os.path.realpath(file.name): file for file in links_first}.values())
-                found.sort(key=lambda file: (os.stat(file.name).st_mtime_ns, file.name))
-                return {os.path.relpath(file.name, self.path): file for file in found}
+                root = os.path.realpath(self.path)
+                found = {}
+                for file in walk(self.path, Kinds()):
+                    name, real = os.path.relpath(file.name, self.path), os.path.realpath(file.name)
+                    if real not in found or real == os.path.join(root, name):
+                        found[real] = os.stat(file.name).st_mtime_ns, name, file
+                return {name: file for _, name, file in sorted(found.values())}
             except (InputError, FileNotFoundError) as error:
                 missed = getattr(error.__cause__ or error, "filename", self.path)
                 if missed == self.path or os.path.lexists(missed):  # else it was moved meanwhile
                     raise
-
-    def _is_direct(self, file: SourceFile) -> bool:
-        real = os.path.relpath(os.path.realpath(file.name), os.path.realpath(self.path))
-        return real == os.path.relpath(file.name, self.path)
 
     def _read(self, fact: FileFacts, begun: Json) -> Iterator[tuple[Json, pa.RecordBatch]]:
         """The rows behind a position within the file, with the next ones; None is the end."""
