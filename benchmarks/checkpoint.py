@@ -19,12 +19,12 @@ HOUR_S = 3600.0
 TIMES = 40
 CHECKPOINTS, CHECKPOINTS_QUICK = 10, 3
 WARM_CHECKPOINTS = 2
-BUSY_S = 0.05
 STEP_TIMEOUT_SECONDS = 120.0
 MIB = 1 << 20
+IDLE, UNALIGNED = "Laminar, idle", "Laminar, windows full, unaligned"
 KINDS = {
-    "Laminar, idle": (False, False),
-    "Laminar, windows full, unaligned": (True, True),
+    UNALIGNED: (True, True),
+    IDLE: (False, False),
     "Laminar, windows full, aligned": (True, False),
 }
 """Whether the windows are full, and whether barriers overtake."""
@@ -33,7 +33,8 @@ KINDS = {
 def contests(settings: Settings) -> Iterator[Contest]:
     """What checkpoints cost, and how long they take."""
     yield _cost(settings)
-    yield _duration(settings)
+    yield _duration(settings, "Checkpoints behind slow operators", 8, 0.05)
+    yield _duration(settings, "Checkpoints behind small windows", 1, 0.01)
 
 
 def _cost(settings: Settings) -> Contest:
@@ -68,30 +69,35 @@ def _cost(settings: Settings) -> Contest:
     )
 
 
-def _duration(settings: Settings) -> Contest:
+def _duration(settings: Settings, title: str, window_mib: int, busy_s: float) -> Contest:
+    trial = partial(_trial, settings, window_mib * MIB, busy_s)
     return Contest(
-        title="Checkpoints behind slow operators",
+        title=title,
         unit="ms, p50",
         higher_is_better=False,
         groups=[
             [
-                Contestant.afresh(name, partial(_trial, settings, *kind), ours=True)
+                Contestant.afresh(name, partial(trial, *kind), ours=name == UNALIGNED)
                 for name, kind in KINDS.items()
             ]
         ],
+        targets={(UNALIGNED, IDLE): 0.1},
         remark=(
             "A job on two nodes in one process. Each sends as fast as it can into one exchange, "
-            f"whose operators take {1000 * BUSY_S:g} ms for a batch of half a MiB; idle: nothing "
+            f"whose operators take {1000 * busy_s:g} ms for a batch of half a MiB; idle: nothing "
             "is sent. The time is from the announcement of a checkpoint until it is recorded. An "
-            "aligned barrier waits for all rows in the windows of 8 MiB. An unaligned one "
-            "overtakes them, and those that the last one had not overtaken are written."
+            f"aligned barrier waits for all rows in the windows of {window_mib} MiB. An "
+            "unaligned one overtakes them, and those that the last one had not overtaken are "
+            "written."
         ),
         repeats=min(settings.repeats, 3),
         warm_ups=0,
     )
 
 
-def _trial(settings: Settings, full: bool, unaligned: bool) -> Sample:
+def _trial(
+    settings: Settings, window_bytes: int, busy_s: float, full: bool, unaligned: bool
+) -> Sample:
     folder = settings.scratch / "checkpoints"
     shutil.rmtree(folder, ignore_errors=True)
     folder.mkdir(parents=True)
@@ -104,7 +110,8 @@ def _trial(settings: Settings, full: bool, unaligned: bool) -> Sample:
             folder=str(folder),
             checkpoints=WARM_CHECKPOINTS + count,
             full=full,
-            busy_s=BUSY_S,
+            window_bytes=window_bytes,
+            busy_s=busy_s,
             unaligned=unaligned,
         )
         stack.callback(child.stop)

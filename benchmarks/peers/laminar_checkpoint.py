@@ -11,7 +11,7 @@ import pyarrow as pa
 
 from benchmarks.child import Link
 from benchmarks.peers.laminar import run
-from laminar import Data, Job, JobConfig, Node, NodeConfig, open_store
+from laminar import Data, Job, JobConfig, Node, NodeConfig, ShuffleConfig, open_store
 from laminar.checkpoint.epoch import JobEpoch
 from laminar.checkpoint.exchange import JobExchange
 
@@ -21,7 +21,14 @@ EVERY_S = 0.2
 
 
 def durations(
-    link: Link, *, folder: str, checkpoints: int, full: bool, busy_s: float, unaligned: bool
+    link: Link,
+    *,
+    folder: str,
+    checkpoints: int,
+    full: bool,
+    window_bytes: int,
+    busy_s: float,
+    unaligned: bool,
 ) -> None:
     """Report the seconds of each of the first ``checkpoints``, and the bytes that it refers to.
 
@@ -54,8 +61,9 @@ def durations(
 
     async def main() -> None:
         store = open_store(folder)
-        async with Node(NodeConfig(NODES[0])) as first:
-            second_config = NodeConfig(NODES[1], seeds=(first.local_addr,))
+        shuffle = ShuffleConfig(window_bytes=window_bytes)
+        async with Node(NodeConfig(NODES[0], shuffle=shuffle)) as first:
+            second_config = NodeConfig(NODES[1], seeds=(first.local_addr,), shuffle=shuffle)
             async with Node(second_config) as second, anyio.create_task_group() as tasks:
                 jobs = [Job(n, "job", NODES, store=store, config=config) for n in (first, second)]
                 for job, node in zip(jobs, NODES, strict=True):
