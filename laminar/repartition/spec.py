@@ -97,7 +97,9 @@ class JobSpec:
         if self.writing.append and self.overwrite:
             raise ConfigError("--append keeps what --overwrite replaces: give one of them")
         if self.writing.append and isinstance(self.out, str):
-            raise ConfigError("--append adds to local folders only, not to buckets")
+            raise ConfigError(
+                "--append adds to local folders only: in a bucket, add to a table with --table"
+            )
         if self.writing.table is not None:
             self._check_table()
         if not self.save_every_s > 0:
