@@ -14,13 +14,13 @@ import anyio
 
 from laminar.checkpoint.history import is_finished
 from laminar.checkpoint.log import StoreLog
+from laminar.error_groups import root_cause
 from laminar.errors import JobTakenError, StoreError, WorkerError
 from laminar.flow.job_claim import JobClaim
 from laminar.flow.supervisor import Progress, Supervisor
 from laminar.hosting.local import ChildProcess, LocalHost
 from laminar.node.config import NodeConfig
 from laminar.node.node import Node
-from laminar.repartition.worker import root_cause
 from laminar.storage.store import Store
 
 MODULE: Final = "laminar.flow"

@@ -19,6 +19,7 @@ from laminar.checkpoint.history import read_history
 from laminar.checkpoint.log import StoreLog
 from laminar.checkpoint.snapshot import Json
 from laminar.config import WORKERS_MAX, JobConfig
+from laminar.error_groups import root_cause
 from laminar.errors import ConfigError, CorruptObjectError, InputError
 from laminar.flow.execution_plan import Plan, describe, make_plan
 from laminar.flow.failover import LoadedHost, Outcome, run_in_turn
@@ -31,7 +32,6 @@ from laminar.hosting.local import LocalHost
 from laminar.hosting.opening import cluster_host, serve_elsewhere
 from laminar.node.config import NodeConfig
 from laminar.repartition.spec import default_workers
-from laminar.repartition.worker import root_cause
 from laminar.storage.opening import open_store
 from laminar.storage.store import Store, check_name
 

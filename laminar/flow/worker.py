@@ -27,6 +27,7 @@ from laminar.checkpoint.epoch import JobEpoch
 from laminar.checkpoint.job import Job
 from laminar.checkpoint.keyed_state import KeyedState
 from laminar.config import JobConfig
+from laminar.error_groups import root_cause
 from laminar.errors import LaminarError
 from laminar.flow.aggregates import Aggregates
 from laminar.flow.execution_plan import Plan
@@ -34,7 +35,6 @@ from laminar.flow.job_executor import Runtime
 from laminar.hosting.host import WorkerNetwork
 from laminar.node.config import NodeConfig
 from laminar.node.node import Node
-from laminar.repartition.worker import root_cause
 from laminar.storage.store import Store
 
 REPORT_INTERVAL_S: Final = 0.25

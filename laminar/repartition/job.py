@@ -17,6 +17,7 @@ from typing import Final
 import anyio
 import anyio.to_thread
 
+from laminar.error_groups import leaves_of
 from laminar.errors import ColumnTypeError, JobError, LaminarError, WorkerError
 from laminar.hosting.host import Host
 from laminar.hosting.local import LocalHost
@@ -437,14 +438,7 @@ def _notable_s(member: Member) -> float:
 
 def _explanation(group: BaseExceptionGroup[BaseException]) -> BaseException:
     """The one error of this package in a group; the group itself when something else failed."""
-    leaves: list[BaseException] = []
-    pending: list[BaseException] = [group]
-    while pending:
-        error = pending.pop()
-        if isinstance(error, BaseExceptionGroup):
-            pending.extend(error.exceptions)
-        else:
-            leaves.append(error)
+    leaves = list(leaves_of(group))
     if all(isinstance(leaf, LaminarError) for leaf in leaves):
         return min(leaves, key=lambda leaf: isinstance(leaf, WorkerError))
     return group

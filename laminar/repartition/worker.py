@@ -11,7 +11,6 @@ import platform
 import sys
 import threading
 import traceback
-from collections.abc import Iterator
 from functools import partial
 from pathlib import Path
 from typing import BinaryIO, NoReturn
@@ -23,7 +22,8 @@ from anyio.from_thread import BlockingPortal
 from anyio.streams.memory import MemoryObjectReceiveStream, MemoryObjectSendStream
 
 from laminar.config import ShuffleConfig
-from laminar.errors import LaminarError, OutputError, RemoteError, WorkerError
+from laminar.error_groups import root_cause
+from laminar.errors import LaminarError, OutputError, WorkerError
 from laminar.hosting.host import WorkerNetwork, raise_file_limit
 from laminar.repartition.fabric import node_name
 from laminar.repartition.memory_budget import Budget, divide
@@ -90,30 +90,6 @@ def listen(
     for line in source:
         portal.call(messages.send_nowait, decode(line))
     leave(0)
-
-
-def root_cause(error: BaseException) -> BaseException:
-    """The error that explains a failed group: a bug before anything, a lost peer only at last.
-
-    Between tasks a failure shows as a queue that broke or was closed, which explains nothing.
-    """
-
-    def rank(leaf: BaseException) -> int:
-        if isinstance(leaf, anyio.BrokenResourceError | anyio.ClosedResourceError):
-            return 3
-        if not isinstance(leaf, LaminarError):
-            return 0
-        return 2 if isinstance(leaf, RemoteError) else 1
-
-    return min(_leaves(error), key=rank)
-
-
-def _leaves(error: BaseException) -> Iterator[BaseException]:
-    if isinstance(error, BaseExceptionGroup):
-        for inner in error.exceptions:
-            yield from _leaves(inner)
-    else:
-        yield error
 
 
 async def serve(number: int, run_id: str, budget: Budget) -> None:

@@ -4,13 +4,11 @@ import subprocess
 import sys
 from pathlib import Path
 
-import anyio
 import pyarrow as pa
 import pytest
 
 from laminar import Data, ShuffleReceiver, ShuffleSender
 from laminar.config import ShuffleConfig
-from laminar.errors import InputError, PeerLostError
 from laminar.hosting.host import WorkerNetwork
 from laminar.hosting.local import environment
 from laminar.repartition.memory_budget import divide
@@ -23,7 +21,7 @@ from laminar.repartition.protocol import (
     encode,
 )
 from laminar.repartition.spec import JobSpec
-from laminar.repartition.worker import root_cause, shuffle_config
+from laminar.repartition.worker import shuffle_config
 
 BROKEN = """
 import sys
@@ -70,17 +68,6 @@ def test_the_last_word_about_a_bug_is_the_bug(error):
     code, said, last_words = end_of_worker(error)
     assert (code, [type(message) for message in said]) == (1, [Ready])
     assert last_words.splitlines()[-1].endswith("Error: a bug")
-
-
-def test_a_broken_queue_explains_less_than_what_broke_it():
-    lost, broken = PeerLostError("gone"), anyio.BrokenResourceError()
-    for leaves in ([broken, lost], [lost, broken]):
-        assert root_cause(ExceptionGroup("", leaves)) is lost
-    unreadable = InputError("no Parquet")
-    for leaves in ([lost, unreadable], [unreadable, lost]):
-        assert root_cause(ExceptionGroup("", leaves)) is unreadable
-    bug = ZeroDivisionError()
-    assert root_cause(ExceptionGroup("", [broken, ExceptionGroup("", [lost, bug])])) is bug
 
 
 async def test_workers_exchange_rows_larger_than_the_usual_frame():

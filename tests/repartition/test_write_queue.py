@@ -6,9 +6,9 @@ import pyarrow as pa
 import pytest
 from anyio.lowlevel import checkpoint
 
+from laminar.error_groups import root_cause
 from laminar.errors import OutputError
 from laminar.repartition.row_buffer import Run
-from laminar.repartition.worker import root_cause
 from laminar.repartition.write_queue import Flusher
 
 
