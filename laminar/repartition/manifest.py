@@ -20,7 +20,7 @@ from laminar.repartition.protocol import Planned, PlanRequest, counts_of, decode
 from laminar.repartition.scheduler import Received
 from laminar.repartition.spec import JobSpec
 
-FORMAT: Final = 1
+FORMAT: Final = 2
 
 ANEW: Final = "begin anew, with --overwrite instead of --resume"
 
