@@ -50,6 +50,8 @@ async def until_signal(
                 await work()
             except Exception as error:  # noqa: BLE001 - raised below, outside the group
                 failure = error
+        if stopped_by is not None:  # a repetition that nobody receives would kill the process
+            await anyio.sleep_until(stopped_at + REPEAT_S)
         tasks.cancel_scope.cancel()
     if failure is not None:
         raise failure
