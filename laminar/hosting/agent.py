@@ -84,7 +84,7 @@ async def serve(ticket: Ticket) -> None:
     async with Bus(local, life, dial, secrets.SystemRandom(), config) as bus:
         packets = bus.subscribe(TOPIC)
         bus.join(JOB, ticket.address)
-        await _reach(bus)
+        await _reach(bus, ticket.address)
         network = WorkerNetwork(ticket.key, format_addr(await source_host(ticket.address), 0))
         conversation = Conversation(bus, JOB)
         async with anyio.create_task_group() as tasks:
@@ -114,8 +114,8 @@ def _to_one_process(dial: Dial) -> Dial:
     return checked
 
 
-async def _reach(bus: Bus) -> None:
-    why = "no answer"
+async def _reach(bus: Bus, address: str) -> None:
+    why = f"no answer from {address}"
     with anyio.move_on_after(REACH_S):
         async with bus.watch_peers() as events:
             async for event in events:
