@@ -31,7 +31,7 @@ def make_clicks(file: Path) -> None:
 
 def slowly(clicks: pa.RecordBatch) -> pa.RecordBatch:
     """As if the clicks were coming in right now."""
-    time.sleep(0.02)
+    time.sleep(0.1)
     return clicks
 
 

@@ -83,13 +83,13 @@ class Lives:
 
     def __init__(self, tasks, store, seed):
         self.tasks, self.store, self.seed = tasks, store, seed
-        self.outcome, self.scopes = Outcome(), {}
+        self.outcome, self.scopes, self.works = Outcome(), {}, {}
 
     def begin(self, name):
-        self.tasks.start_soon(self._live, name)
+        self.works[name] = Sums(name, self.outcome, 300, pause_s=0.01)
+        self.tasks.start_soon(self._live, name, self.works[name])
 
-    async def _live(self, name):
-        work = Sums(name, self.outcome, 300, pause_s=0.01)
+    async def _live(self, name, work):
         with anyio.CancelScope() as self.scopes[name]:
             async with Node(config_of(name, self.seed)) as node:
                 await Job(node, "sums", NAMES, store=self.store, config=QUICK).run(work)
@@ -108,6 +108,7 @@ async def test_a_job_goes_on_without_a_node_and_with_its_next_life(tmp_path):
                 lives.scopes[victim].cancel()
                 await outcome.further_saves(12)
                 lives.begin(victim)
+            await outcome.until(lambda: all(work.totals for work in lives.works.values()))
             outcome.may_end.set()
             await outcome.until(lambda: len(outcome.totals) == len(NAMES))
     assert outcome.sum() == expected(300)

@@ -95,6 +95,14 @@ def pair(start):
             yield a, b
 
 
+@pytest.fixture
+def a(start):
+    """A seed for tests that leave dead nodes behind, which the pair would remember."""
+    with start("a") as a:
+        a.admin = a.until("admin")["addr"]
+        yield a
+
+
 # -- asking -------------------------------------------------------------------------------------
 
 
@@ -291,8 +299,7 @@ def test_the_doctor_with_another_key(keyed, settings, tmp_path):
 # -- nodes --------------------------------------------------------------------------------------
 
 
-def test_coming_and_going_are_told_with_new_lives(pair, start):
-    a, _ = pair
+def test_coming_and_going_are_told_with_new_lives(a, start):
     with start("c", "--seed", a.addr, "--admin", "none") as c:
         joined = a.until("joined", node="c")
         assert joined["addr"] == c.addr
@@ -315,8 +322,7 @@ def test_a_node_says_that_no_seed_answers(pair, start):
         assert "laminar doctor" in x.until("alone")["text"]
 
 
-def test_an_id_that_is_taken_later_ends_the_node(pair, start):
-    a, _ = pair
+def test_an_id_that_is_taken_later_ends_the_node(a, start):
     with start("d", "--seed", a.addr) as earlier:
         admin = earlier.until("admin")["addr"]
         while rounds(admin) < 30:  # until it is settled

@@ -18,6 +18,7 @@ import pyarrow.parquet as pq
 import pytest
 
 from laminar.cli.main import main
+from tests.repartition.stopping import saved_file
 
 ROWS = 3_000
 
@@ -317,8 +318,7 @@ def test_an_interrupted_run_says_how_to_go_on(large, tmp_path):
         "from there",
         hint,
     )
-    (finished,) = tmp_path.glob(".out*")
-    part = min(finished.glob("part-*"))
+    part = saved_file(tmp_path)
     whole = part.with_name(".whole")
     part.rename(whole)
     refused = run(*given, "--resume")

@@ -179,6 +179,7 @@ def test_a_database_takes_the_rows_of_each_job_once(numbers):
 
 def test_checkpoints_leave_no_folders_behind(numbers):
     """Retention deletes files only: a folder for each checkpoint would stay for ever."""
-    flow.run(counting(numbers), workers=1, store=numbers / "state", checkpoint_every_s=0.01)
+    counts = flow.read(flow.files(numbers / "in")).key_by("n").aggregate(count="count")
+    flow.run(counts.write(flow.parquet(numbers / "out")), workers=1, store=numbers / "state")
     made = list((numbers / "state/job").rglob("*"))
     assert sorted(path.name for path in made if path.is_dir()) == ["log", "state"]

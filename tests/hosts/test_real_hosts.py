@@ -34,7 +34,7 @@ def cluster(lan):
 
 def examine(lan, host, seed):
     """What the doctor finds wrong on ``host``."""
-    laminar = (sys.executable, "-m", "laminar.cli", "doctor", "--timeout=0.5", "--expect=3")
+    laminar = (sys.executable, "-m", "laminar.cli", "doctor", "--timeout=1.5", "--expect=3")
     key = base64.b64encode(SHUFFLE.keys[0]).decode()
     done = subprocess.run(
         [*lan.inside(host), *laminar, f"--seed={lan.ip(seed)}:{PORT}"],

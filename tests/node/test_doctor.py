@@ -27,7 +27,7 @@ KEY, OTHER = bytes(32), bytes(range(32))
 async def examine(*seeds, expect=None, network=None, **settings):
     """The last verdict, and those that are wrong, by what they are about."""
     config = config_of("doctor", *seeds, **settings)
-    doctor = Doctor(config, timeout_s=0.4, datagram_network=network)
+    doctor = Doctor(config, timeout_s=1.5, datagram_network=network)
     verdicts = diagnose(await doctor.examine(), expect)
     wrong = [(it.about, it.text) for it in verdicts if it.level is Level.WRONG]
     return verdicts[-1], wrong

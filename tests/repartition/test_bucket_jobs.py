@@ -21,6 +21,7 @@ from laminar.repartition.sources import find_sources, locate
 from laminar.repartition.spec import JobSpec
 from laminar.storage.bucket import open_bucket
 from laminar.storage.opening import open_store
+from tests.repartition.stopping import stop_at_the_first_save
 from tests.repartition.test_recovery import Killer
 from tests.storage import azurite, gcs_server, moto_server
 from tests.wiring import TEST_LIMIT_S
@@ -73,7 +74,7 @@ def outputs(service, lake):
 
 
 def uploads(service, lake):
-    return [name for name in service.uploads() if name.startswith(lake.removeprefix("s3://lake/"))]
+    return service.uploads(lake.removeprefix("s3://lake/"))
 
 
 def kill_when(event, command):
@@ -185,14 +186,7 @@ async def test_a_worker_is_lost_while_it_uploads(service, lake, orders, multiset
 
 @pytest.mark.nightly
 async def test_a_stopped_run_is_resumed(service, lake, orders, multiset):
-    with anyio.fail_after(TEST_LIMIT_S), anyio.CancelScope() as scope:
-
-        def stop(snapshot):
-            if snapshot.rows_saved:
-                scope.cancel()
-
-        await run_job(spec(lake, save_every_s=0.01), stop)
-    assert scope.cancelled_caught
+    await stop_at_the_first_save(spec(lake, save_every_s=0.01))
     assert outputs(service, lake) == [MANIFEST]
     with anyio.fail_after(TEST_LIMIT_S):
         summary = await run_job(spec(lake, save_every_s=0.01, resume=True))

@@ -63,15 +63,15 @@ def test_a_failed_run_leaves_nothing(service, out):
     with output(out) as new:
         written(new, NEW)
     assert service.objects(out) == []
-    assert service.uploads() == []
+    assert service.uploads(out) == []
 
 
 def test_what_a_killed_run_has_left_is_removed_by_the_next_one(service, out):
     written(output(out).__enter__(), NEW, OLD)
     service.client.create_multipart_upload(Bucket="lake", Key=out + "theirs")
-    assert len(service.uploads()) == 3
+    assert len(service.uploads(out)) == 3
     with output(out) as new:
-        assert service.uploads() == [out + "theirs"]
+        assert service.uploads(out) == [out + "theirs"]
         new.publish(written(new, NEW))
     assert service.objects(out) == [SUCCESS, NEW]
 
@@ -104,7 +104,7 @@ def test_when_one_file_cannot_be_shown_none_is(service, out):
         with pytest.raises(OutputError, match=r"cannot publish s3://lake/.*the upload is gone"):
             new.publish(files)
     assert service.objects(out) == [SUCCESS, OLD]
-    assert service.uploads() == [name for name in service.uploads() if "theirs" in name]
+    assert service.uploads(out) == []
 
 
 def test_a_run_that_is_killed_while_it_publishes_leaves_what_nobody_can_read(
@@ -129,13 +129,13 @@ def test_what_a_lost_worker_had_begun_is_aborted(service, out):
     with output(out) as new:
         files = written(new, NEW, "part-00001-12ab.parquet", "part-00002-12ab.parquet")
         new.delete_begun(range(0, 3, 2), {NEW})
-        assert [n for n in service.uploads() if n.startswith(out)] == [
+        assert service.uploads(out) == [
             out + NEW,
             out + "part-00001-12ab.parquet",
         ]
         new.publish(files[:1])
     assert service.objects(out) == [SUCCESS, NEW]
-    assert not [name for name in service.uploads() if name.startswith(out)]
+    assert not service.uploads(out)
 
 
 def test_a_saved_run_is_resumed_by_another_one(service, out):

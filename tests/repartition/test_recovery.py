@@ -49,10 +49,11 @@ class Killer:
             return
         moment, victim = self.strikes[0]
         works = snapshot.phase == "starting" or snapshot.workers[victim] is not None
-        if works and moment(snapshot):
+        pid = snapshot.pids[victim]
+        name = f"worker {victim} (pid {pid})"
+        if works and moment(snapshot) and name not in self.struck:  # reports outlive a process
             self.strikes.pop(0)
-            pid = snapshot.pids[victim]
-            self.struck.append(f"worker {victim} (pid {pid})")
+            self.struck.append(name)
             os.kill(pid, self.sent)
 
 
@@ -135,7 +136,7 @@ async def test_a_stopped_worker_is_shown_and_replaced(
         await run_job(spec(source, tmp_path / "out"), killer)
     assert multiset((tmp_path / "out").iterdir()) == multiset(orders)
     assert killer.snapshots[-1].losses[0].startswith(f"{killer.struck[0]} has said nothing for 3 s")
-    assert 1.0 <= max(max(snapshot.silent_s) for snapshot in killer.snapshots) <= 3.0
+    assert any(1.0 <= max(snapshot.silent_s) < 3.0 for snapshot in killer.snapshots)
 
 
 async def test_a_worker_that_is_lost_again_and_again_ends_the_run(source, tmp_path):

@@ -11,10 +11,10 @@ import pytest
 from laminar.errors import OutputError, ResumeError
 from laminar.repartition.input_options import InputOptions
 from laminar.repartition.job import run_job
-from laminar.repartition.manifest import Manifest
 from laminar.repartition.naming import MANIFEST
 from laminar.repartition.output_options import OutputOptions
 from laminar.repartition.spec import JobSpec
+from tests.repartition.stopping import saved_file, stop_at_the_first_save
 from tests.wiring import TEST_LIMIT_S
 
 
@@ -42,16 +42,7 @@ async def stopped(rows, write, tmp_path):
 async def stop_a_run(rows, write, tmp_path, **changes):
     write(rows.slice(0, 60_000), tmp_path / "in" / "a.parquet", row_group_size=1_000)
     write(rows.slice(60_000), tmp_path / "in" / "b.parquet", row_group_size=1_000)
-    with anyio.fail_after(TEST_LIMIT_S), anyio.CancelScope() as scope:
-
-        def stop(snapshot):
-            if snapshot.rows_saved:
-                scope.cancel()
-
-        await run_job(spec(tmp_path, **changes), stop)
-    assert scope.cancelled_caught
-    (left,) = tmp_path.glob(".out.laminar-staging-*")
-    assert len(Manifest.decode((left / MANIFEST).read_bytes(), left).request.files) > 0
+    await stop_at_the_first_save(spec(tmp_path, **changes))
     return tmp_path
 
 
@@ -103,7 +94,7 @@ async def test_what_does_not_fit_is_refused_and_stays(stopped):
         pytest.raises(ResumeError, match=r"b\.parquet has changed: begin anew, with --overwrite"),
     ):
         await run_job(spec(stopped, resume=True))
-    os.truncate(min(stopped.glob(".out*/part*")), 1_000)
+    os.truncate(saved_file(stopped), 1_000)
     with anyio.fail_after(TEST_LIMIT_S), pytest.raises(ResumeError, match="not as it was written"):
         await run_job(spec(stopped, resume=True))
     assert len(list(stopped.glob(f".out*/{MANIFEST}"))) == 1

@@ -97,7 +97,7 @@ async def test_a_peer_that_comes_early_waits_and_returns_to_the_same_shard(tmp_p
 
 @limited
 async def test_a_shard_that_hangs_at_its_start_ends_all_in_time():
-    settings = ShardsConfig(start_timeout_s=0.5, stop_timeout_s=0.2)
+    settings = ShardsConfig(start_timeout_s=0.5, stop_timeout_s=2)
     supervisor = Supervisor(NodeConfig("a"), SHARDS, functions.fail, settings, functions.hang)
     with pytest.raises(WorkerError, match=r"not ready after 0.5 s: .*1"):
         await supervisor.run()

@@ -102,9 +102,9 @@ class MotoServer:
         answer = self.client.list_objects_v2(Bucket="lake", Prefix=prefix)
         return [entry["Key"].removeprefix(prefix) for entry in answer.get("Contents", ())]
 
-    def uploads(self):
+    def uploads(self, prefix):
         """Names of unfinished uploads."""
-        answer = self.client.list_multipart_uploads(Bucket="lake")
+        answer = self.client.list_multipart_uploads(Bucket="lake", Prefix=prefix)
         return sorted(entry["Key"] for entry in answer.get("Uploads", ()))
 
     def environment(self, monkeypatch):

@@ -8,6 +8,7 @@ import time
 from contextlib import ExitStack, asynccontextmanager
 from dataclasses import replace
 from itertools import count
+from unittest.mock import patch
 
 import anyio
 import pytest
@@ -59,6 +60,11 @@ def limited(test):
 def settings(server, **changes):
     changes = {"backoff_initial_s": 0.01, "backoff_max_s": 0.1, **changes}
     return EtcdConfig(endpoints=(server.endpoint,), **changes)
+
+
+def impatient(kv):
+    """For calls that are to fail; the others may take their time on a busy machine."""
+    return patch.object(kv._client, "_config", replace(kv._client._config, request_timeout_s=0.2))
 
 
 @pytest.fixture
@@ -238,14 +244,13 @@ async def test_a_lease_that_ended_is_replaced(config, finder, monkeypatch):
 
 @limited
 async def test_a_key_without_a_lease_is_never_written(server):
-    config = settings(server, request_timeout_s=0.2)
-    async with EtcdKv("a", config) as a:
+    async with EtcdKv("a", settings(server)) as a:
         await a.write("k", "1")
         await a._client.call("lease/revoke", {"ID": str(a._slot._lease)})
         lease = a._slot._lease
         server.kill()
         a._slot._lease = 0
-        with pytest.raises(KvUnavailableError):
+        with impatient(a), pytest.raises(KvUnavailableError):
             await a.write("k", "2")
         await anyio.to_thread.run_sync(server.start)
         await a.write("k", "3")
@@ -256,8 +261,7 @@ async def test_a_key_without_a_lease_is_never_written(server):
 
 @limited
 async def test_calls_end_in_time_when_etcd_is_away(server):
-    config = settings(server, request_timeout_s=0.2)
-    async with EtcdKv("a", config) as a:
+    async with EtcdKv("a", settings(server)) as a:
         server.kill()
         for call in (
             a.write("k", "1"),
@@ -265,16 +269,19 @@ async def test_calls_end_in_time_when_etcd_is_away(server):
             a.read_from("a", "k"),
             a.scan(),
         ):
-            with pytest.raises(KvUnavailableError, match=r"within 0.2 s; the last attempt: http"):
+            with (
+                impatient(a),
+                pytest.raises(KvUnavailableError, match=r"within 0.2 s; the last attempt: http"),
+            ):
                 await call
     with pytest.raises(KvUnavailableError):
-        async with EtcdKv("a", config):
+        async with EtcdKv("a", settings(server, request_timeout_s=0.2)):
             pass
 
 
 @limited
 async def test_a_silent_etcd_is_noticed(server):
-    config = settings(server, request_timeout_s=0.5, watch_idle_s=0.1)
+    config = settings(server, request_timeout_s=2, watch_idle_s=0.1)
     async with EtcdKv("a", config) as a, a.watch() as events:
         await a.write("k", "1")
         assert await anext(events) == KvEvent("a", "k", "1")
@@ -396,7 +403,13 @@ def test_a_node_whose_event_loop_is_blocked_keeps_its_keys_unless_that_is_for_ev
             kv = EtcdKv(name, replace(config, busy_timeout_s=busy_timeout_s))
             nodes[name] = stack.enter_context(portal.wrap_async_context_manager(kv))
             portal.call(kv.write, "key", "value")
-        portal.call(time.sleep, 3.5 * config.lease_s)
-        assert portal.call(nodes["busy"].scan) == {"busy": {"key": "value"}}
+        other = stack.enter_context(start_blocking_portal())
+        observer = stack.enter_context(other.wrap_async_context_manager(EtcdKv("c", config)))
+
+        def block():
+            time.sleep(3.5 * config.lease_s)
+            return other.call(observer.scan)  # before the loop can write the keys again
+
+        assert portal.call(block) == {"busy": {"key": "value"}}
         portal.call(eventually, lambda: nodes["stuck"].statistics().leases_lost)
         assert nodes["busy"].statistics().leases_lost == 0

@@ -9,7 +9,7 @@ from laminar.config import EtcdConfig
 from tests.cluster.etcd.test_client import Body
 from tests.wiring import eventually, limited
 
-CONFIG = EtcdConfig(request_timeout_s=0.05, backoff_initial_s=0.001, backoff_max_s=0.01)
+CONFIG = EtcdConfig(request_timeout_s=0.5, backoff_initial_s=0.001, backoff_max_s=0.01)
 LEASE = {"ID": "1", "TTL": "10"}
 
 

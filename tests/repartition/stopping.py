@@ -1,0 +1,44 @@
+"""Runs that are stopped when they have saved some of their rows."""
+
+from pathlib import Path
+from tempfile import TemporaryDirectory
+
+import anyio
+import pytest
+
+from laminar.repartition import saves
+from laminar.repartition.job import run_job
+from laminar.repartition.manifest import Manifest
+from laminar.repartition.naming import MANIFEST
+from tests.wiring import TEST_LIMIT_S
+
+SLOW = """
+import time
+from laminar.repartition.readers import Reader
+batches = Reader.batches
+def slowly(reader, split):
+    yield from batches(reader, split)
+    time.sleep(0.3)
+Reader.batches = slowly
+"""
+
+
+async def stop_at_the_first_save(spec):
+    """Its workers read slowly: a small input would be finished before."""
+    with (
+        TemporaryDirectory() as folder,
+        pytest.MonkeyPatch.context() as patch,
+        anyio.fail_after(TEST_LIMIT_S),
+        anyio.CancelScope() as scope,
+    ):
+        await anyio.Path(folder, "sitecustomize.py").write_text(SLOW)
+        patch.setenv("PYTHONPATH", folder)
+        patch.setattr(saves, "SHARE", 0)
+        await run_job(spec, lambda snapshot: snapshot.rows_saved and scope.cancel())
+    assert scope.cancelled_caught
+
+
+def saved_file(beside: Path) -> Path:
+    """One that the manifest of a run into ``beside / "out"`` names; others were only begun."""
+    (left,) = beside.glob(".out.laminar-staging-*")
+    return left / Manifest.decode((left / MANIFEST).read_bytes(), left).request.files[0].name
