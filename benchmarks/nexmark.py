@@ -38,8 +38,8 @@ class Query:
 
 QUERIES = {
     "sum": Query("the sum of all bids for each auction so far", ("bid",)),
-    "q1": Query("query 1, all bids in another currency", ("bid",)),
-    "q2": Query("query 2, the bids for some auctions", ("bid",)),
+    "q1": Query("query 1, all bids in another currency", ("bid",), 32, 1),
+    "q2": Query("query 2, the bids for some auctions", ("bid",), 32, 1),
     "q3": Query("query 3, a join of people and auctions", ("person", "auction"), 32, 1),
     "q5": Query("query 5, the auctions with most bids in ten seconds, every two", ("bid",), 8, 32),
     "q8": Query(
