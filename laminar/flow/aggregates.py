@@ -23,6 +23,8 @@ _compute: Any = pc
 
 
 SUM_MAX: Final = 2**63
+SUM_DIGITS: Final = {128: 38, 256: 76}
+"""Of a sum of decimals, by their bits."""
 
 
 def _plus(one: Any, other: Any) -> Any:
@@ -135,12 +137,14 @@ def checked(columns: Mapping[str, Aggregate]) -> tuple[tuple[str, str | None, st
 
 
 def _plain(values: Any) -> Any:
-    """Text of polars and categories as Arrow can compare them."""
+    """Text of polars, categories and narrow decimals as Arrow can compute with them."""
     kind = values.type
     if pa.types.is_dictionary(kind):
         return _plain(values.cast(kind.value_type))
     if pa.types.is_string_view(kind):
         return values.cast(pa.large_string())
+    if pa.types.is_decimal(kind) and kind.bit_width < 128:
+        return values.cast(pa.decimal128(kind.precision, kind.scale))
     return values
 
 
@@ -154,16 +158,19 @@ def _merged_as(kind: pa.DataType) -> pa.DataType:
 
 
 def _check_sum(batch: pa.RecordBatch, by: Sequence[str], column: str) -> None:
-    """Raise when the sum of a group does not fit 64 bits: Arrow does not look."""
-    values = batch[column]
-    if not pa.types.is_integer(values.type):
+    """Raise when the sum of a group does not fit its type: Arrow does not look."""
+    values = _plain(batch[column])
+    if pa.types.is_integer(values.type):
+        limit, room, wider = SUM_MAX, "64 bits", "a double or a decimal"
+    elif pa.types.is_decimal(values.type):
+        digits = SUM_DIGITS[values.type.bit_width]
+        limit, room, wider = 10 ** (digits - values.type.scale), f"{digits} digits", "a double"
+    else:
         return
     extremes = [value for value in _compute.min_max(values).as_py().values() if value is not None]
-    if max(map(abs, extremes), default=0) * len(values) < SUM_MAX:
+    if max(map(abs, extremes), default=0) * len(values) < limit:
         return
     doubles = pa.table(batch.select(by)).append_column("#", values.cast(pa.float64(), safe=False))
     sums: Any = doubles.group_by(list(by), use_threads=False).aggregate([("#", "sum")])["#_sum"]
-    if _compute.max(_compute.abs(sums)).as_py() >= SUM_MAX:
-        raise InputError(
-            f"a sum of {column!r} does not fit 64 bits: make the column a double or a decimal first"
-        )
+    if _compute.max(_compute.abs(sums)).as_py() >= limit:
+        raise InputError(f"a sum of {column!r} does not fit {room}: make the column {wider} first")
