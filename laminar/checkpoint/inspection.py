@@ -25,18 +25,24 @@ def records(log: StoreLog) -> Iterator[tuple[int, Record | str]]:
             yield number, str(error)
 
 
-def damages(store: Store, log: StoreLog) -> Iterator[str]:
+def damages(store: Store, log: StoreLog) -> list[str]:
     """What is wrong with the log and with each chunk that a checkpoint refers to."""
+    found = list(_damages(store, log))
+    kept = set(log.numbers())  # a running job deletes old records, and after them their chunks
+    return [damage for number, damage in found if number in kept]
+
+
+def _damages(store: Store, log: StoreLog) -> Iterator[tuple[int, str]]:
     looked_at: dict[ChunkRef, str] = {}
-    for _, record in records(log):
+    for number, record in records(log):
         if isinstance(record, str):
-            yield record
+            yield number, record
         elif isinstance(record, Checkpoint):
             for chunk in record.chunks():
                 if chunk not in looked_at:
                     looked_at[chunk] = _damage(store, chunk)
                 if looked_at[chunk]:
-                    yield f"checkpoint {record.id}: {looked_at[chunk]}"
+                    yield number, f"checkpoint {record.id}: {looked_at[chunk]}"
 
 
 def _damage(store: Store, chunk: ChunkRef) -> str:

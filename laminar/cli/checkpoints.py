@@ -91,7 +91,7 @@ def _shown(checkpoint: Checkpoint) -> list[str]:
 def _verify(store: Store, names: list[str]) -> int:
     code = 0
     for name in names:
-        found = list(damages(store, StoreLog(store, name)))
+        found = damages(store, StoreLog(store, name))
         for damage in found:
             print(f"{name}: {damage}")
         if found:

@@ -64,3 +64,18 @@ def test_what_is_not_there_is_said(tmp_path, store, capsys, arguments, complaint
     arguments = [each.format(tmp_path) for each in arguments]
     assert main(["checkpoints", *arguments]) == 2
     assert complaint in capsys.readouterr().err
+
+
+@pytest.mark.parametrize("moment", ["log/000000000002", "state/1/a/totals"])
+def test_what_a_running_job_deletes_meanwhile_is_no_damage(tmp_path, store, monkeypatch, moment):
+    log, read = StoreLog(store, "sums"), FolderStore.read
+    log.append(4, checkpoint(3))
+
+    def read_behind_retention(self, name, *span):
+        if name.endswith(moment):
+            log.trim(4)
+            store.delete("sums/state/1/a/totals")
+        return read(self, name, *span)
+
+    monkeypatch.setattr(FolderStore, "read", read_behind_retention)
+    assert main(["checkpoints", "verify", str(tmp_path)]) == 0
