@@ -17,6 +17,7 @@ from laminar.errors import OutputError
 from laminar.repartition.hive import keys_of
 from laminar.repartition.location import is_uri, shown
 from laminar.repartition.protocol import File
+from laminar.repartition.schema import as_decimal128
 from laminar.repartition.spec import JobSpec
 from laminar.storage.aws_settings import aws_settings
 from laminar.storage.bucket import without_password
@@ -122,4 +123,4 @@ def _storable(kind: Any) -> Any:
     """A type that Delta tables have, for the same values."""
     if pa.types.is_timestamp(kind):
         return pa.timestamp("us", kind.tz and "UTC")
-    return _SIGNED.get(kind, kind)
+    return _SIGNED.get(kind, as_decimal128(kind))

@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from contextlib import suppress
 from pathlib import Path
 
 import pyarrow as pa
 from pyiceberg.catalog import load_catalog
 from pyiceberg.expressions import AlwaysTrue
-from pyiceberg.io.pyarrow import pyarrow_to_schema
+from pyiceberg.io.pyarrow import UnsupportedPyArrowTypeException, pyarrow_to_schema
 
 from laminar.errors import OutputError
 from laminar.repartition.protocol import File
@@ -44,8 +45,9 @@ class IcebergTable:
             kind = field.type
             if pa.types.is_nested(kind) and field.name in schema.names:  # Arrow has several for it
                 ours = pa.schema([schema.field(field.name)])
-                found = pyarrow_to_schema(ours, name_mapping=names).find_type(field.name)
-                kind = ours.types[0] if found == columns.find_type(field.name) else kind
+                with suppress(UnsupportedPyArrowTypeException):  # then it is not the table's type
+                    found = pyarrow_to_schema(ours, name_mapping=names).find_type(field.name)
+                    kind = ours.types[0] if found == columns.find_type(field.name) else kind
             fields.append(field.with_type(kind))
         return pa.schema(fields)
 

@@ -18,7 +18,8 @@ import pyarrow.fs as pafs
 
 from laminar.errors import ConfigError
 from laminar.repartition.hive import Keys
-from laminar.repartition.schema import check_columns, physical_type
+from laminar.repartition.schema import as_decimal128, check_columns, physical_type
+from laminar.shuffle.arrow.codec import any_type
 
 Ranges: TypeAlias = Mapping[str, tuple[Any, Any, bool]]
 """Of some columns the least value, the largest, and whether there may be nulls."""
@@ -59,7 +60,7 @@ class RowFilter:
         import polars
 
         for field in self._schema:
-            if pa.types.is_interval(field.type):
+            if pa.types.is_interval(field.type) or any_type(field.type, pa.types.is_decimal256):
                 raise ConfigError(f"--where cannot compare column {field.name!r}: {field.type}")
         try:
             found = self._judged(self._schema.empty_table()).type
@@ -194,7 +195,7 @@ def _has_statistics(kind: pa.DataType) -> bool:
 
 def _plain_type(kind: Any) -> Any:
     """That of values instead of indices into a dictionary, for which polars has fewer functions."""
-    return physical_type(kind.value_type if pa.types.is_dictionary(kind) else kind)
+    return as_decimal128(physical_type(kind.value_type if pa.types.is_dictionary(kind) else kind))
 
 
 def _quoted(column: str) -> str:

@@ -170,3 +170,10 @@ def pack_schema(schema: pa.Schema) -> str:
 def unpack_schema(text: str) -> pa.Schema:
     """The schema of :func:`pack_schema`."""
     return pa.ipc.read_schema(pa.py_buffer(base64.b64decode(text)))
+
+
+def as_decimal128(kind: Any) -> Any:
+    """``kind``, but a decimal in the one width that all libraries know, if its digits fit."""
+    if pa.types.is_decimal(kind) and kind.precision <= 38:
+        return pa.decimal128(kind.precision, kind.scale)
+    return kind

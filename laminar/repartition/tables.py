@@ -123,6 +123,7 @@ def as_stored(schema: pa.Schema, table: Table, spec: JobSpec) -> pa.Schema:
 def _stored(ours: Any, there: Any) -> Any | None:
     import pyarrow as pa
 
+    from laminar.repartition.schema import as_decimal128
     from laminar.repartition.schema_union import wider
 
     if pa.types.is_dictionary(ours):
@@ -132,7 +133,7 @@ def _stored(ours: Any, there: Any) -> Any | None:
         return ours  # text, say, that is only held in another way
     if pa.types.is_timestamp(ours) and pa.types.is_timestamp(there):
         return there if bool(ours.tz) == bool(there.tz) else None  # each value is checked
-    return there if wider(there, ours) == there else None
+    return there if wider(there, as_decimal128(ours)) == there else None
 
 
 def reason(error: BaseException) -> str:

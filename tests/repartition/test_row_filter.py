@@ -189,3 +189,11 @@ def test_what_is_no_condition_on_a_row_is_refused_in_one_line(table, where, said
 def test_an_unknown_column_is_named(table):
     with pytest.raises(InputError, match=r"x\.parquet has no column 'I'; it has: i, amount"):
         RowFilter("I = 1", table.schema, "x.parquet")
+
+
+def test_decimals_of_256_bits_are_compared_if_their_digits_allow():
+    rows = pa.record_batch({"d": pa.array([-1, 2], pa.decimal256(9, 2))})
+    assert RowFilter("d < 0", rows.schema, "x")(rows) == rows[:1]
+    for kind in (pa.decimal256(39, 2), pa.list_(pa.decimal256(9, 2))):
+        with pytest.raises(ConfigError, match="--where cannot compare column 'd'"):
+            RowFilter("d is null", pa.schema({"d": kind}), "x")

@@ -13,7 +13,7 @@ from laminar.repartition.protocol import File
 from laminar.repartition.schema import pack_schema, unpack_schema
 from laminar.repartition.sources import find_sources
 from laminar.repartition.spec import JobSpec
-from laminar.repartition.tables import add_output, open_table
+from laminar.repartition.tables import add_output, as_stored, open_table
 
 
 @pytest.fixture
@@ -95,6 +95,12 @@ def test_rows_get_the_types_of_the_table(lake):
         plan(rows.append_column("more", rows["id"]), lake)
 
 
+@pytest.mark.parametrize("make", [pa.decimal32, pa.decimal64, pa.decimal256])
+def test_decimals_get_the_width_that_tables_have(lake, make):
+    rows = pa.table({"id": pa.array([1], make(9, 2))})
+    assert unpack_schema(plan(rows, lake).layout.schema).types == [pa.decimal128(9, 2)]
+
+
 def test_whole_numbers_of_a_csv_suit_a_column_of_floats(lake):
     DeltaTable.create(str(lake), pa.schema([("id", pa.int64()), ("x", pa.float64())]))
     (lake.parent / "x.csv").write_text("id,x\n1,7\n2,12.50\n")
@@ -156,4 +162,8 @@ def test_an_iceberg_table_in_and_out(orders, lake, multiset, monkeypatch):
     ):
         add(orders, late, opened)
     assert source.refresh().scan().count() == 1_600 + 2_000
+    catalog.create_table("shop.lists", pa.schema({"d": pa.list_(pa.decimal128(9, 2))}))
+    lists = job(lake / "4", "iceberg:lake.shop.lists")
+    with pytest.raises(OutputError, match="column 'd' is list<item: decimal256"):
+        as_stored(pa.schema({"d": pa.list_(pa.decimal256(50, 2))}), open_table(lists), lists)
     catalog.close()
