@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import asyncio
+import logging
 from collections.abc import Callable, Iterable
 from typing import Final, Self, TypeAlias, cast
 
 import anyio
 from aiohttp import web
+from aiohttp.http import HttpProcessingError
 
 from laminar.admin.middleware import guard
 from laminar.admin.node_interface import ServedNode
@@ -33,6 +35,15 @@ _BUSY: Final = (
 
 Table: TypeAlias = Callable[[Watchers], Iterable[web.RouteDef]]
 """Makes the routes of a server, which has these watchers."""
+
+
+def _is_our_fault(record: logging.LogRecord) -> bool:
+    """A malformed request gets its answer; with a traceback for each, anybody could fill a log."""
+    return not (record.exc_info and isinstance(record.exc_info[1], HttpProcessingError))
+
+
+_log = logging.getLogger(__name__)
+_log.addFilter(_is_our_fault)
 
 
 class HttpServer:
@@ -107,6 +118,7 @@ class HttpServer:
         return web.AppRunner(
             app,
             access_log=None,
+            logger=_log,
             handler_cancellation=True,  # a watcher that goes away is noticed at once
             keepalive_timeout=IDLE_TIMEOUT_S,
             shutdown_timeout=CLOSE_TIMEOUT_S,

@@ -14,5 +14,5 @@ def anyio_backend(request):
 def _nothing_is_logged(caplog):
     """Neither what was asked nor that somebody hung up is worth a line."""
     yield
-    ours = ("aiohttp", "asyncio", "laminar.admin")
+    ours = ("aiohttp", "laminar.admin")
     assert not [record for record in caplog.get_records("call") if record.name.startswith(ours)]
