@@ -71,7 +71,7 @@ class ControlChannel:
         self._term = anyio.CancelScope()
         """That of the coordinator."""
         self._released = anyio.Event()
-        """Set when the job is over, and all have heard so from the coordinator here."""
+        """Set when the coordinator here has told all that the job is over, or another is to."""
         self._news = anyio.Event()
         self._repeat_at = -inf
         """When to say again what was said before."""
@@ -237,6 +237,7 @@ class ControlChannel:
             if self._election.leader(anyio.current_time()) != self._node.id:
                 await self.wait()
                 continue
+            self._released = anyio.Event()
             with anyio.CancelScope() as self._term:
                 try:
                     await self._coordinate(tasks)
@@ -245,6 +246,7 @@ class ControlChannel:
                 except AlreadyExistsError as error:
                     await self._give_way(error)
             self.coordinator_driver = None
+            self._released.set()
 
     async def _coordinate(self, tasks: TaskGroup) -> None:
         error: LaminarError | None = None

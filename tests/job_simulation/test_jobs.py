@@ -20,3 +20,7 @@ def test_a_seed_runs_the_same_way_every_time():
 
 def test_who_comes_when_all_others_have_finished_finds_out():
     run_seed(1049)
+
+
+def test_a_coordinator_that_is_replaced_while_it_tells_of_a_failure_returns():
+    run_seed(299)
