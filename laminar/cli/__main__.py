@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import gc
 import os
 import signal
 import sys
@@ -19,7 +18,6 @@ def main() -> int:
     if signal.getsignal(signal.SIGINT) is signal.default_int_handler:
         signal.signal(signal.SIGINT, _leave)
     code: int = import_module("laminar.cli.main").main()
-    gc.freeze()  # or the interpreter searches all it has loaded for garbage, before it ends
     return code
 
 

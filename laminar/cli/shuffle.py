@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import argparse
+import atexit
 import dataclasses
+import gc
 import json
 import os
 import sys
@@ -37,6 +39,7 @@ def run(arguments: argparse.Namespace) -> int:
 
     Raises :class:`~laminar.errors.ConfigError` for arguments that make no sense.
     """
+    atexit.register(gc.freeze)  # or Python searches all it has loaded for garbage, before it ends
     os.environ.setdefault("OPENBLAS_NUM_THREADS", "1")  # saves the start of threads we never use
     if arguments.dry_run:
         return _dry_run(job_spec(arguments), arguments.json)
