@@ -429,6 +429,9 @@ class Replica:
 
     def _receive_part(self, leader: ReplicaId, request: SnapshotRequest) -> None:
         index = request.index
+        if self.log.term_at(index) == request.index_term:
+            # All of it is here; to install it would drop later entries that were acknowledged.
+            self.commit = max(self.commit, index)
         if index <= self.commit:
             self._promise(leader, AppendReply(self.term, True, self.commit))
             return

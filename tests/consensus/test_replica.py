@@ -253,3 +253,12 @@ def test_who_is_handed_the_lead_is_elected_at_once():
     request = next(message for to, message in step(heir, 5.1) if to == "c@1")
     voter.receive("b@1", request, 5.1)  # though it has heard a leader a moment ago
     assert replies(step(voter, 5.1)) == [VoteReply(2, granted=True)]
+
+
+@pytest.mark.parametrize(("index_term", "last"), [(1, 5), (2, 3)])
+def test_entries_behind_a_late_snapshot_stay_if_they_follow_from_it(index_term, last):
+    """They were acknowledged, so the leader may have committed them."""
+    follower = replica(terms=(1,) * 5)
+    follower.receive("b@1", SnapshotRequest(2, 3, index_term, THREE, 1, 0, b"s"), 0.0)
+    assert replies(step(follower, 0.0)) == [AppendReply(2, True, 3)]
+    assert (follower.commit, follower.log.last_index) == (3, last)
