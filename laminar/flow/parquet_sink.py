@@ -131,7 +131,9 @@ class ParquetFile:
         self._held, self._rows = [], 0
         try:
             if self._writer is None:
-                self._file = pa.OSFile(str(self._folder / f"{HIDDEN}{self._name}"), "wb")
+                path = self._folder / f"{HIDDEN}{self._name}"
+                path.touch(exist_ok=False)  # Arrow would overwrite that of another transaction
+                self._file = pa.OSFile(str(path), "wb")
                 encoding = Encoding(
                     table.schema,
                     table.schema,

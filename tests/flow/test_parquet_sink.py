@@ -127,3 +127,14 @@ def test_columns_keep_their_types(sink):
     transaction.write(pa.record_batch(columns))
     sink.commit([transaction.prepare()])
     assert pq.read_table(sink.path) == pa.table(columns)
+
+
+def test_a_prepared_file_is_never_overwritten(sink):
+    first, second = sink.begin(1, "a-1"), sink.begin(1, "a-1")
+    first.write(rows(1))
+    second.write(rows(2))
+    prepared = first.prepare()
+    with pytest.raises(OutputError, match="File exists"):
+        second.prepare()
+    sink.commit([prepared])
+    assert pq.read_table(sink.path)["n"].to_pylist() == [1]
