@@ -27,7 +27,7 @@ PYTEST_ARGS ?=
 # where it reads a file of its own. Here the long ones run, too.
 WHEEL_PYTEST_ARGS ?= -m "" tests/test_wheel.py tests/test_imports.py \
     tests/test_exports.py tests/test_documents.py tests/test_examples.py \
-    tests/cli/test_main.py tests/cli/test_shuffle.py tests/admin/test_dashboard.py
+    tests/cli/test_main.py tests/cli/commands/test_shuffle.py tests/admin/test_dashboard.py
 BENCH_ARGS ?=
 # The first seed, and the first one not to run.
 SEEDS ?= 0 50000

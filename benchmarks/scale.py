@@ -14,7 +14,7 @@ from collections import Counter
 from collections.abc import Callable, Iterable, Mapping
 from itertools import count
 
-from laminar.repartition.plan import SPLITS_PER_WORKER, Split
+from laminar.io.read.plan import SPLITS_PER_WORKER, Split
 from laminar.repartition.protocol import (
     AnyMessage,
     Done,

@@ -10,11 +10,13 @@ Where things are, from the top; an import only ever points down::
     laminar.testing       suites and fakes for tests; imports all, imported by none
     laminar.cli           the command line
     laminar.flow          exactly-once streaming jobs: sources, keyed state, windows, sinks
-    laminar.repartition   the job behind ``laminar shuffle``: readers, workers, writers
+    laminar.repartition   the job behind ``laminar shuffle``: planner, coordinator, workers
     laminar.sharding      several processes behind the address of one node
     laminar.hosting       who starts workers: this machine, Ray, Dask or Kubernetes
     laminar.blocking      the fabric in a thread of its own, for ordinary synchronous code
     laminar.checkpoint    exactly-once jobs: checkpoints, recovery, the log of decisions
+    laminar.io            files and tables, in and out, for both kinds of job
+    laminar.state         keyed state: columns, index, snapshots
     laminar.node          one member of a cluster: wires discovery and data plane together
     laminar.admin         what operators ask a node over HTTP: health, members, metrics
     laminar.metadata      what a whole cluster agrees on: a linearizable store, kept by voters

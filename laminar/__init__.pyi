@@ -7,7 +7,6 @@ from laminar.blocking import connect as connect
 from laminar.checkpoint.epoch import JobEpoch as JobEpoch
 from laminar.checkpoint.exchange import JobExchange as JobExchange
 from laminar.checkpoint.job import Job as Job
-from laminar.checkpoint.keyed_state import KeyedState as KeyedState
 from laminar.cluster import SHUFFLE_ADDR_KEY as SHUFFLE_ADDR_KEY
 from laminar.cluster import ClusterKv as ClusterKv
 from laminar.cluster import InMemoryKv as InMemoryKv
@@ -69,6 +68,7 @@ from laminar.errors import StreamUntrustedError as StreamUntrustedError
 from laminar.errors import UnknownPeerError as UnknownPeerError
 from laminar.errors import UnsupportedKeyError as UnsupportedKeyError
 from laminar.errors import WorkerError as WorkerError
+from laminar.io.input_options import CsvOptions as CsvOptions
 from laminar.model import BarrierFlags as BarrierFlags
 from laminar.model import CheckpointBarrier as CheckpointBarrier
 from laminar.model import CheckpointId as CheckpointId
@@ -86,7 +86,6 @@ from laminar.partition.keyless_partitioners import RoundRobinPartitioner as Roun
 from laminar.partition.keyless_partitioners import SinglePartitioner as SinglePartitioner
 from laminar.partition.partitioner import Partitioner as Partitioner
 from laminar.partition.range_partitioner import RangePartitioner as RangePartitioner
-from laminar.repartition.input_options import CsvOptions as CsvOptions
 from laminar.repartition.run_shuffle import run_shuffle as run_shuffle
 from laminar.security.keyring import Keyring as Keyring
 from laminar.sharding.run_shards import run_shards as run_shards
@@ -97,6 +96,7 @@ from laminar.shuffle.peer_events import PeerEvent as PeerEvent
 from laminar.shuffle.peer_events import PeerState as PeerState
 from laminar.shuffle.receiver import ShuffleReceiver as ShuffleReceiver
 from laminar.shuffle.sender import ShuffleSender as ShuffleSender
+from laminar.state.keyed_state import KeyedState as KeyedState
 from laminar.storage.opening import open_store as open_store
 from laminar.storage.store import Store as Store
 from laminar.wire.messages import Barrier as Barrier

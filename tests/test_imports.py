@@ -28,7 +28,7 @@ HEAVY = ("aiohttp", "httpx2", "pandas", "polars", "trio")
 IMPORT_A_WORKER = f"""
 import sys
 import laminar.flow
-import laminar.repartition.worker
+import laminar.repartition.worker.process
 print([name for name in {HEAVY} if name in sys.modules])
 """
 

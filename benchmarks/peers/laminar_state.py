@@ -11,7 +11,7 @@ import pyarrow.compute as pc
 from benchmarks.child import Link
 from benchmarks.peers.running_sums import put_through
 from laminar import KeyedState, open_store
-from laminar.checkpoint.snapshot import ChunkRef
+from laminar.state.snapshot import ChunkRef
 
 VNODES = 256
 

@@ -19,9 +19,9 @@ from typing import Final
 from laminar.checkpoint.history import History
 from laminar.checkpoint.messages import Orders, Report
 from laminar.checkpoint.records import Checkpoint, Finished, Generation, Record
-from laminar.checkpoint.snapshot import ChunkRef, Json, NodeSnapshot
 from laminar.config import JobConfig
 from laminar.model import CheckpointId, Epoch, NodeId
+from laminar.state.snapshot import ChunkRef, Json, NodeSnapshot
 
 _NONE: Final = CheckpointId(0)
 

@@ -14,10 +14,10 @@ from laminar.checkpoint.in_flight import exchanges_in, in_flight_into, read_rows
 from laminar.checkpoint.participant_driver import Commit, ParticipantDriver
 from laminar.checkpoint.records import Checkpoint, Generation
 from laminar.checkpoint.retention import chunk_prefix
-from laminar.checkpoint.snapshot import Capturable, Captured, Json, StateParts
 from laminar.model import CheckpointId
 from laminar.partition.hash_partitioner import HashPartitioner
 from laminar.partition.partitioner import Partitioner
+from laminar.state.snapshot import Capturable, Captured, Json, StateParts
 from laminar.storage.store import Store
 from laminar.wire.messages import Barrier
 

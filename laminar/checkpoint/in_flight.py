@@ -12,9 +12,9 @@ from weakref import ref
 
 import pyarrow as pa
 
-from laminar.checkpoint.snapshot import ChunkRef, StateParts
-from laminar.checkpoint.state_chunks import HIGHEST, Block, read_chunks, write_blocks
 from laminar.shuffle.arrow.codec import concat, has_dictionaries, size_of
+from laminar.state.chunks import HIGHEST, Block, read_chunks, write_blocks
+from laminar.state.snapshot import ChunkRef, StateParts
 from laminar.storage.store import Store
 
 _PREFIX: Final = "in-flight/"
@@ -44,7 +44,7 @@ class RowsInFlight:
         self._stored = stored
 
     def write(self, store: Store, prefix: str) -> Sequence[ChunkRef]:
-        """See :class:`~laminar.checkpoint.snapshot.Captured`; one call after the other."""
+        """See :class:`~laminar.state.snapshot.Captured`; one call after the other."""
         runs = self._runs()
         new = [run for run in runs if run.chunk is None]
         chunks = write_blocks(store, prefix, (Block(run.rows(), 0, HIGHEST) for run in new))

@@ -6,8 +6,8 @@ from collections.abc import Iterator
 
 from laminar.checkpoint.log import StoreLog
 from laminar.checkpoint.records import Checkpoint, Record
-from laminar.checkpoint.snapshot import ChunkRef
 from laminar.errors import CorruptObjectError, NotFoundError
+from laminar.state.snapshot import ChunkRef
 from laminar.storage.store import Store, verify
 
 

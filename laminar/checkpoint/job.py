@@ -24,7 +24,6 @@ from laminar.checkpoint.messages import Failure, Report
 from laminar.checkpoint.participant_driver import ParticipantDriver
 from laminar.checkpoint.records import Checkpoint, Generation
 from laminar.checkpoint.retention import clean
-from laminar.checkpoint.snapshot import Json
 from laminar.cluster.kv import SHUFFLE_ADDR_KEY
 from laminar.config import JobConfig
 from laminar.errors import (
@@ -37,6 +36,7 @@ from laminar.errors import (
 )
 from laminar.model import Epoch, NodeId, node_id
 from laminar.node.node import Node
+from laminar.state.snapshot import Json
 from laminar.storage.store import Store
 
 _log = logging.getLogger(__name__)

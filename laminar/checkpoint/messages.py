@@ -12,9 +12,9 @@ from typing import Final, TypeAlias
 
 import msgspec
 
-from laminar.checkpoint.snapshot import NodeSnapshot
 from laminar.errors import ProtocolError
 from laminar.model import CheckpointId, Epoch, NodeId
+from laminar.state.snapshot import NodeSnapshot
 
 
 class Failure(msgspec.Struct, frozen=True):

@@ -12,8 +12,8 @@ from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Final
 
-from laminar.checkpoint.snapshot import ChunkRef, Json, NodeSnapshot
 from laminar.model import CheckpointId
+from laminar.state.snapshot import ChunkRef, Json, NodeSnapshot
 
 NONE: Final = CheckpointId(0)
 

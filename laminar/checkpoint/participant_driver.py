@@ -15,9 +15,9 @@ from anyio.abc import TaskGroup
 
 from laminar.checkpoint.messages import Orders
 from laminar.checkpoint.participant import Participant, Transaction
-from laminar.checkpoint.snapshot import Captured, Json, NodeSnapshot
 from laminar.errors import ConfigError
 from laminar.model import CheckpointId, Epoch, NodeId
+from laminar.state.snapshot import Captured, Json, NodeSnapshot
 from laminar.storage.store import Store
 
 Commit = Callable[[Sequence[Json]], object]

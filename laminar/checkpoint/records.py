@@ -12,10 +12,10 @@ from typing import Final, TypeAlias
 
 import msgspec
 
-from laminar.checkpoint.snapshot import ChunkRef, Json, StateParts
 from laminar.errors import ConfigError, CorruptObjectError
 from laminar.model import CheckpointId, Epoch, NodeId
 from laminar.partition.placement import PLACEMENT_VERSION, place
+from laminar.state.snapshot import ChunkRef, Json, StateParts
 
 FORMAT: Final = 1
 _MAGIC: Final = b"laminar job log"

@@ -13,7 +13,7 @@ from laminar.cli.signals import EXIT_SIGNAL
 from laminar.cli.streams import complain
 from laminar.config import AdminConfig
 from laminar.errors import ConfigError, StreamBrokenError
-from laminar.repartition.activity import run_activity
+from laminar.repartition.coordinator.activity import run_activity
 from laminar.repartition.spec import JobSpec
 from laminar.repartition.summary import Snapshot
 

@@ -5,10 +5,10 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Final
 
-from laminar.storage.bucket import without_password
+from laminar.storage.cloud.bucket import without_password
 
 if TYPE_CHECKING:
-    from laminar.repartition.preview import Preview
+    from laminar.repartition.planner.preview import Preview
     from laminar.repartition.summary import Summary
 
 _UNITS: Final = ("KiB", "MiB", "GiB", "TiB")

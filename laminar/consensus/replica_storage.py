@@ -16,9 +16,9 @@ from laminar.consensus.entries import Entry, Saved, Snapshot, Write
 from laminar.consensus.membership import Membership, ReplicaId, node_of, replica_id
 from laminar.errors import ConfigError, CorruptObjectError
 from laminar.model import NodeId
-from laminar.storage.append_log import AppendLog
-from laminar.storage.disk import Disk
-from laminar.storage.superblock import Superblock
+from laminar.storage.local.append_log import AppendLog
+from laminar.storage.local.disk import Disk
+from laminar.storage.local.superblock import Superblock
 
 _LOG = "log"
 _T = TypeVar("_T")

@@ -39,7 +39,7 @@ from laminar.errors import (
 )
 from laminar.model import NodeId
 from laminar.net.tasks import leave
-from laminar.storage.disk import FolderDisk
+from laminar.storage.local.disk import FolderDisk
 
 _RETRY_S: Final = 1.0
 """Pause before a disk that had no room is written to again."""

@@ -15,14 +15,14 @@
 See ``docs/flow.md``.
 """
 
-from laminar.checkpoint.keyed_state import KeyedState
-from laminar.flow.file_sources import files, folder
-from laminar.flow.job_submission import run
-from laminar.flow.parquet_sink import parquet
-from laminar.flow.sinks import Sink, Transaction
-from laminar.flow.sources import Source, batches
+from laminar.flow.connectors.file_sources import files, folder
+from laminar.flow.connectors.parquet_sink import parquet
+from laminar.flow.connectors.sinks import Sink, Transaction
+from laminar.flow.connectors.sources import Source, batches
+from laminar.flow.control.job_submission import run
+from laminar.flow.control.supervisor import Progress
 from laminar.flow.stream import Job, KeyedStream, Stream, read
-from laminar.flow.supervisor import Progress
+from laminar.state.keyed_state import KeyedState
 
 __all__ = [
     "Job",

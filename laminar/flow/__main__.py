@@ -1,6 +1,6 @@
-"""``python -m laminar.flow``: a worker process, started by :mod:`laminar.flow.supervisor`."""
+"""``python -m laminar.flow``: a worker process, started by :mod:`.supervisor`."""
 
-from laminar.flow.worker import main
+from laminar.flow.runtime.worker import main
 
 if __name__ == "__main__":
     main()

@@ -10,9 +10,9 @@ from collections.abc import Iterator
 from dataclasses import dataclass, field, replace
 from typing import TypeAlias
 
-from laminar.flow.aggregates import Aggregates
-from laminar.flow.sinks import Sink
-from laminar.flow.sources import Source
+from laminar.flow.connectors.sinks import Sink
+from laminar.flow.connectors.sources import Source
+from laminar.flow.operators.aggregates import Aggregates
 from laminar.flow.stream import (
     EventTime,
     Filter,

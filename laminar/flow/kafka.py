@@ -17,11 +17,11 @@ from typing import Any, Final
 import pyarrow as pa
 from confluent_kafka import Consumer, KafkaError, KafkaException, Producer, TopicPartition
 
-from laminar.checkpoint.snapshot import Json
 from laminar.durable import sync_folder
 from laminar.errors import ConfigError, InputError, OutputError
-from laminar.flow.sinks import Sink, Transaction
-from laminar.flow.sources import Item, Source
+from laminar.flow.connectors.sinks import Sink, Transaction
+from laminar.flow.connectors.sources import Item, Source
+from laminar.state.snapshot import Json
 
 ANSWER_TIMEOUT_S: Final = 20.0
 POLL_S: Final = 0.1
@@ -50,7 +50,7 @@ class Topic:
     ordered: bool = False
 
     def planned(self) -> tuple[Source, Json]:
-        """See :class:`~laminar.flow.sources.Source`."""
+        """See :class:`~laminar.flow.connectors.sources.Source`."""
         with closing(self._consumer()) as consumer:
             try:
                 found = consumer.list_topics(self.topic, ANSWER_TIMEOUT_S).topics[self.topic]
@@ -67,11 +67,11 @@ class Topic:
         return replace(self, ends=ends), [self.topic, len(ends)]
 
     def splits(self) -> Sequence[str]:
-        """See :class:`~laminar.flow.sources.Source`. They are the partitions."""
+        """See :class:`~laminar.flow.connectors.sources.Source`. They are the partitions."""
         return list(self.ends)
 
     def read(self, positions: Mapping[str, Json]) -> Iterator[Item | None]:
-        """See :class:`~laminar.flow.sources.Source`. A position is the next offset."""
+        """See :class:`~laminar.flow.connectors.sources.Source`. A position is the next offset."""
         at = {split: position or 0 for split, position in positions.items()}
         if not self.endless:
             at = {split: offset for split, offset in at.items() if offset < self.ends[split]}
@@ -133,7 +133,7 @@ class TopicSink:
     kind: str = "kafka"
 
     def planned(self, *, resuming: bool) -> Sink:
-        """See :class:`~laminar.flow.sinks.Sink`."""
+        """See :class:`~laminar.flow.connectors.sinks.Sink`."""
         try:
             os.makedirs(self.waiting, exist_ok=True)
         except OSError as error:
@@ -141,11 +141,11 @@ class TopicSink:
         return self
 
     def begin(self, epoch: int, name: str) -> Transaction:
-        """See :class:`~laminar.flow.sinks.Sink`."""
+        """See :class:`~laminar.flow.connectors.sinks.Sink`."""
         return WaitingRows(Path(self.waiting), f"{epoch:06}-{name}")
 
     def commit(self, prepared: Sequence[Json]) -> None:
-        """See :class:`~laminar.flow.sinks.Sink`."""
+        """See :class:`~laminar.flow.connectors.sinks.Sink`."""
         for name in prepared:
             file = Path(self.waiting) / f"{name}.arrow"
             try:
@@ -157,7 +157,7 @@ class TopicSink:
             file.unlink(missing_ok=True)
 
     def abandon(self, epoch: int, prepared: Sequence[Json]) -> None:
-        """See :class:`~laminar.flow.sinks.Sink`."""
+        """See :class:`~laminar.flow.connectors.sinks.Sink`."""
         for file in Path(self.waiting).glob("*.arrow"):
             if file.stem not in prepared and int(file.stem.partition("-")[0]) < epoch:
                 with suppress(FileNotFoundError):  # another worker did it
@@ -209,7 +209,7 @@ class WaitingRows:
         self._writer: Any = None
 
     def write(self, batch: pa.RecordBatch) -> None:
-        """See :class:`~laminar.flow.sinks.Transaction`."""
+        """See :class:`~laminar.flow.connectors.sinks.Transaction`."""
         if "value" not in batch.schema.names:
             raise OutputError(
                 f"Kafka gets the columns value and key, and there is only {batch.schema.names}"
@@ -220,7 +220,7 @@ class WaitingRows:
         self._writer.write_batch(batch)
 
     def prepare(self) -> Json:
-        """See :class:`~laminar.flow.sinks.Transaction`."""
+        """See :class:`~laminar.flow.connectors.sinks.Transaction`."""
         if self._writer is None:
             return None
         self._writer.close()

@@ -14,14 +14,14 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from laminar.errors import ConfigError
-from laminar.flow.aggregates import Aggregate, Aggregates, checked
-from laminar.flow.sinks import Sink
-from laminar.flow.sources import Source
+from laminar.flow.connectors.sinks import Sink
+from laminar.flow.connectors.sources import Source
+from laminar.flow.operators.aggregates import Aggregate, Aggregates, checked
 from laminar.partition.partitioner import key_names
 from laminar.shuffle.arrow.codec import ArrowData
 
 if TYPE_CHECKING:
-    from laminar.checkpoint.keyed_state import KeyedState
+    from laminar.state.keyed_state import KeyedState
 
 Function: TypeAlias = Callable[[pa.RecordBatch], ArrowData | None]
 """Rows in, rows out: anything that speaks Arrow, or None for no rows."""

@@ -6,7 +6,7 @@ import gc
 def main() -> None:
     """Be a worker, without looking for garbage among what is imported for good."""
     gc.disable()
-    from laminar.repartition.worker import main as work
+    from laminar.repartition.worker.process import main as work
 
     gc.freeze()
     gc.enable()

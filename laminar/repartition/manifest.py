@@ -14,15 +14,15 @@ from operator import attrgetter
 from typing import Any, Final
 
 from laminar.errors import ResumeError
-from laminar.repartition.naming import MANIFEST
-from laminar.repartition.plan import Plan
+from laminar.io.naming import MANIFEST
+from laminar.io.read.plan import Plan
+from laminar.io.target import ANEW
 from laminar.repartition.protocol import Planned, PlanRequest, counts_of, decode, encode
 from laminar.repartition.scheduler import Received
 from laminar.repartition.spec import JobSpec
 
 FORMAT: Final = 2
 
-ANEW: Final = "begin anew, with --overwrite instead of --resume"
 
 OPTIONS: Final = {
     "inputs": "INPUT",

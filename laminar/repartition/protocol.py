@@ -45,14 +45,14 @@ from laminar.errors import (
     UnsupportedKeyError,
     WorkerError,
 )
-from laminar.repartition.input_options import CsvOptions, InputOptions
-from laminar.repartition.location import location
-from laminar.repartition.output_options import OutputOptions
-from laminar.repartition.plan import Layout, Plan, Split
+from laminar.io.input_options import CsvOptions, InputOptions
+from laminar.io.location import location
+from laminar.io.memory_budget import OUT_OF_MEMORY
+from laminar.io.output_options import OutputOptions
+from laminar.io.read.plan import Layout, Plan, Split
+from laminar.io.target import File
 from laminar.repartition.scheduler import Counts, Finish, Forget, Read, Readmit, Recall, Save
 from laminar.repartition.spec import JobSpec
-
-OUT_OF_MEMORY: Final = "memory ran out (give it more, or lower --memory-limit or --workers)"
 
 FailureKind: TypeAlias = Literal[
     "column type", "input", "resume", "output", "key", "config", "peer", "other"
@@ -65,18 +65,6 @@ class Membership:
 
     life: int = 1
     """Of this process: 1 for the first one in its place, and more for each after it."""
-
-
-@dataclass(frozen=True, slots=True)
-class File:
-    """A finished file of the output."""
-
-    name: str
-    partition: int
-    rows: int
-    size_bytes: int
-    receipt: str
-    """In a folder, what shows that it is as it was written; in a bucket, what completes it."""
 
 
 @dataclass(frozen=True, slots=True)

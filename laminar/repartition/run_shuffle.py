@@ -21,18 +21,19 @@ from typing import (
 from anyio.from_thread import start_blocking_portal
 
 from laminar.errors import ConfigError
+from laminar.hosting.cores import default_workers
 from laminar.hosting.host import Host
 from laminar.hosting.opening import cluster_host, serve_elsewhere
-from laminar.repartition.input_options import CsvOptions, InputOptions
-from laminar.repartition.job import run_job
-from laminar.repartition.memory_budget import FIXED_PART_BYTES
-from laminar.repartition.output_options import OutputOptions
-from laminar.repartition.plan import SourceFormat
-from laminar.repartition.spec import JobSpec, OutputFormat, default_workers
+from laminar.io.input_options import CsvOptions, InputOptions
+from laminar.io.memory_budget import FIXED_PART_BYTES
+from laminar.io.output_options import OutputFormat, OutputOptions
+from laminar.io.read.plan import SourceFormat
+from laminar.repartition.coordinator.job import run_job
+from laminar.repartition.spec import JobSpec
 from laminar.repartition.summary import OnProgress, Summary
 
 if TYPE_CHECKING:
-    from laminar.repartition.preview import Preview
+    from laminar.repartition.planner.preview import Preview
 
 STREAM: Final = "the data"
 """What messages call a stream, which has no name."""
@@ -218,7 +219,9 @@ def _run(spec: JobSpec, on_progress: OnProgress | None, host: Host | None) -> Su
 
 
 def _preview(spec: JobSpec) -> Preview:
-    from laminar.repartition.preview import preview  # loads Arrow, which a run leaves to workers
+    from laminar.repartition.planner.preview import (
+        preview,  # loads Arrow, which a run leaves to workers
+    )
 
     return preview(spec)
 
@@ -227,9 +230,9 @@ def _kept(stream: ArrowStream, spec: JobSpec) -> AbstractContextManager[Path]:
     """The folder with a stream's rows, if it has the columns for ``spec``."""
     import pyarrow as pa
 
-    from laminar.repartition.row_filter import RowFilter
-    from laminar.repartition.schema import check_columns
-    from laminar.repartition.stream_files import stream_files
+    from laminar.io.read.row_filter import RowFilter
+    from laminar.io.schema import check_columns
+    from laminar.io.write.stream_files import stream_files
 
     reader = pa.RecordBatchReader.from_stream(stream)
     check_columns(reader.schema, (*spec.by, *(spec.reading.select or ())), STREAM)

@@ -2,19 +2,17 @@
 
 from __future__ import annotations
 
-import os
 import re
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import Final, Literal, TypeAlias
+from typing import Final
 
-from laminar.config import WORKERS_MAX
 from laminar.errors import ConfigError
-from laminar.repartition.input_options import InputOptions
-from laminar.repartition.location import location
-from laminar.repartition.output_options import OutputOptions
-
-OutputFormat: TypeAlias = Literal["parquet", "arrow"]
+from laminar.hosting.cores import default_workers
+from laminar.io.input_options import InputOptions
+from laminar.io.location import location
+from laminar.io.output_options import OutputFormat, OutputOptions
+from laminar.io.target import Target
 
 PARTITIONS_MAX: Final = 100_000
 """The names of files have five digits for the partition."""
@@ -48,13 +46,6 @@ BUCKETS: Final = "s3://, gs:// or az://"
 _OUT: Final = re.compile(
     r"(s3a?|gs|gcs|az|abfss?)://[^/]|(?!file:|[a-z][a-z0-9]+:/)", re.IGNORECASE
 )
-
-
-def default_workers() -> int:
-    """The number of cores this process may run on."""
-    if hasattr(os, "sched_getaffinity"):
-        return min(WORKERS_MAX, len(os.sched_getaffinity(0)))
-    return min(WORKERS_MAX, os.cpu_count() or 1)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -106,6 +97,17 @@ class JobSpec:
             raise ConfigError(f"--save-every is a number of seconds, got {self.save_every_s:g}")
         self._check_memory()
         self._check_codec()
+
+    @property
+    def target(self) -> Target:
+        """The destination of the output."""
+        return Target(
+            out=self.out,
+            writing=self.writing,
+            columns=self.reading.select,
+            overwrite=self.overwrite,
+            resume=self.resume,
+        )
 
     @property
     def has_saves(self) -> bool:

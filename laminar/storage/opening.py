@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from laminar.storage.folder_store import FolderStore
-from laminar.storage.object_store import ObjectStore
+from laminar.storage.cloud.object_store import ObjectStore
+from laminar.storage.local.folder_store import FolderStore
 from laminar.storage.store import Store
 
 

@@ -7,8 +7,8 @@ from collections import Counter
 import anyio
 import pyarrow as pa
 
-from laminar.checkpoint.snapshot import ChunkRef
 from laminar.partition.hash_partitioner import HashPartitioner
+from laminar.state.snapshot import ChunkRef
 from laminar.storage.store import verify
 from laminar.wire.messages import Barrier, Data
 

@@ -11,9 +11,9 @@ from laminar.checkpoint.history import read_history
 from laminar.checkpoint.log import StoreLog
 from laminar.checkpoint.messages import Failure, Orders, Report
 from laminar.checkpoint.records import Checkpoint, Finished, Generation
-from laminar.checkpoint.snapshot import ChunkRef, NodeSnapshot
 from laminar.config import JobConfig
 from laminar.errors import AlreadyExistsError, NotFoundError
+from laminar.state.snapshot import ChunkRef, NodeSnapshot
 from laminar.testing.faulty_store import FaultyStore
 from tests.simulation.test_planted_bugs import plant
 

@@ -7,7 +7,7 @@ from laminar.checkpoint.log import StoreLog
 from laminar.checkpoint.records import Checkpoint, Finished, Generation
 from laminar.config import CHECKPOINTS_AHEAD_MAX
 from laminar.errors import AlreadyExistsError, ConfigError, CorruptObjectError
-from laminar.storage.folder_store import FolderStore
+from laminar.storage.local.folder_store import FolderStore
 
 
 def generation(**fields):

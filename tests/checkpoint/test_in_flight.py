@@ -18,7 +18,7 @@ from laminar.checkpoint.in_flight import (
 )
 from laminar.checkpoint.participant_driver import ParticipantDriver
 from laminar.errors import ConfigError
-from laminar.storage.folder_store import FolderStore
+from laminar.storage.local.folder_store import FolderStore
 from laminar.testing.faulty_store import FaultyStore
 
 BATCHES = [

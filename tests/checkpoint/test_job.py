@@ -14,7 +14,7 @@ from laminar.checkpoint.metadata_log import MetadataLog
 from laminar.config import GossipConfig, JobConfig, MetadataConfig, ShuffleConfig
 from laminar.consensus.replicated_log import ReplicatedLog
 from laminar.node.node import Node
-from laminar.storage.folder_store import FolderStore
+from laminar.storage.local.folder_store import FolderStore
 from tests.checkpoint.sums import Outcome, Sums, expected
 from tests.node.clusters import cluster, config_of
 from tests.wiring import eventually, limited

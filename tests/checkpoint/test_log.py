@@ -11,7 +11,7 @@ from laminar.checkpoint.metadata_log import RECORD_BYTES_MAX, MetadataLog
 from laminar.checkpoint.records import Generation
 from laminar.errors import AlreadyExistsError, NotFoundError
 from laminar.node.node import Node
-from laminar.storage.folder_store import FolderStore
+from laminar.storage.local.folder_store import FolderStore
 from tests.node.clusters import config_of
 
 

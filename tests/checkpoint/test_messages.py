@@ -1,8 +1,8 @@
 import pytest
 
 from laminar.checkpoint.messages import Decoder, Orders, Report, encode
-from laminar.checkpoint.snapshot import ChunkRef, NodeSnapshot
 from laminar.errors import ProtocolError
+from laminar.state.snapshot import ChunkRef, NodeSnapshot
 
 LARGE = Report(
     life="1",

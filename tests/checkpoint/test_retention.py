@@ -6,8 +6,8 @@ import pytest
 
 from laminar.checkpoint.log import StoreLog
 from laminar.checkpoint.retention import clean
-from laminar.checkpoint.snapshot import ChunkRef
 from laminar.errors import CorruptObjectError
+from laminar.state.snapshot import ChunkRef
 from laminar.testing.faulty_store import FaultyStore
 from tests.checkpoint.test_history import checkpoint, generation
 

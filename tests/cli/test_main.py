@@ -7,8 +7,8 @@ import sys
 import pytest
 
 import laminar
-from laminar.cli.main import build_parser, main, size
-from laminar.cli.options import node_settings
+from laminar.cli.main import build_parser, main
+from laminar.cli.options.common import node_settings, size
 
 
 @pytest.mark.parametrize(
@@ -211,7 +211,12 @@ sys.exit(main())
 
 @pytest.mark.parametrize(
     "module",
-    ["laminar.cli.main", "laminar.config", "laminar.cli.shuffle", "anyio._backends._asyncio"],
+    [
+        "laminar.cli.main",
+        "laminar.config",
+        "laminar.cli.commands.shuffle",
+        "anyio._backends._asyncio",
+    ],
 )
 def test_an_interrupt_while_it_loads_is_no_traceback(module, tmp_path):
     program = [sys.executable, "-c", INTERRUPTED.format(module=module)]

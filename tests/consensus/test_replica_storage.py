@@ -8,7 +8,7 @@ from laminar.consensus.entries import Entry, Write
 from laminar.consensus.membership import Membership
 from laminar.consensus.replica_storage import ReplicaStorage
 from laminar.errors import CorruptObjectError
-from laminar.storage.disk import FolderDisk
+from laminar.storage.local.disk import FolderDisk
 
 
 def entries(*places):

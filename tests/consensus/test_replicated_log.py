@@ -17,7 +17,7 @@ from laminar.errors import (
     NotLeaderError,
     StoreError,
 )
-from laminar.storage.disk import FolderDisk
+from laminar.storage.local.disk import FolderDisk
 
 QUICK = ConsensusConfig(election_timeout_s=0.4, heartbeat_s=0.04, compact_bytes=2000)
 

@@ -1,6 +1,6 @@
 """A disk that loses, tears, misplaces and damages what it is given."""
 
-from laminar.storage.append_log import PAGE, START, _decode_mark
+from laminar.storage.local.append_log import PAGE, START, _decode_mark
 
 SECTOR = 512
 """Written as a whole or not at all; what of a write was in it may also come out as garbage."""
@@ -11,7 +11,7 @@ class CrashError(Exception):
 
 
 class SimulatedDisk:
-    """See :class:`laminar.storage.disk.Disk`. The operating system has a cache in front of it."""
+    """See :class:`.Disk`. The operating system has a cache in front of it."""
 
     def __init__(self, rng, name):
         self.crash_in = None

@@ -6,7 +6,7 @@ from laminar.consensus.leadership import Leadership
 from laminar.consensus.memory_log import MemoryLog
 from laminar.consensus.replica import Replica
 from laminar.metadata.state import MetadataState
-from laminar.storage.append_log import AppendLog
+from laminar.storage.local.append_log import AppendLog
 from tests.consensus_simulation.plan import Violation, run_seed
 from tests.simulation.test_planted_bugs import plant
 

@@ -15,7 +15,7 @@ import pytest
 
 from laminar.cli.main import main
 from laminar.hosting.kubernetes import API_HOST, INDEX
-from laminar.repartition.naming import MANIFEST
+from laminar.io.naming import MANIFEST
 from tests.flow.killing import JOB, KilledJob
 from tests.hosting.clusters import kill_all, missing, wait_for
 from tests.hosts import lan

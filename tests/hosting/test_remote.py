@@ -18,10 +18,10 @@ from laminar.errors import OutputError, WorkerError
 from laminar.hosting import remote
 from laminar.hosting.local import environment
 from laminar.hosting.remote import RemoteHost
-from laminar.repartition import worker_pool
-from laminar.repartition.job import run_job
+from laminar.repartition.coordinator import worker_pool
+from laminar.repartition.coordinator.job import run_job
 from laminar.repartition.spec import JobSpec
-from laminar.repartition.worker import check_shared
+from laminar.repartition.worker.process import check_shared
 from tests.hosting.processes import PROGRAM, ProcessCluster
 from tests.wiring import TEST_LIMIT_S, eventually, limited
 

@@ -19,11 +19,11 @@ import pyarrow as pa
 from laminar.checkpoint.in_flight import in_flight_into, read_rows
 from laminar.checkpoint.job import Job
 from laminar.checkpoint.records import Checkpoint, decode_record, vnodes_of
-from laminar.checkpoint.snapshot import ChunkRef
 from laminar.errors import LaminarError
 from laminar.node.config import NodeConfig
 from laminar.node.node import Node
 from laminar.partition.hash_partitioner import HashPartitioner
+from laminar.state.snapshot import ChunkRef
 from laminar.testing.faulty_store import FaultyStore, StoreFaults
 from laminar.testing.simulation import Outcome, Simulation, simulate
 from laminar.wire.messages import Barrier, Data

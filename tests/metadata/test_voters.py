@@ -91,7 +91,7 @@ async def test_a_failed_fsync_ends_the_node(tmp_path, monkeypatch):
 
     async def vote():
         async with running(tmp_path, "a") as (node,):
-            monkeypatch.setattr("laminar.storage.disk._synchronise", fail)
+            monkeypatch.setattr("laminar.storage.local.disk._synchronise", fail)
             await node.metadata.commit({"k": b"1"})
 
     with pytest.raises(NotDurableError, match="Input/output error"):

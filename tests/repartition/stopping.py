@@ -6,15 +6,15 @@ from tempfile import TemporaryDirectory
 import anyio
 import pytest
 
-from laminar.repartition import saves
-from laminar.repartition.job import run_job
+from laminar.io.naming import MANIFEST
+from laminar.repartition.coordinator import saves
+from laminar.repartition.coordinator.job import run_job
 from laminar.repartition.manifest import Manifest
-from laminar.repartition.naming import MANIFEST
 from tests.wiring import TEST_LIMIT_S
 
 SLOW = """
 import time
-from laminar.repartition.readers import Reader
+from laminar.io.read.readers import Reader
 batches = Reader.batches
 def slowly(reader, split):
     yield from batches(reader, split)

@@ -14,12 +14,12 @@ from deltalake import DeltaTable
 
 import laminar
 from laminar.errors import InputError, OutputError
-from laminar.repartition.job import run_job
-from laminar.repartition.naming import MANIFEST, SUCCESS
-from laminar.repartition.output_options import OutputOptions
-from laminar.repartition.sources import find_sources, locate
+from laminar.io.naming import MANIFEST, SUCCESS
+from laminar.io.output_options import OutputOptions
+from laminar.io.read.sources import find_sources, locate
+from laminar.repartition.coordinator.job import run_job
 from laminar.repartition.spec import JobSpec
-from laminar.storage.bucket import open_bucket
+from laminar.storage.cloud.bucket import open_bucket
 from laminar.storage.opening import open_store
 from tests.repartition.stopping import stop_at_the_first_save
 from tests.repartition.test_recovery import Killer

@@ -14,7 +14,7 @@ from pathlib import Path
 import psutil
 import pytest
 
-from laminar.repartition.naming import MANIFEST
+from laminar.io.naming import MANIFEST
 
 log = logging.getLogger(__name__)
 

@@ -11,12 +11,12 @@ import pyarrow.parquet as pq
 import pytest
 
 from laminar.errors import OutputError
-from laminar.repartition.job import run_job
-from laminar.repartition.memory_budget import FIXED_PART_BYTES
-from laminar.repartition.naming import partition_of
-from laminar.repartition.output_options import OutputOptions
-from laminar.repartition.planning import make_plan
-from laminar.repartition.preview import preview
+from laminar.io.memory_budget import FIXED_PART_BYTES
+from laminar.io.naming import partition_of
+from laminar.io.output_options import OutputOptions
+from laminar.repartition.coordinator.job import run_job
+from laminar.repartition.planner.planning import make_plan
+from laminar.repartition.planner.preview import preview
 from laminar.repartition.spec import JobSpec
 
 

@@ -4,12 +4,13 @@ from pathlib import Path
 import pytest
 
 from laminar.errors import OutputError
+from laminar.io.read.plan import Layout, Plan, Split
+from laminar.io.read.sources import fingerprint
+from laminar.io.target import File
+from laminar.io.write.part_files import FolderFiles
 from laminar.repartition.manifest import Manifest
-from laminar.repartition.part_files import FolderFiles
-from laminar.repartition.plan import Layout, Plan, Split
-from laminar.repartition.protocol import File, PlanRequest
+from laminar.repartition.protocol import PlanRequest
 from laminar.repartition.scheduler import Received
-from laminar.repartition.sources import fingerprint
 from laminar.repartition.spec import JobSpec
 
 SPEC = JobSpec(inputs=("in",), by=("x", "y"), out=Path("out"), workers=2)

@@ -11,14 +11,14 @@ from laminar.errors import (
     UnsupportedKeyError,
     WorkerError,
 )
-from laminar.repartition.input_options import CsvOptions, InputOptions
-from laminar.repartition.output_options import OutputOptions
-from laminar.repartition.plan import Layout, Plan, Split
+from laminar.io.input_options import CsvOptions, InputOptions
+from laminar.io.output_options import OutputOptions
+from laminar.io.read.plan import Layout, Plan, Split
+from laminar.io.target import File
 from laminar.repartition.protocol import (
     Assignment,
     Done,
     Failure,
-    File,
     Finished,
     Forgot,
     Membership,

@@ -9,11 +9,11 @@ import pyarrow as pa
 import pytest
 
 from laminar.errors import WorkerError
-from laminar.repartition import job as job_module
-from laminar.repartition import stragglers
-from laminar.repartition.input_options import InputOptions
-from laminar.repartition.job import run_job
-from laminar.repartition.output_options import OutputOptions
+from laminar.io.input_options import InputOptions
+from laminar.io.output_options import OutputOptions
+from laminar.repartition.coordinator import job as job_module
+from laminar.repartition.coordinator import stragglers
+from laminar.repartition.coordinator.job import run_job
 from laminar.repartition.spec import JobSpec
 from tests.wiring import TEST_LIMIT_S
 
@@ -149,7 +149,7 @@ async def test_a_worker_that_is_lost_again_and_again_ends_the_run(source, tmp_pa
 
 CRASHING = """
 import os
-from laminar.repartition.readers import Reader
+from laminar.io.read.readers import Reader
 batches = Reader.batches
 def crash(reader, split):
     if split.source.endswith("poison.parquet"):
@@ -177,7 +177,7 @@ async def test_who_has_finished_its_files_need_not_do_it_again(orders, source, m
 
 HANGING = """
 import sys, threading
-from laminar.repartition.readers import Reader
+from laminar.io.read.readers import Reader
 batches = Reader.batches
 def hang(reader, split):
     for batch in batches(reader, split):

@@ -9,10 +9,10 @@ import pyarrow.parquet as pq
 import pytest
 
 from laminar.errors import OutputError, ResumeError
-from laminar.repartition.input_options import InputOptions
-from laminar.repartition.job import run_job
-from laminar.repartition.naming import MANIFEST
-from laminar.repartition.output_options import OutputOptions
+from laminar.io.input_options import InputOptions
+from laminar.io.naming import MANIFEST
+from laminar.io.output_options import OutputOptions
+from laminar.repartition.coordinator.job import run_job
 from laminar.repartition.spec import JobSpec
 from tests.repartition.stopping import saved_file, stop_at_the_first_save
 from tests.wiring import TEST_LIMIT_S

@@ -15,10 +15,10 @@ import pytest
 import laminar
 from laminar.cli.main import build_parser
 from laminar.errors import ConfigError, InputError, OutputError
-from laminar.repartition import stream_files as module
-from laminar.repartition.input_options import CsvOptions
+from laminar.io.input_options import CsvOptions
+from laminar.io.write import stream_files as module
+from laminar.io.write.stream_files import stream_files
 from laminar.repartition.run_shuffle import ArrowStream
-from laminar.repartition.stream_files import stream_files
 
 
 @pytest.fixture(autouse=True)

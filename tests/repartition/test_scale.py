@@ -5,7 +5,7 @@ import tracemalloc
 import pytest
 
 from benchmarks.scale import Fleet
-from laminar.repartition.plan import SPLITS_PER_WORKER
+from laminar.io.read.plan import SPLITS_PER_WORKER
 from laminar.repartition.scheduler import Scheduler
 
 

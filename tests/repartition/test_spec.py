@@ -3,7 +3,8 @@ from pathlib import Path
 import pytest
 
 from laminar.errors import ConfigError
-from laminar.repartition.spec import MEMORY_LIMIT_BYTES_MIN, JobSpec, default_workers
+from laminar.hosting.cores import default_workers
+from laminar.repartition.spec import MEMORY_LIMIT_BYTES_MIN, JobSpec
 
 
 def spec(**changes):

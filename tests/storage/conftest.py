@@ -1,6 +1,6 @@
 import pytest
 
-from laminar.storage.disk import FolderDisk
+from laminar.storage.local.disk import FolderDisk
 
 
 @pytest.fixture

@@ -5,7 +5,7 @@ import sys
 import pytest
 
 from laminar.errors import ConfigError
-from laminar.storage.folder_store import FolderStore
+from laminar.storage.local.folder_store import FolderStore
 from laminar.storage.opening import open_store
 
 

@@ -1,0 +1,70 @@
+"""``laminar manifest``: prints what has Kubernetes run another command."""
+
+from __future__ import annotations
+
+import argparse
+import re
+import secrets
+from typing import Final
+
+from laminar.cli.commands.shuffle import job_spec
+from laminar.cli.main import build_parser
+from laminar.config import KEY_BYTES_TYPICAL
+from laminar.errors import ConfigError
+from laminar.hosting.manifest import Volume, manifest
+from laminar.io.memory_budget import FIXED_PART_BYTES
+
+NAME: Final = re.compile(r"[a-z]([a-z0-9-]{0,50}[a-z0-9])?")
+"""What can be part of a host's name, with the number of a pod behind it."""
+
+
+def run(arguments: argparse.Namespace) -> int:
+    """Print the manifest; returns the exit code.
+
+    Raises :class:`~laminar.errors.ConfigError` for a command that pods cannot run.
+    """
+    command = [arguments.job, *arguments.arguments]
+    job = build_parser().parse_args(command)
+    if NAME.fullmatch(arguments.name) is None:
+        raise ConfigError(
+            f"--name is up to 52 small letters, digits and dashes, got {arguments.name!r}"
+        )
+    if job.workers is None:
+        raise ConfigError(f"say how many pods are to run this: {arguments.job} … --workers N")
+    if job.on is not None:
+        raise ConfigError("a manifest is for Kubernetes: leave --on out")
+    volumes = [_volume(text) for text in arguments.volume]
+    shared = job.out if arguments.job == "shuffle" else job.store
+    if "://" not in shared and not any(shared.startswith(volume.path) for volume in volumes):
+        raise ConfigError(
+            f"pods do not share {shared}: mount a volume there with --volume CLAIM:PATH"
+        )
+    memory_bytes = None
+    if arguments.job == "shuffle":
+        # A fixed part for the worker, and one for the command itself.
+        memory_bytes = job_spec(job).memory_limit_bytes + 2 * FIXED_PART_BYTES
+        if not job.resume:
+            command.append("--resume")  # should the first pod be replaced
+    key = secrets.token_bytes(KEY_BYTES_TYPICAL)
+    print(
+        manifest(
+            arguments.name,
+            arguments.image,
+            ["laminar", *command],
+            key,
+            job.workers,
+            memory_bytes=memory_bytes,
+            volumes=volumes,
+            secrets=arguments.env_secret,
+            account=arguments.service_account,
+        ),
+        end="",
+    )
+    return 0
+
+
+def _volume(text: str) -> Volume:
+    claim, colon, path = text.partition(":")
+    if not (claim and colon and path.startswith("/")):
+        raise ConfigError(f"--volume is CLAIM:/PATH, got {text!r}")
+    return Volume(claim=claim, path=path)

@@ -1,0 +1,152 @@
+"""``laminar node``: runs a member of a cluster, and prints what it logs."""
+
+from __future__ import annotations
+
+import argparse
+import json
+import logging
+import os
+import sys
+from collections.abc import Awaitable, Callable, Mapping
+from dataclasses import asdict, replace
+from datetime import UTC, datetime
+from functools import partial
+from importlib import import_module
+from importlib.util import find_spec
+from typing import Final, TypeAlias
+
+import anyio
+
+from laminar.cli.options.common import node_settings
+from laminar.cli.signals import until_signal
+from laminar.cli.streams import complain, give_up
+from laminar.cli.text import one_line, printable
+from laminar.config import ADMIN_ADDR, ShardsConfig
+from laminar.errors import ConfigError, LaminarError
+from laminar.node.config import NodeConfig
+from laminar.node.events import Event
+from laminar.node.node import Node
+from laminar.node.settings import read_config
+from laminar.sharding.run_shards import Supervisor
+from laminar.sharding.shard import ShardFunction
+
+EXIT_OK: Final = 0
+EXIT_FAILURE: Final = 1
+
+Work: TypeAlias = Callable[[anyio.CancelScope], Awaitable[None]]
+"""Leaves when the scope is cancelled."""
+
+
+def run(arguments: argparse.Namespace) -> int:
+    """Run the node of the parsed arguments until a signal; returns the exit code.
+
+    Raises :class:`~laminar.errors.ConfigError` for settings that make no sense.
+    """
+    config = read_node_config(arguments, os.environ)
+    formatter = JsonFormatter if arguments.json else TextFormatter
+    _print_log(formatter)
+    function = _sleep if arguments.call is None else load_function(arguments.call)
+    work: Work = partial(_live, config, function)
+    if arguments.shards is not None:
+        settings = ShardsConfig(restart=arguments.restart)
+        print_log = partial(_print_log, formatter)
+        work = Supervisor(config, arguments.shards, function, settings, print_log).run
+    elif arguments.restart:
+        raise ConfigError("--restart is for --shards")
+    options = {"use_uvloop": find_spec("uvloop") is not None}
+    return anyio.run(_until_signal, work, backend="asyncio", backend_options=options)
+
+
+def load_function(name: str) -> ShardFunction:
+    """The function ``module:function``, from the folder of the command or installed.
+
+    Raises :class:`~laminar.errors.ConfigError` when there is none.
+    """
+    module, _, function = name.partition(":")
+    if (folder := os.getcwd()) not in sys.path:
+        sys.path.insert(0, folder)
+    try:
+        found: ShardFunction = getattr(import_module(module), function)
+    except (ImportError, AttributeError, ValueError) as error:
+        raise ConfigError(f"--call takes MODULE:FUNCTION, got {name!r}: {error}") from error
+    return found
+
+
+def read_node_config(arguments: argparse.Namespace, environ: Mapping[str, str]) -> NodeConfig:
+    """The configuration of the node that parsed arguments ask for.
+
+    Raises :class:`~laminar.errors.ConfigError` for settings that make no sense.
+    """
+    overrides = node_settings(arguments)
+    if arguments.admin is not None:
+        overrides["admin"] = arguments.admin
+    if arguments.admin_allow_remote:
+        overrides["admin_server.allow_remote"] = True
+    config = read_config(arguments.config, environ=environ, overrides=overrides)
+    return replace(config, admin=ADMIN_ADDR if config.admin is None else config.admin)
+
+
+class TextFormatter(logging.Formatter):
+    """``10:04:09 b has joined at 10.0.0.2:7946``."""
+
+    def format(self, record: logging.LogRecord) -> str:
+        """A record as a line."""
+        return f"{_time(record):%H:%M:%S} {printable(record.getMessage())}"
+
+
+class JsonFormatter(logging.Formatter):
+    """The fields of the event that is logged, as an object of JSON."""
+
+    def format(self, record: logging.LogRecord) -> str:
+        """A record as a line."""
+        event = getattr(record, "event", None) or Event("log", record.getMessage())
+        fields = {name: value for name, value in asdict(event).items() if value is not None}
+        return json.dumps({"time": _time(record).isoformat(timespec="milliseconds")} | fields)
+
+
+class Printer(logging.Handler):
+    """Prints on standard output for as long as somebody reads it."""
+
+    def emit(self, record: logging.LogRecord) -> None:
+        """Print a record; the node does its work also when nobody reads it."""
+        try:
+            print(self.format(record), flush=True)
+        except OSError:
+            give_up(sys.stdout)
+
+
+def _time(record: logging.LogRecord) -> datetime:
+    return datetime.fromtimestamp(record.created, UTC).astimezone()
+
+
+def _print_log(formatter: type[logging.Formatter], shard: int = 0) -> None:
+    """Of the shards the first tells what goes on around them all."""
+    printer = Printer()
+    printer.setFormatter(formatter())
+    logger = logging.getLogger("laminar")
+    logger.setLevel(logging.WARNING if shard else logging.INFO)
+    logger.addHandler(printer)
+    logger.propagate = False
+
+
+async def _sleep(_: Node) -> None:
+    """What a node does that only is a member."""
+    await anyio.sleep_forever()
+
+
+async def _live(config: NodeConfig, function: ShardFunction, stay: anyio.CancelScope) -> None:
+    async with Node(config) as node:
+        with stay:
+            await function(node)
+
+
+async def _until_signal(work: Work) -> int:
+    stay = anyio.CancelScope()
+    try:
+        await until_signal(partial(work, stay), stay.cancel)
+    except ConfigError:
+        raise
+    except LaminarError as error:
+        complain(f"laminar: {one_line(error)}")
+        return EXIT_FAILURE
+    return EXIT_OK

@@ -1,0 +1,194 @@
+"""``laminar shuffle``: runs the job, shows it, and turns what happens into an exit code."""
+
+from __future__ import annotations
+
+import argparse
+import atexit
+import dataclasses
+import gc
+import json
+import os
+import sys
+from contextlib import redirect_stdout
+from functools import partial
+from typing import Any, Final
+
+import anyio
+
+from laminar.cli.arguments import columns, utf8
+from laminar.cli.display import BestEffort, Display, open_display
+from laminar.cli.options.inputs import input_options
+from laminar.cli.options.outputs import output_options
+from laminar.cli.signals import EXIT_SIGNAL, until_signal
+from laminar.cli.streams import complain, settle
+from laminar.cli.text import count, one_line, preview_lines, summary_lines
+from laminar.errors import ConfigError, LaminarError, ResumeError, WorkerError
+from laminar.hosting.cores import default_workers
+from laminar.hosting.host import Host
+from laminar.repartition.coordinator.job import run_job
+from laminar.repartition.run_shuffle import open_cluster
+from laminar.repartition.spec import JobSpec
+from laminar.repartition.summary import Snapshot, Summary
+
+EXIT_OK: Final = 0
+EXIT_FAILURE: Final = 1
+EXIT_UNTOLD: Final = 3
+
+
+def run(arguments: argparse.Namespace) -> int:
+    """Run the job of the parsed arguments; returns the exit code.
+
+    Raises :class:`~laminar.errors.ConfigError` for arguments that make no sense.
+    """
+    atexit.register(gc.freeze)  # or Python searches all it has loaded for garbage, before it ends
+    os.environ.setdefault("OPENBLAS_NUM_THREADS", "1")  # saves the start of threads we never use
+    if arguments.dry_run:
+        return _dry_run(job_spec(arguments), arguments.json)
+    try:
+        host = open_cluster(
+            arguments.on,
+            arguments.workers,
+            memory_limit_bytes=arguments.memory_limit,
+            scheduler=arguments.scheduler,
+            advertise=arguments.advertise,
+        )
+    except WorkerError as error:
+        complain(f"laminar: {one_line(error)}")
+        return EXIT_FAILURE
+    if host is not None:
+        arguments.workers = host.workers
+    spec = job_spec(arguments)
+    display = BestEffort(open_display(sys.stderr, quiet=arguments.quiet), sys.stderr)
+    code = anyio.run(_start, arguments, spec, host, display)
+    if code > EXIT_SIGNAL:  # a thread may still wait for a slow disk: do not wait with it
+        settle()
+        os._exit(code)
+    return code
+
+
+def job_spec(arguments: argparse.Namespace) -> JobSpec:
+    """The job that the arguments ask for."""
+    utf8(arguments.out, "--out")
+    return JobSpec(
+        inputs=tuple(utf8(given, "INPUT") for given in arguments.inputs),
+        by=tuple(column for by in arguments.by for column in columns(utf8(by, "--by"))),
+        out=arguments.out,
+        reading=input_options(arguments),
+        writing=output_options(arguments),
+        partitions=arguments.partitions,
+        workers=default_workers() if arguments.workers is None else arguments.workers,
+        memory_limit_bytes=arguments.memory_limit,
+        output_format=arguments.format,
+        compression=arguments.compression,
+        overwrite=arguments.overwrite,
+        resume=arguments.resume,
+        save_every_s=arguments.save_every,
+    )
+
+
+def json_object(summary: Summary) -> dict[str, Any]:
+    """What ``--json`` prints."""
+    return {
+        "rows": summary.rows,
+        "seconds": round(summary.seconds, 3),
+        "rows_per_second": round(summary.rows_per_second),
+        "bytes_shuffled": summary.bytes_shuffled,
+        "workers": summary.workers,
+        "partitions": summary.partitions,
+        "peak_rss_bytes": summary.peak_rss_bytes,
+        "output": utf8(summary.output, "--out"),
+    }
+
+
+async def _start(
+    arguments: argparse.Namespace, spec: JobSpec, host: Host | None, display: Display
+) -> int:
+    run = partial(_run, spec, host, as_json=arguments.json, quiet=arguments.quiet)
+    if arguments.dashboard is None:
+        return await run(display)
+    from laminar.cli.run_dashboard import with_dashboard  # an HTTP server
+
+    return await with_dashboard(arguments.dashboard, spec, display, run)
+
+
+async def _run(
+    spec: JobSpec, host: Host | None, display: Display, *, as_json: bool, quiet: bool
+) -> int:
+    outcome: Summary | None = None
+    rows_saved = 0
+
+    def show(snapshot: Snapshot) -> None:
+        nonlocal rows_saved
+        rows_saved = snapshot.rows_saved
+        display.show(snapshot)
+
+    async def work() -> None:
+        nonlocal outcome, rows_saved
+        try:
+            with redirect_stdout(sys.stderr):  # Ray prints what befalls its nodes
+                outcome = await run_job(spec, show, host)
+        except ConfigError:
+            raise
+        except LaminarError as error:
+            if isinstance(error, ResumeError):
+                rows_saved = 0  # of no use
+            display.close()
+            display.fail(one_line(error))
+            complain(f"laminar: {one_line(error)}")
+
+    stopped_by = await until_signal(work)
+    display.close()
+    if outcome is not None:
+        return _tell(outcome, as_json, quiet)
+    if stopped_by is not None:
+        complain("laminar: interrupted; there is no output")
+    if rows_saved:
+        kept = f"{count(rows_saved)} rows are in finished files"
+        complain(f"laminar: {kept}: the same command with --resume goes on from there")
+    return EXIT_FAILURE if stopped_by is None else EXIT_SIGNAL + stopped_by
+
+
+def _dry_run(spec: JobSpec, as_json: bool) -> int:
+    from laminar.repartition.planner.preview import (
+        preview,  # loads Arrow, which a run leaves to workers
+    )
+
+    try:
+        found = preview(spec)
+    except ConfigError:
+        raise
+    except LaminarError as error:
+        complain(f"laminar: {one_line(error)}")
+        return EXIT_FAILURE
+    for note in found.notes:
+        complain(f"laminar: note: {note}")
+    said = json.dumps(dataclasses.asdict(found)) if as_json else "\n".join(preview_lines(found))
+    failure = _print(said)
+    if failure:
+        complain(f"laminar: this cannot be written: {failure}")
+    return EXIT_FAILURE if failure else EXIT_OK
+
+
+def _tell(summary: Summary, as_json: bool, quiet: bool) -> int:
+    """Say what was done; returns the exit code."""
+    for note in summary.notes:
+        complain(f"laminar: note: {note}")
+    if as_json:
+        failure = _print(json.dumps(json_object(summary)))
+    else:
+        failure = "" if quiet else _print("\n".join(summary_lines(summary)))
+    if failure:
+        what = f"the summary cannot be written: {failure}"
+        complain(f"laminar: {what}; the output in {summary.output} is complete")
+    return EXIT_UNTOLD if failure else EXIT_OK
+
+
+def _print(text: str) -> str:
+    """Print to whoever reads it; returns why that failed, if it did and somebody is there."""
+    try:
+        print(text, flush=True)
+    except BrokenPipeError:  # whoever would have read it has left
+        return ""
+    except OSError as error:
+        return error.strerror or str(error)
+    return ""

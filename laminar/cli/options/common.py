@@ -1,0 +1,123 @@
+"""Options and value parsers that several commands share."""
+
+from __future__ import annotations
+
+import argparse
+import os
+import re
+from collections.abc import Callable, Mapping
+from typing import Any, Final, TypeAlias
+
+from laminar.config import ADMIN_ADDR
+
+Adder: TypeAlias = Callable[..., argparse.ArgumentParser]
+"""Adds a command with its name."""
+
+ADMIN_VARIABLE: Final = "LAMINAR_ADMIN"
+
+_SIZE = re.compile(r"(\d+(?:\.\d+)?)\s*([kmgt]?)(i?)b?", re.IGNORECASE)
+_POWERS: Final = {"": 0, "k": 1, "m": 2, "g": 3, "t": 4}
+
+
+def add_hosting(parser: argparse.ArgumentParser) -> None:
+    """Where workers run."""
+    add = parser.add_argument
+    add(
+        "--on",
+        choices=["ray", "dask", "kubernetes"],
+        help="run the workers on a cluster (default: on this machine)",
+    )
+    add("--scheduler", metavar="ADDR", help="of that cluster, like tcp://10.0.0.1:8786")
+    add(
+        "--advertise",
+        metavar="HOST:PORT",
+        help="where the cluster reaches this process, if that is not the address that leads there",
+    )
+
+
+def node_settings(arguments: argparse.Namespace) -> dict[str, object]:
+    """What the flags of a node set, by the names of :func:`laminar.node.settings.read_config`."""
+    given: Mapping[str, Any] = vars(arguments)
+    flags = {
+        "node": given.get("id"),
+        "listen": given.get("listen"),
+        "advertise": given.get("advertise"),
+        "seeds": arguments.seed,
+        "shuffle.cluster": arguments.cluster,
+        "shuffle.allow_unauthenticated": given.get("allow_unauthenticated") or None,
+        "keys_file": arguments.keys,
+        "state_file": given.get("state"),
+    }
+    return {name: value for name, value in flags.items() if value is not None}
+
+
+def add_settings(parser: argparse.ArgumentParser) -> None:
+    """What a node and those who examine it have in common."""
+    add = parser.add_argument
+    add(
+        "--config",
+        metavar="FILE",
+        help="settings in TOML; the environment (LAMINAR_SEEDS, …) beats them, and flags beat both",
+    )
+    add(
+        "--seed",
+        action="append",
+        metavar="HOST:PORT",
+        help="where some node of the cluster listens; may be repeated",
+    )
+    add("--cluster", metavar="NAME", help="only nodes of one name see each other")
+    add("--keys", metavar="FILE", help="the keys that the nodes share; see laminar keys")
+
+
+def _addr(text: str) -> str:
+    """An address, also as a URL: that is how a node prints where its admin server is."""
+    if text == "none":  # as a node may have it
+        whence = f", as {ADMIN_VARIABLE} says" if os.environ.get(ADMIN_VARIABLE) == text else ""
+        raise argparse.ArgumentTypeError(
+            f"nobody can be asked at 'none'{whence}: give --admin HOST:PORT, that of a node with "
+            "an admin server"
+        )
+    return text.removeprefix("http://").rstrip("/")
+
+
+def add_asking(parser: argparse.ArgumentParser) -> None:
+    """Which node to ask, and how to print what it says."""
+    parser.add_argument(
+        "--admin",
+        metavar="HOST:PORT",
+        type=_addr,
+        default=os.environ.get(ADMIN_VARIABLE, ADMIN_ADDR),
+        help=f"the admin address of the node to ask (default ${ADMIN_VARIABLE}, or {ADMIN_ADDR})",
+    )
+    parser.add_argument("--json", action="store_true", help="print JSON")
+
+
+def add_command(
+    add: Adder, name: str, title: str, description: str, examples: str
+) -> argparse.ArgumentParser:
+    """Add the command ``name``, and return its parser."""
+    return add(
+        name,
+        help=title,
+        description=description,
+        epilog=examples,
+        formatter_class=argparse.RawDescriptionHelpFormatter,
+    )
+
+
+def size(text: str) -> int:
+    """``512MiB``, ``1GiB``, ``2g`` or plain bytes, as bytes; ``MB`` and ``GB`` are decimal."""
+    match = _SIZE.fullmatch(text.strip())
+    if match is None:
+        raise argparse.ArgumentTypeError(f"not a size: {text!r} (write 512MiB or 1GiB)")
+    number, unit, binary = match.groups()
+    decimal = text.strip().lower().endswith("b") and unit and not binary
+    base = 1000 if decimal else 1024
+    return int(float(number) * base ** _POWERS[unit.lower()])
+
+
+def folder(text: str) -> str:
+    """A path; an empty one, as of a variable that was never set, would be the current folder."""
+    if not text.strip():
+        raise argparse.ArgumentTypeError("a folder has a name, and this is empty")
+    return text

@@ -1,0 +1,102 @@
+"""The options of ``laminar shuffle`` that say what is read of the input, and how."""
+
+from __future__ import annotations
+
+import argparse
+import re
+from typing import Final, get_args
+
+from laminar.cli.arguments import columns, utf8
+from laminar.errors import ConfigError
+from laminar.io.input_options import CsvOptions, InputOptions
+from laminar.io.read.plan import SourceFormat
+
+_TYPE: Final = re.compile(r"(.+)=([^=]+)", re.DOTALL)
+
+
+def add_input_options(parser: argparse.ArgumentParser) -> None:
+    """Give a command all options of :class:`InputOptions`."""
+    add = parser.add_argument_group("what is read").add_argument
+    add(
+        "--select",
+        action="append",
+        metavar="COL[,COL]",
+        help="keep only these columns, in this order; the key must be among them",
+    )
+    add(
+        "--where",
+        metavar="SQL",
+        help="keep only rows for which this is true, like \"amount > 0 and country = 'DE'\"",
+    )
+    add(
+        "--union-by-name",
+        action="store_true",
+        help="files may lack columns that others have; they are null there",
+    )
+    add(
+        "--input-format",
+        choices=get_args(SourceFormat),
+        help="of files whose names do not tell",
+    )
+    add = parser.add_argument_group("how CSV files are written").add_argument
+    add(
+        "--csv-delimiter",
+        metavar="CHAR",
+        help="what is between fields: ';', '|', TAB (default: a comma, or a tab in .tsv files)",
+    )
+    add("--csv-skip", type=int, default=0, metavar="N", help="lines above the header")
+    add(
+        "--csv-names",
+        action="append",
+        metavar="COL[,COL]",
+        help="the files have no header, and these columns",
+    )
+    add(
+        "--csv-null",
+        action="append",
+        metavar="TEXT",
+        help="what stands for null, like NA, or '' for empty text, too; may be repeated",
+    )
+    add(
+        "--csv-types",
+        action="append",
+        metavar="COL=TYPE",
+        help="the type of a column, like zip=text or price='decimal(12,2)'; may be repeated",
+    )
+    add("--csv-all-text", action="store_true", help="give no other column a type")
+    add("--csv-decimal-comma", action="store_true", help="numbers are written like 1,5")
+    add("--csv-encoding", default="utf-8", metavar="NAME", help="like cp1252 (default utf-8)")
+
+
+def input_options(arguments: argparse.Namespace) -> InputOptions:
+    """What they say. Raises :class:`~laminar.errors.ConfigError` when it makes no sense."""
+    delimiter = arguments.csv_delimiter
+    return InputOptions(
+        select=_names(arguments.select, "--select"),
+        where=None if arguments.where is None else utf8(arguments.where, "--where"),
+        union_by_name=arguments.union_by_name,
+        format=arguments.input_format,
+        csv=CsvOptions(
+            delimiter="\t" if delimiter in ("TAB", "tab", r"\t") else delimiter,
+            skip_lines=arguments.csv_skip,
+            names=_names(arguments.csv_names, "--csv-names") or (),
+            nulls=tuple(utf8(text, "--csv-null") for text in arguments.csv_null or ()),
+            types=dict(_typed(utf8(text, "--csv-types")) for text in arguments.csv_types or ()),
+            all_text=arguments.csv_all_text,
+            decimal_comma=arguments.csv_decimal_comma,
+            encoding=arguments.csv_encoding,
+        ),
+    )
+
+
+def _names(given: list[str] | None, option: str) -> tuple[str, ...] | None:
+    if given is None:
+        return None
+    return tuple(name for text in given for name in columns(utf8(text, option), option))
+
+
+def _typed(text: str) -> tuple[str, str]:
+    match = _TYPE.fullmatch(text)
+    if match is None:
+        raise ConfigError(f"--csv-types is COLUMN=TYPE, got {text!r}")
+    return match[1], match[2]

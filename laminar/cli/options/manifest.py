@@ -1,0 +1,55 @@
+"""Options of ``laminar manifest``."""
+
+from __future__ import annotations
+
+import argparse
+from typing import Final
+
+import laminar
+from laminar.cli.options.common import (
+    Adder,
+    add_command,
+)
+
+EXAMPLES: Final = """\
+examples:
+  laminar manifest --volume lake:/lake shuffle /lake/events --by user --out /lake/by_user \\
+      --workers 16 | kubectl apply -f -
+  kubectl logs -f job/laminar
+"""
+
+
+def register(add: Adder) -> None:
+    """Add the command and its options."""
+    manifest = add_command(
+        add,
+        "manifest",
+        "have Kubernetes run a shuffle or a streaming job",
+        "Print the manifest of an Indexed Job whose pods run `laminar shuffle` or `laminar run`, "
+        "and of all that it needs.",
+        EXAMPLES,
+    )
+    option = manifest.add_argument
+    option("--name", default="laminar", help="of the job (default laminar)")
+    option(
+        "--image",
+        default=f"laminar:{laminar.__version__}",
+        help="that has Laminar, and what your functions import (default %(default)s)",
+    )
+    option(
+        "--volume",
+        action="append",
+        default=[],
+        metavar="CLAIM:PATH",
+        help="mount a volume claim, which all pods may write to; may be repeated",
+    )
+    option(
+        "--env-secret",
+        action="append",
+        default=[],
+        metavar="NAME",
+        help="a Secret whose keys become variables, such as AWS_ACCESS_KEY_ID; may be repeated",
+    )
+    option("--service-account", default="default", metavar="NAME", help="as whom the pods run")
+    option("job", choices=["shuffle", "run"], help="what the pods are to run")
+    option("arguments", nargs=argparse.REMAINDER, metavar="…", help="as that command has them")

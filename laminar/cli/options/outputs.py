@@ -1,0 +1,80 @@
+"""The options of ``laminar shuffle`` that say how rows are laid out in files."""
+
+from __future__ import annotations
+
+import argparse
+from collections.abc import Callable, Sequence
+
+from laminar.cli.arguments import columns, utf8
+from laminar.io.output_options import OutputOptions
+
+
+def add_output_options(parser: argparse.ArgumentParser, size: Callable[[str], int]) -> None:
+    """Add them to the command; ``size`` reads one like ``512MiB``."""
+    add = parser.add_argument_group("files").add_argument
+    add(
+        "--sort-by",
+        action="append",
+        default=[],
+        metavar="COL[,COL]",
+        help="sort the rows of each file: 'ts desc, id'; nulls are last, but for 'ts nulls first'",
+    )
+    add(
+        "--partition-by",
+        action="append",
+        default=[],
+        metavar="COL[,COL]",
+        help="put rows into folders by value, day=3/, as Hive, Spark and DuckDB do; without --by, "
+        "the rows of a folder are in one partition",
+    )
+    add("--row-group-rows", type=int, metavar="N", help="rows of a row group, memory permitting")
+    add(
+        "--file-size",
+        type=size,
+        metavar="SIZE",
+        help="begin another file when one has grown to this size",
+    )
+    add(
+        "--split-hot-keys",
+        action="store_true",
+        help="let all workers write partitions that are much larger than others, because of a key "
+        "with very many rows: several files part-00007-…, instead of one that takes long",
+    )
+    add(
+        "--dry-run",
+        action="store_true",
+        help="only say what would be read and written, and what memory it takes",
+    )
+    add(
+        "--append",
+        action="store_true",
+        help="add files to an earlier output with the same columns, key and partitions",
+    )
+    add(
+        "--table",
+        metavar="TABLE",
+        help="then add the output to a table, in one transaction: delta:FOLDER, delta:URI or "
+        "iceberg:CATALOG.NAMESPACE.TABLE",
+    )
+    add("--replace-rows", action="store_true", help="of that table, in the same transaction")
+
+
+def output_options(arguments: argparse.Namespace) -> OutputOptions:
+    """What the arguments say of the output.
+
+    Raises :class:`~laminar.errors.ConfigError` for what makes no sense.
+    """
+    return OutputOptions(
+        sort_by=_columns(arguments.sort_by, "--sort-by"),
+        partition_by=_columns(arguments.partition_by, "--partition-by"),
+        row_group_rows=arguments.row_group_rows,
+        file_bytes=arguments.file_size,
+        split_hot_keys=arguments.split_hot_keys,
+        append=arguments.append,
+        table=arguments.table,
+        replace_rows=arguments.replace_rows,
+    )
+
+
+def _columns(given: Sequence[str], option: str) -> tuple[str, ...]:
+    return tuple(column for text in given for column in columns(utf8(text, option), option))

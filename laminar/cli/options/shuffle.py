@@ -1,0 +1,115 @@
+"""Options of ``laminar shuffle``."""
+
+from __future__ import annotations
+
+import argparse
+from typing import Final
+
+from laminar.cli.options.common import (
+    Adder,
+    add_hosting,
+    folder,
+    size,
+)
+from laminar.cli.options.inputs import add_input_options
+from laminar.cli.options.outputs import add_output_options
+
+DASHBOARD_ADDR: Final = "127.0.0.1:0"
+
+
+EXAMPLES: Final = """\
+examples:
+  laminar shuffle orders/ --by customer_id --out by_customer
+  laminar shuffle 'logs/2026-*.parquet' --by host,service --out by_host \\
+      --partitions 64 --compression zstd --memory-limit 512MiB
+  laminar shuffle s3://lake/events --by user --partitions 256 --out s3://lake/by_user
+  laminar shuffle sales.csv --by customer --out by_customer --csv-delimiter ';' \
+      --select customer,day,amount --where "amount > 0 and day >= '2026-01-01'"
+
+exit codes: 0 done, 1 failed (and no output), 2 usage, 3 done but the summary could not be
+written, 129 130 143 stopped by SIGHUP, SIGINT or SIGTERM (and no output)
+"""
+
+
+def register(add_parser: Adder) -> None:
+    """Add the command and its options."""
+    shuffle = add_parser(
+        "shuffle",
+        help="repartition Parquet, Arrow, CSV or JSON files by key",
+        description="Repartition files by the hash of one or more columns: every row ends up in "
+        "exactly one partition, and all rows with equal keys in the same one. The schema stays "
+        "as it is, and folders named like day=3 add a column each. The output appears at the end, "
+        "whole or not at all.",
+        epilog=EXAMPLES,
+        formatter_class=argparse.RawDescriptionHelpFormatter,
+    )
+    add = shuffle.add_argument
+    add(
+        "inputs",
+        nargs="+",
+        metavar="INPUT",
+        help="Parquet, Arrow IPC, CSV or JSON lines files, Delta tables, folders, globs, or URIs "
+        "(file:, s3:, gs:, az:, hdfs:)",
+    )
+    add(
+        "--by",
+        action="append",
+        default=[],
+        metavar="COL[,COL]",
+        help="the key: one or more columns, also as several --by; quote a name with commas or "
+        "outer spaces like in CSV: --by '\"a, b\",c'",
+    )
+    add(
+        "--out",
+        required=True,
+        type=folder,
+        metavar="DIR",
+        help="output folder, also in a bucket (s3://, gs://, az://); must be empty or not exist",
+    )
+    add("--partitions", type=int, default=16, metavar="N", help="how many files (default 16)")
+    add("--workers", type=int, metavar="N", help="worker processes (default: one per core)")
+    add(
+        "--memory-limit",
+        type=size,
+        default=1 << 30,
+        metavar="SIZE",
+        help="what one worker may hold of rows (default 1GiB)",
+    )
+    add(
+        "--compression",
+        metavar="CODEC",
+        help="parquet: snappy (default), zstd, lz4, gzip, brotli, none; "
+        "arrow: none (default), lz4, zstd",
+    )
+    add("--format", default="parquet", choices=["parquet", "arrow"], help="of the output")
+    add("--overwrite", action="store_true", help="replace an earlier output of this command")
+    add(
+        "--resume",
+        action="store_true",
+        help="go on with what a run of the same command had finished when it was stopped",
+    )
+    add(
+        "--save-every",
+        type=float,
+        default=120.0,
+        metavar="SECONDS",
+        help="finish files at least so far apart, to resume from; a shorter run has one a "
+        "partition (default 120)",
+    )
+    add_hosting(shuffle)
+    add(
+        "--dashboard",
+        action="store_const",
+        const=DASHBOARD_ADDR,
+        help="show the run in a browser: prints the address of a page, on this machine",
+    )
+    add(
+        "--dashboard-listen",
+        dest="dashboard",
+        metavar="HOST:PORT",
+        help="the same at this address; beyond this machine, whoever can connect there may look",
+    )
+    add("--json", action="store_true", help="print one JSON object instead of a summary")
+    add("--quiet", action="store_true", help="no progress and no summary")
+    add_input_options(shuffle)
+    add_output_options(shuffle, size)

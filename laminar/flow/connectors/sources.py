@@ -1,0 +1,122 @@
+"""Sources of a stream: what can be read again from any position."""
+
+from __future__ import annotations
+
+import dis
+import inspect
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from dataclasses import dataclass
+from typing import Protocol, TypeAlias, runtime_checkable
+
+import pyarrow as pa
+
+from laminar.errors import ConfigError
+from laminar.shuffle.arrow.codec import ArrowData, single_batch
+from laminar.state.snapshot import Json
+
+Item: TypeAlias = tuple[str, Json, pa.RecordBatch]
+"""The split that rows are of, the position behind them, and the rows."""
+
+
+@runtime_checkable
+class Source(Protocol):
+    """Rows in splits, each of which one worker reads from any position that it had before.
+
+    From equal positions the same rows follow in the same order; batches may be cut elsewhere.
+    Sources travel to the workers by pickling.
+    """
+
+    @property
+    def kind(self) -> str:
+        """What it is, in a word or two; the same in the next run."""
+
+    @property
+    def ordered(self) -> bool:
+        """Whether a worker reads its splits in the order of time, one piece after the other.
+
+        If not, event time goes on when it does in every split.
+        """
+
+    def planned(self) -> tuple[Source, Json]:
+        """Look at the input once, before the first worker starts.
+
+        Returns the source that workers get, and what must be the same when the job goes on after
+        a checkpoint. Raises :class:`~laminar.errors.InputError` when there is nothing to read.
+        """
+
+    def splits(self) -> Sequence[str]:
+        """The names of all splits."""
+
+    def read(self, positions: Mapping[str, Json]) -> Iterator[Item | None]:
+        """The rows of these splits behind their positions; None is the beginning.
+
+        Runs in a thread. Yields None when there is nothing to read now but may be later.
+        """
+
+
+@dataclass(frozen=True, slots=True)
+class Batches:
+    """What a function makes, in one or more splits."""
+
+    function: Callable[..., Iterator[ArrowData]]
+    split_count: int = 1
+    kind: str = "batches"
+    ordered: bool = False
+
+    def planned(self) -> tuple[Source, Json]:
+        """See :class:`Source`."""
+        _check_uses_start(self.function)
+        return self, self.split_count
+
+    def splits(self) -> Sequence[str]:
+        """See :class:`Source`."""
+        return [str(split) for split in range(self.split_count)]
+
+    def read(self, positions: Mapping[str, Json]) -> Iterator[Item | None]:
+        """See :class:`Source`. Takes a batch of each split in turn."""
+        open_ones = {split: self._open(split, at or 0) for split, at in positions.items()}
+        while open_ones:
+            for split, items in list(open_ones.items()):
+                item = next(items, None)
+                if item is None:
+                    del open_ones[split]
+                else:
+                    yield item
+
+    def _open(self, split: str, start: int) -> Iterator[Item]:
+        arguments = (start,) if self.split_count == 1 else (start, int(split))
+        made = self.function(*arguments)
+        for number, data in enumerate(made, start + 1):
+            yield split, number, single_batch(data)  # one, as there is one position behind it
+
+
+def _check_uses_start(function: object) -> None:
+    """Refuse a function that never looks where to begin; the first failure would repeat rows.
+
+    Its code is asked, as calling it on trial could block, or take rows from a queue.
+    """
+    if not inspect.isfunction(function) or not function.__code__.co_argcount:
+        return
+    start = function.__code__.co_varnames[0]
+    operands = [step.argval for step in dis.get_instructions(function)]
+    if not any(start in (each if isinstance(each, tuple) else [each]) for each in operands):
+        raise ConfigError(
+            f"{function.__name__} does not use `{start}`, so it cannot be read again after a "
+            "failure: have it yield the batches from that number on"
+        )
+
+
+def batches(function: Callable[..., Iterator[ArrowData]], *, splits: int = 1) -> Source:
+    """Read what ``function(start)`` yields: the batches from number ``start`` on.
+
+    Called again with another ``start`` it must yield the same ones, from there on. With ``splits``
+    it is called as ``function(start, split)`` for each number below that, on all workers.
+    """
+    if not callable(function):
+        raise ConfigError(
+            f"a {type(function).__name__} cannot be read again after a failure: give a function "
+            "that takes the number of the batch to begin with, and yields the batches from there on"
+        )
+    if splits < 1:
+        raise ConfigError(f"splits must be 1 or more, got {splits}")
+    return Batches(function, splits)

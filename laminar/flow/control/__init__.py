@@ -1,0 +1,1 @@
+"""The supervisor side of a streaming job: submission, workers and failover."""

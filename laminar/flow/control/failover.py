@@ -1,0 +1,154 @@
+"""Failover of a job: of several nodes one runs it, and the others stand by with workers loaded.
+
+Invariant: the job's log says whose job it is. That a node leads only says that it should try.
+"""
+
+from __future__ import annotations
+
+import logging
+import secrets
+from collections.abc import Callable, Sequence
+from typing import Final, TypeAlias
+
+import anyio
+
+from laminar.checkpoint.history import is_finished
+from laminar.checkpoint.log import StoreLog
+from laminar.error_groups import root_cause
+from laminar.errors import JobTakenError, StoreError, WorkerError
+from laminar.flow.control.job_claim import JobClaim
+from laminar.flow.control.supervisor import Progress, Supervisor
+from laminar.hosting.local import ChildProcess, LocalHost
+from laminar.node.config import NodeConfig
+from laminar.node.node import Node
+from laminar.storage.store import Store
+
+MODULE: Final = "laminar.flow"
+FINISHED_INTERVAL_S: Final = 2.0
+"""How often those who stand by look whether the job is finished."""
+
+Begin: TypeAlias = Callable[[], Callable[[], Supervisor] | None]
+"""Prepares the job, unless it is finished. Blocks."""
+
+_log = logging.getLogger(__name__)
+
+
+class LoadedHost(LocalHost):
+    """A local host that can start its workers before there is anything for them to do."""
+
+    def __init__(self, workers: int) -> None:
+        super().__init__(workers)
+        self._loaded: dict[str, ChildProcess] = {}
+
+    async def __aexit__(self, *_: object) -> None:
+        while self._loaded:
+            await self._loaded.popitem()[1].aclose()
+
+    async def load(self) -> None:
+        """Start those with which a job begins. They load everything, and wait."""
+        for number in range(1, self.workers + 1):
+            name = f"worker-{number}"
+            self._loaded[name] = await super().start(name, MODULE)
+
+    async def start(self, name: str, module: str, arguments: Sequence[str] = ()) -> ChildProcess:
+        """See :class:`~laminar.hosting.host.Host`."""
+        return self._loaded.pop(name, None) or await super().start(name, module, arguments)
+
+
+class Outcome:
+    """How the job ``name`` ends. It is in the store: the last node that stands by has no quorum."""
+
+    def __init__(self, store: Store, name: str) -> None:
+        self.name = name
+        self._store, self._prefix = store, f"{name}/failures/"
+        self._earlier: set[str] | None = None
+        """The failures of other runs: those that were there when the store first answered."""
+        self.is_finished()
+
+    def is_finished(self) -> bool:
+        """Raises :class:`~laminar.errors.WorkerError` when it has failed meanwhile. Blocks."""
+        try:
+            failures = set(self._store.names(self._prefix))
+            if self._earlier is None:
+                self._earlier = failures
+            for failure in failures - self._earlier:
+                raise WorkerError(self._store.read(failure).to_pybytes().decode())
+            return is_finished(StoreLog(self._store, self.name))
+        except StoreError as error:  # it may be back before the job is anybody's to run
+            _log.warning("job %s: %s", self.name, error)
+            return False
+
+    def fail(self, reason: str) -> None:
+        """Tell those who stand by. Where that cannot be done, the next one tries. Blocks."""
+        try:
+            self._store.create(self._prefix + secrets.token_hex(8), reason.encode())
+            for failure in self._earlier or ():
+                self._store.delete(failure)
+        except StoreError as error:
+            _log.warning("job %s: other nodes are not told of its failure: %s", self.name, error)
+
+
+async def run_in_turn(
+    config: NodeConfig,
+    outcome: Outcome,
+    host: LoadedHost,
+    begin: Begin,
+    say: Callable[[str], None],
+) -> Progress | None:
+    """Run a job from when the node of ``config`` leads until another does; else stand by.
+
+    Returns ``None`` when somebody else has finished it.
+    """
+    name = outcome.name
+    progress: Progress | None = None
+    async with Node(config) as node, anyio.create_task_group() as tasks:
+        claim = JobClaim(node, name)
+        tasks.start_soon(claim.campaign)
+        while progress is None:
+            async with host:
+                await host.load()
+                say(f"{node.id} stands by to run the job {name!r}")
+                if not await _wait_for_turn(claim, outcome):
+                    say(f"the job {name!r} is finished")
+                    break
+                say(f"{node.id} runs the job {name!r}")
+                try:
+                    progress = await _run_until_taken(claim, begin, outcome)
+                except Exception as error:
+                    if not isinstance(root_cause(error), JobTakenError):
+                        raise
+                    say(f"another node is to run the job {name!r}")
+        tasks.cancel_scope.cancel()
+    return progress
+
+
+async def _wait_for_turn(claim: JobClaim, outcome: Outcome) -> bool:
+    """Whether the job is this node's to run, rather than finished."""
+    held = False
+    while not await anyio.to_thread.run_sync(outcome.is_finished):
+        if held:
+            return True
+        with anyio.move_on_after(FINISHED_INTERVAL_S):
+            await claim.wait_held()
+            held = True
+    return False
+
+
+async def _run_until_taken(claim: JobClaim, begin: Begin, outcome: Outcome) -> Progress | None:
+    async def give_way() -> None:
+        await claim.wait_taken()
+        raise JobTakenError("another node has claimed the job")
+
+    prepared = await anyio.to_thread.run_sync(begin)
+    if prepared is None:
+        return None
+    supervisor = prepared()
+    async with anyio.create_task_group() as tasks:
+        tasks.start_soon(give_way)
+        try:
+            progress = await supervisor.run()
+        finally:
+            if isinstance(supervisor.failure, WorkerError):  # it would on the next node, too
+                await anyio.to_thread.run_sync(outcome.fail, str(supervisor.failure))
+        tasks.cancel_scope.cancel()
+    return progress

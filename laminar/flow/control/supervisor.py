@@ -1,0 +1,181 @@
+"""Supervisor of a job on this machine: plans it, coordinates it, and keeps its workers running.
+
+Invariant: no worker outlives it, and nothing is lost with them that is not in the store: the same
+call goes on from the last checkpoint.
+"""
+
+from __future__ import annotations
+
+import logging
+import time
+from collections import Counter
+from collections.abc import AsyncIterator, Callable
+from contextlib import asynccontextmanager
+from dataclasses import dataclass, replace
+from typing import Final
+
+import anyio
+
+from laminar.admin.statistics import JobStatistics
+from laminar.checkpoint.job import Job as CoordinatedJob
+from laminar.checkpoint.records import Checkpoint
+from laminar.config import GossipConfig, JobConfig, ShuffleConfig
+from laminar.errors import LaminarError
+from laminar.flow.control.worker_pool import WorkerPool
+from laminar.flow.execution_plan import Plan
+from laminar.flow.runtime.worker import Assignment
+from laminar.hosting.host import Host, WorkerNetwork
+from laminar.node.config import NodeConfig
+from laminar.node.node import Node
+from laminar.storage.store import Store
+
+NAME: Final = "supervisor"
+SHOW_INTERVAL_S: Final = 0.25
+LEAVE_TIMEOUT_S: Final = 2.0
+
+SUSPICION_INTERVALS: Final = 3600.0
+"""The supervisor sees the ends of its workers. To the others, one that stands still is none that
+died."""
+
+
+@asynccontextmanager
+async def silent_node() -> AsyncIterator[None]:
+    """Log nothing of what nodes see of each other: the supervisor knows more, and says it."""
+    logger = logging.getLogger("laminar.node")
+
+    def silence(record: logging.LogRecord) -> bool:
+        return record.levelno > logging.WARNING
+
+    logger.addFilter(silence)
+    try:
+        yield
+    finally:
+        logger.removeFilter(silence)
+
+
+@dataclass(frozen=True, slots=True)
+class Progress(JobStatistics):
+    """How far a job is, and who works on it."""
+
+    seconds: float
+    """Since the call."""
+    pids: tuple[int, ...]
+    """The processes of the workers that take part."""
+
+
+class Supervisor:
+    """One run of a job, until it is finished."""
+
+    def __init__(
+        self,
+        name: str,
+        plan: Plan,
+        store: Store,
+        host: Host,
+        config: JobConfig,
+        *,
+        admin: str | None,
+        show: Callable[[Progress], None],
+        say: Callable[[str], None],
+    ) -> None:
+        """``host`` runs the workers. ``show`` is called again and again, ``say`` for each event."""
+        self.failure: LaminarError | None = None
+        """Why the job has failed once it ran, rather than this machine at starting it."""
+        self._name = name
+        self._plan = plan
+        self._store = store
+        self._config = config
+        self._show = show
+        self._host = host
+        self._admin = admin
+        self._pool = WorkerPool(host, self._assign, say)
+        self._shuffle = ShuffleConfig(cluster=f"laminar-flow-{name}")
+        self._gossip = GossipConfig(suspicion_intervals_max=SUSPICION_INTERVALS)
+        self._job: CoordinatedJob | None = None
+        self._checkpoint: Checkpoint | None = None
+        self._checkpoint_bytes = 0
+        self._began = time.monotonic()
+
+    async def run(self) -> Progress:
+        """Run it; returns the last figures.
+
+        Raises :class:`~laminar.errors.JobError` when it cannot go on.
+        """
+        async with (
+            silent_node(),
+            self._host as host,
+            Node(self._own_config(host.network)) as node,
+            anyio.create_task_group() as tasks,
+        ):
+            self._seeds = (node.local_addr,)
+            node.jobs[self._name] = self._progress
+            tasks.start_soon(self._pool.run)
+            members = await self._pool.members()
+            self._job = job = CoordinatedJob(
+                node,
+                self._name,
+                members,
+                store=self._store,
+                coordinator=NAME,
+                config=self._config,
+            )
+            tasks.start_soon(self._follow_members, job, members)
+            tasks.start_soon(self._show_progress)
+            try:
+                await job.run(None)
+            except LaminarError as error:
+                self.failure = error
+            with anyio.move_on_after(LEAVE_TIMEOUT_S):
+                await self._pool.leave()  # their last words: totals, or where one has failed
+            if self.failure is not None:
+                raise self.failure
+            tasks.cancel_scope.cancel()
+        return self._progress()
+
+    def _own_config(self, network: WorkerNetwork) -> NodeConfig:
+        shuffle = replace(self._shuffle, keys=(bytes.fromhex(network.key),))
+        return NodeConfig(
+            NAME, listen=network.listen, shuffle=shuffle, gossip=self._gossip, admin=self._admin
+        )
+
+    def _assign(self, name: str) -> Assignment:
+        """What the worker ``name`` has to know."""
+        config = NodeConfig(name, seeds=self._seeds, shuffle=self._shuffle, gossip=self._gossip)
+        return Assignment(config, NAME, self._name, self._plan, self._store, self._config)
+
+    async def _follow_members(self, job: CoordinatedJob, members: tuple[str, ...]) -> None:
+        """Have the job go on with whoever lives."""
+        while True:
+            members = await self._pool.members(members)
+            job.set_nodes(members)
+
+    async def _show_progress(self) -> None:
+        while True:
+            self._show(self._progress())
+            await anyio.sleep(SHOW_INTERVAL_S)
+
+    def _progress(self) -> Progress:
+        """How far all workers are, those that are gone included."""
+        everybody, membership = self._pool.workers, self._pool.membership
+        total = sum((worker.counts for worker in everybody.values()), Counter())
+        members = [everybody[name] for name in membership.members]
+        watermarks = [it.watermark for it in members if it.watermark is not None]
+        if self._job is not None and self._job.checkpoint not in (None, self._checkpoint):
+            self._checkpoint = self._job.checkpoint
+            self._checkpoint_bytes = self._checkpoint.bytes
+        checkpoint = self._checkpoint
+        return Progress(
+            rows_read=total["read"],
+            rows_written=total["written"],
+            rows_late=total["late"],
+            workers=len(members),
+            restarts=membership.restarts,
+            lag_s=time.time() - min(watermarks) / 1e6 if watermarks else None,
+            checkpoint=0 if checkpoint is None else checkpoint.id,
+            checkpoint_s=0.0 if checkpoint is None else checkpoint.duration_s,
+            checkpoint_bytes=self._checkpoint_bytes,
+            checkpoint_at=0.0 if checkpoint is None else checkpoint.created_at,
+            epochs=0 if self._job is None else self._job.epochs,
+            seconds=time.monotonic() - self._began,
+            pids=tuple(worker.process.pid for worker in members),
+        )

@@ -1,0 +1,155 @@
+"""The worker processes of a job: started, listened to, and replaced when they die."""
+
+from __future__ import annotations
+
+import json
+import pickle
+import random
+import sys
+from collections import Counter
+from collections.abc import Callable
+from dataclasses import dataclass, field
+from functools import partial
+from typing import Final
+
+import anyio
+import anyio.to_thread
+import cloudpickle
+from anyio.abc import TaskGroup
+
+from laminar.errors import ConfigError, WorkerError
+from laminar.flow.control.worker_membership import WorkerMembership
+from laminar.flow.runtime.worker import EXIT_FAILED, Assignment
+from laminar.hosting.host import Host, WorkerProcess
+
+FAILURE_NOTICE_S: Final = 3.0
+"""A worker is replaced that has failed by itself, and the job has not within this time."""
+
+SILENCE_CHECK_S: Final = 10.0
+SILENCE_MAX_S: Final = 300.0
+"""A worker that says nothing for so long is replaced. One that computes goes on reporting, unless a
+single call keeps the interpreter's lock all that time."""
+
+
+@dataclass(slots=True)
+class Worker:
+    """What is known of one, also when it is gone."""
+
+    process: WorkerProcess
+    counts: Counter[str] = field(default_factory=Counter)
+    """Rows ``read``, ``written`` and ``late``."""
+    watermark: int | None = None
+    """The event time up to which it has read, in microseconds since 1970."""
+    silent_s: float = 0.0
+
+
+class WorkerPool:
+    """All workers of a job."""
+
+    def __init__(
+        self,
+        host: Host,
+        assign: Callable[[str], Assignment],
+        say: Callable[[str], None],
+    ) -> None:
+        """``host`` runs as many as it says. ``assign`` tells a worker what to do, by its name.
+
+        ``say`` tells the user of events.
+        """
+        self.membership = WorkerMembership(host.workers, random.Random())
+        self.workers: dict[str, Worker] = {}
+        self._host = host
+        self._assign = assign
+        self._say = say
+        self._running: set[str] = set()
+        self._changed = anyio.Event()
+
+    async def run(self) -> None:
+        """Start the workers that are missing, whenever there are any.
+
+        Raises :class:`~laminar.errors.WorkerError` when they cannot even start.
+        """
+        async with anyio.create_task_group() as tasks:
+            tasks.start_soon(self._watch_silence)
+            while True:
+                before = self.membership.members
+                self._start(tasks)
+                if self.membership.members != before:
+                    self._change()
+                with anyio.move_on_at(self.membership.wake_at):
+                    await self._changed.wait()
+
+    async def members(self, before: tuple[str, ...] = ()) -> tuple[str, ...]:
+        """Wait until others take part than ``before``; who that is."""
+        while self.membership.members == before:
+            await self._changed.wait()
+        return self.membership.members
+
+    async def leave(self) -> None:
+        """Wait until all who take part have ended. Who stands by may still be loading."""
+        while self._running.intersection(self.membership.members):
+            await self._changed.wait()
+
+    def _start(self, tasks: TaskGroup) -> None:
+        for name in self.membership.missing(anyio.current_time()):
+            tasks.start_soon(self._run_one, name, name=name)
+
+    async def _run_one(self, name: str) -> None:
+        """Run one worker until it ends, and note its end."""
+        body = await anyio.to_thread.run_sync(_pickled, self._assign(name))
+        head = json.dumps({"path": sys.path, "size": len(body)}).encode()
+        child = await self._host.start(name, "laminar.flow")
+        self.workers[name] = Worker(child)
+        self._running.add(name)
+        try:
+            await child.write(head + b"\n" + body)
+            code = await child.follow(partial(self._heard, name), self._say)
+        finally:
+            await child.aclose()
+            self._running.discard(name)
+        self._change()
+        if code == 0:
+            return
+        if code == EXIT_FAILED:
+            await anyio.sleep(FAILURE_NOTICE_S)  # usually it is the job that has failed
+        self._say(child.obituary(code))
+        if not self.membership.went(name, anyio.current_time()):
+            raise WorkerError(f"workers end before they are ready: {child.obituary(code)}")
+        self._change()
+
+    async def _watch_silence(self) -> None:
+        """Time is counted in checks: a supervisor that was stopped itself blames no worker."""
+        while True:
+            await anyio.sleep(SILENCE_CHECK_S)
+            for name in self.membership.ready:
+                worker = self.workers[name]
+                silence = f"has said nothing for {worker.silent_s:.0f} s"
+                if worker.silent_s >= SILENCE_MAX_S:
+                    worker.process.kill(f"{silence}: it was stopped, or hangs")
+                elif worker.silent_s == SILENCE_CHECK_S:
+                    self._say(f"{worker.process.name} {silence}; end it to have it replaced now")
+                worker.silent_s += SILENCE_CHECK_S
+
+    def _heard(self, name: str, line: bytes) -> None:
+        said = json.loads(line)
+        if name in self.membership.starting:
+            self.membership.came(name, anyio.current_time())
+            self._change()
+        worker = self.workers[name]
+        worker.watermark, worker.counts = said["watermark"], Counter(said["counts"])
+        worker.silent_s = 0.0
+
+    def _change(self) -> None:
+        self._changed.set()
+        self._changed = anyio.Event()
+
+
+def _pickled(assignment: object) -> bytes:
+    try:
+        body: bytes = cloudpickle.dumps(assignment)
+    except (TypeError, pickle.PicklingError) as error:
+        raise ConfigError(
+            f"the job cannot be sent to workers: {error}. Open connections, locks and the like in "
+            "the function that uses them"
+        ) from error
+    return body

@@ -1,0 +1,1 @@
+"""Streaming operators: aggregates, windows and joins. Pure."""

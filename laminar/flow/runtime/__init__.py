@@ -1,0 +1,1 @@
+"""The worker side of a streaming job: reads sources and executes stages."""

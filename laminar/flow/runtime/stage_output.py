@@ -1,0 +1,115 @@
+"""Where the rows of a stage go: to the next stage, or to a sink in transactions."""
+
+from __future__ import annotations
+
+import secrets
+from collections import Counter
+from collections.abc import Iterator, Sequence
+from typing import Protocol
+
+import pyarrow as pa
+
+from laminar.checkpoint.epoch import JobEpoch
+from laminar.checkpoint.exchange import JobExchange
+from laminar.flow.connectors.sinks import Sink, Transaction
+from laminar.state.snapshot import Json
+from laminar.wire.messages import Barrier
+
+
+class Rows(Protocol):
+    """Makes rows, in a thread."""
+
+    def __call__(self) -> Iterator[pa.RecordBatch]:
+        """The rows, as they are made."""
+
+
+class Output(Protocol):
+    """Where the rows of a stage go."""
+
+    def take(self, rows: Rows) -> pa.Table | None:
+        """Make the rows and see to them; in a thread. Returns those that are to be sent."""
+
+    async def send(self, rows: pa.Table) -> None:
+        """Send what :meth:`take` has returned."""
+
+    async def watermark(self, timestamp: int) -> None:
+        """No earlier row follows."""
+
+    async def barrier(self, barrier: Barrier) -> None:
+        """All before belongs to this checkpoint."""
+
+    async def end(self) -> None:
+        """Nothing follows."""
+
+
+class ToExchange:
+    """Sends rows to the next stage."""
+
+    def __init__(self, exchange: JobExchange) -> None:
+        self._exchange = exchange
+        self.send = exchange.send
+        self.watermark = exchange.watermark
+        self.barrier = exchange.barrier
+        self.end = exchange.end
+
+    def take(self, rows: Rows) -> pa.Table | None:
+        """See :class:`Output`."""
+        made = list(rows())
+        return pa.Table.from_batches(made) if made else None
+
+
+class ToSink:
+    """Writes rows, one transaction for each checkpoint."""
+
+    def __init__(
+        self, name: str, sink: Sink, epoch: JobEpoch, node: str, counts: Counter[str]
+    ) -> None:
+        self._name = name
+        self._sink = sink
+        self._epoch = epoch
+        self._node = node
+        self._counts = counts
+        self._writer = f"{node}-{secrets.token_hex(6)}"
+        """Workers of other runs and jobs have the same names, and a sink may remember theirs."""
+        self._begun = 0
+        self._transaction = self._begin()
+        self._transactions = epoch.sink(name, self._commit)
+
+    def take(self, rows: Rows) -> None:
+        """See :class:`Output`."""
+        for batch in rows():
+            self._transaction.write(batch)
+            self._counts["written"] += batch.num_rows
+
+    async def send(self, rows: pa.Table) -> None:
+        """There is nothing to send."""
+
+    async def watermark(self, timestamp: int) -> None:
+        """Nobody asks."""
+
+    async def barrier(self, barrier: Barrier) -> None:
+        """See :class:`Output`."""
+        done, self._transaction = self._transaction, self._begin()
+        self._transactions.prepare(barrier, done.prepare)
+
+    async def end(self) -> None:
+        """The last transaction was prepared at the last barrier."""
+
+    def _begin(self) -> Transaction:
+        self._begun += 1
+        return self._sink.begin(self._epoch.number, f"{self._writer}-{self._begun:06}")
+
+    def clean(self) -> None:
+        """Remove what earlier epochs have left and nobody will commit. Blocks."""
+        if self._node == min(self._epoch.nodes):
+            left = self._epoch.transactions.get(self._name, ())
+            self._sink.abandon(self._epoch.number, _written(left))
+
+    def _commit(self, prepared: Sequence[Json]) -> None:
+        if written := _written(prepared):
+            self._sink.commit(written)
+
+
+def _written(prepared: Sequence[Json]) -> list[Json]:
+    """The transactions that have rows."""
+    return [each for each in prepared if each is not None]

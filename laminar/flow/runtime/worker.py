@@ -1,0 +1,158 @@
+"""A worker process of a job: gets the job over its standard input, and does its part.
+
+Started as ``python -m laminar.flow`` by :mod:`.supervisor`. It says what it does
+on standard output, a JSON object a line; what the user's functions print goes to standard error.
+The end of its standard input means that the supervisor is gone: it exits at once.
+"""
+
+from __future__ import annotations
+
+import gc
+import json
+import logging
+import os
+import pickle
+import sys
+import threading
+import traceback
+from dataclasses import dataclass, replace
+from functools import partial
+from types import TracebackType
+from typing import BinaryIO, Final, NoReturn
+
+import anyio
+import pyarrow as pa
+
+from laminar.checkpoint.epoch import JobEpoch
+from laminar.checkpoint.job import Job
+from laminar.config import JobConfig
+from laminar.error_groups import root_cause
+from laminar.errors import LaminarError
+from laminar.flow.execution_plan import Plan
+from laminar.flow.operators.aggregates import Aggregates
+from laminar.flow.runtime.job_executor import Runtime
+from laminar.hosting.host import WorkerNetwork
+from laminar.node.config import NodeConfig
+from laminar.node.node import Node
+from laminar.state.keyed_state import KeyedState
+from laminar.storage.store import Store
+
+REPORT_INTERVAL_S: Final = 0.25
+OURS: Final = ("laminar", "anyio", "asyncio", "threading", "concurrent")
+"""Whose frames say nothing about a function of the user's."""
+
+EXIT_FAILED: Final = 3
+"""The job has failed, here or elsewhere, and whoever coordinates it knows why."""
+
+
+@dataclass(frozen=True, slots=True)
+class Assignment:
+    """All that a worker needs; it is pickled, functions included."""
+
+    node: NodeConfig
+    """But for its key and where it listens, which are those of its machine."""
+    coordinator: str
+    job: str
+    plan: Plan
+    store: Store
+    config: JobConfig
+
+
+def main() -> NoReturn:
+    """The entry point."""
+    pa.set_cpu_count(1)
+    logging.getLogger("laminar.node").setLevel(logging.ERROR)  # the supervisor sees more
+    # It also says why the job has failed.
+    logging.getLogger(Job.__module__).addFilter(lambda record: record.levelno < logging.ERROR)
+    out = os.fdopen(os.dup(1), "wb")
+    os.dup2(2, 1)  # whatever prints must not end up between the messages
+    source = sys.stdin.buffer
+    network = WorkerNetwork.read(source) or leave(0)
+    warm_up()
+    gc.freeze()  # what is loaded stays: no collection is to search it again
+    head = json.loads(source.readline() or leave(0))
+    # Where the user's modules are found; on another machine the libraries may be elsewhere.
+    sys.path[:] = [*head["path"], *(path for path in sys.path if path not in head["path"])]
+    assignment: Assignment = pickle.loads(source.read(head["size"]))
+    shuffle = replace(assignment.node.shuffle, keys=(bytes.fromhex(network.key),))
+    node = replace(assignment.node, listen=network.listen, shuffle=shuffle)
+    assignment = replace(assignment, node=node)
+    threading.Thread(target=wait_for_end, args=(source,), daemon=True).start()
+    try:
+        anyio.run(serve, assignment, out)
+    except Exception:  # noqa: BLE001 - said by whoever failed, and by the supervisor
+        leave(EXIT_FAILED)
+    leave(0)
+
+
+def warm_up() -> None:
+    """Have libraries load what they do at the first use: who stands by is to be quick."""
+    key, count = pa.field("key", pa.int64()), pa.field("rows", pa.int64())
+    state = KeyedState([key.name])
+    state.expect(pa.schema([key, count]))
+    rows = pa.record_batch({key.name: [0]})
+    Aggregates((key.name,), ((count.name, None, "count"),))(state, rows)
+
+
+async def serve(assignment: Assignment, out: BinaryIO) -> None:
+    """Take part in the job until it is finished."""
+    async with Node(assignment.node) as node, anyio.create_task_group() as tasks:
+        runtime = Runtime(assignment.plan, node.id)
+        job = Job(
+            node,
+            assignment.job,
+            store=assignment.store,
+            coordinator=assignment.coordinator,
+            config=assignment.config,
+        )
+        tasks.start_soon(report, runtime, out)
+        await job.run(partial(work, runtime))
+        say(runtime, out)
+        tasks.cancel_scope.cancel()
+
+
+async def work(runtime: Runtime, epoch: JobEpoch) -> None:
+    """Do this worker's part of an epoch, and say where a function of the user's has failed."""
+    try:
+        await runtime.work(epoch)
+    except Exception as error:
+        cause = root_cause(error)
+        if not isinstance(cause, LaminarError):
+            traceback.print_exception(cause.with_traceback(user_frames(cause.__traceback__)))
+        raise
+
+
+def user_frames(frames: TracebackType | None) -> TracebackType | None:
+    """The frames of a traceback from the first of the user's on; all, if there is none."""
+    rest = frames
+    while rest is not None:
+        if rest.tb_frame.f_globals.get("__name__", "").partition(".")[0] not in OURS:
+            return rest
+        rest = rest.tb_next
+    return frames
+
+
+async def report(runtime: Runtime, out: BinaryIO) -> None:
+    """Tell the supervisor how far this worker is, again and again."""
+    while True:
+        say(runtime, out)
+        await anyio.sleep(REPORT_INTERVAL_S)
+
+
+def say(runtime: Runtime, out: BinaryIO) -> None:
+    """Tell it once. One small write: a pipe takes it whole."""
+    said = {"counts": runtime.counts, "watermark": runtime.watermark}
+    out.write(json.dumps(said).encode() + b"\n")
+    out.flush()
+
+
+def wait_for_end(source: BinaryIO) -> None:
+    """End this process when the supervisor lets go or is gone, whatever the event loop does."""
+    source.read()
+    leave(0)
+
+
+def leave(code: int) -> NoReturn:
+    """End the process at once, whatever its threads do."""
+    sys.stderr.flush()
+    os._exit(code)

@@ -1,0 +1,166 @@
+"""An output in a bucket: uploaded while the job runs, and shown at its end.
+
+Workers begin an upload for each file and send its parts, which nobody sees. When all rows are
+accounted for, the job's process completes the uploads, and each is an object at once. It does so as
+a folder that cannot be renamed is filled: meanwhile, an object that nobody can read marks the
+output as unfinished, see :mod:`.naming`; an earlier output goes when the new one is complete.
+``_SUCCESS`` is the last to appear, as after jobs of Hadoop and Spark.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Container, Iterable, Iterator, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager, suppress
+from pathlib import PurePath
+from types import TracebackType
+from typing import Final, Self, TypeVar
+
+from laminar.errors import ColumnTypeError, OutputError, StoreError
+from laminar.io.commit.outputs import UNFINISHED_TEXT, check_replaceable, stopped_run
+from laminar.io.location import shown
+from laminar.io.naming import MANIFEST, SUCCESS, UNFINISHED, is_part, partition_of
+from laminar.io.target import File
+from laminar.storage.cloud.bucket import Bucket, Upload, open_bucket
+
+T = TypeVar("T")
+
+REQUESTS_AT_ONCE: Final = 32
+
+
+def receipt_of(upload: Upload, parts: Sequence[str]) -> str:
+    """What completes an upload: its id and the tags of its parts."""
+    return " ".join([upload.id, *parts])
+
+
+def upload_of(file: File) -> tuple[Upload, list[str]]:
+    """The upload and the parts of a file's receipt."""
+    upload, *parts = file.receipt.split(" ")
+    return Upload(file.name, upload), parts
+
+
+class BucketOutput:
+    """See :class:`~laminar.io.commit.output.Output`."""
+
+    def __init__(self, out: str, *, overwrite: bool, resume: bool) -> None:
+        self.place: str = out
+        self.resumed = False
+        self._shown = shown(out)
+        self._overwrite = overwrite
+        self._resume = resume
+        self._published = self._saved = False
+
+    def check(self) -> None:
+        """See :meth:`.output.Output.check`."""
+        with self._failing("write to"):
+            self._bucket: Bucket = open_bucket(self.place)
+            self._saved = MANIFEST in self._earlier()
+
+    def __enter__(self) -> Self:
+        self.check()
+        with self._failing("write to"):
+            self.resumed = self._saved and self._resume
+            if self._saved and not (self._resume or self._overwrite):
+                raise stopped_run(self._shown)
+            if not self.resumed:
+                self._clear()
+        return self
+
+    def __exit__(
+        self,
+        kind: type[BaseException] | None,
+        error: BaseException | None,
+        traceback: TracebackType | None,
+    ) -> None:
+        if self._published or (self._saved and not isinstance(error, ColumnTypeError)):
+            return
+        with suppress(StoreError):  # then the next run does it
+            self._clear()
+
+    def save(self, manifest: bytes) -> None:
+        """See :meth:`.output.Output.save`."""
+        with self._failing("write to"):
+            self._bucket.write(MANIFEST, manifest)
+        self._saved = True
+
+    def saved(self) -> bytes:
+        """See :meth:`.output.Output.saved`."""
+        with self._failing("read"):
+            return self._bucket.read(MANIFEST)
+
+    def delete_begun(self, partitions: Container[int], finished: Container[str]) -> None:
+        """See :meth:`.output.Output.delete_begun`."""
+        with self._failing("tidy"):
+            self._abort(lambda name: partition_of(name) in partitions and name not in finished)
+
+    def publish(self, files: Iterable[File]) -> tuple[str, ...]:
+        """See :meth:`.output.Output.publish`."""
+        done = [upload_of(file) for file in files]
+        names = [upload.name for upload, _ in done]
+        with self._failing("publish"):
+            earlier = self._earlier()
+            suffix = min({PurePath(name).suffix for name in names}, default=".parquet")
+            marker = f"{UNFINISHED}{suffix}"
+            self._bucket.write(marker, UNFINISHED_TEXT)
+            self._bucket.delete([SUCCESS])
+            try:
+                _all(lambda one: self._bucket.complete(*one), done)
+            except StoreError:
+                with suppress(StoreError):  # the marker is there as long as any of them
+                    self._bucket.delete(names)
+                    self._bucket.delete([marker])
+                    if SUCCESS in earlier:
+                        self._bucket.write(SUCCESS, b"")
+                raise
+            self._published = True
+            self._bucket.delete(name for name in earlier if name != marker)
+            self._clear()
+            self._bucket.delete([marker])
+            self._bucket.write(SUCCESS, b"")
+        return ()
+
+    def _earlier(self) -> list[str]:
+        """The objects that are there, all of earlier runs.
+
+        Raises :class:`~laminar.errors.OutputError` when they are not to be replaced.
+        """
+        names = []
+        foreign = None
+        for name in self._bucket.names():
+            if not name or name.endswith("/"):  # some tools make them for folders
+                continue
+            if not (is_part(name) or name == SUCCESS):
+                foreign = name
+                break
+            names.append(name)
+        if foreign or names not in ([], [MANIFEST]):
+            check_replaceable(
+                self._shown,
+                foreign,
+                any(name.startswith(UNFINISHED) for name in names),
+                overwrite=self._overwrite,
+                resume=self._resume,
+            )
+        return names
+
+    def _clear(self) -> None:
+        """Remove what runs have left that did not get to their end."""
+        self._abort(lambda name: partition_of(name) is not None)
+        self._bucket.delete([MANIFEST])
+
+    def _abort(self, unwanted: Callable[[str], bool]) -> None:
+        _all(self._bucket.abort, [one for one in self._bucket.uploads() if unwanted(one.name)])
+
+    @contextmanager
+    def _failing(self, action: str) -> Iterator[None]:
+        try:
+            yield
+        except StoreError as error:
+            raise OutputError(f"cannot {action} {error}") from error
+
+
+def _all(call: Callable[[T], None], subjects: Sequence[T]) -> None:
+    """Make many requests, several at a time."""
+    with ThreadPoolExecutor(REQUESTS_AT_ONCE) as threads:
+        for _ in threads.map(call, subjects):
+            pass

@@ -1,0 +1,282 @@
+"""The output folder: written aside, published at the end, whole or not at all.
+
+The files are written into a hidden folder on the file system of the output. Usually that is
+beside the output, and publishing is a rename: an existing output moves aside first, comes back
+when publishing fails, and is deleted only after the new one is in its place.
+
+A folder that cannot be renamed (a mount point, or one in a folder we may not write to) stays
+where it is. The files are then written into a hidden folder inside it, and move up one by one,
+while a file that nobody can read marks the output as unfinished; see :mod:`.naming`.
+
+A hidden folder with a manifest stays when its run does not get to its end: another may resume it.
+"""
+
+from __future__ import annotations
+
+import os
+import shutil
+from collections.abc import Container, Iterable
+from contextlib import suppress
+from pathlib import Path
+from types import TracebackType
+from typing import Self
+
+from laminar.durable import replace_file, sync_folder
+from laminar.errors import ColumnTypeError, OutputError
+from laminar.io.commit import outputs
+from laminar.io.naming import MANIFEST, UNFINISHED, hidden_name, partition_of
+from laminar.io.target import File
+
+
+class Staging:
+    """A folder to write into, until :meth:`publish`; as a context manager it cleans up.
+
+    Raises :class:`~laminar.errors.OutputError` from every method that touches the disk.
+    """
+
+    def __init__(
+        self,
+        out: Path,
+        run_id: str,
+        *,
+        overwrite: bool,
+        resume: bool = False,
+        append: bool = False,
+    ) -> None:
+        try:
+            self._out = Path(os.path.realpath(out))
+        except OSError as error:
+            raise OutputError(f"cannot look at {out}: {error.strerror}") from error
+        self._shown = out
+        self._run_id = run_id
+        self._overwrite = overwrite
+        self._resume = resume
+        self._append = append
+        self.resumed = False
+        """Whether the folder is that of an earlier run."""
+        self._inside = False
+        self._created: list[Path] = []
+        self._published = False
+
+    @property
+    def place(self) -> Path:
+        """Where the files go before they are published."""
+        return self._hidden("staging")
+
+    def __enter__(self) -> Self:
+        self.check()
+        try:
+            self._inside = self._out.exists() and outputs.is_fixed(self._out)
+            self._make_parents()
+            self._make_folder()
+        except OSError as error:
+            self._remove_parents()
+            where = self._shown if self._inside else self._out.parent
+            raise OutputError(f"cannot write to {where}: {error.strerror}") from error
+        return self
+
+    def check(self) -> None:
+        """Whether an output may be made there, as far as that can be told without writing."""
+        self._check_place()
+        self._check_output()
+
+    def __exit__(
+        self,
+        kind: type[BaseException] | None,
+        error: BaseException | None,
+        traceback: TracebackType | None,
+    ) -> None:
+        if self._published:
+            return
+        if isinstance(error, ColumnTypeError) or not (self.place / MANIFEST).exists():
+            shutil.rmtree(self.place, ignore_errors=True)
+        self._remove_parents()
+
+    def save(self, manifest: bytes) -> None:
+        """See :meth:`.output.Output.save`."""
+        path = self.place / MANIFEST
+        try:
+            replace_file(path, manifest)
+            sync_folder(self.place.parent)
+        except OSError as error:
+            raise OutputError(f"cannot write {path}: {error.strerror}") from error
+
+    def saved(self) -> bytes:
+        """See :meth:`.output.Output.saved`."""
+        path = self.place / MANIFEST
+        try:
+            return path.read_bytes()
+        except OSError as error:
+            raise OutputError(f"cannot read {path}: {error.strerror}") from error
+
+    def delete_begun(self, partitions: Container[int], finished: Container[str]) -> None:
+        """See :meth:`.output.Output.delete_begun`."""
+        outputs.delete_begun(self.place, partitions, finished)
+
+    def publish(self, files: Iterable[File] = ()) -> tuple[str, ...]:
+        """Put the staged files in the output's place; returns notes on what stays of the old."""
+        self._check_output()
+        try:
+            if self._append and self._out.exists():
+                self._keep_files(self._out)
+            sync_folder(self.place)
+            old = self._move_up() if self._inside else self._move_over()
+        except OSError as error:
+            raise OutputError(f"cannot publish {self._shown}: {error.strerror}") from error
+        if old is None:
+            return ()
+        try:
+            outputs.delete_output(old)
+        except OSError as error:
+            return (f"what was in {self._shown} before is left in {old}: {error.strerror}",)
+        return ()
+
+    def _move_over(self) -> Path | None:
+        """Rename the staged folder to the output; returns where the old output is, if any."""
+        old = self._hidden("old")
+        replaced = self._out.exists()
+        if replaced:
+            os.rename(self._out, old)
+        try:
+            if replaced and self._append:  # what another run has added meanwhile
+                self._keep_files(old)
+            os.rename(self.place, self._out)
+        except OSError:
+            if replaced:
+                os.rename(old, self._out)
+            raise
+        self._published = True
+        sync_folder(self._out.parent)
+        (self._out / MANIFEST).unlink(missing_ok=True)
+        return old if replaced else None
+
+    def _keep_files(self, old: Path) -> None:
+        """Have the files of the old output in the staged folder, too, under a second name."""
+        folders = set()
+        for name in outputs.files_in(old):
+            kept = self.place / name
+            if partition_of(name) is not None and not kept.exists():
+                kept.parent.mkdir(parents=True, exist_ok=True)
+                os.link(old / name, kept)
+                folders.add(kept.parent)
+        for folder in folders:
+            sync_folder(folder)
+
+    def _move_up(self) -> Path:
+        """Rename the staged files into the output; returns where the old ones are.
+
+        All of them are back in their places when this fails.
+        """
+        old = self._hidden("old")
+        names = sorted(name for name in os.listdir(self.place) if name != MANIFEST)
+        suffixes = {Path(name).suffix for name in outputs.files_in(self.place)} - {""}
+        marker = self._out / f"{UNFINISHED}{min(suffixes, default='.parquet')}"
+        _write_durably(marker, outputs.UNFINISHED_TEXT)
+        moves = [(Path(entry.path), old / entry.name) for entry in outputs.entries(self._out)]
+        moves = [move for move in moves if move[0] != marker]
+        moves += [(self.place / name, self._out / name) for name in names]
+        done: list[tuple[Path, Path]] = []
+        try:
+            sync_folder(self._out)
+            old.mkdir()
+            for source, target in moves:
+                os.rename(source, target)
+                done.append((source, target))
+            sync_folder(self._out)
+        except OSError:
+            for source, target in reversed(done):
+                os.rename(target, source)
+            with suppress(OSError):  # where it failed, it may not be there
+                old.rmdir()
+            marker.unlink()
+            raise
+        self._published = True
+        marker.unlink()
+        (self.place / MANIFEST).unlink(missing_ok=True)
+        self.place.rmdir()
+        sync_folder(self._out)
+        return old
+
+    def _hidden(self, role: str) -> Path:
+        if self._inside:
+            return self._out / hidden_name(None, role, os.getpid(), self._run_id)
+        return self._out.with_name(hidden_name(self._out.name, role, os.getpid(), self._run_id))
+
+    def _check_place(self) -> None:
+        """The folder this process is in, and those above it, are nobody's to replace."""
+        try:
+            here = Path(os.path.realpath(Path.cwd()))
+        except OSError:  # it was deleted: nothing can be above it
+            return
+        if self._out == here or self._out in here.parents:
+            raise OutputError(f"{self._shown} is the current folder or one above it: name another")
+
+    def _check_output(self) -> None:
+        try:
+            if not self._out.exists():
+                return
+            if not self._out.is_dir():
+                raise OutputError(f"{self._shown} exists and is not a folder")
+            if next(outputs.entries(self._out), None) is not None:
+                self._check_replaceable()
+        except OSError as error:
+            raise OutputError(f"cannot look at {self._shown}: {error.strerror}") from error
+
+    def _check_replaceable(self) -> None:
+        outputs.check_replaceable(
+            self._shown,
+            outputs.foreign(self._out),
+            outputs.is_unfinished(self._out),
+            overwrite=self._overwrite,
+            resume=self._resume,
+            append=self._append,
+        )
+        if self._append and outputs.is_fixed(self._out):
+            raise OutputError(
+                f"{self._shown} is a mount point, or in a folder that we may not write to: files "
+                "cannot be added at one go; write to a folder in it"
+            )
+        if not os.access(self._out, os.W_OK | os.X_OK):
+            is_read_only = os.statvfs(self._out).f_flag & os.ST_RDONLY
+            why = "it is mounted read-only" if is_read_only else "no permission to delete in it"
+            raise OutputError(f"cannot replace {self._shown}: {why}")
+
+    def _make_parents(self) -> None:
+        missing = []
+        parent = self._out.parent
+        while not parent.exists():
+            missing.append(parent)
+            parent = parent.parent
+        for folder in reversed(missing):
+            folder.mkdir()
+            self._created.append(folder)
+
+    def _remove_parents(self) -> None:
+        for folder in reversed(self._created):
+            try:
+                folder.rmdir()
+            except OSError:  # somebody else uses it by now
+                return
+
+    def _make_folder(self) -> None:
+        """Make it, or take over what can be resumed; remove what else killed runs have left."""
+        place = (self._out, None) if self._inside else (self._out.parent, self._out.name)
+        left = outputs.resumable(*place)
+        self.resumed = left is not None and self._resume
+        if left is not None and not (self._resume or self._overwrite):
+            anew = f"without {left} it begins anew" if self._append else "--overwrite begins anew"
+            raise outputs.stopped_run(self._shown, anew)
+        outputs.remove_leftovers(*place, but=left if self.resumed else None)
+        if left is not None and self.resumed:
+            left.rename(self.place)
+        else:
+            self.place.mkdir()
+
+
+def _write_durably(path: Path, content: bytes) -> None:
+    descriptor = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o644)
+    try:
+        os.write(descriptor, content)
+        os.fsync(descriptor)
+    finally:
+        os.close(descriptor)

@@ -1,0 +1,82 @@
+"""What to read of the input, and how: options as users give them, checked without a look at files.
+
+Light to import, like all that the job's process needs.
+"""
+
+from __future__ import annotations
+
+import codecs
+from collections.abc import Mapping
+from dataclasses import dataclass, field
+from typing import get_args
+
+from laminar.errors import ConfigError
+from laminar.io.read.plan import SourceFormat
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class CsvOptions:
+    """How CSV files are written. Raises :class:`~laminar.errors.ConfigError` for nonsense."""
+
+    delimiter: str | None = None
+    """Between fields; None is a tab in ``.tsv`` files and a comma in others."""
+    skip_lines: int = 0
+    """So many lines are above the header, or the first row."""
+    names: tuple[str, ...] = ()
+    """The columns of files without a header."""
+    nulls: tuple[str, ...] = ()
+    """What stands for null in every column. Without it an empty field is null, but for text."""
+    types: Mapping[str, str] = field(default_factory=dict)
+    """Types of some columns, by name; see :data:`~laminar.io.read.text.csv_types.TYPE_NAMES`."""
+    all_text: bool = False
+    """Give no other column a type."""
+    decimal_comma: bool = False
+    """Numbers have a comma where others have a point."""
+    encoding: str = "utf-8"
+    """By a name that Python knows. A file that begins with a UTF-16 mark needs none."""
+
+    def __post_init__(self) -> None:
+        delimiter = self.delimiter
+        if delimiter is not None and not (len(delimiter) == 1 and delimiter.isascii()):
+            raise ConfigError(f"--csv-delimiter is one ASCII character, got {delimiter!r}")
+        if delimiter is not None and delimiter in '"\r\n':
+            raise ConfigError(f"--csv-delimiter cannot be {delimiter!r}")
+        if self.skip_lines < 0:
+            raise ConfigError(f"--csv-skip is a number of lines, got {self.skip_lines}")
+        if len(set(self.names)) < len(self.names) or not all(self.names or ("x",)):
+            raise ConfigError("--csv-names gives every column a name of its own")
+        try:
+            codecs.lookup(self.encoding)
+        except LookupError:
+            raise ConfigError(f"--csv-encoding {self.encoding!r} is not known") from None
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class InputOptions:
+    """What to read of the input files.
+
+    Raises :class:`~laminar.errors.ConfigError` for nonsense.
+    """
+
+    select: tuple[str, ...] | None = None
+    """The columns to keep, in this order; None is all."""
+    where: str | None = None
+    """An SQL expression: only rows for which it is true are read."""
+    union_by_name: bool = False
+    """Files may lack columns that others have; they are null there."""
+    format: SourceFormat | None = None
+    """Of files whose names do not tell."""
+    csv: CsvOptions = CsvOptions()
+
+    def __post_init__(self) -> None:
+        if self.select is not None:
+            if not self.select or not all(self.select):
+                raise ConfigError("--select names one or more columns, separated by commas")
+            for column in self.select:
+                if self.select.count(column) > 1:
+                    raise ConfigError(f"--select names column {column!r} twice")
+        if self.format not in (None, *get_args(SourceFormat)):
+            known = ", ".join(get_args(SourceFormat))
+            raise ConfigError(f"--input-format is one of {known}, got {self.format!r}")
+        if self.where is not None and not self.where.strip():
+            raise ConfigError("--where is an SQL expression, and this is empty")

@@ -1,0 +1,99 @@
+"""How one worker divides its memory limit. Pure arithmetic; every driver obeys the result.
+
+The limit covers the rows a worker holds, wherever they are::
+
+    reading     batches on the way from the file to the fabric,     1/4
+                and what is fetched of a file that is elsewhere
+    fabric      frames sent and not yet consumed, or the reverse    1/8
+    holding     rows that wait for their row group, and the row     1/2
+                groups that are being encoded
+    pages       of the Parquet columns that are read together       1/8
+
+The process itself (interpreter, Arrow, numpy, polars) is not covered: it is a fixed part
+that does not depend on the input, see ``FIXED_PART_BYTES``.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from typing import Final
+
+MIB: Final = 1 << 20
+
+OUT_OF_MEMORY: Final = "memory ran out (give it more, or lower --memory-limit or --workers)"
+
+FIXED_PART_BYTES: Final = 256 * MIB
+"""What a worker process may take beyond its memory limit, whatever the input's size."""
+
+READING_BATCHES: Final = 5
+"""Copies of a batch alive at once: decoded, cast, queued, in hand, and ordered by partition."""
+
+BATCH_BYTES_MAX: Final = 16 * MIB
+COLUMN_BYTES: Final = 64 << 10
+"""Batches of many columns are larger, if they may be, so that each column has as much: handling
+one costs as much as copying some kilobytes."""
+
+PAGES_BYTES_MIN: Final = 64 * MIB
+"""Part of the fixed part when the limit is small: a page can hardly be smaller than 1 MiB."""
+
+FOOTERS_BYTES_MIN: Final = 8 * MIB
+"""Part of the fixed part as well."""
+
+BATCH_ROWS_MAX: Final = 131_072
+WINDOW_BYTES_MIN: Final = 64 << 10
+WINDOW_BYTES_MAX: Final = 8 * MIB
+FRAME_BYTES_MAX: Final = MIB
+
+
+@dataclass(frozen=True, slots=True)
+class Budget:
+    """Limits of one worker, in bytes unless the name says otherwise."""
+
+    batch_bytes: int
+    """Size that batches from a file aim for."""
+    pages_bytes: int
+    """Of all Parquet pages that are decompressed at the same time."""
+    window_bytes: int
+    """Of every channel to or from another worker."""
+    frame_bytes: int
+    """Size that data frames aim for."""
+    holding_bytes: int
+    """Rows waiting for their row group; the row groups being encoded may hold as much again."""
+    footers_bytes: int
+    """Of all Parquet files that are being written, which keep theirs until they are closed."""
+    ahead_bytes: int = 0
+    """So much of a file that is elsewhere may be fetched before it is decoded."""
+
+    def batch_rows(self, row_bytes: float) -> int:
+        """Rows per batch when a row takes ``row_bytes`` in memory."""
+        rows = int(self.batch_bytes / max(row_bytes, 1.0))
+        return max(1, min(BATCH_ROWS_MAX, rows))
+
+
+def beyond_pages(unit_bytes: int) -> int:
+    """What a unit of the input takes of the limit, because it does not fit where pages do."""
+    return max(0, unit_bytes - PAGES_BYTES_MIN)
+
+
+def divide(memory_limit_bytes: int, workers: int, unit_bytes: int = 0, columns: int = 1) -> Budget:
+    """Divide one worker's limit; ``workers`` is the number of all workers of the job.
+
+    ``unit_bytes`` is the largest thing of the input that has to be in memory at once: a page
+    of a Parquet column, or a compressed record batch. Rows have so many ``columns``.
+    """
+    memory_limit_bytes -= beyond_pages(unit_bytes)
+    reading = memory_limit_bytes // 4
+    fabric = memory_limit_bytes // 8
+    holding = memory_limit_bytes // 2
+    lanes = 2 * max(1, workers - 1) + 1  # out to and in from every other worker, and to itself
+    window = max(WINDOW_BYTES_MIN, min(WINDOW_BYTES_MAX, fabric // lanes))
+    batch = min(max(BATCH_BYTES_MAX, columns * COLUMN_BYTES), reading // READING_BATCHES)
+    return Budget(
+        batch_bytes=batch,
+        pages_bytes=max(PAGES_BYTES_MIN, memory_limit_bytes // 8, unit_bytes),
+        window_bytes=window,
+        frame_bytes=min(FRAME_BYTES_MAX, window // 4),
+        holding_bytes=holding // 2,
+        footers_bytes=max(FOOTERS_BYTES_MIN, memory_limit_bytes // 64),
+        ahead_bytes=reading - READING_BATCHES * batch,
+    )

@@ -1,0 +1,71 @@
+"""How the rows of a partition are laid out in files: in which order, which folders, how large."""
+
+from __future__ import annotations
+
+import re
+from dataclasses import dataclass
+from typing import Final, Literal, TypeAlias
+
+from laminar.errors import ConfigError
+from laminar.io.sort_key import SortKey
+
+OutputFormat: TypeAlias = Literal["parquet", "arrow"]
+
+_TABLE: Final = re.compile(r"delta:.+|iceberg:[^.]+(\.[^.]+)+")
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class OutputOptions:
+    """What the files of a job are like.
+
+    Raises :class:`~laminar.errors.ConfigError` when a value makes no sense.
+    """
+
+    sort_by: tuple[str, ...] = ()
+    """The order of the rows in each file, as :meth:`SortKey.parse` reads it."""
+    partition_by: tuple[str, ...] = ()
+    """Columns whose values make folders, ``day=3/``, instead of being in the files."""
+    row_group_rows: int | None = None
+    """Row groups have so many rows, if there is memory for them."""
+    file_bytes: int | None = None
+    """A file that has grown to this size is followed by another one."""
+    split_hot_keys: bool = False
+    """All workers write partitions that are much larger than others, into files of their own."""
+    append: bool = False
+    """Leave the files of an earlier output where they are, if there is one."""
+    table: str | None = None
+    """A table that the output is added to; see :mod:`.tables`."""
+    replace_rows: bool = False
+    """That table has nothing else afterwards."""
+
+    def __post_init__(self) -> None:
+        for option, columns in (
+            ("--sort-by", [key.column for key in self.order]),
+            ("--partition-by", list(self.partition_by)),
+        ):
+            twice = next((column for column in columns if columns.count(column) > 1), None)
+            if twice is not None:
+                raise ConfigError(f"{option} names column {twice!r} twice")
+            if not all(columns):
+                raise ConfigError(f"{option} names one or more columns, separated by commas")
+        if self.row_group_rows is not None and self.row_group_rows < 1:
+            raise ConfigError(f"--row-group-rows is at least 1, got {self.row_group_rows:,}")
+        if self.file_bytes is not None and self.file_bytes < 1:
+            raise ConfigError(f"--file-size is at least 1 byte, got {self.file_bytes:,}")
+        if self.table is not None and not _TABLE.fullmatch(self.table):
+            raise ConfigError(
+                "--table is delta:FOLDER, delta:URI or iceberg:CATALOG.NAMESPACE.TABLE, "
+                f"got {self.table}"
+            )
+        if self.replace_rows and self.table is None:
+            raise ConfigError("--replace-rows is about those of a --table: name it")
+
+    @property
+    def order(self) -> tuple[SortKey, ...]:
+        """The keys of ``sort_by``."""
+        return tuple(map(SortKey.parse, self.sort_by))
+
+    @property
+    def arranges(self) -> bool:
+        """Whether rows have to wait for others before they can be written."""
+        return bool(self.sort_by or self.partition_by or self.row_group_rows or self.file_bytes)

@@ -1,0 +1,1 @@
+"""Input: file discovery, Parquet and Arrow readers, table scans and row filters."""

@@ -1,0 +1,91 @@
+"""What planning knows of a file, whatever its format."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass, field
+from typing import Final
+
+import pyarrow as pa
+
+from laminar.errors import InputError
+from laminar.io.hive import Keys
+from laminar.io.memory_budget import OUT_OF_MEMORY
+from laminar.io.read.row_filter import Ranges
+from laminar.io.read.sources import SourceFile, reason
+from laminar.io.read.text.csv_types import Types
+
+UNKNOWN_VALUE_BYTES: Final = 32
+
+
+@dataclass(frozen=True, slots=True)
+class Piece:
+    """A part of a file that can be read on its own: a row group, or a record batch."""
+
+    index: int
+    rows: int | None
+    size_bytes: int
+    """Its share of the file."""
+    ranges: Ranges = field(default_factory=dict)
+    """Of columns that rows are filtered by, if the file tells."""
+
+
+@dataclass(frozen=True, slots=True)
+class Unit:
+    """The largest thing of a file that has to be in memory at once."""
+
+    what: str = "nothing"
+    size_bytes: int = 0
+
+
+@dataclass(frozen=True, slots=True)
+class FileFacts:
+    """What planning needs to know about one file."""
+
+    source: SourceFile
+    schema: pa.Schema
+    pieces: tuple[Piece, ...]
+    row_bytes: float
+    """Estimated size of a row in memory."""
+    low_cardinality: frozenset[str] = field(default_factory=frozenset)
+    """Text columns that are small dictionaries in the file."""
+    unit: Unit = Unit()
+    fingerprint: str = ""
+    """Of the file that was looked at; see :func:`~laminar.io.read.sources.fingerprint`."""
+    constants: Keys = ()
+    """The last columns of the schema, which the file's folders say and not the file."""
+    fitting: tuple[Types | None, ...] = ()
+    """The types that each column of a CSV file may have."""
+    numbers: tuple[str, ...] = ()
+    """Those of its columns that other files have as floats."""
+    options: Mapping[str, str] = field(default_factory=dict)
+    """Which option would give a type to a column of text, by name."""
+    intervals: tuple[str, ...] = ()
+    """Columns of Parquet's type INTERVAL, which Arrow takes for 12 bytes without a meaning."""
+
+
+READ_ERRORS: Final = (pa.ArrowException, OSError, EOFError, ValueError)
+"""What Arrow raises for a file that is missing, corrupt or of another kind."""
+
+
+def unreadable(source_name: str, kind: str, error: BaseException) -> InputError:
+    """The one line a user gets for a file that cannot be read."""
+    if isinstance(error, FileNotFoundError | PermissionError | IsADirectoryError):
+        return InputError(f"{source_name}: {reason(error)}")
+    if isinstance(error, MemoryError):
+        return InputError(f"{source_name}: {OUT_OF_MEMORY}: {reason(error)}")
+    return InputError(f"{source_name}: not readable as {kind}: {reason(error)}")
+
+
+def row_bytes_of(schema: pa.Schema) -> float:
+    """A guess at the size of a row in memory from the types alone."""
+    widths = (fixed_bytes(field.type) for field in schema)
+    return float(sum(UNKNOWN_VALUE_BYTES if width is None else width for width in widths))
+
+
+def fixed_bytes(kind: pa.DataType) -> int | None:
+    """The size of each value; None when they differ."""
+    try:
+        return (kind.bit_width + 7) // 8
+    except ValueError:
+        return None

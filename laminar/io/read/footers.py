@@ -1,0 +1,289 @@
+"""What a file tells about itself without being read: its schema, pieces and encodings."""
+
+from __future__ import annotations
+
+import dataclasses
+from collections.abc import Callable, Collection, Sequence
+from functools import partial
+from typing import Any, Final
+
+import pyarrow as pa
+import pyarrow.parquet as pq
+
+from laminar.errors import ConfigError, InputError, ProtocolError
+from laminar.io.input_options import CsvOptions
+from laminar.io.mapped import MappedFile
+from laminar.io.memory_budget import PAGES_BYTES_MIN
+from laminar.io.read.file_facts import (
+    READ_ERRORS,
+    FileFacts,
+    Piece,
+    Unit,
+    fixed_bytes,
+    row_bytes_of,
+    unreadable,
+)
+from laminar.io.read.pages import page_header, pages_of
+from laminar.io.read.plan import FORMATS
+from laminar.io.read.row_filter import Ranges
+from laminar.io.read.sources import SourceFile, fingerprint, local_path, locate
+from laminar.io.read.text.text_samples import inspect_csv, inspect_json
+from laminar.io.schema import without
+from laminar.shuffle.arrow.decompression_limit import inflated_sizes
+
+SAMPLED_ROW_GROUPS: Final = 32
+"""Encodings are looked up in this many row groups of a file, spread over it."""
+
+DICTIONARY_BYTES_MAX: Final = 16 << 10
+"""A column whose dictionary page is larger is not held as dictionary indices."""
+
+DICTIONARY_SHARE_MAX: Final = 0.25
+"""Nor is one whose dictionary is more than this share of its data."""
+
+INDEX_BYTES_MAX: Final = 4
+"""More than the place of a value in a dictionary takes."""
+
+PAGE_HEADER_BYTES_MAX: Final = 16 << 10
+"""Headers of pages hold the smallest and the largest value."""
+
+ARROW_FILE_MAGIC: Final = b"ARROW1"
+ARROW_FILE_START_BYTES: Final = 8
+"""Behind the magic, a file goes on like a stream."""
+
+FEATHER_V1_MAGIC: Final = b"FEA1"
+
+
+def inspect(
+    source: SourceFile,
+    *,
+    whole_csv: bool = False,
+    csv: CsvOptions = CsvOptions(),  # noqa: B008 - a value that never changes
+    wanted: Collection[str] | None = None,
+    compared: Collection[str] = (),
+) -> FileFacts:
+    """Look at one file; at all of it with ``whole_csv``, if it is CSV or JSON.
+
+    Sizes are of the columns ``wanted``, if not all are; the schema has the others, too. Rows will
+    be filtered by those ``compared``. Raises :class:`~laminar.errors.InputError` when it cannot be
+    read.
+    """
+    look: dict[str, Callable[[SourceFile], FileFacts]] = {
+        "parquet": partial(_inspect_parquet, wanted=wanted, compared=compared),
+        "arrow": _inspect_arrow,
+        "csv": partial(inspect_csv, whole=whole_csv, options=csv),
+        "json": partial(inspect_json, whole=whole_csv),
+    }
+    try:
+        seen = fingerprint(source.name)  # before anything is read: what changes then is noticed
+        facts = dataclasses.replace(look[source.format](source), fingerprint=seen)
+        if source.schema is None:
+            return facts
+        folders = [name for name, _ in source.keys or ()]
+        return dataclasses.replace(facts, schema=without(source.schema, folders))
+    except (ConfigError, InputError):
+        raise
+    except READ_ERRORS as error:
+        raise unreadable(source.name, FORMATS[source.format], error) from error
+
+
+def _inspect_parquet(
+    source: SourceFile, wanted: Collection[str] | None, compared: Collection[str]
+) -> FileFacts:
+    filesystem, path = locate(source.name)
+    with pq.ParquetFile(path, filesystem=filesystem, pre_buffer=False) as file:
+        metadata, schema = file.metadata, file.schema_arrow
+        leaves = [file.schema.column(i) for i in range(len(file.schema))]
+        pieces = _parquet_pieces(metadata, source.size_bytes, compared)
+        step = max(1, metadata.num_row_groups // SAMPLED_ROW_GROUPS)
+        groups = [metadata.row_group(i) for i in range(0, metadata.num_row_groups, step)]
+        read = set(schema.names)
+        if wanted is not None and selectable(schema.names):
+            read &= set(wanted)
+        return FileFacts(
+            source,
+            schema,
+            pieces,
+            _parquet_row_bytes(pa.schema([one for one in schema if one.name in read]), groups)
+            + _repeated_bytes(source.name, groups, read),
+            _low_cardinality(schema, groups),
+            _largest_page(source.name, metadata, read),
+            intervals=tuple(leaf.name for leaf in leaves if leaf.converted_type == "INTERVAL"),
+        )
+
+
+def _largest_page(name: str, metadata: Any, read: Collection[str]) -> Unit:
+    """Only pages that may exceed the room for pages are looked at."""
+    largest = Unit()
+    filesystem, path = locate(name)
+    with filesystem.open_input_file(path) as file:
+        for index in range(metadata.num_row_groups):
+            group = metadata.row_group(index)
+            if group.total_byte_size * 3 <= PAGES_BYTES_MIN:
+                continue
+            for column in range(group.num_columns):
+                chunk = group.column(column)
+                if chunk.total_uncompressed_size * 3 > PAGES_BYTES_MIN and _is_of(chunk, read):
+                    size = pages_of(file, chunk).peak_bytes
+                    if size > largest.size_bytes:
+                        largest = Unit(f"a page of column {chunk.path_in_schema!r}", size)
+    return largest
+
+
+def selectable(names: Sequence[str]) -> bool:
+    """Whether columns of a Parquet file can be asked for one by one: a dot is taken for a path."""
+    return len(set(names)) == len(names) and not any("." in name for name in names)
+
+
+def _is_of(chunk: Any, columns: Collection[str]) -> bool:
+    path: str = chunk.path_in_schema
+    return path in columns or path.partition(".")[0] in columns
+
+
+def _parquet_pieces(metadata: Any, file_bytes: int, compared: Collection[str]) -> tuple[Piece, ...]:
+    groups = [metadata.row_group(index) for index in range(metadata.num_row_groups)]
+    total = sum(group.total_byte_size for group in groups) or 1
+    return tuple(
+        Piece(
+            index,
+            group.num_rows,
+            file_bytes * group.total_byte_size // total,
+            ranges_of(group, compared),
+        )
+        for index, group in enumerate(groups)
+        if group.num_rows > 0
+    )
+
+
+def ranges_of(group: Any, columns: Collection[str]) -> Ranges:
+    """What the statistics of a row group say of some columns."""
+    found = {}
+    for index in range(group.num_columns) if columns else ():
+        chunk = group.column(index)
+        if chunk.path_in_schema in columns and chunk.is_stats_set:
+            known = chunk.statistics
+            if known.has_min_max:
+                may_be_null = not known.has_null_count or known.null_count > 0
+                found[chunk.path_in_schema] = known.min, known.max, may_be_null
+    return found
+
+
+def _low_cardinality(schema: pa.Schema, groups: list[Any]) -> frozenset[str]:
+    """Flat text columns whose every (sampled) chunk is a small dictionary and indices.
+
+    Writers give a dictionary up when it grows beyond about a megabyte, so a small dictionary
+    page means that the whole chunk is indices.
+    """
+    text = {
+        field.name
+        for field in schema
+        if pa.types.is_string(field.type) or pa.types.is_string_view(field.type)
+        if schema.names.count(field.name) == 1
+    }
+    if not groups:
+        return frozenset()
+    for group in groups:
+        for index in range(group.num_columns):
+            chunk = group.column(index)
+            name = chunk.path_in_schema
+            if name in text and not _is_small_dictionary(chunk):
+                text.discard(name)
+    seen = {groups[0].column(i).path_in_schema for i in range(groups[0].num_columns)}
+    return frozenset(text & seen)
+
+
+def _is_small_dictionary(chunk: Any) -> bool:
+    if chunk.physical_type != "BYTE_ARRAY" or not chunk.has_dictionary_page:
+        return False
+    dictionary_bytes = chunk.data_page_offset - chunk.dictionary_page_offset
+    share = dictionary_bytes / max(1, chunk.total_compressed_size)
+    small = 0 < dictionary_bytes <= DICTIONARY_BYTES_MAX
+    return bool(small and (share <= DICTIONARY_SHARE_MAX or dictionary_bytes <= 1024))
+
+
+def _parquet_row_bytes(schema: pa.Schema, groups: list[Any]) -> float:
+    rows = sum(group.num_rows for group in groups)
+    if rows == 0:
+        return row_bytes_of(schema)
+    fixed = sum(fixed_bytes(field.type) or 0 for field in schema)
+    variable = 0
+    for group in groups:
+        for index in range(group.num_columns):
+            chunk = group.column(index)
+            top = chunk.path_in_schema.partition(".")[0]
+            position = schema.get_field_index(top)
+            if position >= 0 and fixed_bytes(schema.field(position).type) is None:
+                variable += chunk.total_uncompressed_size + 8 * chunk.num_values
+    return float(fixed + variable / rows)
+
+
+def _repeated_bytes(name: str, groups: list[Any], read: Collection[str]) -> float:
+    """What text takes in a row when a file has every value only once.
+
+    Of a few long values in a dictionary, rows are a few bits in the file and as long as the
+    values in memory. The first row group's dictionaries tell how long they are.
+    """
+    chunks = [groups[0].column(i) for i in range(groups[0].num_columns)] if groups else []
+    repeated = [chunk for chunk in chunks if _is_all_indices(chunk) and _is_of(chunk, read)]
+    size = 0.0
+    if repeated:
+        filesystem, path = locate(name)
+        with filesystem.open_input_file(path) as file:
+            for chunk in repeated:
+                header = page_header(file, chunk.dictionary_page_offset)
+                size += header.size_bytes / max(1, header.values)
+    return size
+
+
+def _is_all_indices(chunk: Any) -> bool:
+    """Whether a chunk of text is a dictionary, and hardly more than indices into it."""
+    if chunk.physical_type != "BYTE_ARRAY" or not chunk.has_dictionary_page:
+        return False
+    dictionary_bytes = chunk.data_page_offset - chunk.dictionary_page_offset
+    indices_bytes = chunk.total_compressed_size - dictionary_bytes
+    return bool(indices_bytes <= INDEX_BYTES_MAX * chunk.num_values + PAGE_HEADER_BYTES_MAX)
+
+
+def _inspect_arrow(source: SourceFile) -> FileFacts:
+    filesystem, path = locate(source.name)
+    with filesystem.open_input_file(path) as file:
+        magic = file.read(len(ARROW_FILE_MAGIC))
+        if magic.startswith(FEATHER_V1_MAGIC):
+            raise InputError(f"{source.name}: Feather version 1 is not supported")
+        file.seek(0)
+        if magic != ARROW_FILE_MAGIC:
+            with pa.ipc.open_stream(file) as stream:
+                schema = stream.schema
+            pieces: tuple[Piece, ...] = (Piece(0, None, source.size_bytes),)
+            unit = _largest_batch(source, 0, 0)
+        else:
+            with pa.ipc.open_file(file) as reader:
+                schema, count = reader.schema, reader.num_record_batches
+            pieces = tuple(Piece(i, None, source.size_bytes // count) for i in range(count))
+            unit = _largest_batch(
+                source, ARROW_FILE_START_BYTES, source.size_bytes // max(1, count)
+            )
+        return FileFacts(source, schema, pieces, row_bytes_of(schema), unit=unit)
+
+
+def _largest_batch(source: SourceFile, start: int, remote_bytes: int) -> Unit:
+    """Batches of local files are mapped and take nothing, unless they are compressed.
+
+    Of others, ``remote_bytes`` is what is known. The first message is at ``start``.
+    """
+    local = local_path(source.name)
+    if local is None:
+        return Unit("a record batch", remote_bytes)
+    with open(local, "rb") as file:
+        body = memoryview(MappedFile(file).buffer)
+    try:
+        size = max(inflated_sizes(body, start), default=0)
+    except ProtocolError:  # not as the fabric sends it: whether it can be read, reading shows
+        size = 0
+    return Unit("a compressed record batch", size)
+
+
+def is_arrow_stream(file: pa.NativeFile) -> bool:
+    """Whether an opened Arrow file is the streaming format; leaves the position at the start."""
+    magic = file.read(len(ARROW_FILE_MAGIC))
+    file.seek(0)
+    return bool(magic != ARROW_FILE_MAGIC)

@@ -1,0 +1,329 @@
+"""From a split to batches of rows in the physical schema, a bounded piece at a time."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from pathlib import Path
+from typing import Any
+
+import pyarrow as pa
+import pyarrow.parquet as pq
+
+from laminar.errors import ColumnTypeError, InputError
+from laminar.io import hive
+from laminar.io.input_options import InputOptions
+from laminar.io.mapped import MappedFile
+from laminar.io.memory_budget import PAGES_BYTES_MIN, Budget
+from laminar.io.read.file_facts import READ_ERRORS, unreadable
+from laminar.io.read.footers import is_arrow_stream, selectable
+from laminar.io.read.pages import pages_of
+from laminar.io.read.plan import FORMATS, Split
+from laminar.io.read.row_filter import RowFilter
+from laminar.io.read.sources import fingerprint, local_path, locate, reason
+from laminar.io.read.text.csv_reader import read_text
+from laminar.io.read.text.csv_types import ANY_NUMBER, ColumnTypes
+from laminar.io.read.text.json_reader import blocks_of, is_divisible, parsed
+from laminar.io.schema import arranged, conform, selected, without
+from laminar.io.spill import Spill
+from laminar.shuffle.arrow.codec import size_of
+
+READ_BUFFER_BYTES_MIN, READ_BUFFER_BYTES_MAX = 16 << 10, 256 << 10
+"""Column chunks are read through a buffer instead of whole; all columns share the largest."""
+
+REMOTE_BUFFER_BYTES_MAX = 4 << 20
+"""Each read of a file that is elsewhere waits for an answer: so row groups are fetched whole if
+there is room for that, and otherwise in larger pieces."""
+
+TEXT_BLOCK_BYTES_MAX = 4 << 20
+
+
+class Reader:
+    """Reads splits for one worker; remembers the last file, and how large rows really are.
+
+    Not thread-safe, but may be used from one thread after another.
+    """
+
+    def __init__(
+        self,
+        logical: pa.Schema,
+        physical: pa.Schema,
+        row_bytes: float,
+        budget: Budget,
+        folder: Path | None = None,
+        columns: Sequence[str] | None = None,
+        options: InputOptions = InputOptions(),  # noqa: B008 - a value that never changes
+    ) -> None:
+        """Prepare to read. ``columns`` are those wanted; of Parquet files no others are read.
+
+        With ``options.where`` the schemas have no others but those that it looks at.
+        """
+        self._logical = logical
+        self._columns = columns
+        self._options = options
+        self._csv_types = ColumnTypes(options.csv)
+        self._filter: RowFilter | None = None
+        self._held = physical if options.where else selected(physical, columns)
+        self._row_bytes = row_bytes
+        self._budget = budget
+        self._folder = folder
+        self._dictionary_columns = [
+            one.name
+            for one, other in zip(logical, physical, strict=True)
+            if pa.types.is_dictionary(other.type) and not pa.types.is_dictionary(one.type)
+        ]
+        self._open: tuple[str, Any] | None = None
+
+    def batches(self, split: Split) -> Iterator[pa.RecordBatch]:
+        """The rows of a split, in order, in batches of about ``budget.batch_bytes``.
+
+        Raises :class:`~laminar.errors.InputError` when the file cannot be read, and at last when
+        it is not the file any more that was planned: do not use the rows before the end.
+        """
+        try:
+            yield from self._rows(split)
+        except InputError:
+            _check_unchanged(split)  # explains more
+            raise
+        _check_unchanged(split)
+
+    def _rows(self, split: Split) -> Iterator[pa.RecordBatch]:
+        read = {
+            "parquet": self._parquet,
+            "arrow": self._arrow,
+            "csv": self._csv,
+            "json": self._json,
+        }[split.format]
+        rows = 0
+        try:
+            for batch in read(split):
+                rows += batch.num_rows
+                if batch.num_rows:
+                    yield from self._sized(self._wanted(self._with_constants(batch, split), split))
+        except InputError:
+            raise
+        except READ_ERRORS as error:
+            raise unreadable(split.source, FORMATS[split.format], error) from error
+        if split.rows not in (None, rows):
+            raise InputError(
+                f"{split.source}: {rows:,} rows instead of the {split.rows:,} it names"
+            )
+
+    def _wanted(self, batch: pa.RecordBatch, split: Split) -> pa.RecordBatch:
+        """The rows and columns that are wanted, as they are held."""
+        try:
+            held = conform(arranged(batch, self._held), self._held)
+        except pa.ArrowInvalid as error:  # the file is sound, and does not fit the others
+            raise InputError(f"{split.source}: {reason(error)}") from error
+        if self._options.where is not None:
+            if self._filter is None:  # takes a second: in the thread that reads, not before
+                self._filter = RowFilter(self._options.where, self._logical, "the input")
+            held = self._filter(held)
+        return held if self._columns is None else held.select(self._columns)
+
+    def close(self) -> None:
+        """Close the file that is kept open between splits."""
+        if self._open is not None:
+            self._open[1].close(force=True)  # and what it reads from
+            self._open = None
+
+    def _with_constants(self, batch: pa.RecordBatch, split: Split) -> pa.RecordBatch:
+        for name, value in split.constants:
+            if name in self._held.names:
+                kind = self._logical.field(name).type
+                batch = batch.append_column(name, hive.column(value, kind, batch.num_rows))
+        return batch
+
+    def _sized(self, batch: pa.RecordBatch) -> Iterator[pa.RecordBatch]:
+        """Cut a batch that came larger than planned, and plan better from then on."""
+        if not batch.num_rows:
+            return
+        size = size_of(batch)
+        self._row_bytes = max(self._row_bytes, size / batch.num_rows)
+        if size <= 2 * self._budget.batch_bytes:
+            yield batch
+            return
+        rows = self._budget.batch_rows(size / batch.num_rows)
+        for start in range(0, batch.num_rows, rows):
+            yield batch.slice(start, rows)
+
+    def _parquet(self, split: Split) -> Iterator[pa.RecordBatch]:
+        file = self._parquet_file(split.source)
+        for group in split.pieces:  # one at a time: dictionaries differ between row groups
+            if file.metadata.row_group(group).total_byte_size > PAGES_BYTES_MIN:
+                pa.default_memory_pool().release_unused()  # the last one's pages may be as large
+            bundles = self._bundles(file, group, split.source)
+            if len(bundles) > 1:
+                yield from self._by_bundle(file, group, bundles)
+                continue
+            yield from file.iter_batches(
+                batch_size=self._budget.batch_rows(self._row_bytes),
+                row_groups=[group],
+                columns=bundles[0] if len(bundles[0]) < len(file.schema_arrow) else None,
+                use_threads=False,
+            )
+
+    def _bundles(self, file: pq.ParquetFile, group: int, name: str) -> list[list[str]]:
+        """Columns that can be read together: their pages are in memory at the same time."""
+        names = self._names(file)
+        metadata = file.metadata.row_group(group)
+        limit = self._budget.pages_bytes
+        if metadata.total_byte_size <= limit or not selectable(names):
+            return [names]
+        sizes = dict.fromkeys(names, 0)
+        filesystem, path = locate(name)
+        with filesystem.open_input_file(path) as raw:
+            for index in range(metadata.num_columns):
+                chunk = metadata.column(index)
+                column = chunk.path_in_schema.partition(".")[0]
+                if column in sizes:
+                    sizes[column] += pages_of(raw, chunk).held_bytes
+        bundles: list[list[str]] = [[]]
+        held = 0
+        for column, size in sizes.items():
+            if bundles[-1] and held + size > limit:
+                bundles.append([])
+                held = 0
+            bundles[-1].append(column)
+            held += size
+        return bundles
+
+    def _names(self, file: pq.ParquetFile) -> list[str]:
+        """The columns to read of a file."""
+        names: list[str] = file.schema_arrow.names
+        if not selectable(names):
+            return names
+        wanted = set(self._held.names)
+        return [name for name in names if name in wanted]
+
+    def _by_bundle(
+        self, file: pq.ParquetFile, group: int, bundles: list[list[str]]
+    ) -> Iterator[pa.RecordBatch]:
+        """The rows of a group whose pages do not fit into memory together.
+
+        One bundle of columns after the other is decoded into a file, which is then read by rows.
+        """
+        share = self._row_bytes / len(bundles)
+        spill = Spill(self._folder)
+        for names in bundles:
+            spill.append(
+                file.iter_batches(
+                    batch_size=self._budget.batch_rows(share),
+                    row_groups=[group],
+                    columns=names,
+                    use_threads=False,
+                )
+            )
+        mapped, tables = spill.read()
+        spill.close()
+        columns: dict[str, Any] = {}
+        for table in tables:
+            columns.update(zip(table.column_names, table.columns, strict=True))
+        whole = pa.table({name: columns[name] for name in self._names(file)})
+        rows = self._budget.batch_rows(self._row_bytes)
+        for start in range(0, whole.num_rows, rows):
+            yield from whole.slice(start, rows).combine_chunks().to_batches()
+            mapped.release()
+
+    def _parquet_file(self, name: str) -> pq.ParquetFile:
+        if self._open is None or self._open[0] != name:
+            self.close()
+            filesystem, path = locate(name)
+            raw = filesystem.open_input_file(path)
+            metadata = pq.read_metadata(raw)
+            is_remote = local_path(name) is None
+            shared = self._budget.pages_bytes // (4 * len(self._logical))
+            most = REMOTE_BUFFER_BYTES_MAX if is_remote else READ_BUFFER_BYTES_MAX
+            file = pq.ParquetFile(
+                raw,
+                metadata=metadata,
+                read_dictionary=self._dictionary_columns or None,
+                buffer_size=max(READ_BUFFER_BYTES_MIN, min(most, shared)),
+                pre_buffer=is_remote and _largest_group(metadata) <= self._budget.ahead_bytes,
+            )
+            self._open = (name, file)
+        opened: pq.ParquetFile = self._open[1]
+        return opened
+
+    def _arrow(self, split: Split) -> Iterator[pa.RecordBatch]:
+        local = local_path(split.source)
+        if local is None:
+            filesystem, path = locate(split.source)
+            with filesystem.open_input_file(path) as file:
+                for batch in _arrow_batches(file, split.pieces):
+                    batch.validate(full=True)
+                    yield batch
+            return
+        with open(local, "rb") as opened:
+            mapped = MappedFile(opened)
+        for batch in _arrow_batches(pa.BufferReader(mapped.buffer), split.pieces):
+            row_bytes = batch.get_total_buffer_size() / max(1, batch.num_rows)
+            yield from mapped.windows(batch, self._budget.batch_rows(row_bytes))
+
+    def _json(self, split: Split) -> Iterator[pa.RecordBatch]:
+        schema = without(self._logical, [name for name, _ in split.constants])
+        partly = self._options.select is not None
+        block_bytes = min(TEXT_BLOCK_BYTES_MAX, self._budget.batch_bytes)
+        for piece in split.pieces if is_divisible(split.source) else [None]:
+            for block in blocks_of(split.source, block_bytes, piece):
+                yield parsed(split.source, block, schema, partly=partly)
+
+    def _csv(self, split: Split) -> Iterator[pa.RecordBatch]:
+        schema = without(self._logical, [name for name, _ in split.constants])
+        block_bytes = min(TEXT_BLOCK_BYTES_MAX, self._budget.batch_bytes)
+        options = self._options
+        alike = options.select is None and not options.union_by_name
+        header = schema.names if alike else ()  # to look for it costs time
+        for text in read_text(
+            split.source, block_bytes, options.csv, header=header, wanted=schema.names
+        ):
+            yield self._typed(text, schema, split)
+
+    def _typed(self, text: pa.RecordBatch, schema: pa.Schema, split: Split) -> pa.RecordBatch:
+        """Columns of text as what they are; null for those that the file has not."""
+        alike = text.schema.names == schema.names  # also when two columns have one name
+        columns = []
+        for position, field in enumerate(schema):
+            found = position if alike else text.schema.get_field_index(field.name)
+            if found < 0:
+                columns.append(pa.nulls(text.num_rows, field.type))
+                continue
+            kind = ANY_NUMBER if field.name in split.numbers else field.type
+            values = self._csv_types.typed(field.name, text.column(found), kind)
+            if values is None:
+                raise ColumnTypeError(
+                    f"{split.source}: the first values of column {field.name!r} are {field.type}, "
+                    "not all"
+                )
+            columns.append(values)
+        return pa.RecordBatch.from_arrays(columns, schema=schema)
+
+
+def _check_unchanged(split: Split) -> None:
+    """Raise :class:`~laminar.errors.InputError` unless the file is the one that was planned."""
+    try:
+        found = fingerprint(split.source)
+    except OSError as error:
+        raise InputError(f"{split.source}: {reason(error)}, since the run began") from error
+    if found != split.fingerprint:
+        raise InputError(
+            f"{split.source}: changed since the run began: run it again when nobody writes there"
+        )
+
+
+def _arrow_batches(file: pa.NativeFile, pieces: Sequence[int]) -> Iterator[pa.RecordBatch]:
+    if is_arrow_stream(file):
+        with pa.ipc.open_stream(file) as stream:
+            yield from stream
+        return
+    with pa.ipc.open_file(file) as reader:
+        for index in pieces:
+            yield reader.get_batch(index)
+
+
+def _largest_group(metadata: Any) -> int:
+    """What the largest row group takes in the file."""
+    groups = [metadata.row_group(i) for i in range(metadata.num_row_groups)]
+    largest = max(groups, key=lambda group: group.total_byte_size, default=None)
+    if largest is None:
+        return 0
+    return sum(largest.column(i).total_compressed_size for i in range(largest.num_columns))

@@ -1,0 +1,1 @@
+"""CSV and JSON readers, with type inference."""

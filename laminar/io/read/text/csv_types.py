@@ -1,0 +1,289 @@
+"""Type inference for CSV columns.
+
+Invariant: a column gets a type only when every one of its values converts back to the very text
+that is in the file. Whatever else looks like a number or a date (``00123``, ``1E5``, ``+1``, an id
+of 20 digits) stays text. What a value converts back to is what most tools print for it: a float
+that is whole is ``7.0``. Prices like ``12.50`` are no floats but decimals with two places. Where
+there is another form that cannot be mistaken, a column may be in that: see :data:`OTHER_FORMS`.
+
+An empty field is null in a typed column, and an empty text in a column of text. Users may say more:
+see :class:`ColumnTypes`.
+"""
+
+from __future__ import annotations
+
+import datetime
+import re
+from collections.abc import Iterable, Iterator
+from contextlib import suppress
+from typing import Any, Final, TypeAlias
+
+import pyarrow as pa
+import pyarrow.compute as pc
+
+from laminar.errors import ConfigError
+from laminar.io.input_options import CsvOptions
+
+Types: TypeAlias = tuple[pa.DataType, ...]
+"""The types that fit all values seen so far, best first. Text always fits, and comes last."""
+
+INFERRED: Final[Types] = (
+    pa.int64(),
+    pa.float64(),
+    pa.date32(),
+    pa.timestamp("ms"),  # Parquet has no larger unit
+    pa.timestamp("us"),
+    pa.timestamp("ms", "UTC"),
+    pa.timestamp("us", "UTC"),
+    pa.bool_(),
+)
+
+ANY_NUMBER: Final = pa.list_(pa.float64())
+"""Stands for numbers that a float holds, however they are written: ``7`` beside ``1.50``.
+
+No column has this type. It comes after text, so that only a file of another format, which says that
+a column is of floats, makes one of it; see :func:`counterparts`.
+"""
+
+OTHER_FORMS: Final[dict[pa.DataType, tuple[str, str]]] = {
+    pa.date32(): (r"^(\d\d)\.(\d\d)\.(\d{4})$", r"\3-\2-\1"),
+    pa.bool_(): (r"^([TF])(rue|alse)$", r"\1\2"),
+    **{
+        kind: (r"^(\d{4}-\d\d-\d\d)T([\d:.]+Z?)$", r"\1 \2")
+        for kind in INFERRED
+        if pa.types.is_timestamp(kind)
+    },
+}
+"""Days like ``14.01.2026``, ``True`` as Python prints it, and times like ``2026-01-14T10:00:00Z``:
+what they look like, and how that becomes the usual form."""
+
+TYPED_BYTES_MAX: Final = 32
+"""What is longer is text. Arrow takes seconds to refuse a number of many megabytes."""
+
+DECIMAL_DIGITS: Final = 18
+"""Decimals of up to so many digits are integers of 64 bits in a Parquet file."""
+
+PLAIN_MIN: Final = 1e-4
+PLAIN_MAX: Final = 1e15
+"""Between these all tools print a float without an exponent."""
+
+FIRST_DAY: Final = datetime.date(1, 1, 1)
+"""There is no year 0 for Python and SQL."""
+
+TYPE_NAMES: Final[dict[str, pa.DataType]] = {
+    "text": pa.string(),
+    "varchar": pa.string(),
+    "bigint": pa.int64(),
+    "integer": pa.int32(),
+    "int": pa.int32(),
+    "smallint": pa.int16(),
+    "tinyint": pa.int8(),
+    "real": pa.float32(),
+    "boolean": pa.bool_(),
+    "date": pa.date32(),
+    "timestamp": pa.timestamp("us"),
+    "timestamptz": pa.timestamp("us", "UTC"),
+}
+"""As SQL has them; Arrow's own names are known as well."""
+
+THOUSANDS: Final = r"^-?[1-9]\d{0,2}(\.\d{3})+(,\d+)?$"
+"""A number with marks between thousands, and a comma."""
+
+TIME_WITH_POINTS: Final = r"^\d\d\.\d\d\.\d{4}$|:\d\d\.\d+"
+"""A German day, or fractions of seconds."""
+
+_NUMBER: Final = r"^-?(0|[1-9]\d*)(\.\d+)?$"
+_ZEROS: Final = r"(\.\d*?)0+$"
+"""At the end of a number with a point."""
+
+_WITH_POINT: Final = re.compile(r"'[^']*\0[^']*'")
+_AS_IN_THE_FILE: Final = str.maketrans("\0.", ".,")
+"""A value with a point and a comma, which :class:`ColumnTypes` had changed, in Arrow's message."""
+
+_DECIMAL: Final = re.compile(r"(?:decimal|numeric)\((\d+),\s*(\d+)\)")
+
+
+def type_named(name: str) -> pa.DataType:
+    """The type that a user means. Raises :class:`~laminar.errors.ConfigError` if there is none."""
+    name = name.strip().lower()
+    decimal = _DECIMAL.fullmatch(name)
+    try:
+        if decimal is not None:
+            return pa.decimal128(int(decimal[1]), int(decimal[2]))
+        alias: Any = pa.type_for_alias
+        kind: pa.DataType = TYPE_NAMES.get(name) or alias(name)
+        return kind
+    except ValueError:
+        known = ", ".join([*TYPE_NAMES, "double", "decimal(12,2)"])
+        raise ConfigError(f"--csv-types: {name!r} is no type; known are {known}") from None
+
+
+class ColumnTypes:
+    """The types of CSV columns where users have said something of them.
+
+    Columns of text come from :func:`~laminar.io.read.text.csv_reader.read_text`.
+    """
+
+    def __init__(self, options: CsvOptions) -> None:
+        self._options = options
+        self._given = {column: type_named(name) for column, name in options.types.items()}
+
+    def fitting(self, name: str, text: Any, among: Types | None = None) -> Types | None:
+        """See :func:`fitting`."""
+        if name in self._given:
+            return (self._given[name],)
+        if self._options.all_text:
+            return (pa.string(),)
+        return fitting(self._plain(text), among)
+
+    def typed(self, name: str, text: Any, kind: pa.DataType) -> Any | None:
+        """See :func:`typed`.
+
+        Raises ``pyarrow.ArrowInvalid`` for a value that is not of the type given.
+        """
+        if pa.types.is_string(kind):
+            return text if self._options.nulls else typed(text, kind)
+        if name not in self._given:
+            return typed(self._plain(text), kind)
+        plain = self._plain(text)
+        try:
+            values = typed(plain, kind)
+            return plain.cast(kind) if values is None else values
+        except pa.ArrowInvalid as error:
+            said = _WITH_POINT.sub(lambda it: it[0].translate(_AS_IN_THE_FILE), str(error))
+            raise pa.ArrowInvalid(f"column {name!r} is not all {kind}: {said}") from error
+
+    def _plain(self, text: Any) -> Any:
+        """Null where a field is empty, and numbers as all tools print them."""
+        compute: Any = pc
+        if self._options.nulls:
+            text = compute.if_else(compute.equal(text, ""), None, text)
+        if self._options.decimal_comma:
+            marked = compute.match_substring_regex(text, THOUSANDS)
+            number = compute.if_else(marked, compute.replace_substring(text, ".", ""), text)
+            number = compute.replace_substring(number, ".", "\0")  # with a point it is none
+            number = compute.replace_substring(number, ",", ".")
+            is_time = compute.match_substring_regex(text, TIME_WITH_POINTS)
+            text = compute.if_else(is_time, text, number)
+        return text
+
+
+def fitting(text: Any, among: Types | None = None) -> Types | None:
+    """The types that fit a column's values; of ``among``, if there were values before.
+
+    An empty field is null in ``text``. None as long as there is no value.
+    """
+    if text.null_count == len(text) or among == (pa.string(),):
+        return among
+    if among is None:
+        longest = pc.max(pc.binary_length(text)).as_py()
+        typeable = longest <= TYPED_BYTES_MAX
+        among = (*INFERRED, *_decimals(text)) if typeable else ()
+        among = (*among, pa.string(), *([ANY_NUMBER] if typeable else []))
+    first = text.drop_null().slice(0, 1)  # Arrow takes microseconds to refuse each of many values
+    among = tuple(kind for kind in among if typed(first, kind) is not None)
+    return tuple(kind for kind in among if typed(text, kind) is not None)
+
+
+def typed(text: Any, kind: pa.DataType) -> Any | None:
+    """A column of text, null where a field is empty, as ``kind``.
+
+    None when a value would not convert back to the same text.
+    """
+    if pa.types.is_string(kind):
+        return text.fill_null("") if text.null_count else text
+    if kind == ANY_NUMBER:
+        return _float(text)
+    values = _kept(text, kind)
+    if values is None and kind in OTHER_FORMS:
+        compute: Any = pc
+        form, usual = OTHER_FORMS[kind]
+        if compute.all(compute.match_substring_regex(text, form)).as_py():
+            text = compute.replace_substring_regex(text, form, usual)
+            return _kept(compute.utf8_lower(text) if kind == pa.bool_() else text, kind)
+    return values
+
+
+def _kept(text: Any, kind: pa.DataType) -> Any | None:
+    """The values, if all are printed as ``text`` has them."""
+    try:
+        values: Any = text.cast(kind)
+    except pa.ArrowInvalid:
+        return None
+    return values if any(printed.equals(text) for printed in _printed(values)) else None
+
+
+def _float(text: Any) -> Any | None:
+    """Numbers as floats, if none loses a digit."""
+    compute: Any = pc
+    if not compute.all(compute.match_substring_regex(text, _NUMBER), min_count=0).as_py():
+        return None
+    values = text.cast(pa.float64())
+    shortest = compute.replace_substring_regex(text, _ZEROS, r"\1")
+    shortest = compute.utf8_rtrim(shortest, ".")
+    return values if values.cast(pa.string()).equals(shortest) else None
+
+
+def settle(columns: Iterable[tuple[str, Types | None]]) -> dict[str, pa.DataType]:
+    """One type for all columns of a name, given what fits each; text where there is no value.
+
+    Of several, it is the one that the first column would rather have.
+    """
+    common: dict[str, Types | None] = {}
+    for name, types in columns:
+        before = common.get(name)
+        if before is None or types is None:
+            common[name] = before or types
+        else:
+            common[name] = tuple(kind for kind in before if kind in types)
+    return {name: types[0] if types else pa.string() for name, types in common.items()}
+
+
+def counterparts(kind: Any) -> Types | None:
+    """What a CSV column may be beside one of this type in a file of another format.
+
+    Sizes and units differ without harm: the common schema has the larger ones.
+    """
+    if pa.types.is_null(kind):
+        return None
+    if pa.types.is_integer(kind) and kind != pa.uint64():
+        kind = pa.int64()
+    elif pa.types.is_floating(kind):
+        return (ANY_NUMBER, pa.float64())
+    elif pa.types.is_timestamp(kind):
+        return (pa.timestamp("ms", kind.tz), pa.timestamp("us", kind.tz), pa.string())
+    elif pa.types.is_decimal(kind):
+        kind = pa.decimal128(DECIMAL_DIGITS, kind.scale)
+    return (kind, pa.string())
+
+
+def _decimals(text: Any) -> Types:
+    """The decimal type with as many places as the first value has."""
+    places = len(text.drop_null()[0].as_py().partition(".")[2])
+    return (pa.decimal128(DECIMAL_DIGITS, places),) if 0 < places < DECIMAL_DIGITS else ()
+
+
+def _printed(values: Any) -> Iterator[Any]:
+    """All values as most tools print them, in one way or another; null where even they differ."""
+    compute: Any = pc
+    if pa.types.is_temporal(values.type):
+        first = pa.scalar(FIRST_DAY).cast(values.type)
+        values = compute.if_else(compute.greater_equal(values, first), values, None)
+        if pa.types.is_timestamp(values.type):
+            for unit in ("s", "ms", "us"):
+                with suppress(pa.ArrowInvalid):  # there are smaller fractions
+                    yield values.cast(pa.timestamp(unit, values.type.tz)).cast(pa.string())
+        yield values.cast(pa.string())
+        return
+    text = values.cast(pa.string())
+    if not pa.types.is_floating(values.type):
+        yield text
+        return
+    size = compute.abs(values)
+    plain = compute.or_(
+        compute.and_(compute.greater_equal(size, PLAIN_MIN), compute.less(size, PLAIN_MAX)),
+        compute.equal(size, 0.0),
+    )
+    whole = compute.equal(compute.trunc(values), values)
+    with_point = compute.binary_join_element_wise(text, ".0", "")
+    yield compute.if_else(plain, compute.if_else(whole, with_point, text), None)

@@ -1,0 +1,36 @@
+"""The destination of an output, and the finished files that are published there."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Final
+
+from laminar.io.output_options import OutputOptions
+
+ANEW: Final = "begin anew, with --overwrite instead of --resume"
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Target:
+    """Where an output is published, and how."""
+
+    out: Path | str
+    """A folder, or the URI of a prefix in a bucket."""
+    writing: OutputOptions
+    columns: tuple[str, ...] | None = None
+    """The columns to write; None for all."""
+    overwrite: bool = False
+    resume: bool = False
+
+
+@dataclass(frozen=True, slots=True)
+class File:
+    """A finished file of the output."""
+
+    name: str
+    partition: int
+    rows: int
+    size_bytes: int
+    receipt: str
+    """In a folder, what shows that it is as it was written; in a bucket, what completes it."""

@@ -1,0 +1,1 @@
+"""Output: row buffers, sorting, and Parquet and Arrow writers."""

@@ -1,0 +1,129 @@
+"""External merge sort: batches become sorted runs, and runs that are on disk one sequence.
+
+Invariant: merging holds about ``memory_bytes`` of rows, however many there are. Nothing here
+compares two rows by hand: :func:`positions` is the only order there is.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Sequence
+from typing import Any
+
+import numpy as np
+import pyarrow as pa
+import pyarrow.compute as pc
+
+from laminar.errors import InputError
+from laminar.io.sort_key import SortKey
+from laminar.partition.gather import Positions, array_of, gather_rows, no_rows
+from laminar.shuffle.arrow.codec import concat
+
+
+def check_sortable(schema: pa.Schema, keys: Sequence[SortKey]) -> None:
+    """Raise :class:`~laminar.errors.InputError` for a key whose type has no order."""
+    for key in keys:
+        kind: Any = schema.field(key.column).type
+        try:
+            positions(pa.record_batch({key.column: no_rows(kind)}), [key])
+        except (pa.ArrowNotImplementedError, pa.ArrowTypeError) as error:
+            raise InputError(
+                f"column {key.column!r} is {kind}: rows cannot be sorted by it"
+            ) from error
+
+
+def positions(rows: pa.RecordBatch, keys: Sequence[SortKey]) -> Positions:
+    """Where the rows are in their order; equal ones stay as they are.
+
+    Text is ordered by its UTF-8 bytes, and NaN is greater than all numbers, as in DuckDB and Spark.
+    """
+    columns: list[Any] = []
+    descending: list[bool] = []
+    for key in keys:
+        column: Any = rows.column(key.column)
+        if pa.types.is_dictionary(column.type):
+            column = column.dictionary_decode()
+        if key.categories:
+            column = pc.index_in(column, pa.array(key.categories).cast(column.type))
+        if key.nulls_first:  # Arrow has them last
+            columns.append(column.is_valid())
+            descending.append(False)
+        if key.descending and pa.types.is_floating(column.type):  # Arrow has NaN behind numbers
+            columns.append(pc.is_nan(column))
+            descending.append(True)
+        columns.append(column)
+        descending.append(key.descending)
+    names = [str(place) for place in range(len(columns))]
+    order = ["descending" if down else "ascending" for down in descending]
+    sort_indices: Any = pc.sort_indices
+    found = sort_indices(
+        pa.record_batch(columns, names=names), sort_keys=list(zip(names, order, strict=True))
+    )
+    return np.frombuffer(found.buffers()[1], np.int64, len(found))  # to_numpy loads pandas
+
+
+def in_order(
+    batch: pa.RecordBatch, keys: Sequence[SortKey], rows_max: int
+) -> Iterator[pa.RecordBatch]:
+    """The rows of one batch, sorted, so many at a time."""
+    if not keys:
+        yield from (batch.slice(at, rows_max) for at in range(0, batch.num_rows, rows_max))
+        return
+    order = positions(batch, keys)
+    for start in range(0, len(order), rows_max):
+        yield gather_rows(batch, order[start : start + rows_max])
+
+
+def merged(
+    runs: Sequence[pa.Table],
+    keys: Sequence[SortKey],
+    memory_bytes: int,
+    release: Callable[[], None],
+) -> Iterator[pa.RecordBatch]:
+    """All rows of runs that are sorted, in order, in memory of their own.
+
+    Runs are read in blocks, in order of their first rows. What comes before the first row of the
+    next block can go: no other block has anything before it. Of each run at most one block stays,
+    and blocks are so small that those are half of the memory. (Knuth calls it forecasting.)
+    ``release`` is called when what was read of the runs is not needed any more.
+    """
+    rows = sum(run.num_rows for run in runs)
+    row_bytes = max(1.0, sum(run.get_total_buffer_size() for run in runs) / rows)
+    block_rows = max(1, int(memory_bytes / row_bytes) // (2 * len(runs)))
+    blocks = [(run, start) for run in runs for start in range(0, run.num_rows, block_rows)]
+    firsts = [first for run in runs for first in _firsts(run, keys, block_rows, release)]
+    order = positions(concat(firsts), keys).tolist()
+    held: list[pa.RecordBatch] = []
+    held_rows = 0
+    for place, number in enumerate(order, start=1):
+        run, start = blocks[number]
+        held.append(_copied(run.slice(start, block_rows)))
+        held_rows += held[-1].num_rows
+        release()
+        if place == len(order):
+            yield from in_order(concat(held), keys, held_rows)
+        elif held_rows >= 2 * len(runs) * block_rows:
+            run, start = blocks[order[place]]
+            # The bound last: rows that equal it come before it.
+            pool = concat([*held, *run.slice(start, 1).to_batches()])
+            found = positions(pool, keys)
+            end = int(np.flatnonzero(found == held_rows)[0])
+            ready, held = gather_rows(pool, found[:end]), [gather_rows(pool, found[end + 1 :])]
+            held_rows -= end
+            del pool
+            yield ready
+
+
+def _copied(rows: pa.Table) -> pa.RecordBatch:
+    """The rows in one piece of memory of their own."""
+    batches = rows.to_batches()
+    return concat([*batches, batches[0].slice(0, 0)])  # one alone would not be copied
+
+
+def _firsts(
+    run: pa.Table, keys: Sequence[SortKey], block_rows: int, release: Callable[[], None]
+) -> list[pa.RecordBatch]:
+    """The keys of every block's first row."""
+    places = array_of(np.arange(0, run.num_rows, block_rows))
+    firsts = run.select([key.column for key in keys]).take(places).to_batches()
+    release()
+    return firsts

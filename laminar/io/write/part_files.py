@@ -1,0 +1,290 @@
+"""Where a worker writes its files: into the staging folder, or as uploads to a bucket.
+
+Invariant: nobody sees a file there before the job's process publishes it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from concurrent.futures import Future, ThreadPoolExecutor
+from functools import partial
+from pathlib import Path
+from tempfile import TemporaryFile, gettempdir
+from threading import BoundedSemaphore
+from typing import IO, Any, Final, Protocol, TypeVar
+
+import pyarrow as pa
+
+from laminar.durable import sync_file, sync_folder
+from laminar.errors import OutputError, ResumeError, StoreError
+from laminar.io.commit.output_bucket import receipt_of, upload_of
+from laminar.io.location import shown
+from laminar.io.read.sources import fingerprint, reason
+from laminar.io.target import ANEW, File
+from laminar.storage.cloud.bucket import Bucket, Upload, open_bucket, part_bytes
+
+T = TypeVar("T")
+
+SYNC_THREADS: Final = 8
+"""The disk orders by itself what it is to keep; one file after the other, it would wait for us."""
+
+UPLOAD_THREADS: Final = 8
+"""One connection hardly gets beyond 100 MB/s, and with small files it mostly waits."""
+
+WAITING_MAX: Final = 2 * UPLOAD_THREADS
+"""When so many requests are under way or wait for a thread, the writer waits, too."""
+
+
+class PartFile(Protocol):
+    """A file that is being written. As text, it is what messages call it."""
+
+    def open(self) -> Any:
+        """What Arrow can write to; whoever opens it closes it."""
+
+    def finish(self) -> int:
+        """All is written and closed: its size in bytes. It is safe once there is a receipt."""
+
+
+class PartFiles(Protocol):
+    """All files that a worker writes."""
+
+    scratch: Path | None
+    """Where to keep rows that wait; None is where the system keeps temporary files."""
+
+    def create(self, name: str) -> PartFile:
+        """Begin a file."""
+
+    def receipts(self, names: Iterable[str]) -> Mapping[str, str]:
+        """Wait until finished files are safe; see :class:`~laminar.repartition.protocol.File`.
+
+        Raises :class:`~laminar.errors.OutputError`.
+        """
+
+    def check(self, files: Sequence[File]) -> None:
+        """Raise :class:`~laminar.errors.ResumeError` unless an earlier run's files are there."""
+
+
+def part_files(place: Path | str) -> PartFiles:
+    """The files in a folder, or below the URI of a bucket."""
+    return FolderFiles(place) if isinstance(place, Path) else BucketFiles(place)
+
+
+class FolderFiles:
+    """Files in a folder of this machine."""
+
+    def __init__(self, folder: Path) -> None:
+        self._folder = folder
+        self.scratch: Path | None = folder
+        self._threads = ThreadPoolExecutor(SYNC_THREADS)
+        self._synced: dict[str, Future[None]] = {}
+
+    def __str__(self) -> str:
+        return str(self._folder)
+
+    def create(self, name: str) -> PartFile:
+        """See :meth:`PartFiles.create`."""
+        path = self._folder / name
+        path.parent.mkdir(parents=True, exist_ok=True)
+        return FolderFile(path, partial(self._sync, name))
+
+    def _sync(self, name: str) -> None:
+        """Let the disk work while other files are being written."""
+        self._synced[name] = self._threads.submit(sync_file, self._folder / name)
+
+    def receipts(self, names: Iterable[str]) -> Mapping[str, str]:
+        """See :meth:`PartFiles.receipts`."""
+        receipts: dict[str, str] = {}
+        folders: set[Path] = set()
+        for name in names:
+            path = self._folder / name
+            try:
+                self._synced.pop(name).result()
+                receipts[name] = fingerprint(str(path))
+            except OSError as error:
+                raise OutputError(f"cannot write {path}: {reason(error)}") from error
+            folders.update(self._folder / parent for parent in Path(name).parents)
+        for folder in folders:
+            sync_folder(folder)
+        return receipts
+
+    def check(self, files: Sequence[File]) -> None:
+        """See :meth:`PartFiles.check`."""
+        for file in files:
+            path = self._folder / file.name
+            try:
+                same = fingerprint(str(path)) == file.receipt
+            except OSError as error:
+                raise ResumeError(f"cannot resume: {path}: {reason(error)}") from error
+            if not same:
+                raise ResumeError(f"cannot resume: {path} is not as it was written: {ANEW}")
+
+
+class FolderFile:
+    """A file in a folder."""
+
+    def __init__(self, path: Path, finished: Callable[[], None]) -> None:
+        self._path = path
+        self._finished = finished
+
+    def __str__(self) -> str:
+        return str(self._path)
+
+    def open(self) -> Any:
+        """See :meth:`PartFile.open`."""
+        return pa.OSFile(str(self._path), "wb")
+
+    def finish(self) -> int:
+        """See :meth:`PartFile.finish`."""
+        size = self._path.stat().st_size
+        self._finished()
+        return size
+
+
+class BucketFiles:
+    """Uploads to a bucket, which several threads make beside those that write."""
+
+    def __init__(self, place: str) -> None:
+        self.scratch: Path | None = None
+        self._place = shown(place)
+        self._files: dict[str, BucketFile] = {}
+        self._threads = ThreadPoolExecutor(UPLOAD_THREADS)
+        # Loading a service's library takes half a second: time to read the first rows.
+        self._bucket = self._threads.submit(open_bucket, place, known=True)
+        self._room = BoundedSemaphore(WAITING_MAX)
+        self._error: BaseException | None = None
+
+    def __str__(self) -> str:
+        return self._place
+
+    @property
+    def bucket(self) -> Bucket:
+        """Where they go."""
+        return self._bucket.result()
+
+    def create(self, name: str) -> PartFile:
+        """See :meth:`PartFiles.create`."""
+        file = self._files[name] = BucketFile(self, name)
+        return file
+
+    def receipts(self, names: Iterable[str]) -> Mapping[str, str]:
+        """See :meth:`PartFiles.receipts`."""
+        try:
+            return {name: self._files.pop(name).receipt() for name in names}
+        except (StoreError, OSError) as error:
+            raise OutputError(f"cannot write {error}") from error
+
+    def check(self, files: Sequence[File]) -> None:
+        """See :meth:`PartFiles.check`."""
+        try:
+            there = set(self.bucket.uploads())
+        except StoreError as error:
+            raise ResumeError(f"cannot resume: {error}") from error
+        for file in files:
+            if upload_of(file)[0] not in there:
+                raise ResumeError(
+                    f"cannot resume: the upload of {self}/{file.name} is gone: {ANEW}"
+                )
+
+    def submit(self, call: Callable[..., T], *arguments: Any) -> Future[T]:
+        """Make a request in a thread, after those before; waits while there are too many.
+
+        Raises :class:`~laminar.errors.OutputError` when an earlier one has failed.
+        """
+        self._room.acquire()
+        if self._error is not None:
+            self._room.release()
+            raise OutputError(f"cannot write {self._error}") from self._error
+        future = self._threads.submit(call, *arguments)
+        future.add_done_callback(self._settle)
+        return future
+
+    def _settle(self, future: Future[Any]) -> None:
+        self._error = self._error or future.exception()
+        self._room.release()
+
+
+class BucketFile:
+    """An upload, and the file that Arrow writes to.
+
+    A part waits in a temporary file until it is large enough: it has megabytes, and a worker may
+    write a thousand files at a time.
+    """
+
+    closed = False
+
+    def __init__(self, files: BucketFiles, name: str) -> None:
+        self._files = files
+        self._name = name
+        self._upload: Future[Upload] | None = None
+        self._parts: list[Future[str]] = []
+        self._part: IO[bytes] | None = None
+        self._room = 0
+        """Left in the part."""
+        self._size = 0
+
+    def __str__(self) -> str:
+        return f"{self._files}/{self._name}"
+
+    def open(self) -> Any:
+        """See :meth:`PartFile.open`."""
+        open_file: Any = pa.PythonFile
+        return open_file(self, "w")
+
+    def write(self, data: bytes) -> int:
+        """Take the next bytes of the file."""
+        left = memoryview(data)
+        while left:
+            if self._part is None:
+                self._part = self._begin_part()
+            some, left = left[: self._room], left[self._room :]
+            try:
+                self._part.write(some)
+            except OSError as error:
+                raise OutputError(
+                    f"cannot keep parts of {self} in {gettempdir()}: {reason(error)}: "
+                    "name a larger disk in TMPDIR"
+                ) from error
+            self._room -= len(some)
+            if not self._room:
+                self._send()
+        self._size += len(data)
+        return len(data)
+
+    def flush(self) -> None:
+        """Nothing to do."""
+
+    def close(self) -> None:
+        """Nothing to do: Arrow closes what it drops, too."""
+
+    def finish(self) -> int:
+        """Send the last part."""
+        self._send()
+        return self._size
+
+    def receipt(self) -> str:
+        """Wait until all parts are there; see :func:`.output_bucket.receipt_of`."""
+        if self._upload is None:
+            raise StoreError(f"{self}: nothing was written")
+        return receipt_of(self._upload.result(), [part.result() for part in self._parts])
+
+    def _begin_part(self) -> IO[bytes]:
+        self._room = part_bytes(len(self._parts) + 1)
+        return TemporaryFile()
+
+    def _send(self) -> None:
+        part, self._part = self._part, None
+        if part is None:
+            return
+        try:
+            if self._upload is None:
+                self._upload = self._files.submit(self._files.bucket.begin, self._name)
+            number = len(self._parts) + 1
+            self._parts.append(self._files.submit(self._upload_part, self._upload, number, part))
+        except OutputError:
+            part.close()
+            raise
+
+    def _upload_part(self, upload: Future[Upload], number: int, part: IO[bytes]) -> str:
+        with part:
+            part.seek(0)
+            return self._files.bucket.send(upload.result(), number, part)

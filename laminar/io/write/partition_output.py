@@ -1,0 +1,180 @@
+"""The files of one partition: one, or as many as folders and sizes make, sorted or not.
+
+Without :class:`OutputOptions` rows go to the partition's file as they come. With them, all have to
+be there first: until then they are on disk, in runs that are sorted by folder and by key. So one
+file is written after the other, however many there are.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Iterable, Iterator
+from typing import Final, NamedTuple
+
+import pyarrow as pa
+
+from laminar.errors import OutputError
+from laminar.io.hive import folders
+from laminar.io.naming import numbered
+from laminar.io.output_options import OutputOptions
+from laminar.io.sort_key import SortKey
+from laminar.io.spill import Spill
+from laminar.io.write.external_sort import in_order, merged
+from laminar.io.write.part_files import PartFiles
+from laminar.io.write.writers import Encoding, PartitionFile, Room, cannot_write, open_partition
+
+FILES_MAX: Final = 100_000
+"""Of one partition. More are a mistake: a column to partition by that has a value for each row."""
+
+
+class Written(NamedTuple):
+    """A finished file."""
+
+    name: str
+    """Its path in the output."""
+    rows: int
+    size_bytes: int
+
+
+class PartitionOutput:
+    """What one worker writes of a partition until its files are finished.
+
+    Not thread-safe, but may be used from one thread after another. All methods raise
+    :class:`~laminar.errors.OutputError`.
+    """
+
+    def __init__(
+        self, files: PartFiles, name: str, encoding: Encoding, room: Room, options: OutputOptions
+    ) -> None:
+        """Write ``name``, and files named after it, also in folders."""
+        self._files = files
+        self._name = name
+        self._encoding = encoding
+        self._room = room
+        self._options = options
+        self._keys = (*map(SortKey, options.partition_by), *encoding.order)
+        self._spill: Spill | None = None
+        self._written: list[Written] = []
+        self._file: PartitionFile | None = None
+        self._place = ""
+        """The path of that file in the output."""
+        self._rows = 0
+        """In that file."""
+        self._within = ""
+        """The folder whose rows are written."""
+        self._group: list[pa.RecordBatch] = []
+        """The row group that is being collected."""
+        self._group_rows = 0
+
+    def write(self, rows: pa.Table, *, last: bool = False) -> None:
+        """Append ``rows``, the ``last`` ones or not."""
+        if not self._options.arranges:
+            self._append(rows, last=last)
+            return
+        batches = [batch for batch in rows.to_batches() if batch.num_rows]
+        try:
+            if last and self._spill is None and len(batches) == 1:
+                self._arrange(self._sorted(batches[0]))
+                return
+            for batch in batches:
+                self._spill = self._spill or Spill(self._files.scratch)
+                self._spill.append(self._sorted(batch))
+        except (pa.ArrowException, OSError) as error:
+            raise cannot_write(f"{self._files}/{self._name}", error) from error
+
+    def close(self) -> tuple[Written, ...]:
+        """Write what is not yet in files, and finish them; later calls only return them."""
+        try:
+            if self._spill is not None:
+                spill, self._spill = self._spill, None
+                self._arrange(self._merged(spill))
+            if self._file is None and not self._written and not self._options.partition_by:
+                self._open()  # an empty one: each partition has a file
+            self._finish()
+        except (pa.ArrowException, OSError) as error:
+            raise cannot_write(f"{self._files}/{self._name}", error) from error
+        return tuple(self._written)
+
+    def _sorted(self, batch: pa.RecordBatch) -> Iterator[pa.RecordBatch]:
+        return in_order(batch, self._keys, self._rows_max(batch))
+
+    def _merged(self, spill: Spill) -> Iterator[pa.RecordBatch]:
+        """All that was spilled, in order."""
+        mapped, tables = spill.read()
+        spill.close()
+        if self._keys:
+            memory_bytes = self._room.row_group_bytes // 2
+            yield from merged(list(tables), self._keys, memory_bytes, mapped.release)
+            return
+        for table in tables:
+            yield from table.to_batches()
+            mapped.release()
+
+    def _arrange(self, batches: Iterable[pa.RecordBatch]) -> None:
+        """Write rows that are in their order; there are no others."""
+        for batch in batches:
+            kept = [
+                place
+                for place, name in enumerate(batch.schema.names)
+                if name not in self._options.partition_by
+            ]
+            for within, start, stop in folders(batch, self._options.partition_by):
+                if within != self._within:
+                    self._finish()
+                    self._within = within
+                self._collect(batch.slice(start, stop - start).select(kept))
+        self._write_group()
+
+    def _collect(self, batch: pa.RecordBatch) -> None:
+        """Put rows into row groups."""
+        rows_max = self._rows_max(batch)
+        start = 0
+        while start < batch.num_rows:
+            part = batch.slice(start, max(1, rows_max - self._group_rows))
+            self._group.append(part)
+            self._group_rows += part.num_rows
+            start += part.num_rows
+            if self._group_rows >= rows_max:
+                self._write_group()
+
+    def _rows_max(self, batch: pa.RecordBatch) -> int:
+        """How many rows like these make a row group."""
+        size_max = min(self._room.row_group_bytes // 2, self._options.file_bytes or math.inf)
+        rows = max(1, int(size_max * batch.num_rows / max(1, batch.nbytes)))
+        return min(rows, self._options.row_group_rows or rows)
+
+    def _write_group(self) -> None:
+        if self._group:
+            group = pa.Table.from_batches(self._group)
+            self._group, self._group_rows = [], 0
+            self._append(group, last=True)
+            size_max = self._options.file_bytes
+            if size_max is not None and self._file and self._file.size_bytes >= size_max:
+                self._finish()
+
+    def _append(self, rows: pa.Table, *, last: bool) -> None:
+        (self._file or self._open()).write(rows, last=last)
+        self._rows += rows.num_rows
+
+    def _open(self) -> PartitionFile:
+        name = self._name
+        if self._options.file_bytes is not None:
+            name = numbered(name, len(self._written))
+        if len(self._written) == FILES_MAX:
+            raise OutputError(
+                f"more than {FILES_MAX:,} files for one partition: name columns with fewer values "
+                "in --partition-by, or give a larger --file-size"
+            )
+        self._place = self._within + name
+        file = self._files.create(self._place)
+        self._file = open_partition(file, self._encoding, self._room, self._files.scratch)
+        return self._file
+
+    def _finish(self) -> None:
+        """Finish the file that is being written; the next rows are for another one."""
+        self._write_group()
+        if self._file is None:
+            return
+        size_bytes = self._file.close()
+        self._written.append(Written(self._place, self._rows, size_bytes))
+        self._file, self._rows = None, 0

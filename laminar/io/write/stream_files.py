@@ -1,0 +1,74 @@
+"""An Arrow stream as files, for workers to read in parallel, and again if one is lost."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager
+from pathlib import Path
+from tempfile import TemporaryDirectory
+from typing import Any, Final
+
+import pyarrow as pa
+
+from laminar.errors import OutputError
+from laminar.io.read.sources import reason
+from laminar.io.schema import conform, physical_schema
+
+BATCH_BYTES: Final = 4 << 20
+FILE_BYTES_MIN: Final = 16 << 20
+"""Small enough that all workers have something to read, even of a small stream."""
+
+FILES_MAX: Final = 256
+"""About so many, however long the stream is: files grow with it."""
+
+PLACE: Final = "/var/tmp"
+"""For files that may be large; ``/tmp`` is often in memory."""
+
+
+@contextmanager
+def stream_files(reader: pa.RecordBatchReader) -> Iterator[Path]:
+    """A folder with all rows of a stream, while the block lasts.
+
+    It is in ``TMPDIR`` or ``/var/tmp``. No more than a few megabytes are in memory at a time, but
+    for what the stream itself holds. Text that is a view becomes plain text.
+    """
+    place = os.environ.get("TMPDIR") or (PLACE if os.path.isdir(PLACE) else None)
+    with ExitStack() as stack:
+        try:
+            folder = stack.enter_context(TemporaryDirectory(prefix="laminar-", dir=place))
+            _write(reader, Path(folder))
+        except OSError as error:
+            raise OutputError(f"cannot keep the stream in {place}: {reason(error)}") from error
+        yield Path(folder)
+
+
+def _write(reader: pa.RecordBatchReader, folder: Path) -> None:
+    schema = physical_schema(reader.schema, ()).with_metadata(_lasting(reader.schema.metadata))
+    batches = (part for batch in reader for part in _parts(batch))
+    written = files = 0
+    more = True
+    while more:
+        most = max(FILE_BYTES_MIN, written // FILES_MAX)
+        begun = written
+        with pa.ipc.new_stream(str(folder / f"{files:06}.arrow"), schema) as writer:
+            while more and written - begun < most:
+                batch = next(batches, None)
+                more = batch is not None
+                if batch is not None:
+                    writer.write_batch(conform(batch, schema))
+                    written += batch.nbytes
+        files += 1
+
+
+def _parts(batch: pa.RecordBatch) -> Iterator[pa.RecordBatch]:
+    rows = max(1, batch.num_rows * BATCH_BYTES // max(1, batch.nbytes))
+    for start in range(0, batch.num_rows, rows):
+        yield batch.slice(start, rows)
+
+
+def _lasting(metadata: Any) -> Any:
+    """Without the range of numbers that pandas would lay over rows in another order."""
+    if metadata is None or b'"kind": "range"' not in metadata.get(b"pandas", b""):
+        return metadata
+    return {key: value for key, value in metadata.items() if key != b"pandas"}

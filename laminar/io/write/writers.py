@@ -1,0 +1,407 @@
+"""Writing one partition's file, a row group at a time."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Collection
+from dataclasses import dataclass
+from itertools import takewhile
+from pathlib import Path
+from typing import Any, Final, Protocol
+
+import pyarrow as pa
+import pyarrow.compute as pc
+import pyarrow.parquet as pq
+
+from laminar.errors import OutputError
+from laminar.io.memory_budget import OUT_OF_MEMORY
+from laminar.io.output_options import OutputFormat
+from laminar.io.read.sources import reason
+from laminar.io.schema import changed_fields, conform, physical_schema, stored_metadata
+from laminar.io.sort_key import SortKey
+from laminar.io.spill import Spill
+from laminar.io.write.part_files import PartFile
+
+SAMPLE_ROWS: Final = 32_768
+"""At most so many of the first rows decide which columns get a dictionary."""
+
+DISTINCT_SHARE_MAX: Final = 1 / 8
+"""A column with more distinct values than this share of the sample is written plainly: its
+dictionary would overflow, which costs two to four times the time and saves nothing."""
+
+PLACE_BITS_SHARE_MAX: Final = 3 / 4
+"""Other whole numbers are written as differences (``DELTA_BINARY_PACKED``), in half the time. A
+dictionary is for those whose places in it take at most this share of the bits of a difference."""
+
+INT64_DIGITS: Final = 18
+"""Decimals of so many digits fit 64 bits."""
+
+FOOTER_BYTES_PER_COLUMN: Final = 1024
+"""What a writer remembers of each column of a row group until its file is closed."""
+
+COLUMN_CHUNK_BYTES_MIN: Final = 32 << 10
+"""With less of every column, a row group costs more time and space than its rows."""
+
+
+@dataclass(slots=True)
+class Room:
+    """What all Parquet files of a worker may take together while they are written."""
+
+    footers_bytes: int
+    """Left for what writers remember of row groups."""
+    row_group_bytes: int
+    """Of rows that were spilled, so many make a row group."""
+
+    def admits(self, rows: pa.Table) -> bool:
+        """Whether to make a row group of ``rows`` now, which takes some of the room."""
+        if rows.get_total_buffer_size() < COLUMN_CHUNK_BYTES_MIN * rows.num_columns:
+            return False
+        self.footers_bytes -= FOOTER_BYTES_PER_COLUMN * rows.num_columns
+        return self.footers_bytes >= 0
+
+
+@dataclass(frozen=True, slots=True)
+class Encoding:
+    """How partitions are written; the same for all files of a job."""
+
+    logical: pa.Schema
+    physical: pa.Schema
+    output_format: OutputFormat
+    codec: str
+    dictionaries: tuple[str, ...] | None = None
+    """Columns that get a Parquet dictionary; None before the first rows were seen."""
+    order: tuple[SortKey, ...] = ()
+    """What the rows that are written are sorted by."""
+
+
+class PartitionFile(Protocol):
+    """One output file. Not thread-safe, but may be used from one thread after another.
+
+    All methods raise :class:`~laminar.errors.OutputError`.
+    """
+
+    @property
+    def size_bytes(self) -> int:
+        """What was written so far."""
+
+    def write(self, rows: pa.Table, *, last: bool = False) -> None:
+        """Append rows (physical schema), the ``last`` ones or not."""
+
+    def close(self) -> int:
+        """Finish the file, make it durable, and return its size in bytes."""
+
+    def abandon(self) -> None:
+        """Let go of the file; it is of no use."""
+
+
+def open_partition(
+    file: PartFile, encoding: Encoding, room: Room, scratch: Path | None = None
+) -> PartitionFile:
+    """Create the file of a partition. Nothing is written before the first row group.
+
+    Rows that wait for more are kept in the folder ``scratch``.
+    """
+    if encoding.output_format == "arrow":
+        return ArrowFile(file, encoding)
+    return ParquetFile(file, encoding, room, scratch)
+
+
+def cannot_write(file: object, error: BaseException) -> OutputError:
+    """The one line a user gets for it."""
+    if isinstance(error, MemoryError):
+        return OutputError(f"cannot write {file}: {OUT_OF_MEMORY}: {reason(error)}")
+    return OutputError(f"cannot write {file}: {reason(error)}")
+
+
+class ParquetFile:
+    """A Parquet file.
+
+    Rows become a row group at once if that is worth it and there is :class:`Room`; otherwise
+    they, and all that follow, are spilled, and make large row groups in the end.
+    """
+
+    def __init__(
+        self, file: PartFile, encoding: Encoding, room: Room, scratch: Path | None
+    ) -> None:
+        self._file = file
+        self._scratch = scratch
+        self._sink: Any = None
+        self._encoding = encoding
+        self._room = room
+        self._writer: pq.ParquetWriter | None = None
+        self._spill: Spill | None = None
+
+    def write(self, rows: pa.Table, *, last: bool = False) -> None:
+        """Append ``rows``."""
+        try:
+            if self._spill is None and (last or self._room.admits(rows)):
+                self._append(rows)
+            elif rows.num_rows:
+                self._spill = self._spill or Spill(self._scratch)
+                self._spill.append(iter(rows.to_batches()))
+        except (pa.ArrowException, OSError) as error:
+            raise cannot_write(self._file, error) from error
+
+    @property
+    def size_bytes(self) -> int:
+        """Of all row groups that are finished."""
+        return 0 if self._sink is None else int(self._sink.tell())
+
+    def _append(self, rows: pa.Table) -> None:
+        if self._writer is None:
+            self._writer = self._open()
+        self._writer.write_table(_unify(rows), row_group_size=max(1, rows.num_rows))
+
+    def _append_spilled(self, spill: Spill) -> None:
+        mapped, tables = spill.read()
+        spill.close()
+        held: list[pa.Table] = []
+        for table in tables:
+            held.append(table)
+            if sum(one.get_total_buffer_size() for one in held) >= self._room.row_group_bytes:
+                self._append(pa.concat_tables(held))
+                held = []
+                mapped.release()
+        if held:
+            self._append(pa.concat_tables(held))
+
+    def close(self) -> int:
+        """Write what was spilled and the footer, and wait for the disk."""
+        try:
+            if self._spill is not None:
+                self._append_spilled(self._spill)
+            if self._writer is None:
+                self._writer = self._open()
+            self._writer.close()
+            self._writer = None  # with what it remembers
+            self._sink.close()
+            return self._file.finish()
+        except (pa.ArrowException, OSError) as error:
+            raise cannot_write(self._file, error) from error
+
+    def abandon(self) -> None:
+        """Nothing to do: the process ends, or the folder is removed."""
+
+    def _open(self) -> pq.ParquetWriter:
+        self._sink = self._file.open()
+        return parquet_writer(self._sink, self._encoding)
+
+
+def parquet_writer(where: Any, encoding: Encoding) -> pq.ParquetWriter:
+    """A writer that leaves the schema as it is: names of list elements, types, ids."""
+    make_writer: Any = pq.ParquetWriter
+    writer: pq.ParquetWriter = make_writer(
+        where,
+        encoding.physical,
+        compression=encoding.codec,
+        use_dictionary=list(encoding.dictionaries or ()),
+        column_encoding=dict.fromkeys(_with_differences(encoding), "DELTA_BINARY_PACKED"),
+        write_statistics=_with_statistics(encoding),
+        store_schema=False,
+        store_decimal_as_integer=True,
+        use_compliant_nested_type=False,
+        sorting_columns=_sorting_columns(encoding),
+        write_page_index=bool(encoding.order),  # for readers to skip pages, too
+    )
+    metadata: Any = stored_metadata(encoding.logical)
+    writer.add_key_value_metadata(metadata)
+    return writer
+
+
+def _sorting_columns(encoding: Encoding) -> list[pq.SortingColumn] | None:
+    """The order of the rows, in terms of the columns that Parquet has: those without parts."""
+    first: dict[str, int] = {}
+    leaves = 0
+    for field in encoding.physical:
+        first[field.name] = leaves
+        leaves += _leaves(field.type)
+    by_value = takewhile(lambda key: not key.categories, encoding.order)
+    return [
+        pq.SortingColumn(first[key.column], key.descending, key.nulls_first) for key in by_value
+    ] or None
+
+
+def _leaves(kind: Any) -> int:
+    if pa.types.is_dictionary(kind) or not kind.num_fields:
+        return 1
+    return sum(_leaves(kind.field(place).type) for place in range(kind.num_fields))
+
+
+def _with_differences(encoding: Encoding) -> list[str]:
+    """Flat columns of whole numbers, as Parquet stores them, that have no dictionary.
+
+    Parquet is told by name, which must not be that of another column or, with a dot, of a part.
+    """
+    times = Counter(encoding.physical.names)
+    return [
+        field.name
+        for field in encoding.physical
+        if field.name not in (encoding.dictionaries or ())
+        and times[field.name] == 1
+        and "." not in field.name
+        and (_is_whole(field.type) or _is_short(field.type))
+    ]
+
+
+def _is_whole(kind: pa.DataType) -> bool:
+    return pa.types.is_integer(kind) or pa.types.is_temporal(kind)
+
+
+def _is_short(kind: Any) -> bool:
+    return pa.types.is_decimal(kind) and kind.precision <= INT64_DIGITS
+
+
+def _with_statistics(encoding: Encoding) -> list[str]:
+    """All columns but text with a few distinct values.
+
+    After a repartition every row group has all of those, so their smallest and largest say
+    nothing, and finding them takes as long as writing the column.
+    """
+    return [
+        held.name
+        for field, held in zip(encoding.logical, encoding.physical, strict=True)
+        if field.type == held.type or not pa.types.is_dictionary(held.type)
+    ]
+
+
+class ArrowFile:
+    """An Arrow IPC file (random access format), in the logical schema."""
+
+    def __init__(self, file: PartFile, encoding: Encoding) -> None:
+        self._file = file
+        self._encoding = encoding
+        self._sink: Any = None
+        self._writer: pa.RecordBatchFileWriter | None = None
+        self._dictionaries: dict[int, Any] = {}
+
+    def write(self, rows: pa.Table, *, last: bool = False) -> None:
+        """Append ``rows`` as one record batch."""
+        try:
+            writer = self._writer or self._open()
+            for batch in _unify(rows).combine_chunks().to_batches():
+                writer.write_batch(
+                    conform(self._extend_dictionaries(batch), self._encoding.logical)
+                )
+        except (pa.ArrowException, OSError) as error:
+            raise cannot_write(self._file, error) from error
+
+    def close(self) -> int:
+        """Write the footer and wait for the disk."""
+        try:
+            (self._writer or self._open()).close()
+            if self._sink is not None:
+                self._sink.close()
+            return self._file.finish()
+        except (pa.ArrowException, OSError) as error:
+            raise cannot_write(self._file, error) from error
+
+    def abandon(self) -> None:
+        """Nothing to do: the process ends, or the folder is removed."""
+
+    @property
+    def size_bytes(self) -> int:
+        """Of all record batches."""
+        return 0 if self._sink is None else int(self._sink.tell())
+
+    def _open(self) -> pa.RecordBatchFileWriter:
+        self._sink = self._file.open()
+        self._writer = arrow_writer(self._sink, self._encoding.logical, self._encoding.codec)
+        return self._writer
+
+    def _extend_dictionaries(self, batch: pa.RecordBatch) -> pa.RecordBatch:
+        """Make every dictionary an extension of the one before it.
+
+        An Arrow file may add to a dictionary (a delta), but never replace it.
+        """
+        for i, field in enumerate(self._encoding.logical):
+            if not pa.types.is_dictionary(field.type):
+                continue
+            column: Any = batch.column(i)
+            before = self._dictionaries.get(i)
+            if before is not None:
+                none = pa.DictionaryArray.from_arrays(pa.nulls(0, column.type.index_type), before)
+                merged = pa.chunked_array([none.cast(column.type), column]).unify_dictionaries()
+                column = merged.chunk(merged.num_chunks - 1)
+            self._dictionaries[i] = column.dictionary
+            batch = batch.set_column(i, batch.schema.field(i), column)
+        return batch
+
+
+def arrow_writer(sink: Any, schema: pa.Schema, codec: str) -> pa.RecordBatchFileWriter:
+    """A writer of the random access format that allows dictionaries to grow."""
+    compression: Any = None if codec == "none" else codec
+    options = pa.ipc.IpcWriteOptions(compression=compression, emit_dictionary_deltas=True)
+    return pa.ipc.new_file(sink, schema, options=options)
+
+
+def _unify(rows: pa.Table) -> pa.Table:
+    """One dictionary per dictionary column, so that a row group has one."""
+    if any(pa.types.is_dictionary(field.type) for field in rows.schema):
+        return rows.unify_dictionaries()
+    return rows
+
+
+def dictionary_columns(rows: pa.Table) -> tuple[str, ...]:
+    """The flat columns that repeat themselves enough for a dictionary to pay off."""
+    chosen = []
+    for field, column in zip(rows.schema, rows.columns, strict=True):
+        if pa.types.is_dictionary(field.type) or _repeats(column):
+            chosen.append(field.name)
+    return tuple(chosen)
+
+
+def _repeats(sample: pa.ChunkedArray[Any]) -> bool:
+    if pa.types.is_nested(sample.type) or pa.types.is_boolean(sample.type) or not len(sample):
+        return False
+    most = int(len(sample) * DISTINCT_SHARE_MAX)
+    try:
+        if len(sample[: 2 * most].unique()) > most:  # as most columns that do not
+            return False
+        distinct = sample.unique()
+    except pa.ArrowNotImplementedError:  # a type Arrow cannot compare: extensions, small decimals
+        return False
+    if len(distinct) > most:
+        return False
+    return not _is_whole(sample.type) or _saves_bits(distinct)
+
+
+def _saves_bits(distinct: Any) -> bool:
+    """Whether places among ``distinct`` whole numbers are clearly smaller than differences."""
+    if pa.types.is_temporal(distinct.type):
+        distinct = distinct.cast(pa.int32() if distinct.type.bit_width == 32 else pa.int64())
+    least, most = (number.as_py() or 0 for number in pc.min_max(distinct).values())
+    difference_bits = (most - least).bit_length() + 1
+    return len(distinct).bit_length() <= PLACE_BITS_SHARE_MAX * difference_bits
+
+
+def check_writable(
+    logical: pa.Schema, dictionaries: Collection[str], output_format: OutputFormat, codec: str
+) -> tuple[str, ...]:
+    """Write an empty file to memory and read its schema back.
+
+    Returns a note for every field that the format cannot keep exactly. Raises
+    :class:`~laminar.errors.OutputError` for a codec or a type that cannot be written at all.
+    """
+    is_available: Any = pa.Codec.is_available
+    if codec != "none" and not is_available(codec):
+        raise OutputError(f"this pyarrow was built without {codec}: choose another --compression")
+    physical = physical_schema(logical, dictionaries)
+    sink = pa.BufferOutputStream()
+    try:
+        if output_format == "parquet":
+            parquet_writer(sink, Encoding(logical, physical, "parquet", codec)).close()
+            written = pq.read_schema(pa.BufferReader(sink.getvalue()))
+        else:
+            with arrow_writer(sink, logical, codec) as writer:
+                writer.write_batch(conform(_no_rows(physical), logical))
+            written = pa.ipc.open_file(sink.getvalue()).schema
+    except (pa.ArrowException, OSError) as error:
+        raise OutputError(f"these columns do not fit {output_format}: {reason(error)}") from error
+    changes = changed_fields(logical, written)
+    return tuple(
+        f"column {name!r}: {change} in {output_format}" for name, change in changes.items()
+    )
+
+
+def _no_rows(schema: pa.Schema) -> pa.RecordBatch:
+    return pa.RecordBatch.from_arrays([pa.nulls(0, f.type) for f in schema], schema=schema)

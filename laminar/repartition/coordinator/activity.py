@@ -1,0 +1,79 @@
+"""What a run's snapshot says to its dashboard. Pure."""
+
+from __future__ import annotations
+
+from laminar.admin.overview import Activity, Figure, Headline, Worker
+from laminar.io.location import location, shown
+from laminar.repartition.protocol import Progress
+from laminar.repartition.spec import JobSpec
+from laminar.repartition.summary import Snapshot
+
+
+def run_activity(spec: JobSpec, snapshot: Snapshot, outcome: str = "") -> Activity:
+    """What goes on in a run, or its ``outcome`` when it has ended."""
+    rows = snapshot.partition_rows
+    return Activity(
+        headline=_headline(spec, snapshot, outcome),
+        totals=(
+            Figure("rows read", snapshot.rows_read, "rows"),
+            Figure("rows written", snapshot.rows_written, "rows"),
+            Figure("input read", snapshot.bytes_read, "bytes"),
+            Figure("exchanged", sum(_sent(it) for it in snapshot.workers), "bytes"),
+        ),
+        workers=tuple(
+            _worker(number, progress, silent_s)
+            for number, (progress, silent_s) in enumerate(
+                zip(snapshot.workers, snapshot.silent_s, strict=False)
+            )
+        ),
+        waited_s={
+            (_name(who), _name(whom)): seconds for (who, whom), seconds in snapshot.waited_s.items()
+        },
+        partition_rows=[rows.get(partition, 0) for partition in range(spec.partitions)],
+        notes=snapshot.losses,
+    )
+
+
+def _headline(spec: JobSpec, snapshot: Snapshot, outcome: str) -> Headline:
+    read = written = left_s = None
+    if snapshot.rows_total:
+        read = min(1.0, snapshot.rows_read / snapshot.rows_total)
+        written = min(1.0, snapshot.rows_written / snapshot.rows_total)
+    elif snapshot.bytes_total:
+        read = min(1.0, snapshot.bytes_read / snapshot.bytes_total)
+    # Rows are read, and written: either is half of the work.
+    done = read if written is None or read is None else (read + written) / 2
+    if done and not outcome:
+        left_s = snapshot.seconds * (1 - done) / done
+    more = " …" * (len(spec.inputs) > 1)
+    return Headline(
+        title=f"{shown(location(spec.inputs[0]))}{more} → {shown(spec.out)}",
+        state=outcome or snapshot.phase,
+        seconds=snapshot.seconds,
+        read=read,
+        written=written,
+        left_s=left_s,
+        ended=bool(outcome),
+    )
+
+
+def _worker(number: int, progress: Progress | None, silent_s: float) -> Worker:
+    state = progress.state if progress else "starting"
+    return Worker(
+        _name(number),
+        f"says nothing for {silent_s:.0f} s" if silent_s else state,
+        (
+            Figure("read", progress.rows_read if progress else 0, "rows"),
+            Figure("wrote", progress.rows_written if progress else 0, "rows"),
+            Figure("sent", _sent(progress), "bytes"),
+            Figure("memory", progress.rss_bytes if progress else 0, "bytes"),
+        ),
+    )
+
+
+def _sent(progress: Progress | None) -> int:
+    return progress.bytes_sent if progress else 0
+
+
+def _name(worker: int) -> str:
+    return f"worker {worker}"

@@ -1,0 +1,446 @@
+"""A whole `laminar shuffle` run, as a function.
+
+The job's process touches no row, and does not even load Arrow: it has a worker plan, hands out
+splits, adds up what workers report, and publishes the output when every row is accounted for.
+"""
+
+from __future__ import annotations
+
+import secrets
+import time
+from collections import Counter
+from collections.abc import Container, Iterable, Mapping
+from contextlib import ExitStack
+from dataclasses import replace
+from typing import Final
+
+import anyio
+import anyio.to_thread
+
+from laminar.error_groups import leaves_of
+from laminar.errors import ColumnTypeError, JobError, LaminarError, WorkerError
+from laminar.hosting.host import Host
+from laminar.hosting.local import LocalHost
+from laminar.io.commit.output import Output, open_output
+from laminar.io.commit.tables import add_output, open_table
+from laminar.io.location import shown
+from laminar.io.read.plan import Plan, Split, pack
+from laminar.repartition.coordinator.loss_summary import Losses
+from laminar.repartition.coordinator.saves import Saves
+from laminar.repartition.coordinator.stragglers import Stragglers
+from laminar.repartition.coordinator.worker_pool import Crew, Ended, Member, Overdue, hire
+from laminar.repartition.manifest import Manifest
+from laminar.repartition.placement import owned
+from laminar.repartition.protocol import (
+    Assignment,
+    Done,
+    Failure,
+    Finished,
+    Forgot,
+    FromWorker,
+    Planned,
+    PlanRequest,
+    Progress,
+    Readmitted,
+    Ready,
+    Received,
+    Saved,
+    Saving,
+    Unreachable,
+    Work,
+    error_of,
+)
+from laminar.repartition.scheduler import (
+    LOSSES_MAX,
+    Counts,
+    GiveUp,
+    Order,
+    Read,
+    Replace,
+    Scheduler,
+)
+from laminar.repartition.skew import skew_notes
+from laminar.repartition.spec import JobSpec
+from laminar.repartition.summary import OnProgress, Snapshot, Summary
+
+SILENCE_CHECK_S: Final = 1.0
+SILENCE_SHOWN_S: Final = 5.0
+"""Workers report several times a second. One that does not for so long is shown to be silent,"""
+
+SILENCE_MAX_S: Final = 40.0
+"""and one that does not for so long is ended, and replaced. Its peers complain of it after 30 s of
+trying to reach it, or after 42 s at least when they had."""
+
+START_MAX_S: Final = 120.0
+"""The process that takes its place may load for so long before it says anything."""
+
+
+async def run_job(
+    spec: JobSpec, on_progress: OnProgress | None = None, host: Host | None = None
+) -> Summary:
+    """Repartition; returns when the output is published. Workers run on this machine, or ``host``.
+
+    Raises a :class:`~laminar.errors.LaminarError` with a message of one line when that is
+    not possible; there is no output then, and no process left. The same after a cancellation.
+    """
+    started = time.perf_counter()
+    try:
+        async with host or LocalHost(spec.workers) as host:
+            try:
+                return await _attempt(spec, on_progress, host, started, whole_csv=False)
+            except ColumnTypeError as misled:  # by the sample: half an output is of no use
+                summary = await _attempt(spec, on_progress, host, started, whole_csv=True)
+                return replace(summary, notes=(*summary.notes, f"read twice: {misled}"))
+    except BaseExceptionGroup as group:
+        raise _explanation(group) from group
+
+
+async def _attempt(
+    spec: JobSpec, on_progress: OnProgress | None, host: Host, started: float, *, whole_csv: bool
+) -> Summary:
+    run_id = secrets.token_hex(4)
+    table = await anyio.to_thread.run_sync(open_table, spec.target)
+    with ExitStack() as stack:
+        try:
+            async with hire(host, spec.workers, spec.memory_limit_bytes, run_id) as crew:
+                # Opened while the workers load, and tidied when none of them writes any more.
+                output = stack.enter_context(open_output(spec.target, run_id))
+                request, before = _request(spec, output, whole_csv=whole_csv)
+                run = _Run(request, output, run_id, started, crew, on_progress, before)
+                async with anyio.create_task_group() as watching:
+                    watching.start_soon(run.watch_silence)
+                    try:
+                        await run.through()
+                    finally:
+                        run.show()  # how much is saved, should this be the end
+                    watching.cancel_scope.cancel()
+                await crew.dismiss()
+        except BaseExceptionGroup as group:
+            raise _explanation(group) from group
+        run.show("publishing")
+        notes = await anyio.to_thread.run_sync(output.publish, run.files.values())
+    if table is not None:
+        await anyio.to_thread.run_sync(
+            add_output, table, spec.target, run.files.values(), run.schema
+        )
+    return run.summary(notes)
+
+
+def _request(
+    spec: JobSpec, output: Output, *, whole_csv: bool
+) -> tuple[PlanRequest, Manifest | None]:
+    """What is to be planned, and the manifest of the run that is resumed."""
+    if not output.resumed:
+        return PlanRequest(spec, whole_csv, output.place), None
+    before = Manifest.decode(output.saved(), output.place)
+    before.check_options(spec)
+    return replace(before.request, spec=spec, place=output.place), before
+
+
+class _Run:
+    """The state of a run while its crew works."""
+
+    def __init__(
+        self,
+        request: PlanRequest,
+        output: Output,
+        run_id: str,
+        started: float,
+        crew: Crew,
+        on_progress: OnProgress | None,
+        before: Manifest | None,
+    ) -> None:
+        self.files = {file.name: file for file in request.files}
+        """All that are finished, by name."""
+        self._spec = request.spec
+        self._request = request
+        self._output = output
+        self._before = before
+        self._saves = Saves(request, started, output.save)
+        self._run_id = run_id
+        self._started = started
+        self._crew = crew
+        self._on_progress = on_progress
+        self._plan: Plan | None = None
+        """As it is shown: what an earlier run has read does not count."""
+        self._packs: list[tuple[Split, ...]] = []
+        """What the scheduler calls a split."""
+        self._stragglers = Stragglers(())
+        self._progress: list[Progress | None] = [None] * request.spec.workers
+        self._losses = Losses()
+        self._samples: list[tuple[int, Mapping[str, int]]] = []
+        """Of all workers' rows; see ``skew``."""
+        self._phase = "starting"
+
+    async def through(self) -> None:
+        """From the planning to the last worker's files."""
+        self.show("starting")
+        self._plan = plan = await self._prepare()
+        self._packs = list(pack(plan.splits, self._spec.workers))
+        self._stragglers = Stragglers([sum(one.size_bytes for one in of) for of in self._packs])
+        absent = [member.number for member in self._crew.members if not member.address]
+        scheduler = Scheduler(len(self._packs), self._spec.workers, absent=absent)
+        if self._before is not None:
+            self._before.check_plan(plan)
+            await self._delete_begun(range(self._spec.partitions))
+            scheduler = Scheduler(
+                len(self._packs),
+                self._spec.workers,
+                self._before.received,
+                self._before.rows,
+                absent,
+            )
+            due = [one for i, of in enumerate(self._packs) if scheduler.owes(i) for one in of]
+            self._plan = replace(
+                plan,
+                rows=None if plan.rows is None else sum(split.rows or 0 for split in due),
+                size_bytes=sum(split.size_bytes for split in due),
+            )
+        self.show("shuffling")
+        begun = self._begun()
+        for member in self._crew.members:
+            if member.address:
+                await member.tell(self._assignment(member, plan, begun))
+        await self._carry_out(scheduler.begin())
+        while not scheduler.done:
+            member, message = await self._crew.news.receive()
+            if isinstance(message, Ready):
+                member.address = message.address
+                await member.tell(self._assignment(member, plan, self._begun(), scheduler.reads))
+            await self._carry_out(self._take(scheduler, member, message))
+            await self._carry_out(self._relieve(scheduler, member, done=isinstance(message, Done)))
+            await self._carry_out(await self._saves.next(plan, scheduler, self.files))
+        if self._losses.count:  # spread partitions are left, and who was given up may have gone on
+            await self._delete_begun(range(self._spec.partitions))
+        self._check_counts(plan, scheduler)
+
+    def _begun(self) -> Counts:
+        """The rows of each partition that has a finished file."""
+        begun: Counter[int] = Counter()
+        for file in self.files.values():
+            begun[file.partition] += file.rows
+        return begun
+
+    def _assignment(self, to: Member, plan: Plan, begun: Counts, since: int = 0) -> Assignment:
+        members = self._crew.members
+        partitions = owned(to.number, self._spec.partitions, self._spec.workers)
+        return Assignment(
+            self._spec,
+            plan.layout,
+            self._request.place,
+            self._run_id,
+            tuple(member.address for member in members),
+            tuple(member.life for member in members),
+            since,
+            {partition: begun[partition] for partition in partitions if partition in begun},
+        )
+
+    def _take(
+        self, scheduler: Scheduler, member: Member, message: FromWorker | Ended | Overdue
+    ) -> Iterable[Order]:
+        """What follows from what a worker says."""
+        by = member.number
+        match message:
+            case Progress():
+                self._progress[by] = message
+                self.show("shuffling")
+            case Saved(files):
+                self.files |= {file.name: file for file in files}
+                scheduler.saved(by)
+            case Finished(files):
+                self.files |= {file.name: file for file in files}
+                self._samples.append((message.sampled_rows, message.sampled_keys))
+                scheduler.finished(by)
+            case Failure(kind="peer"):
+                member.process.kill(f"failed: {message.message}")
+            case Failure():
+                raise error_of(message, member.name)
+            case Unreachable(worker, life, reason):
+                other = self._crew.members[worker]
+                if other.life == life:
+                    other.process.kill(f"was out of reach of {member.name}: {reason}")
+            case Ended(how):
+                self._losses.add(how, self._progress[by])
+                self._progress[by] = None
+                return scheduler.lost(by)
+            case Ready(address):
+                return scheduler.joined(by, member.life, address)
+            case _:
+                return _orders(scheduler, by, message)
+        return ()
+
+    def _relieve(self, scheduler: Scheduler, member: Member, *, done: bool) -> list[Order]:
+        """Time the reads of a worker that was just heard, and recall them if it straggles."""
+        by, now = member.number, time.perf_counter()
+        if done:
+            self._stragglers.done(by, now)
+        self._stragglers.observe(by, scheduler.reading(by), now)
+        orders = scheduler.recall(by) if self._stragglers.is_overdue(by, now) else []
+        if orders:
+            self._stragglers.recalled(by)
+            self._losses.told.append(f"{member.name} reads slowly; others take over its splits")
+        return orders
+
+    async def _carry_out(self, orders: Iterable[Order]) -> None:
+        for number, order in orders:
+            if isinstance(order, Read):
+                splits = self._packs[order.split]
+                self._losses.reads(order.split, splits)
+                await self._crew.members[number].tell(Work(order, splits))
+            elif isinstance(order, Replace):
+                self._losses.replaced(order.again)
+                spread = self._plan.layout.spread if self._plan else ()
+                partitions = set(owned(number, self._spec.partitions, self._spec.workers))
+                await self._delete_begun(partitions.difference(spread))
+                self.show("shuffling")
+                await self._crew.start(number)
+            elif isinstance(order, GiveUp):
+                raise self._losses.last_straw(
+                    () if order.split is None else self._packs[order.split]
+                )
+            else:
+                await self._crew.members[number].tell(order)
+
+    async def _delete_begun(self, partitions: Container[int]) -> None:
+        await anyio.to_thread.run_sync(self._output.delete_begun, partitions, frozenset(self.files))
+
+    async def _prepare(self) -> Plan:
+        """Let a worker plan, while the others come; some may be late."""
+        plan: Plan | None = None
+        overdue = False
+        planner: Member | None = None
+        while plan is None or not (overdue or all(one.address for one in self._crew.members)):
+            member, message = await self._crew.news.receive()
+            match message:
+                case Failure():
+                    raise error_of(message, member.name)
+                case Planned():
+                    plan = message.plan
+                case Ready():
+                    self._crew.introduce(member, message.address)
+                case Overdue():
+                    overdue = True
+                case Ended():
+                    self._losses.add(message.how, None)
+                    if self._losses.count >= LOSSES_MAX:
+                        raise self._losses.last_straw()
+                    self._losses.replaced(0)
+                    self.show("starting")
+                    await self._crew.start(member.number)
+            if planner is None or planner.ended:
+                planner = next((one for one in self._crew.members if one.address), None)
+                if planner is not None and plan is None:
+                    await planner.tell(self._request)
+        return plan
+
+    async def watch_silence(self) -> None:
+        """Show workers that say nothing, and end one that does so for too long.
+
+        Time is counted in checks: a job that is stopped itself does not blame its workers.
+        """
+        while True:
+            await anyio.sleep(SILENCE_CHECK_S)
+            if self._phase != "shuffling":  # planning is one long silence
+                continue
+            for member in self._crew.members:
+                runs = member.process.pid and not member.ended  # others wait for a machine
+                member.silent_s += SILENCE_CHECK_S if runs else 0.0
+                if member.silent_s >= (SILENCE_MAX_S if member.address else START_MAX_S):
+                    member.process.kill(
+                        f"has said nothing for {member.silent_s:.0f} s: "
+                        "it was stopped, or this machine is far too busy"
+                    )
+            if any(_notable_s(member) for member in self._crew.members):
+                self.show()
+
+    def _check_counts(self, plan: Plan, scheduler: Scheduler) -> None:
+        """Every row once, or no output."""
+        read = sum(scheduler.rows.values())
+        written = sum(file.rows for file in self.files.values())
+        if written != read or (plan.rows is not None and read != plan.rows):
+            raise JobError(
+                f"the rows do not add up: {plan.rows or read:,} in the files, {read:,} read, "
+                f"{written:,} written; nothing was published"
+            )
+
+    def show(self, phase: str = "") -> None:
+        """Tell whoever watches."""
+        self._phase = phase or self._phase
+        if self._on_progress is None:
+            return
+        plan = self._plan
+        rows = plan.rows if plan else None
+        self._on_progress(
+            Snapshot(
+                phase=self._phase,
+                seconds=time.perf_counter() - self._started,
+                rows_total=None if rows is None else rows + self._losses.rows_again,
+                bytes_total=plan.size_bytes + self._losses.bytes_again if plan else 0,
+                files=plan.files if plan else 0,
+                workers=tuple(self._progress),
+                pids=tuple(member.process.pid for member in self._crew.members),
+                silent_s=tuple(_notable_s(member) for member in self._crew.members),
+                lost=tuple(self._losses.progress),
+                losses=tuple(self._losses.told),
+                rows_saved=self._saves.rows,
+            )
+        )
+
+    @property
+    def schema(self) -> str:
+        """What is read, as text; see ``schema.pack_schema``."""
+        return self._plan.layout.schema if self._plan else ""
+
+    def summary(self, notes: tuple[str, ...]) -> Summary:
+        """The figures of a published job."""
+        rows = sum(file.rows for file in self.files.values())
+        seconds = time.perf_counter() - self._started
+        progress = [*self._losses.progress, *filter(None, self._progress)]
+        return Summary(
+            rows=rows,
+            seconds=seconds,
+            rows_per_second=rows / seconds,
+            bytes_shuffled=sum(report.bytes_held for report in progress),
+            bytes_sent=sum(report.bytes_sent for report in progress),
+            bytes_written=sum(file.size_bytes for file in self.files.values()),
+            workers=self._spec.workers,
+            partitions=self._spec.partitions,
+            peak_rss_bytes=max(report.peak_rss_bytes for report in progress),
+            output=shown(self._spec.out),
+            notes=(
+                *(self._plan.notes if self._plan else ()),
+                *skew_notes(self._samples, self._spec),
+                *notes,
+                *(self._before.notes() if self._before else ()),
+                *self._losses.notes(),
+            ),
+        )
+
+
+def _orders(scheduler: Scheduler, by: int, message: FromWorker | Overdue) -> Iterable[Order]:
+    """What follows from what worker ``by`` has done."""
+    match message:
+        case Done(read):
+            return scheduler.read(by, read)
+        case Received(whole):
+            return scheduler.received(by, whole)
+        case Forgot(lost, read, counts):
+            return scheduler.forgot(by, lost, read, counts)
+        case Readmitted(back, life):
+            return scheduler.readmitted(by, back, life)
+        case Saving(partly):
+            scheduler.saving(by, partly)
+    return ()
+
+
+def _notable_s(member: Member) -> float:
+    """For how long a worker has said nothing, if it should have."""
+    return member.silent_s if member.address and member.silent_s >= SILENCE_SHOWN_S else 0.0
+
+
+def _explanation(group: BaseExceptionGroup[BaseException]) -> BaseException:
+    """The one error of this package in a group; the group itself when something else failed."""
+    leaves = list(leaves_of(group))
+    if all(isinstance(leaf, LaminarError) for leaf in leaves):
+        return min(leaves, key=lambda leaf: isinstance(leaf, WorkerError))
+    return group

@@ -1,0 +1,70 @@
+"""Losses: what became of workers that ended, and what it cost, in words and numbers."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from laminar.errors import WorkerError
+from laminar.io.read.plan import Split
+from laminar.repartition.protocol import Progress
+
+
+class Losses:
+    """Of one run."""
+
+    def __init__(self) -> None:
+        self.told: list[str] = []
+        """A line for each, and for each straggler."""
+        self.count = 0
+        self.progress: list[Progress] = []
+        """The last reports of those workers."""
+        self.rows_again = 0
+        """Rows in splits that were read more than once; 0 where files do not say how many."""
+        self.bytes_again = 0
+        """Of the input files, likewise."""
+        self._read: set[int] = set()
+        self._splits_again = 0
+        self._how = ""
+
+    def add(self, how: str, progress: Progress | None) -> None:
+        """A worker has ended."""
+        self.count += 1
+        self._how = how
+        if progress is not None:
+            self.progress.append(progress)
+
+    def replaced(self, again: int) -> None:
+        """Another process takes its place, and ``again`` splits are read again."""
+        what = f"{again} {'split is' if again == 1 else 'splits are'} read again"
+        self.told.append(f"{self._how}; another process takes its place, {what}")
+
+    def reads(self, number: int, splits: Sequence[Split]) -> None:
+        """These are read, as ``number``, for the first time or not."""
+        if number in self._read:
+            self._splits_again += len(splits)
+            self.rows_again += sum(split.rows or 0 for split in splits)
+            self.bytes_again += sum(split.size_bytes for split in splits)
+        self._read.add(number)
+
+    def last_straw(self, splits: Sequence[Split] = ()) -> WorkerError:
+        """Why the run is given up after the last loss: ``splits`` end everybody who reads them."""
+        if not splits:
+            return WorkerError(f"{self._how}; it was lost before, again and again")
+        first, last = splits[0], splits[-1]
+        what = f"{first.source} (pieces {first.pieces[0]} to {first.pieces[-1]})"
+        if len(splits) > 1:
+            what = f"one of {len(splits)} files, {first.source} to {last.source}"
+        return WorkerError(
+            f"{self._how}; so ends everybody who reads {what}: leave it out, or give more memory"
+        )
+
+    def notes(self) -> tuple[str, ...]:
+        """What the recovery cost, if there was any."""
+        if not self.count:
+            return ()
+        workers = "a worker was" if self.count == 1 else f"{self.count} workers were"
+        if not self._splits_again:
+            return (f"{workers} lost and replaced; nothing was read again",)
+        splits = "1 split" if self._splits_again == 1 else f"{self._splits_again} splits"
+        rows = f" ({self.rows_again:,} rows)" if self.rows_again else ""
+        return (f"{workers} lost and replaced, which took reading {splits}{rows} again",)

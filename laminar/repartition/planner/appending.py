@@ -1,0 +1,99 @@
+"""Appending: whether new files fit beside those of an earlier output.
+
+Files do not say how they were made, but their rows show it: the same key, columns and partitions
+bring a row into the partition that has it already.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any, Final
+
+import pyarrow as pa
+import pyarrow.parquet as pq
+
+from laminar.errors import OutputError
+from laminar.io.commit.outputs import files_in
+from laminar.io.hive import column, keys_of
+from laminar.io.naming import EXTENSION, partition_of
+from laminar.io.read.file_facts import READ_ERRORS
+from laminar.io.read.sources import reason
+from laminar.io.schema import without
+from laminar.partition.hash_partitioner import HashPartitioner
+from laminar.repartition.spec import JobSpec
+
+SAMPLED_FILES: Final = 32
+SAMPLED_ROWS: Final = 256
+"""The first ones of each."""
+
+
+def check_appendable(spec: JobSpec, schema: pa.Schema) -> None:
+    """Raise :class:`~laminar.errors.OutputError` unless rows of ``schema`` can be added.
+
+    What is not there, or empty, takes anything.
+    """
+    out = Path(spec.out)
+    files = files_in(out) if out.exists() else ()
+    names = [name for name in files if partition_of(name) is not None]
+    if not names:
+        return
+    folders = spec.writing.partition_by
+    for name in names:
+        if not name.endswith(EXTENSION[spec.output_format]):
+            raise _unlike(spec, name, "is of another --format")
+        if tuple(key for key, _ in keys_of(name)) != folders:
+            raise _unlike(spec, name, "is in other folders than --partition-by makes")
+    there = {partition_of(name) for name in names}
+    if not (there <= set(range(spec.partitions)) and (folders or len(there) == spec.partitions)):
+        raise OutputError(f"cannot append to {out}: it has {len(there):,} --partitions")
+    hashing = HashPartitioner(spec.by, ["all"], vnodes=spec.partitions)
+    for name in names[:: -(-len(names) // SAMPLED_FILES)]:
+        try:
+            found, rows = _first_rows(out / name)
+        except READ_ERRORS as error:
+            raise OutputError(f"cannot append to {out}: {name}: {reason(error)}") from error
+        difference = _difference(found, without(schema, folders))
+        if difference is not None:
+            raise OutputError(
+                f"cannot append to {out}: {name} {difference}: make the columns the same, by "
+                "--select or --csv-types"
+            )
+        for key, value in keys_of(name):
+            rows = rows.append_column(key, column(value, schema.field(key).type, rows.num_rows))
+        if set(hashing.vnodes(rows).tolist()) - {partition_of(name)}:
+            raise _unlike(spec, name, "has rows that --by and --partitions put elsewhere")
+
+
+def _unlike(spec: JobSpec, name: str, how: str) -> OutputError:
+    return OutputError(
+        f"cannot append to {spec.out}: {name} {how}: give the options it was made with"
+    )
+
+
+def _difference(there: pa.Schema, added: pa.Schema) -> str | None:
+    """In what a file is unlike what is to be added, if it is."""
+    if there.names != added.names:
+        return "has other columns"
+    for one, other in zip(there, added, strict=True):
+        if not one.equals(other, check_metadata=False):
+            return f"has column {one.name!r} as {_shown(one)}, and what is added as {_shown(other)}"
+    return None
+
+
+def _shown(field: pa.Field[Any]) -> str:
+    return f"{field.type}{'' if field.nullable else ' not null'}"
+
+
+def _first_rows(path: Path) -> tuple[pa.Schema, pa.RecordBatch]:
+    """The schema of a file, and some rows."""
+    if path.suffix == ".parquet":
+        with pq.ParquetFile(path) as file:
+            found = file.schema_arrow
+            batches: Iterator[pa.RecordBatch] = file.iter_batches(SAMPLED_ROWS)
+            first = next(batches, None)
+    else:
+        with pa.ipc.open_file(pa.memory_map(str(path))) as reader:
+            found = reader.schema
+            first = reader.get_batch(0) if reader.num_record_batches else None
+    return found, pa.RecordBatch.from_pylist([], found) if first is None else first[:SAMPLED_ROWS]

@@ -1,0 +1,56 @@
+"""The order of categories: of columns that have one of their own, as those of pandas may."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Any
+
+import pyarrow as pa
+
+from laminar.errors import InputError
+from laminar.io.memory_budget import divide
+from laminar.io.read.plan import Plan
+from laminar.io.read.readers import Reader
+from laminar.io.schema import physical_schema, unpack_schema
+from laminar.repartition.spec import JobSpec
+
+
+def category_order(spec: JobSpec, plan: Plan) -> Mapping[str, tuple[str, ...]]:
+    """The categories, first to last, of columns to sort by that are ordered.
+
+    The first rows of each file have all of the file's. Raises
+    :class:`~laminar.errors.InputError` when two files have others.
+    """
+    logical = unpack_schema(plan.layout.schema)
+    found: dict[str, tuple[str, ...]] = {}
+    for key in spec.writing.order:
+        kind: Any = logical.field(key.column).type
+        if pa.types.is_dictionary(kind) and kind.ordered:
+            found[key.column] = ()
+    if not found:
+        return {}
+    physical = physical_schema(logical, plan.layout.dictionary_columns)
+    budget = divide(spec.memory_limit_bytes, spec.workers, plan.layout.unit_bytes, len(logical))
+    reader = Reader(
+        logical,
+        physical,
+        plan.layout.row_bytes,
+        budget,
+        columns=list(found),
+        options=spec.reading,
+    )
+    for split in {split.source: split for split in plan.splits}.values():
+        batch = next(reader.batches(split), None)
+        if batch is None:
+            continue
+        for name, before in found.items():
+            column: Any = batch.column(name)
+            now = tuple(column.dictionary.cast(pa.string()).to_pylist())
+            if before not in ((), now):
+                raise InputError(
+                    f"{split.source}: column {name!r} has other categories than in other files, or "
+                    "another order of them: rows cannot be sorted by it"
+                )
+            found[name] = now
+    reader.close()
+    return found

@@ -1,0 +1,302 @@
+"""How a job is divided: which pieces of which files make a unit of work."""
+
+from __future__ import annotations
+
+import dataclasses
+import os
+from collections.abc import Iterator, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from functools import partial
+from itertools import count
+from typing import Final
+
+import pyarrow as pa
+
+from laminar.errors import ColumnTypeError, ConfigError, InputError, OutputError
+from laminar.io.commit.tables import Table, as_stored, open_table
+from laminar.io.hive import check_folders
+from laminar.io.input_options import InputOptions
+from laminar.io.location import shown
+from laminar.io.memory_budget import MIB, beyond_pages
+from laminar.io.read.dataset import split_of, unify
+from laminar.io.read.file_facts import FileFacts, Piece
+from laminar.io.read.footers import inspect
+from laminar.io.read.plan import SPLITS_PER_WORKER, Layout, Plan, Split
+from laminar.io.read.row_filter import RowFilter, columns_in
+from laminar.io.read.sources import Kinds, find_sources, format_of, local_path
+from laminar.io.read.text.csv_hints import hints
+from laminar.io.schema import (
+    changed_fields,
+    check_columns,
+    pack_schema,
+    selected,
+    unpack_schema,
+)
+from laminar.io.schema_union import common_schema, differences
+from laminar.io.write.external_sort import check_sortable
+from laminar.io.write.writers import check_writable
+from laminar.partition.hashing import check_key_type
+from laminar.repartition.planner.appending import check_appendable
+from laminar.repartition.planner.category_order import category_order
+from laminar.repartition.planner.hot_partitions import with_spread
+from laminar.repartition.spec import JobSpec
+
+SPLIT_BYTES_MAX: Final = 64 << 20
+SPLITS_TOGETHER: Final = 8
+"""Or an eighth of what is handed out at a time, if that is more: the plan is to stay small."""
+
+INSPECTION_THREADS: Final = 8
+
+
+def make_plan(spec: JobSpec, *, whole_csv: bool = False) -> Plan:
+    """Find and inspect the inputs (this reads files) and divide the work.
+
+    The types of CSV columns are inferred from a sample, or from all rows with ``whole_csv``.
+    Raises :class:`~laminar.errors.InputError`, :class:`~laminar.errors.OutputError`, or
+    :class:`~laminar.errors.UnsupportedKeyError` for a key whose equality is not settled.
+    """
+    reading = spec.reading
+    kinds = Kinds(reading.format)
+    sources = find_sources(spec.inputs, kinds)
+    check_apart(spec, [source.name for source in sources])
+    look = partial(
+        inspect,
+        whole_csv=whole_csv,
+        csv=reading.csv,
+        wanted=columns_read(reading),
+        compared=columns_in(reading.where),
+    )
+    if len(sources) == 1:
+        facts = [look(sources[0])]
+    else:
+        with ThreadPoolExecutor(INSPECTION_THREADS) as pool:
+            facts = list(pool.map(look, sources))
+    try:
+        plan = divide(spec, facts, open_table(spec.target))
+    except InputError as error:
+        if whole_csv or all(fact.source.format != "json" for fact in facts):
+            raise
+        raise ColumnTypeError(str(error)) from error  # later lines may have the column
+    plan = dataclasses.replace(plan, notes=(*kinds.notes, *plan.notes))
+    plan = dataclasses.replace(
+        plan, layout=dataclasses.replace(plan.layout, categories=category_order(spec, plan))
+    )
+    if spec.writing.append:
+        read = unpack_schema(plan.layout.schema)
+        check_appendable(spec, selected(read, spec.reading.select))
+    if spec.writing.split_hot_keys and spec.workers > 1:
+        return with_spread(spec, plan)
+    return plan
+
+
+def columns_read(reading: InputOptions) -> tuple[str, ...] | None:
+    """The columns to keep, and others that the filter looks at; None is all."""
+    if reading.select is None:
+        return None
+    return tuple(dict.fromkeys((*reading.select, *columns_in(reading.where))))
+
+
+def divide(spec: JobSpec, facts: Sequence[FileFacts], table: Table | None = None) -> Plan:
+    """Check that the files fit together and divide them into splits. No I/O.
+
+    Raises what :func:`make_plan` raises.
+    """
+    facts = unify(facts, None if table is None else table.schema_for(pa.schema([])))
+    _check_csv_types(spec, facts)
+    schema, found = read_schema(spec, facts)
+    if table is not None:
+        stored = as_stored(schema, table, spec.target)
+        changes = changed_fields(schema, stored)
+        found += tuple(
+            f"column {name!r}: {change} in the table" for name, change in changes.items()
+        )
+        schema = stored
+    if spec.reading.where is not None:
+        facts = _filtered(_row_filter(spec.reading.where, schema, facts), facts)
+    _check_memory(spec, facts)
+    dictionaries = _dictionary_columns(spec, facts)
+    kept = selected(schema, spec.reading.select)
+    order, by_value = spec.writing.order, spec.writing.partition_by
+    check_columns(kept, (*by_value, *(key.column for key in order)), facts[0].source.name)
+    check_sortable(kept, order)
+    check_folders(kept, by_value)
+    notes = check_writable(kept, dictionaries, spec.output_format, spec.codec)
+    splits = tuple(arrange(facts, spec.workers))
+    known = [split.rows for split in splits if split.rows is not None]
+    return Plan(
+        layout=Layout(
+            schema=pack_schema(schema),
+            dictionary_columns=dictionaries,
+            row_bytes=max(fact.row_bytes for fact in facts),
+            unit_bytes=max(fact.unit.size_bytes for fact in facts),
+        ),
+        splits=splits,
+        files=len(facts),
+        rows=sum(known) if len(known) == len(splits) and spec.reading.where is None else None,
+        size_bytes=sum(split.size_bytes for split in splits),
+        notes=(
+            *_folder_notes(facts[0], kept),
+            *found,
+            *hints([fact.options for fact in facts], kept),
+            *_interval_notes(facts, kept),
+            *_save_notes(spec),
+            *notes,
+        ),
+    )
+
+
+def read_schema(spec: JobSpec, facts: Sequence[FileFacts]) -> tuple[pa.Schema, tuple[str, ...]]:
+    """The schema of all columns that are read, and what to say of files that differ in it."""
+    reading, first = spec.reading, facts[0]
+    columns = columns_read(reading)
+    schemas = [
+        (fact.source.name, pa.schema([it for it in fact.schema if it.name in columns]))
+        if columns is not None
+        else (fact.source.name, fact.schema)
+        for fact in facts
+    ]
+    schema = common_schema(schemas, union_by_name=reading.union_by_name)
+    if columns is not None:
+        missing = [column for column in columns if column not in schema.names]
+        check_columns(first.schema, missing, first.source.name)
+        check_columns(schema, columns, first.source.name)
+        schema = selected(schema, columns).with_metadata(first.schema.metadata)
+    elif reading.union_by_name:  # what folders say stays last, whatever files add
+        folders = [name for name, _ in first.constants]
+        fields = sorted(schema, key=lambda field: field.name in folders)
+        schema = pa.schema(fields).with_metadata(schema.metadata)
+    check_columns(schema, spec.by, first.source.name)
+    for column in spec.by:
+        check_key_type(schema.field(column).type, column)
+    return schema, differences(schemas, schema)
+
+
+def _row_filter(where: str, schema: pa.Schema, facts: Sequence[FileFacts]) -> RowFilter:
+    columns = columns_in(where)
+    try:
+        return RowFilter(where, schema, facts[0].source.name)
+    except ConfigError as error:
+        if all(fact.source.format != "csv" for fact in facts):
+            raise
+        types = ", ".join(f"{it.name!r} is {it.type}" for it in selected(schema, columns))
+        raise ConfigError(f"{error}; by the first rows {types}: see --csv-types") from error
+
+
+def _filtered(rows: RowFilter, facts: Sequence[FileFacts]) -> list[FileFacts]:
+    """The files without pieces in which no row is wanted, as far as they tell."""
+    possible = rows.possible(
+        [(piece.ranges, fact.constants) for fact in facts for piece in fact.pieces]
+    )
+    numbers = count()
+    return [
+        dataclasses.replace(
+            fact, pieces=tuple(piece for piece in fact.pieces if next(numbers) in possible)
+        )
+        for fact in facts
+    ]
+
+
+def _check_csv_types(spec: JobSpec, facts: Sequence[FileFacts]) -> None:
+    known = {name for fact in facts if fact.source.format == "csv" for name in fact.schema.names}
+    for column in spec.reading.csv.types:
+        if column not in known:
+            raise InputError(f"no CSV file has a column {column!r}, which --csv-types names")
+
+
+def _check_memory(spec: JobSpec, facts: Sequence[FileFacts]) -> None:
+    """Refuse what the memory limit has no room for, before anything is read."""
+    largest = max(facts, key=lambda fact: fact.unit.size_bytes)
+    unit = largest.unit
+    least = spec.least_memory_bytes + beyond_pages(unit.size_bytes)
+    if spec.memory_limit_bytes < least:
+        needed, least_mib = -(-unit.size_bytes // MIB), -(-least // MIB)
+        raise InputError(
+            f"{largest.source.name}: {unit.what} takes {needed:,} MiB, all in memory at once: "
+            f"give every worker --memory-limit {least_mib}MiB or more, "
+            f"not {spec.memory_limit_bytes // MIB}MiB"
+        )
+
+
+def _folder_notes(first: FileFacts, kept: pa.Schema) -> tuple[str, ...]:
+    names = ", ".join(repr(name) for name, _ in first.constants if name in kept.names)
+    return (f"columns from the names of folders: {names}",) if names else ()
+
+
+def _interval_notes(facts: Sequence[FileFacts], kept: pa.Schema) -> tuple[str, ...]:
+    found = {name for fact in facts for name in fact.intervals}
+    return tuple(
+        f"column {name!r}: INTERVAL becomes 12 bytes, since Arrow does not know it"
+        for name in kept.names
+        if name in found
+    )
+
+
+def _save_notes(spec: JobSpec) -> tuple[str, ...]:
+    note = (
+        f"this run cannot be resumed: {spec.workers:,} workers and {spec.partitions:,} partitions "
+        "are too many to save how far each is"
+    )
+    return () if spec.has_saves else (note,)
+
+
+def arrange(facts: Sequence[FileFacts], workers: int) -> Iterator[Split]:
+    """Splits of about equal size, each of consecutive pieces of one file."""
+    total = sum(piece.size_bytes for fact in facts for piece in fact.pieces)
+    share = total // (workers * SPLITS_PER_WORKER)
+    target = min(share, max(SPLIT_BYTES_MAX, share // SPLITS_TOGETHER))
+    for fact in facts:
+        held: list[Piece] = []
+        size = 0
+        for piece in fact.pieces:
+            if held and size + piece.size_bytes > target:
+                yield split_of(fact, held)
+                held, size = [], 0
+            held.append(piece)
+            size += piece.size_bytes
+        if held:
+            yield split_of(fact, held)
+
+
+def _dictionary_columns(spec: JobSpec, facts: Sequence[FileFacts]) -> tuple[str, ...]:
+    """Columns that are small dictionaries in every file; never a key to hash or sort by."""
+    common = facts[0].low_cardinality
+    for fact in facts[1:]:
+        if fact.pieces:
+            common &= fact.low_cardinality
+    names = facts[0].schema.names
+    keys = {*spec.by, *(key.column for key in spec.writing.order)}
+    return tuple(name for name in names if name in common and name not in keys)
+
+
+def check_apart(spec: JobSpec, names: Sequence[str]) -> None:
+    """Raise :class:`~laminar.errors.OutputError` when input and output overlap.
+
+    Replacing a folder that holds an input would destroy it; writing into a folder that is
+    an input would make the output the next run's input.
+    """
+    out = _resolved(str(spec.out))
+    for name in names:
+        if _inside(_resolved(name), out):
+            raise OutputError(f"the output folder {spec.out} holds the input {name}")
+    kind, _, place = str(spec.writing.table).partition(":")
+    replaced = _resolved(place) if kind == "delta" and spec.writing.replace_rows else None
+    for given in spec.inputs:
+        if _resolved(given) == replaced:
+            continue  # its log tells that only the output is of the next run's input
+        local = local_path(given)
+        is_folder = os.path.isdir(local) if local else format_of(given) is None
+        if is_folder and _inside(out, _resolved(given)):
+            raise OutputError(f"the output folder {spec.out} is inside the input {given}")
+
+
+def _resolved(name: str) -> str:
+    """The same for all names of a place, as far as can be known."""
+    local = local_path(name)
+    if local is not None:
+        return os.path.realpath(local)
+    scheme, _, path = shown(name).partition("://")
+    return f"{scheme.removesuffix('a')}://{path.rstrip('/')}"  # Hadoop says s3a
+
+
+def _inside(path: str, folder: str) -> bool:
+    return path == folder or path.startswith(folder.rstrip(os.sep) + os.sep)

@@ -1,0 +1,179 @@
+"""The process of a worker, which does what the job's process says.
+
+Started as ``python -m laminar.repartition NUMBER …`` by :mod:`.worker_pool`;
+speaks :mod:`laminar.repartition.protocol` on its standard input and output.
+"""
+
+from __future__ import annotations
+
+import os
+import platform
+import sys
+import threading
+import traceback
+from functools import partial
+from pathlib import Path
+from typing import BinaryIO, NoReturn
+
+import anyio
+import anyio.to_thread
+import pyarrow as pa
+from anyio.from_thread import BlockingPortal
+from anyio.streams.memory import MemoryObjectReceiveStream, MemoryObjectSendStream
+
+from laminar.config import ShuffleConfig
+from laminar.error_groups import root_cause
+from laminar.errors import LaminarError, OutputError, WorkerError
+from laminar.hosting.host import WorkerNetwork, raise_file_limit
+from laminar.io.memory_budget import Budget, divide
+from laminar.io.write.part_files import part_files
+from laminar.repartition.planner.planning import make_plan
+from laminar.repartition.protocol import (
+    AnyMessage,
+    Assignment,
+    FromWorker,
+    Membership,
+    Planned,
+    PlanRequest,
+    Ready,
+    decode,
+    encode,
+    failure_of,
+)
+from laminar.repartition.worker.fabric import node_name
+from laminar.repartition.worker.tasks import Worker
+from laminar.shuffle.receiver import ShuffleReceiver
+from laminar.shuffle.sender import ShuffleSender
+
+FRAME_BYTES_MAX = 2**31 - 1
+"""The most that a frame can have. A row travels in one, and is at most as large as Arrow allows."""
+
+SCARCE_MEMORY_BYTES = 512 << 20
+SCARCE_MEMORY_DECAY_MS = 100
+"""Freed memory is returned sooner than after Arrow's second when the limit is so small: within a
+second, as much is freed as the limit allows to hold."""
+
+
+def shuffle_config(run_id: str, key: str, budget: Budget) -> ShuffleConfig:
+    """The fabric's settings; the key keeps everybody but the workers of this run out."""
+    return ShuffleConfig(
+        cluster=f"laminar-shuffle-{run_id}",
+        keys=(bytes.fromhex(key),),
+        window_bytes=budget.window_bytes,
+        target_frame_bytes=budget.frame_bytes,
+        coalesce_bytes=min(ShuffleConfig().coalesce_bytes, budget.frame_bytes),
+        max_frame_bytes=FRAME_BYTES_MAX,
+    )
+
+
+def admitted(source: BinaryIO) -> Membership:
+    """The first message of the job's process."""
+    message = decode(source.readline() or leave(0))
+    if not isinstance(message, Membership):
+        raise WorkerError(f"{type(message).__name__} before Membership")
+    return message
+
+
+def say(out: BinaryIO, message: FromWorker) -> None:
+    """Tell the job's process. One small write: a pipe takes it whole."""
+    out.write(encode(message))
+    out.flush()
+
+
+def listen(
+    source: BinaryIO, portal: BlockingPortal, messages: MemoryObjectSendStream[AnyMessage]
+) -> None:
+    """Pass on what the job's process says; when it lets go or is gone, so is this process.
+
+    Runs in a thread of its own, so that the end is noticed whatever the loop is doing.
+    """
+    for line in source:
+        portal.call(messages.send_nowait, decode(line))
+    leave(0)
+
+
+async def serve(number: int, run_id: str, budget: Budget) -> None:
+    """Be worker ``number`` of one job; ends the process."""
+    out = os.fdopen(os.dup(1), "wb")
+    os.dup2(2, 1)  # whatever prints must not end up between the messages
+    send, messages = anyio.create_memory_object_stream[AnyMessage](float("inf"))
+    try:
+        # Nothing else runs yet; when this is answered, all that takes time to load is there.
+        network = WorkerNetwork.read(sys.stdin.buffer) or leave(0)
+        membership = admitted(sys.stdin.buffer)
+        config = shuffle_config(run_id, network.key, budget)
+        node, life = node_name(number), membership.life
+        async with (
+            BlockingPortal() as portal,
+            ShuffleReceiver.bind(node, network.listen, config=config, incarnation=life) as receiver,
+            ShuffleSender(node, config=config, incarnation=life) as sender,
+        ):
+            arguments = (sys.stdin.buffer, portal, send)
+            threading.Thread(target=listen, args=arguments, daemon=True).start()
+            say(out, Ready(receiver.local_addr))
+            try:
+                await work(number, sender, receiver, messages, out)
+            except (Exception, BaseExceptionGroup) as error:  # noqa: BLE001 - said, not swallowed
+                fail(error, out)  # before it says goodbye: its peers would complain first
+    except (Exception, BaseExceptionGroup) as error:  # noqa: BLE001 - said, not swallowed
+        fail(error, out)
+
+
+async def work(
+    number: int,
+    sender: ShuffleSender,
+    receiver: ShuffleReceiver,
+    messages: MemoryObjectReceiveStream[AnyMessage],
+    out: BinaryIO,
+) -> None:
+    """Do what the job's process asks for."""
+    async for message in messages:
+        if isinstance(message, PlanRequest):
+            if message.files:
+                await anyio.to_thread.run_sync(part_files(message.place).check, message.files)
+            planning = partial(make_plan, message.spec, whole_csv=message.whole_csv)
+            say(out, Planned(await anyio.to_thread.run_sync(planning)))
+        elif isinstance(message, Assignment):
+            if isinstance(message.place, Path):
+                check_shared(message.place)
+            await Worker(number, message, partial(say, out)).run(sender, receiver, messages)
+
+
+def check_shared(folder: Path) -> None:
+    """Raise :class:`~laminar.errors.OutputError` unless this machine has the job's output folder.
+
+    It has a name that no other has, and was made just now by the job's process.
+    """
+    if not os.access(folder, os.W_OK):
+        raise OutputError(
+            f"the worker on {platform.node()} cannot write to {folder.parent}: the output of "
+            "workers on several machines goes to a folder that all of them share"
+        )
+
+
+def fail(error: BaseException, out: BinaryIO) -> NoReturn:
+    """Say why, and end the process. Threads may still be reading or writing."""
+    cause = root_cause(error)
+    if isinstance(cause, LaminarError | MemoryError):
+        say(out, failure_of(cause))
+    else:
+        traceback.print_exception(cause)  # a bug: this worker's last word
+    leave(1)
+
+
+def leave(code: int) -> NoReturn:
+    """End the process at once, whatever its threads do."""
+    sys.stderr.flush()
+    os._exit(code)
+
+
+def main() -> None:
+    """The entry point; the arguments come from :mod:`.worker_pool`."""
+    pa.set_cpu_count(1)
+    pa.set_io_thread_count(2)
+    raise_file_limit()
+    number, workers, memory_limit_bytes = (int(text) for text in sys.argv[1:4])
+    allocator = pa.default_memory_pool().backend_name
+    if memory_limit_bytes <= SCARCE_MEMORY_BYTES and allocator == "jemalloc":
+        pa.jemalloc_set_decay_ms(SCARCE_MEMORY_DECAY_MS)
+    anyio.run(serve, number, sys.argv[4], divide(memory_limit_bytes, workers))

@@ -1,0 +1,1 @@
+"""Keyed state: columns, hash index and incremental snapshots."""

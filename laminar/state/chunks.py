@@ -1,0 +1,206 @@
+"""Chunks of keyed state: rows as stored objects, large ones sorted by what places them on a node.
+
+An object consists of blocks, each an Arrow IPC stream with a checksum of its own in the
+:class:`~.snapshot.ChunkRef` that refers to it. So a node reads those that have rows for it, and
+nothing is taken for right that is not what was written.
+"""
+
+from __future__ import annotations
+
+import threading
+from collections.abc import Iterable, Iterator, Sequence
+from typing import Final, NamedTuple
+
+import numpy as np
+import pyarrow as pa
+
+from laminar.config import Compression
+from laminar.errors import CorruptObjectError, ProtocolError
+from laminar.partition.gather import gather_rows
+from laminar.partition.hashing import hash_columns, vnodes_of
+from laminar.shuffle.arrow.codec import BatchDecoder, BatchEncoder
+from laminar.state.columns import Frozen
+from laminar.state.snapshot import ChunkRef
+from laminar.storage.store import Data, Store, checksum, verify
+
+BLOCK_BYTES: Final = 4 << 20
+OBJECT_BYTES: Final = 256 << 20
+READ_BYTES: Final = 32 << 20
+_COMPRESSION: Final[Compression] = "lz4"
+_BYTES_MAX: Final = 1 << 62
+HIGHEST: Final = 0xFFFF
+"""The greatest place."""
+
+
+class Block(NamedTuple):
+    """Rows that are read at once."""
+
+    rows: pa.RecordBatch
+    lowest: int
+    """The first 16 bits of the hashes that place them are from here"""
+    highest: int
+    """to here."""
+    removed: bool = False
+    """Whether they are the keys of rows that are there no more."""
+
+
+def write_blocks(
+    store: Store, name: str, blocks: Iterable[Block], compression: Compression | None = None
+) -> list[ChunkRef]:
+    """Store ``blocks`` in an object called ``name``, and more if they are large."""
+    refs: list[ChunkRef] = []
+    data: list[Data] = []
+    start, current = 0, name
+    for rows, lowest, highest, removed in blocks:
+        buffers = BatchEncoder(_BYTES_MAX, compression).encode(rows).buffers
+        size = sum(map(len, buffers))
+        if start and start + size > OBJECT_BYTES:
+            store.create(current, data)
+            data, start, current = [], 0, f"{name}.{len(refs)}"
+        refs.append(
+            ChunkRef(current, size, checksum(buffers), len(rows), start, lowest, highest, removed)
+        )
+        data += buffers
+        start += size
+    if data:
+        store.create(current, data)
+    return refs
+
+
+class Delta:
+    """The rows that changed up to a capture, or all; stored once, by the first that needs it."""
+
+    def __init__(
+        self,
+        number: int,
+        schema: pa.Schema,
+        placed_by: Sequence[str],
+        rows: Sequence[Frozen],
+        count: int,
+        removed: Sequence[Sequence[Frozen]],
+    ) -> None:
+        """``schema`` begins with the columns of the key, which is all that ``removed`` has."""
+        self.count = count
+        self._name = f"{number:012}"
+        self._schema = schema
+        self._placed_by = placed_by
+        self._rows = rows
+        self._removed = removed
+        self._refs: list[ChunkRef] | None = None
+        self._writing = threading.Lock()
+
+    def store(self, store: Store, prefix: str) -> Sequence[ChunkRef]:
+        """The chunks, which are stored with ``prefix`` unless they are already."""
+        with self._writing:
+            if self._refs is None:
+                batches = [each for each in self._batches() if each[0].num_rows]
+                # What fits one block is read whole: order would not help, and packing takes longer.
+                small = sum(batch.nbytes for batch, _ in batches) <= BLOCK_BYTES
+                blocks = self._blocks(batches, small=small)
+                compression = None if small else _COMPRESSION
+                self._refs = write_blocks(store, f"{prefix}@{self._name}", blocks, compression)
+                self._rows = self._removed = ()
+            return self._refs
+
+    @property
+    def refs(self) -> Sequence[ChunkRef] | None:
+        """The chunks, once they are stored."""
+        return self._refs
+
+    def _blocks(
+        self, batches: Iterable[tuple[pa.RecordBatch, bool]], *, small: bool
+    ) -> Iterator[Block]:
+        for batch, removed in batches:
+            if small:
+                yield Block(self._typed(batch), 0, HIGHEST, removed)
+                continue
+            for rows, lowest, highest in _cut(batch, self._placed_by):
+                yield Block(self._typed(rows), lowest, highest, removed)
+
+    def _batches(self) -> Iterator[tuple[pa.RecordBatch, bool]]:
+        """What was removed, in front of what is there: a key may have come back."""
+        names = self._schema.names
+        for keys in self._removed:
+            columns = [frozen() for frozen in keys]
+            yield pa.RecordBatch.from_arrays(columns, names[: len(keys)]), True
+        columns = [frozen() for frozen in self._rows]
+        yield pa.RecordBatch.from_arrays(columns, names), False
+
+    def _typed(self, block: pa.RecordBatch) -> pa.RecordBatch:
+        """``block`` with the types of the state, where it has views of text."""
+        schema = pa.schema(list(self._schema)[: block.num_columns])
+        columns = [
+            column if column.type == kind else column.cast(kind)
+            for column, kind in zip(block.columns, schema.types, strict=True)
+        ]
+        schema = schema.with_metadata(self._schema.metadata)
+        return pa.RecordBatch.from_arrays(columns, schema=schema)
+
+
+def _cut(
+    batch: pa.RecordBatch, placed_by: Sequence[str]
+) -> Iterator[tuple[pa.RecordBatch, int, int]]:
+    """The rows in order of the first 16 bits of their hashes, cut, with the least and greatest."""
+    places = (hash_columns([batch[name] for name in placed_by]) >> np.uint64(48)).astype(np.uint16)
+    order = np.argsort(places, kind="stable")  # of 16 bits: a radix sort
+    batch, places = gather_rows(batch, order), places[order]
+    rows = max(1, batch.num_rows * BLOCK_BYTES // max(1, batch.nbytes))
+    for start in range(0, batch.num_rows, rows):
+        block = batch.slice(start, rows)
+        yield block, int(places[start]), int(places[start + len(block) - 1])
+
+
+def read_chunks(
+    store: Store,
+    chunks: Sequence[ChunkRef],
+    placed_by: Sequence[str],
+    vnodes: Sequence[int],
+    vnode_count: int,
+) -> Iterator[tuple[pa.RecordBatch, bool]]:
+    """The rows of these vnodes, in order, and whether they are the keys of removed ones.
+
+    Raises :class:`~laminar.errors.CorruptObjectError` when a chunk is not what was written.
+    """
+    wanted = np.zeros(vnode_count, np.bool_)
+    wanted[list(vnodes)] = True
+    needed = [chunk for chunk in chunks if wanted[_span(chunk, vnode_count)].any()]
+    for run in _runs(needed):
+        data = store.read(run[0].name, run[0].start, sum(chunk.bytes for chunk in run))
+        for chunk in run:
+            batch = _decoded(chunk, data.slice(chunk.start - run[0].start, chunk.bytes))
+            if not wanted[_span(chunk, vnode_count)].all():
+                hashes = hash_columns([batch[name] for name in placed_by])
+                here = np.flatnonzero(wanted[vnodes_of(hashes, vnode_count)])
+                batch = gather_rows(batch, here)
+            yield batch, chunk.removed
+
+
+def _span(chunk: ChunkRef, vnode_count: int) -> slice:
+    """The vnodes that ``chunk`` may have rows of."""
+    ends = np.array([chunk.lowest << 48, (chunk.highest + 1 << 48) - 1], np.uint64)
+    first, last = vnodes_of(ends, vnode_count).tolist()
+    return slice(first, last + 1)
+
+
+def _runs(chunks: Sequence[ChunkRef]) -> Iterator[list[ChunkRef]]:
+    """Chunks that lie one behind the other, to be read at once."""
+    run: list[ChunkRef] = []
+    for chunk in chunks:
+        if run:
+            last = run[-1]
+            follows = (chunk.name, chunk.start) == (last.name, last.start + last.bytes)
+            if not follows or last.start + last.bytes - run[0].start >= READ_BYTES:
+                yield run
+                run = []
+        run.append(chunk)
+    if run:
+        yield run
+
+
+def _decoded(chunk: ChunkRef, data: pa.Buffer) -> pa.RecordBatch:
+    where = f"{chunk.name} (from byte {chunk.start:,} on)"
+    verify(where, data, chunk.checksum)
+    try:
+        return BatchDecoder(_BYTES_MAX).decode(data, True)
+    except ProtocolError as error:
+        raise CorruptObjectError(f"{where} holds no rows of state: {error.detail}") from error

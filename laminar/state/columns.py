@@ -1,0 +1,291 @@
+"""Columns of keyed state: a value for each slot, changed in place.
+
+A column is one array with a cell of fixed width for each slot. Values of fixed width are in the
+cells themselves. Text and bytes are there as Arrow's views: whole when they are short, and by where
+they are otherwise. Of any other value the cell is a position in a :class:`~.state_heap.Heap`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import partial
+from typing import Any, Final, Protocol, TypeAlias
+
+import numpy as np
+import numpy.typing as npt
+import pyarrow as pa
+import pyarrow.types as pat
+
+from laminar.partition.equality import equal_values
+from laminar.partition.gather import (
+    bitmap_of,
+    buffer_of,
+    compact,
+    gather,
+    null_row,
+    valid_rows,
+)
+from laminar.state.heap import SLACK_BYTES, Heap
+from laminar.state.index import Slots
+
+Flags: TypeAlias = npt.NDArray[np.bool_]
+_BLOCKS_MAX: Final = 1024
+_SHORT_BYTES_MAX: Final = 12  # a view has the whole value, where others have the block and place
+
+Frozen: TypeAlias = Callable[[], "pa.Array[Any]"]
+"""Makes an array that is settled already, whenever it is called, and in any thread."""
+
+
+class Column(Protocol):
+    """The values of one column by slot."""
+
+    def resize(self, capacity: int) -> None:
+        """Have cells for so many slots."""
+
+    def set(self, slots: Slots, values: pa.Array[Any]) -> None:
+        """Put ``values`` into ``slots``; of those that come twice, the last counts."""
+
+    def get(self, slots: Slots) -> pa.Array[Any]:
+        """The values in ``slots``; null for -1."""
+
+    def first(self, count: int) -> pa.Array[Any]:
+        """The values of the first ``count`` slots, free ones included; until the next change."""
+
+    def frozen(self, slots: Slots) -> Frozen:
+        """What :meth:`get` returns now."""
+
+    def same(self, slots: Slots, values: pa.Array[Any]) -> Flags:
+        """Which of ``slots`` hold a value equal to that at the same place."""
+
+    def is_loose(self, used: int) -> bool:
+        """Whether it holds much more than the values of so many slots."""
+
+    def compact(self, slots: Slots) -> None:
+        """Hold nothing but the values of ``slots``."""
+
+
+def column_of(kind: pa.DataType) -> Column:
+    """An empty column for values of ``kind``."""
+    dtype = _cell_type(kind)
+    if dtype is not None:
+        return FixedColumn(kind, dtype)
+    view = _view_type(kind)
+    return HeapColumn(kind) if view is None else TextColumn(kind, view)
+
+
+def _view_type(kind: Any) -> pa.DataType | None:
+    if pat.is_string(kind) or pat.is_large_string(kind) or pat.is_string_view(kind):
+        return pa.string_view()
+    if pat.is_binary(kind) or pat.is_large_binary(kind) or pat.is_binary_view(kind):
+        return pa.binary_view()
+    return None
+
+
+def _cell_type(kind: Any) -> np.dtype[Any] | None:
+    """How a value of ``kind`` lies in memory; ``None`` unless it has a fixed width."""
+    if pat.is_boolean(kind):
+        return np.dtype(np.uint8)
+    if pat.is_floating(kind):
+        return np.dtype(f"f{kind.bit_width // 8}")
+    if pat.is_primitive(kind) or pat.is_decimal(kind) or pat.is_fixed_size_binary(kind):
+        width = kind.bit_width // 8
+        return np.dtype(f"u{width}" if width in (1, 2, 4, 8) else f"V{width}") if width else None
+    return None
+
+
+class FixedColumn:
+    """A :class:`Column` of values of fixed width."""
+
+    def __init__(self, kind: pa.DataType, dtype: np.dtype[Any]) -> None:
+        self._kind = kind
+        self._boolean = pat.is_boolean(kind)
+        self._cells = np.zeros(0, dtype)
+        self._valid: Flags | None = None  # until there is a null
+
+    def resize(self, capacity: int) -> None:
+        """See :class:`Column`."""
+        self._cells = resized(self._cells, capacity)
+        if self._valid is not None:
+            self._valid = resized(self._valid, capacity)
+
+    def set(self, slots: Slots, values: pa.Array[Any]) -> None:
+        """See :class:`Column`."""
+        self._cells[slots] = self._raw(values)
+        if values.null_count:
+            if self._valid is None:
+                self._valid = np.ones(len(self._cells), np.bool_)
+            self._valid[slots] = valid_rows(values)
+        elif self._valid is not None:
+            self._valid[slots] = True
+
+    def get(self, slots: Slots) -> pa.Array[Any]:
+        """See :class:`Column`."""
+        if not len(self._cells):
+            return gather(null_row(self._kind), np.zeros(len(slots), np.int64))
+        there = slots >= 0
+        if self._valid is not None:
+            there &= self._valid.take(slots)
+        return self._array(self._cells.take(slots), there)
+
+    def first(self, count: int) -> pa.Array[Any]:
+        """See :class:`Column`."""
+        valid = np.ones(count, np.bool_) if self._valid is None else self._valid[:count]
+        return self._array(self._cells[:count], valid)
+
+    def frozen(self, slots: Slots) -> Frozen:
+        """See :class:`Column`."""
+        values = self.get(slots)
+        return lambda: values
+
+    def same(self, slots: Slots, values: pa.Array[Any]) -> Flags:
+        """See :class:`Column`."""
+        cells, others = self._cells.take(slots), self._raw(values)
+        same: Flags = cells == others
+        if cells.dtype.kind == "f":
+            same |= np.isnan(cells) & np.isnan(others)
+        if self._valid is not None or values.null_count:
+            valid = True if self._valid is None else self._valid.take(slots)
+            others_valid = valid_rows(values)
+            same = np.where(others_valid & valid, same, others_valid == valid)
+        return same
+
+    def is_loose(self, used: int) -> bool:
+        """See :class:`Column`."""
+        return False
+
+    def compact(self, slots: Slots) -> None:
+        """See :class:`Column`."""
+
+    def _raw(self, values: Any) -> npt.NDArray[Any]:
+        if self._boolean:
+            values = values.cast(pa.uint8())
+        data, dtype = values.buffers()[1], self._cells.dtype
+        if data is None:  # Arrow may leave the buffer out when there is nothing in it
+            return np.zeros(len(values), dtype)
+        raw: npt.NDArray[Any] = np.frombuffer(
+            data, dtype, len(values), values.offset * dtype.itemsize
+        )
+        return raw
+
+    def _array(self, cells: npt.NDArray[Any], valid: Flags) -> pa.Array[Any]:
+        data = bitmap_of(cells != 0) if self._boolean else buffer_of(cells)
+        validity = None if valid.all() else bitmap_of(valid)
+        array: pa.Array[Any] = pa.Array.from_buffers(self._kind, len(cells), [validity, data])
+        return array
+
+
+class TextColumn(FixedColumn):
+    """A :class:`Column` of text or bytes of any length; the long ones are in blocks."""
+
+    def __init__(self, kind: pa.DataType, view: pa.DataType) -> None:
+        super().__init__(view, np.dtype("V16"))
+        self._told = kind
+        self._blocks: list[pa.Buffer] = []
+        self._long = 0  # values that were put into the blocks
+
+    def set(self, slots: Slots, values: pa.Array[Any]) -> None:
+        """See :class:`Column`."""
+        views: Any = compact(values.cast(self._kind))
+        valid = valid_rows(views)
+        words = self._raw(views).view(np.int32).reshape(-1, 4).copy()
+        words[~valid] = 0
+        long = words[:, 0] > _SHORT_BYTES_MAX
+        count = int(np.count_nonzero(long))
+        if count:
+            words[long, 2] += len(self._blocks)
+            self._blocks += views.buffers()[2:]
+            self._long += count
+        validity = bitmap_of(valid) if views.null_count else None
+        bare = pa.Array.from_buffers(self._kind, len(views), [validity, buffer_of(words)])
+        super().set(slots, bare)
+
+    def get(self, slots: Slots) -> pa.Array[Any]:
+        """See :class:`Column`."""
+        views: Any = super().get(slots)
+        return compact(views) if self._told == self._kind else views.cast(self._told)
+
+    def first(self, count: int) -> pa.Array[Any]:
+        """See :class:`Column`."""
+        return super().first(count).cast(self._told)
+
+    def frozen(self, slots: Slots) -> Frozen:
+        """See :class:`Column`; these are views, of which there can be more than of text."""
+        values = super().get(slots)
+        return lambda: values
+
+    def same(self, slots: Slots, values: pa.Array[Any]) -> Flags:
+        """See :class:`Column`."""
+        return equal_values(super().get(slots), values.cast(self._kind))
+
+    def is_loose(self, used: int) -> bool:
+        """See :class:`Column`."""
+        if len(self._blocks) > _BLOCKS_MAX:
+            return True
+        return self._long > 2 * used and sum(map(len, self._blocks)) > SLACK_BYTES
+
+    def compact(self, slots: Slots) -> None:
+        """See :class:`Column`."""
+        large = pa.large_string() if pat.is_string_view(self._kind) else pa.large_binary()
+        kept = super().get(slots).cast(large)
+        self._cells[:] = np.zeros(1, self._cells.dtype)  # free slots refer to nothing
+        self._blocks, self._long = [], 0
+        self.set(slots, kept)
+
+    def _array(self, cells: npt.NDArray[Any], valid: Flags) -> pa.Array[Any]:
+        validity = None if valid.all() else bitmap_of(valid)
+        buffers = [validity, buffer_of(cells), *self._blocks]
+        array: pa.Array[Any] = pa.Array.from_buffers(self._kind, len(cells), buffers)
+        return array
+
+
+class HeapColumn:
+    """A :class:`Column` of any other values."""
+
+    def __init__(self, kind: pa.DataType) -> None:
+        self._heap = Heap(kind)
+        self._cells = np.zeros(0, np.int64)
+
+    def resize(self, capacity: int) -> None:
+        """See :class:`Column`."""
+        self._cells = resized(self._cells, capacity)
+
+    def set(self, slots: Slots, values: pa.Array[Any]) -> None:
+        """See :class:`Column`."""
+        self._cells[slots] = self._heap.append(values)
+
+    def get(self, slots: Slots) -> pa.Array[Any]:
+        """See :class:`Column`."""
+        return self.frozen(slots)()
+
+    def first(self, count: int) -> pa.Array[Any]:
+        """See :class:`Column`."""
+        return self.get(np.arange(count))
+
+    def frozen(self, slots: Slots) -> Frozen:
+        """See :class:`Column`."""
+        if not len(self._cells):
+            return partial(self._heap.snapshot().gather, np.zeros(len(slots), np.int64))
+        places = np.where(slots >= 0, self._cells.take(slots), 0)
+        return partial(self._heap.snapshot().gather, places)
+
+    def same(self, slots: Slots, values: pa.Array[Any]) -> Flags:
+        """See :class:`Column`."""
+        return equal_values(self.get(slots), values)
+
+    def is_loose(self, used: int) -> bool:
+        """See :class:`Column`."""
+        return self._heap.is_loose(used)
+
+    def compact(self, slots: Slots) -> None:
+        """See :class:`Column`."""
+        kept = self._heap.compact(self._cells[slots])
+        self._cells[:] = 0  # free slots refer to nothing
+        self._cells[slots] = kept
+
+
+def resized(array: npt.NDArray[Any], capacity: int) -> npt.NDArray[Any]:
+    """``array`` with zeros behind it, or cut."""
+    larger = np.zeros(capacity, array.dtype)
+    kept = min(capacity, len(array))
+    larger[:kept] = array[:kept]
+    return larger

@@ -1,0 +1,339 @@
+"""Keyed state: rows by key that change in place, and of which a checkpoint stores what changed.
+
+Invariant: after :meth:`KeyedState.restore` the state is what it was when the checkpoint's barrier
+came, for the vnodes asked for and no others.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Sequence
+from dataclasses import dataclass
+from itertools import chain
+from typing import Any, Final, NamedTuple
+
+import numpy as np
+import pyarrow as pa
+import pyarrow.compute as pc
+import pyarrow.types as pat
+
+from laminar.errors import ConfigError, SchemaError
+from laminar.partition.gather import decoded, gather
+from laminar.partition.hashing import check_key_type, hash_columns, vnodes_of
+from laminar.partition.partitioner import column_index, key_names
+from laminar.shuffle.arrow.codec import ArrowData, any_type, single_batch
+from laminar.shuffle.arrow.ipc_limits import check_carried
+from laminar.state.chunks import Delta, read_chunks
+from laminar.state.index import Hashes, HashIndex, Same, Slots
+from laminar.state.slots import SlotTable
+from laminar.state.snapshot import ChunkRef, StateParts
+from laminar.storage.store import Store
+
+DELTAS_MAX: Final = 64
+"""After so many captures, at the latest, one has all rows, so that few chunks are to be read."""
+
+CAPTURES_KEPT: Final = 4
+"""To so many captures the state can go back without reading them."""
+
+_METADATA: Final = b"laminar.state"
+
+
+@dataclass(frozen=True, slots=True)
+class CapturedState:
+    """The rows as they were at a capture."""
+
+    deltas: Sequence[Delta]
+
+    def write(self, store: Store, prefix: str, /) -> Sequence[ChunkRef]:
+        """Store with ``prefix`` what is not stored yet; returns all chunks, in order.
+
+        Later ones override earlier ones. May be called in any thread, and again after an error.
+        """
+        return [*chain.from_iterable(delta.store(store, prefix) for delta in self.deltas)]
+
+    @property
+    def refs(self) -> Sequence[ChunkRef] | None:
+        """The chunks, once all are stored."""
+        refs = [delta.refs for delta in self.deltas]
+        return None if None in refs else [*chain.from_iterable(filter(None, refs))]
+
+
+class _Found(NamedTuple):
+    """What was looked up last: often the same keys are put next."""
+
+    keys: Sequence[pa.Array[Any]]
+    hashes: Hashes
+    slots: Slots
+
+
+class KeyedState:
+    """Rows by the columns ``by``; for one thread at a time.
+
+    ``placed_by`` are those of them that place a row on a node: the columns of the exchange that
+    the rows come from; by default all. Keys are equal as values are in the hash contract: null is a
+    key, NaN is one, and −0.0 is 0.0.
+
+    The columns are those of the first rows, or of :meth:`expect`, with the values themselves where
+    these have dictionaries or run ends. Rows that do not fit raise
+    :class:`~laminar.errors.SchemaError`, or :class:`~laminar.errors.UnsupportedKeyError` when it is
+    about the key, and nothing is changed.
+    """
+
+    def __init__(self, by: Sequence[str], *, placed_by: Sequence[str] | None = None) -> None:
+        self.by = key_names(by)
+        self.placed_by = self.by if placed_by is None else key_names(placed_by)
+        if not set(self.placed_by) <= set(self.by):
+            raise ConfigError(
+                f"rows cannot be placed by {', '.join(self.placed_by)}: the key is only "
+                f"{', '.join(self.by)}"
+            )
+        self.schema = pa.schema([])
+        """The columns: first those of the key. Empty as long as they are not known."""
+        self._index = HashIndex()
+        self._table = SlotTable([], 0)
+        self._captured: list[CapturedState] = []
+        self._captures = 0
+        self._found: _Found | None = None
+
+    def __len__(self) -> int:
+        return len(self._table)
+
+    def expect(self, schema: pa.Schema) -> None:
+        """Have these columns, in any order; an error when the state has others already."""
+        schema = pa.schema([field.with_type(kept_type(field.type)) for field in schema])
+        if not len(self.schema):
+            keys = [schema.field(column_index(schema, name)) for name in self.by]
+            for key in keys:
+                check_key_type(key.type, key.name)
+            ordered = pa.schema([*keys, *(field for field in schema if field.name not in self.by)])
+            check_carried(ordered)
+            for field in ordered:
+                if any_type(field.type, _is_encoded):
+                    raise SchemaError(
+                        f"column {field.name!r} ({field.type}) has dictionaries or run ends "
+                        "within, which belong to a batch, not to state: cast it"
+                    )
+            if len(set(ordered.names)) < len(ordered):
+                raise SchemaError(f"two columns have one name: {', '.join(schema.names)}")
+            self.schema = ordered
+            self._table = SlotTable([field.type for field in ordered], len(keys))
+        elif sorted(schema.names) != sorted(self.schema.names):
+            raise SchemaError(
+                f"the state has the columns {', '.join(self.schema.names)}, not "
+                f"{', '.join(schema.names)}"
+            )
+        else:
+            self._check_types(schema)
+
+    def get(self, keys: ArrowData) -> pa.Table:
+        """A row for each key, in the order of ``keys``, whose other columns do not matter.
+
+        The values are null where there is no such row.
+        """
+        arrays = self._columns(single_batch(keys), len(self.by))
+        if not len(self.schema):
+            return pa.table(arrays, names=list(self.by))
+        _, slots = self._find(arrays)
+        values = [column.get(slots) for column in self._table.values]
+        fields = [field.with_nullable(True) for field in self.schema]
+        return pa.table([*arrays, *values], schema=pa.schema(fields))
+
+    def put(self, rows: ArrowData) -> None:
+        """Add ``rows``, replacing those with the same keys; of equal keys in it the last counts."""
+        batch = single_batch(rows)
+        self.expect(batch.schema)
+        columns = self._columns(batch, len(self.schema))
+        keys, values = columns[: len(self.by)], columns[len(self.by) :]
+        hashes, slots = self._find(keys)
+        absent = np.flatnonzero(slots < 0)
+        if len(absent):
+            slots = slots.copy()
+            slots[absent] = self._add(hashes[absent], [_picked(key, absent) for key in keys])
+        self._table.set(slots, values)
+
+    def delete(self, keys: ArrowData) -> None:
+        """Remove the rows with these keys, where there are any."""
+        _, slots = self._find(self._columns(single_batch(keys), len(self.by)))
+        self._remove(np.unique(slots[slots >= 0]))
+
+    def rows(self) -> pa.Table:
+        """All rows, in no particular order."""
+        return self._rows(self._table.slots())
+
+    def scan(self, predicate: pc.Expression) -> pa.Table:
+        """The rows for which ``predicate`` is true, such as ``pc.field("window") < end``."""
+        if not len(self):
+            return self.rows()
+        return self._rows(self._table.select(self.schema.names, predicate))
+
+    def capture(self) -> CapturedState:
+        """The rows as they are now, for a checkpoint.
+
+        It takes hold of what has changed since the last time, and of everything now and then.
+        """
+        if not len(self.schema):
+            return CapturedState(())
+        changed, removed = self._table.begin()
+        before = self._captured[-1].deltas if self._captured else ()
+        count = len(changed) + sum(len(slots) for slots, *_ in removed)
+        rows = count + sum(delta.count for delta in before)
+        if before and (len(before) >= DELTAS_MAX or rows > 2 * len(self)):
+            before, removed, changed = (), [], self._table.slots()
+            count = len(changed)
+        if count:
+            self._captures += 1
+            columns = [column.frozen(changed) for column in self._table]
+            schema = self.schema.with_metadata({_METADATA: self._identity})
+            gone = [keys for *_, keys in removed]
+            delta = Delta(self._captures, schema, self.placed_by, columns, count, gone)
+            before = (*before, delta)
+        self._captured.append(CapturedState(before))
+        self._forget()
+        return self._captured[-1]
+
+    def restore(self, parts: StateParts, store: Store) -> None:
+        """Be what a checkpoint holds: of each list of chunks, the rows of its vnodes.
+
+        What the state had is gone, but chunks that it wrote itself are not read where it can go
+        back to that time. After an error it is empty. Raises
+        :class:`~laminar.errors.CorruptObjectError` for chunks that are not what was written, and
+        :class:`~laminar.errors.SchemaError` for those of another state.
+        """
+        try:
+            others = [part for part in parts if not self._go_back(*part)]
+            if len(others) == len(parts):
+                self._clear()
+            if others:
+                self._captured = []
+                self._table.undos = []
+            for chunks, vnodes, vnode_count in others:
+                rows = sum(chunk.rows for chunk in chunks if not chunk.removed)
+                self._index.reserve(rows * len(vnodes) // vnode_count, self._table.live)
+                for batch, removed in read_chunks(
+                    store, chunks, self.placed_by, vnodes, vnode_count
+                ):
+                    self._check_identity(batch.schema)
+                    (self.delete if removed else self.put)(batch.replace_schema_metadata(None))
+        except BaseException:
+            self._clear()
+            raise
+
+    def _columns(self, batch: pa.RecordBatch, count: int) -> list[pa.Array[Any]]:
+        """The first ``count`` columns of the state in ``batch``, checked."""
+        names = self.schema.names[:count] or self.by
+        indices = [column_index(batch.schema, name) for name in names]
+        columns = [kept_values(batch.column(index)) for index in indices]
+        self._check_types(pa.schema(list(zip(names, (each.type for each in columns), strict=True))))
+        return columns
+
+    def _check_types(self, schema: pa.Schema) -> None:
+        for field in schema if len(self.schema) else ():
+            kind = self.schema.field(field.name).type
+            if field.type != kind:
+                raise SchemaError(
+                    f"column {field.name!r} is {kind} in the state, and {field.type} here: cast it"
+                )
+
+    @property
+    def _identity(self) -> bytes:
+        return json.dumps([self.by, self.placed_by]).encode()
+
+    def _check_identity(self, schema: pa.Schema) -> None:
+        found = (schema.metadata or {}).get(_METADATA)
+        if found != self._identity:
+            raise SchemaError(
+                f"the checkpoint has state by {(found or b'').decode()}, where this is by "
+                f"{self._identity.decode()} (the key, and what places it): give the operator "
+                "another name, or its old key"
+            )
+
+    def _find(self, keys: Sequence[pa.Array[Any]]) -> tuple[Hashes, Slots]:
+        """The hashes and slots of these keys; a slot is -1 where there is none."""
+        found = self._found
+        if found is None or not all(map(pa.Array.equals, keys, found.keys)):
+            hashes = hash_columns(keys)
+            found = self._found = _Found(keys, hashes, self._index.find(hashes, self._same(keys)))
+        return found.hashes, found.slots
+
+    def _same(self, keys: Sequence[pa.Array[Any]]) -> Same:
+        def same(rows: Slots, slots: Slots) -> Any:
+            equal = np.ones(len(rows), np.bool_)
+            for column, array in zip(self._table.keys, keys, strict=False):
+                equal &= column.same(slots, _picked(array, rows))
+            return equal
+
+        return same
+
+    def _add(self, hashes: Hashes, keys: Sequence[pa.Array[Any]]) -> Slots:
+        """Slots for keys that are not there; where one comes twice, it has one slot."""
+        self._found = None
+        self._index.reserve(len(hashes), self._table.live)
+        slots = self._table.add(hashes, keys)
+        settled = self._index.insert(hashes, slots, self._same(keys))
+        twins = slots[settled != slots]
+        if len(twins):
+            self._table.remove(twins)
+        return settled
+
+    def _remove(self, slots: Slots) -> None:
+        """Remove the rows in these distinct slots."""
+        self._found = None
+        self._index.remove(self._table.hashes(slots), slots)
+        self._table.remove(slots)
+
+    def _rows(self, slots: Slots) -> pa.Table:
+        return pa.table([column.get(slots) for column in self._table], schema=self.schema)
+
+    def _forget(self) -> None:
+        """Give up going back to old captures, and to any where that takes as much as the rows."""
+        undos = self._table.undos
+        while len(undos) > 1 and (
+            len(undos) > CAPTURES_KEPT or sum(undo.rows for undo in undos) > len(self)
+        ):
+            del undos[0], self._captured[0]
+
+    def _clear(self) -> None:
+        self._found = None
+        self._index = HashIndex()
+        self._table = SlotTable([field.type for field in self.schema], len(self.by))
+        self._captured = []
+
+    def _go_back(self, chunks: Sequence[ChunkRef], vnodes: Sequence[int], vnode_count: int) -> bool:
+        """Be as at the capture that has these chunks, if it is kept, with only these vnodes."""
+        refs = [captured.refs for captured in self._captured]
+        if list(chunks) not in refs:
+            return False
+        captures = len(refs) - refs.index(list(chunks))
+        self._found = None
+        self._table.go_back(captures)
+        del self._captured[len(refs) - captures + 1 :]
+        self._index.rebuild(*self._table.live())
+        wanted = np.zeros(vnode_count, np.bool_)
+        wanted[list(vnodes)] = True
+        hashes, slots = self._table.live()
+        if self.placed_by != self.by:
+            names = self.schema.names
+            placed = [[*self._table][names.index(name)].get(slots) for name in self.placed_by]
+            hashes = hash_columns(placed)
+        self._remove(slots[~wanted[vnodes_of(hashes, vnode_count)]])
+        return True
+
+
+def kept_type(kind: Any) -> pa.DataType:
+    """The type that a column of ``kind`` has in state: that of its values."""
+    value_type: pa.DataType = kind.value_type if _is_encoded(kind) else kind
+    return value_type
+
+
+def kept_values(column: pa.Array[Any]) -> pa.Array[Any]:
+    """``column`` with its :func:`kept_type`."""
+    return decoded(column) if _is_encoded(column.type) else column
+
+
+def _is_encoded(kind: pa.DataType) -> bool:
+    return pat.is_dictionary(kind) or pat.is_run_end_encoded(kind)
+
+
+def _picked(array: pa.Array[Any], rows: Slots) -> pa.Array[Any]:
+    """The values at ``rows``, which are in order, or all."""
+    return array if len(rows) == len(array) else gather(array, rows)

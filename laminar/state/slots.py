@@ -1,0 +1,211 @@
+"""Slots of keyed state: rows that change in place, and can go back to how they were captured.
+
+What a slot held is kept when it is changed for the first time after a capture. So a capture costs
+what has changed since the one before, and going back to one costs what has changed since then.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass, field
+from itertools import chain
+from typing import Any, Final
+
+import numpy as np
+import numpy.typing as npt
+import pyarrow as pa
+import pyarrow.compute as pc
+
+from laminar.state.columns import Column, Flags, Frozen, column_of, resized
+from laminar.state.index import Hashes, Slots
+
+_UNCHANGED: Final = 0
+_CHANGED: Final = 1
+_NEW: Final = 2  # its key came after the last capture
+_CAPACITY_MIN: Final = 1024
+
+Removed = tuple[Slots, Hashes, Sequence[Frozen]]
+Changed = tuple[Slots, Sequence[Frozen]]
+
+
+@dataclass(slots=True)
+class Undo:
+    """What takes back the changes between one capture and the next."""
+
+    new: Slots = field(default_factory=lambda: np.zeros(0, np.int64))
+    removed: list[Removed] = field(default_factory=list)
+    """Slots, and the hashes and keys that they had."""
+    changed: list[Changed] = field(default_factory=list)
+    """Slots, and the values that they had; each slot once, or several times the same."""
+
+    @property
+    def rows(self) -> int:
+        """How many rows it keeps."""
+        return sum(len(slots) for slots, *_ in (*self.removed, *self.changed))
+
+
+class SlotTable:
+    """Rows of ``keys`` columns that make up the key, and others, by slot."""
+
+    def __init__(self, kinds: Sequence[pa.DataType], keys: int) -> None:
+        columns = [column_of(kind) for kind in kinds]
+        self.keys, self.values = columns[:keys], columns[keys:]
+        self.undos: list[Undo] = []
+        """One for each capture since which it can tell what has changed."""
+        self._live: Flags = np.zeros(0, np.bool_)
+        self._hashes: Hashes = np.zeros(0, np.uint64)
+        self._marks: npt.NDArray[np.uint8] = np.zeros(0, np.uint8)
+        self._count = 0  # of slots that were ever used
+        self._free: list[Slots] = []
+        self._free_count = 0
+
+    def __len__(self) -> int:
+        return self._count - self._free_count
+
+    def __iter__(self) -> Iterator[Column]:
+        return chain(self.keys, self.values)
+
+    def hashes(self, slots: Slots) -> Hashes:
+        """The hashes of the keys in ``slots``."""
+        return self._hashes.take(slots)
+
+    def slots(self) -> Slots:
+        """The slots of all rows."""
+        return np.flatnonzero(self._live[: self._count])
+
+    def live(self) -> tuple[Hashes, Slots]:
+        """The hashes and slots of all rows."""
+        slots = self.slots()
+        return self._hashes.take(slots), slots
+
+    def select(self, names: Sequence[str], predicate: pc.Expression) -> Slots:
+        """The slots of rows for which ``predicate`` is true; ``names`` are those of the columns.
+
+        It looks at whole columns, and only at those that it names.
+        """
+        # Half of what importing all of this takes; only some operators need it.
+        from pyarrow.acero import Declaration, ProjectNodeOptions, TableSourceNodeOptions
+
+        text, named = str(predicate), [*zip(names, self, strict=True)]
+        if "FieldPath(" not in text:  # that names a column by its place
+            named = [(name, column) for name, column in named if name in text] or named[:1]
+        columns = [column.first(self._count) for _, column in named]
+        table = pa.table(columns, names=[name for name, _ in named])
+        steps = [
+            Declaration("table_source", TableSourceNodeOptions(table)),
+            Declaration("project", ProjectNodeOptions([predicate], ["true"])),
+        ]
+        true: Any = Declaration.from_sequence(steps).to_table(use_threads=False)["true"]
+        flags = true.combine_chunks().fill_null(False).to_numpy(zero_copy_only=False)
+        return np.flatnonzero(flags & self._live[: self._count])
+
+    def add(self, hashes: Hashes, keys: Sequence[pa.Array[Any]]) -> Slots:
+        """Slots with these keys, and any values."""
+        slots = self._take(len(hashes))
+        self._live[slots] = True
+        self._hashes[slots] = hashes
+        for column, array in zip(self.keys, keys, strict=True):
+            column.set(slots, array)
+        if self.undos:
+            self._marks[slots] = _NEW
+        return slots
+
+    def set(self, slots: Slots, values: Sequence[pa.Array[Any]]) -> None:
+        """Change the values of rows; of a slot that comes twice, the last ones count."""
+        self._keep(slots)
+        for column, array in zip(self.values, values, strict=True):
+            column.set(slots, array)
+        self._compact()
+
+    def remove(self, slots: Slots) -> None:
+        """Free these slots; each comes once."""
+        self._keep(slots)
+        if self.undos:
+            known = slots[self._marks.take(slots) == _CHANGED]
+            keys = [column.frozen(known) for column in self.keys]
+            self.undos[-1].removed.append((known, self._hashes.take(known), keys))
+        self._live[slots] = False
+        self._free.append(slots)
+        self._free_count += len(slots)
+        self._compact()
+
+    def begin(self) -> tuple[Slots, list[Removed]]:
+        """Begin to keep what changes; returns what has changed since the last call.
+
+        That is the slots of changed rows, and what was removed; some of these keys may have been
+        there in between only, or are there again.
+        """
+        if not self.undos:
+            self.undos = [Undo()]
+            self._marks[:] = _UNCHANGED
+            return self.slots(), []
+        touched = np.flatnonzero(self._marks[: self._count] != _UNCHANGED)  # of flags: fast
+        undo = self.undos[-1]
+        undo.new = touched[self._marks.take(touched) == _NEW]
+        self._marks[touched] = _UNCHANGED
+        self.undos.append(Undo())
+        return touched[self._live.take(touched)], undo.removed
+
+    def go_back(self, captures: int) -> None:
+        """Be as at the ``captures``-last call of :meth:`begin`, and keep what changes since."""
+        self.undos[-1].new = np.flatnonzero(self._marks[: self._count] == _NEW)
+        for _ in range(captures):
+            undo = self.undos.pop()
+            self._live[undo.new] = False
+            for slots, hashes, keys in reversed(undo.removed):
+                self._live[slots] = True
+                self._hashes[slots] = hashes
+                for column, frozen in zip(self.keys, keys, strict=True):
+                    column.set(slots, frozen())
+            for slots, values in undo.changed:
+                for column, frozen in zip(self.values, values, strict=True):
+                    column.set(slots, frozen())
+        self.undos.append(Undo())
+        self._marks[: self._count] = _UNCHANGED
+        self._free = [np.flatnonzero(~self._live[: self._count])]
+        self._free_count = len(self._free[0])
+        self._compact()
+
+    def _keep(self, slots: Slots) -> None:
+        """Keep the values in ``slots``, where they are about to change for the first time."""
+        if not self.undos:
+            return
+        unchanged = slots[self._marks.take(slots) == _UNCHANGED]
+        if len(unchanged):
+            self._marks[unchanged] = _CHANGED
+            values = [column.frozen(unchanged) for column in self.values]
+            self.undos[-1].changed.append((unchanged, values))
+
+    def _take(self, count: int) -> Slots:
+        """Slots to use, freed ones first."""
+        taken = [np.zeros(0, np.int64)]
+        while count and self._free:
+            slots = self._free.pop()
+            taken.append(slots[:count])
+            if len(slots) > count:
+                self._free.append(slots[count:])
+            count -= len(taken[-1])
+            self._free_count -= len(taken[-1])
+        if count:
+            self._reserve(count)
+            taken.append(np.arange(self._count, self._count + count))
+            self._count += count
+        return np.concatenate(taken)
+
+    def _reserve(self, more: int) -> None:
+        """Have room for so many more slots."""
+        if self._count + more <= len(self._live):
+            return
+        capacity = max(_CAPACITY_MIN, 2 * len(self._live), self._count + more)
+        self._live = resized(self._live, capacity)
+        self._hashes = resized(self._hashes, capacity)
+        self._marks = resized(self._marks, capacity)
+        for column in self:
+            column.resize(capacity)
+
+    def _compact(self) -> None:
+        loose = [column for column in self if column.is_loose(len(self))]
+        if loose:
+            slots = self.slots()
+            for column in loose:
+                column.compact(slots)

@@ -1,0 +1,1 @@
+"""Object storage services: S3, Google Cloud Storage and Azure."""

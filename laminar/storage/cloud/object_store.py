@@ -1,0 +1,109 @@
+"""An object store in a bucket: S3 and what speaks like it, Google Cloud Storage, Azure.
+
+Objects are put on the condition that their name is free, which the service checks. ``obstore``
+makes the requests, and repeats those that were throttled or got no answer.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
+from typing import Any
+
+import pyarrow as pa
+
+from laminar.errors import ConfigError, CorruptObjectError, NotFoundError, StoreError
+from laminar.storage.cloud.aws_settings import aws_settings
+from laminar.storage.cloud.bucket import without_password
+from laminar.storage.store import Data, check_name, check_same, parts_of
+
+
+class ObjectStore:
+    """Objects in a bucket; it needs the extra ``objects``.
+
+    ``bucket`` is a URL such as ``s3://bucket/folder``, with region and credentials from the
+    environment or the profile, or a store of ``obstore``. The service must support
+    conditional writes. Raises :class:`~laminar.errors.ConfigError` when there is no such store.
+    """
+
+    def __init__(self, bucket: str | Any) -> None:
+        try:
+            import obstore
+            from obstore.exceptions import AlreadyExistsError, BaseError
+            from obstore.store import from_url
+        except ImportError as error:
+            raise ConfigError(
+                f"{bucket} takes a package that is not installed: "
+                "pip install 'laminar-fabric[objects]'"
+            ) from error
+        self._api: Any = obstore
+        self._exists: type[Exception] = AlreadyExistsError
+        self._failed: tuple[type[Exception], ...] = (BaseError, OSError)
+        self._shown = without_password(str(bucket)).rstrip("/")
+        if isinstance(bucket, str):
+            settings: Any = aws_settings(bucket)
+            client: Any = {"allow_http": True} if settings.pop("aws_allow_http", None) else None
+            try:
+                bucket = from_url(bucket, config=settings or None, client_options=client)
+            except BaseError as error:
+                raise ConfigError(f"{self._shown} is no store: {_first_line(error)}") from error
+        self._bucket: Any = bucket
+
+    def __str__(self) -> str:
+        return self._shown
+
+    def create(self, name: str, data: Data | Sequence[Data]) -> None:
+        """See :meth:`laminar.storage.store.Store.create`."""
+        parts = [memoryview(part).cast("B") for part in parts_of(data)]
+        with self._failing_as("write", check_name(name)):
+            try:
+                # An upload in several parts cannot be conditional.
+                self._api.put(self._bucket, name, parts, mode="create", use_multipart=False)
+            except self._exists:
+                # It may be this call that did it, if the first answer was lost.
+                check_same(f"{self}/{name}", self.read(name), parts)
+
+    def read(self, name: str, start: int = 0, size: int | None = None) -> pa.Buffer:
+        """See :meth:`laminar.storage.store.Store.read`."""
+        options: dict[str, object] = {}
+        if size is not None:
+            options["range"] = (start, start + size)
+        elif start:
+            options["range"] = {"offset": start}
+        with self._failing_as("read", check_name(name)):
+            content = pa.py_buffer(self._api.get(self._bucket, name, options=options).bytes())
+        if size is not None and len(content) < size:
+            raise CorruptObjectError(
+                f"{self}/{name} is torn: it has {start + len(content):,} bytes, not the "
+                f"{start + size:,} or more that were written"
+            )
+        return content
+
+    def names(self, prefix: str = "") -> list[str]:
+        """See :meth:`laminar.storage.store.Store.names`."""
+        within = prefix.rpartition("/")[0]  # obstore lists folders, not prefixes
+        with self._failing_as("list", within):
+            entries = self._api.list(self._bucket, prefix=within or None).collect()
+        return sorted(entry["path"] for entry in entries if entry["path"].startswith(prefix))
+
+    def delete(self, name: str) -> None:
+        """See :meth:`laminar.storage.store.Store.delete`."""
+        with self._failing_as("delete", check_name(name)):
+            try:
+                self._api.delete(self._bucket, name)
+            except FileNotFoundError:
+                return  # some services say so
+
+    @contextmanager
+    def _failing_as(self, action: str, name: str) -> Iterator[None]:
+        try:
+            yield
+        except FileNotFoundError as error:
+            raise NotFoundError(f"{self}/{name} does not exist") from error
+        except self._failed as error:
+            raise StoreError(f"cannot {action} {self}/{name}: {_first_line(error)}") from error
+
+
+def _first_line(error: Exception) -> str:
+    """Without the debugging output that ``obstore`` appends."""
+    return str(error).partition("\n")[0]

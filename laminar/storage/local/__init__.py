@@ -1,0 +1,1 @@
+"""Crash-safe storage on a file system: object store, append log and superblock."""

@@ -1,0 +1,157 @@
+"""Append log: records in a file, each with a hash that includes the one before it.
+
+Invariant: a record that was synchronised is read back as it was, or the log is refused. Only what
+may never have been synchronised is cut off, and that is at the end.
+
+::
+
+    page 0    header: magic, format, a random salt with which the chain of hashes begins
+    page 1, 2 marks, written in turn: how far the file was synchronised, and a checksum
+    page 3 …  records: length, hash of (previous hash, length, content), content
+
+A mark is written when the records before it are synchronised, and reaches the disk with the next
+ones at the latest. So a record that cannot be read and lies before a mark was damaged; behind it,
+its writing was not finished.
+"""
+
+from __future__ import annotations
+
+import secrets
+import struct
+import zlib
+from collections.abc import Iterable
+from hashlib import blake2b
+from typing import Final
+
+from laminar.errors import CorruptObjectError
+from laminar.storage.local.disk import Disk
+
+PAGE: Final = 4096
+START: Final = 3 * PAGE
+"""Where the first record is."""
+
+_MAGIC: Final = b"laminar append log 1\n"
+_MARK: Final = struct.Struct("<QI")
+"""Offset, and the checksum of its first eight bytes."""
+_LENGTH: Final = struct.Struct("<I")
+_HASH_BYTES: Final = 16
+_PREFIX_BYTES: Final = _LENGTH.size + _HASH_BYTES
+
+
+class AppendLog:
+    """The log in the file ``name`` of ``disk``. Errors of the disk are passed on."""
+
+    def __init__(self, disk: Disk, name: str) -> None:
+        self.bytes = 0
+        """Size of the file."""
+        self._disk, self._name = disk, name
+        self._hash = b""
+        self._slot = 1
+        """Of the newest mark."""
+
+    def open(self) -> list[bytes]:
+        """Read all records, and cut off an unfinished end.
+
+        Raises :class:`~laminar.errors.CorruptObjectError` when something else is wrong.
+        """
+        data = self._disk.read(self._name)
+        if data is None:
+            raise CorruptObjectError(f"{self._where} is missing")
+        if len(data) < START or not data.startswith(_MAGIC):
+            raise CorruptObjectError(f"{self._where} has no proper header")
+        synced, self._slot = max((_decode_mark(data, slot), slot) for slot in (1, 2))
+        if not synced:
+            raise CorruptObjectError(f"{self._where} does not say how far it was written")
+        records, self._hash, end = _read_records(data)
+        if end < synced:
+            raise CorruptObjectError(
+                f"{self._where} is damaged at byte {end:,}, behind {len(records)} records: "
+                f"{synced - end:,} bytes from there on were complete"
+            )
+        if end < len(data):
+            self._disk.replace(self._name, data[:end])
+        else:
+            self._disk.sync(self._name)  # a process that was killed may not have come to it
+        self.bytes = end
+        self._mark()
+        return records
+
+    def create(self, records: Iterable[bytes]) -> None:
+        """Begin anew with ``records``, in place of all that is there; durable on return."""
+        header = _MAGIC + secrets.token_bytes(_HASH_BYTES)
+        content, last = _encode_records(_first_hash(header), records)
+        end = START + len(content)
+        mark = _encode_mark(end).ljust(PAGE, b"\0")
+        self._disk.replace(self._name, b"".join((header.ljust(PAGE, b"\0"), mark, mark, content)))
+        self._hash, self.bytes = last, end
+
+    def append(self, records: Iterable[bytes]) -> None:
+        """Append ``records``, durable on return.
+
+        When it raises :class:`~laminar.errors.StoreError` but not
+        :class:`~laminar.errors.NotDurableError`, the same call can be repeated.
+        """
+        content, last = _encode_records(self._hash, records)
+        self._disk.write(self._name, self.bytes, content)
+        self._disk.sync(self._name)
+        self._hash = last
+        self.bytes += len(content)
+        self._mark()
+
+    def _mark(self) -> None:
+        """Note that all is synchronised. It is in no hurry to be so itself."""
+        self._slot = 3 - self._slot  # a crash may spoil the one that is being written
+        self._disk.write(self._name, PAGE * self._slot, _encode_mark(self.bytes))
+
+    @property
+    def _where(self) -> str:
+        return f"the log {self._disk}/{self._name}"
+
+
+def _first_hash(header: bytes) -> bytes:
+    return blake2b(header, digest_size=_HASH_BYTES).digest()
+
+
+def _encode_records(previous: bytes, records: Iterable[bytes]) -> tuple[bytes, bytes]:
+    """The records as they are in the file behind one with the hash ``previous``; the last hash."""
+    parts = []
+    for record in records:
+        length = _LENGTH.pack(len(record))
+        previous = _next_hash(previous, length, record)
+        parts += [length, previous, record]
+    return b"".join(parts), previous
+
+
+def _next_hash(previous: bytes, length: bytes, record: bytes | memoryview) -> bytes:
+    hashed = blake2b(previous + length, digest_size=_HASH_BYTES)
+    hashed.update(record)
+    return hashed.digest()
+
+
+def _read_records(data: bytes) -> tuple[list[bytes], bytes, int]:
+    """All records up to the first that is not whole; the last hash, and where they end."""
+    last, at = _first_hash(data[: len(_MAGIC) + _HASH_BYTES]), START
+    records = []
+    while at + _PREFIX_BYTES <= len(data):
+        length = data[at : at + _LENGTH.size]
+        start = at + _PREFIX_BYTES
+        end = start + _LENGTH.unpack(length)[0]
+        if end > len(data):
+            break
+        record = data[start:end]
+        found = _next_hash(last, length, record)
+        if found != data[at + _LENGTH.size : start]:
+            break
+        records.append(record)
+        last, at = found, end
+    return records, last, at
+
+
+def _encode_mark(offset: int) -> bytes:
+    return _MARK.pack(offset, zlib.crc32(offset.to_bytes(8, "little")))
+
+
+def _decode_mark(data: bytes, slot: int) -> int:
+    """0 when it cannot be read."""
+    offset, checksum = _MARK.unpack_from(data, slot * PAGE)
+    return offset if checksum == zlib.crc32(offset.to_bytes(8, "little")) else 0

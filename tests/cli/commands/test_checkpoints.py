@@ -1,0 +1,81 @@
+"""Checkpoints by the command."""
+
+import json
+
+import pytest
+
+from laminar.checkpoint.log import StoreLog
+from laminar.cli.main import main
+from laminar.state.snapshot import ChunkRef
+from laminar.storage.local.folder_store import FolderStore
+from laminar.storage.store import checksum
+from tests.checkpoint.test_history import checkpoint, damage, generation
+
+
+@pytest.fixture
+def store(tmp_path):
+    """Two checkpoints, which share a chunk."""
+    store = FolderStore(tmp_path)
+    chunks = []
+    for number in (1, 2):
+        data = bytes(1000 * number)
+        store.create(f"sums/state/{number}/a/totals", data)
+        chunks.append(ChunkRef(f"sums/state/{number}/a/totals", len(data), checksum(data), 10))
+    log = StoreLog(store, "sums")
+    log.append(1, generation())
+    log.append(2, checkpoint(1, state={"totals": {"a": chunks[:1]}}))
+    log.append(3, checkpoint(2, state={"totals": {"a": chunks}}, created_at=1.0, duration_s=0.25))
+    return store
+
+
+def test_checkpoints_are_listed_and_shown(tmp_path, store, capsys):
+    assert main(["checkpoints", "list", str(tmp_path)]) == 0
+    head, first, second = capsys.readouterr().out.splitlines()
+    assert head.split() == ["JOB", "ID", "DECIDED", "TOOK", "STATE", "NODES"]
+    assert first.split()[:2] == ["sums", "1"]
+    assert second.split() == ["sums", "2", "1970-01-01T00:00:01Z", "0.2", "s", "2.9", "KiB", "2"]
+    assert main(["checkpoints", "show", str(tmp_path)]) == 0
+    assert "state of totals: 2.9 KiB in 2 chunks" in capsys.readouterr().out
+    assert main(["checkpoints", "show", str(tmp_path), "1", "--json"]) == 0
+    assert [each["id"] for each in json.loads(capsys.readouterr().out)] == [1]
+
+
+def test_damage_is_named(tmp_path, store, capsys):
+    assert main(["checkpoints", "verify", str(tmp_path)]) == 0
+    assert "all checkpoints are whole" in capsys.readouterr().out
+    store.delete("sums/state/2/a/totals")
+    damage(tmp_path, 2, "truncated")
+    assert main(["checkpoints", "verify", str(tmp_path)]) == 1
+    record, chunk = capsys.readouterr().out.splitlines()
+    assert "sums/log/000000000002" in record
+    assert "checkpoint 2" in chunk
+    assert "sums/state/2/a/totals" in chunk
+
+
+@pytest.mark.parametrize(
+    ("arguments", "complaint"),
+    [
+        (["list", "{}/nowhere"], "is no folder"),
+        (["list", "{}", "--job", "other"], "has no job other; there are sums"),
+        (["show", "{}", "99"], "no such checkpoint"),
+    ],
+)
+def test_what_is_not_there_is_said(tmp_path, store, capsys, arguments, complaint):
+    arguments = [each.format(tmp_path) for each in arguments]
+    assert main(["checkpoints", *arguments]) == 2
+    assert complaint in capsys.readouterr().err
+
+
+@pytest.mark.parametrize("moment", ["log/000000000002", "state/1/a/totals"])
+def test_what_a_running_job_deletes_meanwhile_is_no_damage(tmp_path, store, monkeypatch, moment):
+    log, read = StoreLog(store, "sums"), FolderStore.read
+    log.append(4, checkpoint(3))
+
+    def read_behind_retention(self, name, *span):
+        if name.endswith(moment):
+            log.trim(4)
+            store.delete("sums/state/1/a/totals")
+        return read(self, name, *span)
+
+    monkeypatch.setattr(FolderStore, "read", read_behind_retention)
+    assert main(["checkpoints", "verify", str(tmp_path)]) == 0

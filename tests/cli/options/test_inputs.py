@@ -1,0 +1,53 @@
+import pytest
+
+from laminar.cli.commands.shuffle import job_spec
+from laminar.cli.main import build_parser
+from laminar.errors import ConfigError
+from laminar.io.input_options import CsvOptions, InputOptions
+
+
+def reading(*options):
+    arguments = ["shuffle", "in.csv", "--by", "id", "--out", "out", *options]
+    return job_spec(build_parser().parse_args(arguments)).reading
+
+
+def test_all_options():
+    assert reading() == InputOptions()
+    given = reading(
+        *("--select", 'id,"a, b"', "--select", "c", "--where", "id > 3", "--union-by-name"),
+        *("--input-format", "csv"),
+        *("--csv-delimiter", "TAB", "--csv-names", "id,x=y", "--csv-null", "NA", "--csv-null", ""),
+        *("--csv-types", "x=y=decimal(5,2)", "--csv-types", "id=int", "--csv-all-text"),
+        *("--csv-skip", "2", "--csv-decimal-comma", "--csv-encoding", "cp1252"),
+    )
+    assert given == InputOptions(
+        select=("id", "a, b", "c"),
+        where="id > 3",
+        union_by_name=True,
+        format="csv",
+        csv=CsvOptions(
+            delimiter="\t",
+            skip_lines=2,
+            names=("id", "x=y"),
+            nulls=("NA", ""),
+            types={"x=y": "decimal(5,2)", "id": "int"},
+            all_text=True,
+            decimal_comma=True,
+            encoding="cp1252",
+        ),
+    )
+
+
+@pytest.mark.parametrize(
+    ("options", "said"),
+    [
+        (("--select", '"id'), "--select has a quote that does not end"),
+        (("--select", "a"), "--select leaves out 'id'"),
+        (("--csv-types", "id"), "COLUMN=TYPE, got 'id'"),
+        (("--csv-skip", "-1"), "a number of lines"),
+        (("--csv-delimiter", ""), "one ASCII character"),
+    ],
+)
+def test_what_makes_no_sense(options, said):
+    with pytest.raises(ConfigError, match=said):
+        reading(*options)

@@ -1,0 +1,110 @@
+"""A job of three nodes goes on whichever of them dies. ``benchmarks/outage.py`` says how soon."""
+
+import signal
+import time
+from contextlib import ExitStack
+
+import psutil
+import pytest
+
+from laminar.errors import WorkerError
+from laminar.flow.control.failover import Outcome
+from laminar.storage.local.folder_store import FolderStore
+from tests.flow.killing import START_TIMEOUT_S, KilledJob
+from tests.wiring import free_addr
+
+pytestmark = pytest.mark.timeout(240)
+
+SETTINGS = """
+node = "{name}"
+listen = "{listen}"
+seeds = {seeds}
+voters = ["a", "b", "c"]
+replica_folder = "{name}"
+"""
+
+
+@pytest.fixture
+def job(tmp_path):
+    job = KilledJob(tmp_path / "job", rows=100_000)
+    (job.folder / "linger").touch()
+    return job
+
+
+@pytest.fixture
+def nodes(job, tmp_path):
+    """Their processes once there is output, first the one that runs the job."""
+    addrs = {name: free_addr() for name in "abc"}
+    with ExitStack() as stack:
+        processes = []
+        for name, listen in addrs.items():
+            file = tmp_path / f"{name}.toml"
+            seeds = [addr for addr in addrs.values() if addr != listen]
+            file.write_text(SETTINGS.format(name=name, listen=listen, seeds=seeds))
+            processes.append(stack.enter_context(job.run(1, "--node", str(file))))
+        wait_for_files(job, 1)
+        assert job.wait_for_rows(processes[0])
+        coordinator = psutil.Process(job.workers()[0]).ppid()
+        yield sorted(processes, key=lambda process: process.pid != coordinator)
+
+
+def wait_for_files(job, more):
+    deadline = time.monotonic() + START_TIMEOUT_S
+    before = len(list(job.folder.glob("out/*.parquet")))
+    while len(list(job.folder.glob("out/*.parquet"))) < before + more:
+        assert time.monotonic() < deadline
+        time.sleep(0.02)  # a folder tells nobody
+
+
+def finish(job, processes):
+    """What each has said."""
+    (job.folder / "linger").unlink()
+    said = [process.communicate(timeout=120)[1] for process in processes]
+    assert {process.returncode for process in processes} == {0}, said
+    assert job.difference() == (0, 0)
+    return said
+
+
+def test_another_node_goes_on_when_that_of_the_coordinator_dies(job, nodes):
+    nodes[0].kill()
+    finish(job, nodes[1:])
+
+
+@pytest.mark.nightly
+def test_a_coordinator_that_stood_still_gives_way_to_its_successor(job, nodes):
+    nodes[0].send_signal(signal.SIGSTOP)
+    wait_for_files(job, 3)
+    nodes[0].send_signal(signal.SIGCONT)
+    wait_for_files(job, 3)
+    assert "another node is to run the job" in finish(job, nodes)[0]
+
+
+@pytest.mark.nightly
+def test_the_job_goes_on_while_nobody_leads(job, nodes):
+    for other in nodes[1:]:
+        other.kill()
+    wait_for_files(job, 4)  # a second apart: it has stepped down by then
+    finish(job, nodes[:1])
+
+
+@pytest.mark.nightly
+def test_a_job_that_fails_ends_on_all_nodes_with_the_reason(job, nodes):
+    (job.folder / "fail").touch()
+    for process in nodes:
+        assert "told to fail" in process.communicate(timeout=120)[1]
+        assert process.returncode == 1
+
+
+def test_a_store_that_fails_at_first_is_asked_again(tmp_path):
+    store = FolderStore(tmp_path / "state")
+    Outcome(store, "job").fail("of an earlier run")
+    (tmp_path / "state").rename(tmp_path / "away")
+    (tmp_path / "state").touch()
+    outcome = Outcome(store, "job")
+    assert not outcome.is_finished()
+    (tmp_path / "state").unlink()
+    (tmp_path / "away").rename(tmp_path / "state")
+    assert not outcome.is_finished()
+    Outcome(store, "job").fail("of this run")
+    with pytest.raises(WorkerError, match="of this run"):
+        outcome.is_finished()

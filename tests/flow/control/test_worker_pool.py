@@ -1,0 +1,79 @@
+"""The workers of a job, without processes."""
+
+from collections import defaultdict
+
+import anyio
+import pytest
+from trio.testing import MockClock
+
+from laminar.flow.control import worker_membership
+from laminar.flow.control.worker_pool import WorkerPool
+
+
+class Process:
+    """A worker that says something once, if it is ready, and ends when it is told to."""
+
+    pid, name, why = 1, "it", ""
+
+    def __init__(self, ready, end):
+        self.ready, self.end = ready, end
+
+    async def write(self, data):
+        pass
+
+    async def follow(self, heard, say):
+        if self.ready:
+            heard(b'{"counts": {}, "watermark": null}')
+        await self.end.wait()
+        return -9 if self.why else 0
+
+    def kill(self, why):
+        self.why = why
+        self.end.set()
+
+    def obituary(self, code):
+        return self.why
+
+    async def aclose(self):
+        pass
+
+
+class Host:
+    """Runs one worker; whoever comes after the first takes for ever to load."""
+
+    workers = 1
+
+    def __init__(self):
+        self.started = defaultdict(anyio.Event)
+        self.ends = defaultdict(anyio.Event)
+
+    async def start(self, name, module):
+        self.started[name].set()
+        return Process(name == "worker-1", self.ends[name])
+
+
+async def test_the_end_of_a_job_does_not_wait_for_a_worker_that_stands_by(monkeypatch):
+    monkeypatch.setattr(worker_membership, "SPARE_AFTER_S", 0.0)
+    host = Host()
+    pool = WorkerPool(host, assign=str, say=print)
+    with anyio.fail_after(10):
+        async with anyio.create_task_group() as tasks:
+            tasks.start_soon(pool.run)
+            assert await pool.members() == ("worker-1",)
+            await host.started["worker-2"].wait()
+            host.ends["worker-1"].set()
+            await pool.leave()
+            tasks.cancel_scope.cancel()
+
+
+@pytest.mark.parametrize("anyio_backend", [("trio", {"clock": MockClock(autojump_threshold=0)})])
+async def test_a_worker_that_stands_still_is_named_and_then_replaced(anyio_backend):
+    host, said = Host(), []
+    async with anyio.create_task_group() as tasks:
+        tasks.start_soon(WorkerPool(host, assign=str, say=said.append).run)
+        await host.started["worker-3"].wait()
+        tasks.cancel_scope.cancel()
+    assert said == [
+        "it has said nothing for 10 s; end it to have it replaced now",
+        "has said nothing for 300 s: it was stopped, or hangs",
+    ]

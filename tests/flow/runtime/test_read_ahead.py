@@ -1,0 +1,78 @@
+import threading
+
+import pyarrow as pa
+import pytest
+
+from laminar.flow.runtime.read_ahead import ROWS_MAX, ReadAhead
+
+
+def item(split, at, *numbers):
+    return split, at, pa.record_batch({"n": pa.array(numbers, pa.int64())})
+
+
+def taken(ahead):
+    """What comes until the end, each as its split, position and rows."""
+    return [(split, at, len(batch)) for split, at, batch in filter(None, ahead)]
+
+
+def gathered(items):
+    """Everything is read before anything is taken."""
+    ahead = ReadAhead(iter(items))
+    with ahead._changed:
+        ahead._changed.wait_for(lambda: ahead._ended)
+    return ahead
+
+
+def test_small_batches_of_one_split_become_one():
+    items = [item("a", 1, 1), item("a", 2, 2, 3), item("b", 1, 4), item("a", 3, 5)]
+    assert taken(gathered(items)) == [("a", 2, 3), ("b", 1, 1), ("a", 3, 1)]
+
+
+def test_other_columns_begin_another_batch():
+    other = ("a", 2, pa.record_batch({"m": [1]}))
+    assert taken(gathered([item("a", 1, 1), other])) == [("a", 1, 1), ("a", 2, 1)]
+
+
+def test_it_reads_no_farther_than_its_limit():
+    read = []
+
+    def source():
+        for number in range(5):
+            read.append(number)
+            yield item("a", number, *range(ROWS_MAX))
+
+    ahead = ReadAhead(source())
+    next(filter(None, ahead))
+    assert len(read) <= 2
+    assert [at for _, at, _ in taken(ahead)] == [1, 2, 3, 4]
+
+
+def test_nobody_waits_for_a_slow_source_and_it_is_let_go():
+    begun, closed, go_on = threading.Event(), threading.Event(), threading.Event()
+
+    def source():
+        try:
+            begun.set()
+            go_on.wait()
+            yield item("a", 1, 1)
+            yield item("a", 2, 1)
+        finally:
+            closed.set()
+
+    ahead = ReadAhead(source())
+    begun.wait()
+    assert next(ahead) is None
+    ahead.close()
+    go_on.set()
+    assert closed.wait(10)
+
+
+def test_an_error_comes_behind_the_rows_before_it():
+    def source():
+        yield item("a", 1, 1)
+        raise ValueError("no more")
+
+    ahead = ReadAhead(source())
+    assert next(filter(None, ahead))[:2] == ("a", 1)
+    with pytest.raises(ValueError, match="no more"):
+        list(ahead)

@@ -1,0 +1,189 @@
+"""Outputs in a bucket: what readers see of them, and when."""
+
+import pyarrow as pa
+import pyarrow.parquet as pq
+import pytest
+
+from laminar.errors import OutputError, ResumeError
+from laminar.io.commit.output_bucket import BucketOutput
+from laminar.io.naming import MANIFEST, SUCCESS
+from laminar.io.target import File
+from laminar.io.write import part_files as part_files_module
+from laminar.io.write.part_files import part_files
+from laminar.repartition.worker.process_memory import rss_bytes
+from laminar.storage.cloud.bucket import PART_BYTES
+from tests.storage import moto_server
+
+pytestmark = moto_server.missing
+
+OLD, NEW = "part-00000-00ff.parquet", "part-00000-12ab.parquet"
+
+
+@pytest.fixture(scope="module")
+def service():
+    with moto_server.MotoServer() as server:
+        yield server
+
+
+@pytest.fixture
+def out(service, monkeypatch, request):
+    """The prefix of one test in the bucket."""
+    service.environment(monkeypatch)
+    return f"{request.node.originalname}/"
+
+
+def output(out, *, overwrite=False, resume=False):
+    return BucketOutput(f"s3://lake/{out}", overwrite=overwrite, resume=resume)
+
+
+def written(output, *names, content=b"rows"):
+    """Files as a worker leaves them."""
+    files = part_files(output.place)
+    for name in names:
+        file = files.create(name)
+        with file.open() as sink:
+            sink.write(content)
+        assert file.finish() == len(content)
+    receipts = files.receipts(names)
+    return [File(name, 0, 1, len(content), receipts[name]) for name in names]
+
+
+def test_files_show_when_they_are_published(service, out):
+    content = bytes(range(256)) * (PART_BYTES // 256 + 1)
+    with output(out) as new:
+        files = written(new, NEW, content=content)
+        assert service.objects(out) == []
+        assert new.publish(files) == ()
+    assert service.objects(out) == [SUCCESS, NEW]
+    got = service.client.get_object(Bucket="lake", Key=out + NEW)["Body"].read()
+    assert got == content
+
+
+def test_a_failed_run_leaves_nothing(service, out):
+    with output(out) as new:
+        written(new, NEW)
+    assert service.objects(out) == []
+    assert service.uploads(out) == []
+
+
+def test_what_a_killed_run_has_left_is_removed_by_the_next_one(service, out):
+    written(output(out).__enter__(), NEW, OLD)
+    service.client.create_multipart_upload(Bucket="lake", Key=out + "theirs")
+    assert len(service.uploads(out)) == 3
+    with output(out) as new:
+        assert service.uploads(out) == [out + "theirs"]
+        new.publish(written(new, NEW))
+    assert service.objects(out) == [SUCCESS, NEW]
+
+
+def test_an_earlier_output_goes_when_the_new_one_is_there(service, out):
+    with output(out) as new:
+        new.publish(written(new, OLD))
+    with pytest.raises(OutputError, match=r"s3://lake/.* exists and is not empty"), output(out):
+        pass
+    with output(out, overwrite=True) as new:
+        files = written(new, NEW)
+        assert service.objects(out) == [SUCCESS, OLD]
+        new.publish(files)
+    assert service.objects(out) == [SUCCESS, NEW]
+
+
+def test_what_is_not_ours_is_never_replaced(service, out):
+    service.client.put_object(Bucket="lake", Key=out + "day=3/theirs.parquet")
+    with pytest.raises(OutputError, match=r"holds 'day=3/theirs\.parquet'"):
+        output(out, overwrite=True).__enter__()
+    assert service.objects(out) == ["day=3/theirs.parquet"]
+
+
+def test_when_one_file_cannot_be_shown_none_is(service, out):
+    with output(out) as new:
+        new.publish(written(new, OLD))
+    with output(out, overwrite=True) as new:
+        files = written(new, NEW, "part-00001-12ab.parquet")
+        service.refuse(1, "POST .*part-00001.*uploadId", moto_server.NO_UPLOAD)
+        with pytest.raises(OutputError, match=r"cannot publish s3://lake/.*the upload is gone"):
+            new.publish(files)
+    assert service.objects(out) == [SUCCESS, OLD]
+    assert service.uploads(out) == []
+
+
+def test_a_run_that_is_killed_while_it_publishes_leaves_what_nobody_can_read(
+    service, out, monkeypatch
+):
+    with output(out) as new:
+        files = written(new, NEW)
+        monkeypatch.setattr(new, "_clear", lambda: 1 / 0)
+        with pytest.raises(ZeroDivisionError):
+            new.publish(files)
+    assert service.objects(out) == [NEW, "part-unfinished.parquet"]
+    with pytest.raises(pa.ArrowInvalid):
+        pq.read_schema(f"s3://lake/{out}part-unfinished.parquet")
+    with pytest.raises(OutputError, match="a killed run did not finish"):
+        output(out).__enter__()
+    with output(out, overwrite=True) as new:
+        new.publish(written(new, OLD))
+    assert service.objects(out) == [SUCCESS, OLD]
+
+
+def test_what_a_lost_worker_had_begun_is_aborted(service, out):
+    with output(out) as new:
+        files = written(new, NEW, "part-00001-12ab.parquet", "part-00002-12ab.parquet")
+        new.delete_begun(range(0, 3, 2), {NEW})
+        assert service.uploads(out) == [
+            out + NEW,
+            out + "part-00001-12ab.parquet",
+        ]
+        new.publish(files[:1])
+    assert service.objects(out) == [SUCCESS, NEW]
+    assert not service.uploads(out)
+
+
+def test_a_saved_run_is_resumed_by_another_one(service, out):
+    with output(out) as new:
+        files = written(new, OLD)
+        new.save(b"manifest")
+    assert service.objects(out) == [MANIFEST]
+    with pytest.raises(OutputError, match="--resume goes on with them"):
+        output(out).__enter__()
+    with output(out, resume=True) as again:
+        assert again.resumed
+        assert again.saved() == b"manifest"
+        part_files(again.place).check(files)
+        again.publish([*files, *written(again, NEW)])
+    assert service.objects(out) == [SUCCESS, OLD, NEW]
+    with pytest.raises(ResumeError, match=r"the upload of .* is gone"):
+        part_files(again.place).check(files)
+
+
+def test_many_open_files_take_little_memory(service, out):
+    """What waits for a part to be full is on the disk: of a thousand files, gigabytes."""
+    with output(out) as new:
+        files = part_files(new.place)
+        names = [f"part-{number:05}-12ab.parquet" for number in range(100)]
+        begun = [files.create(name) for name in names]
+        megabyte = bytes(1 << 20)
+        before = rss_bytes()
+        for file in begun:
+            with file.open() as sink:
+                sink.write(megabyte)
+        assert rss_bytes() - before < 25 << 20
+        assert {file.finish() for file in begun} == {len(megabyte)}
+        assert len(files.receipts(names)) == len(names)
+
+
+def test_a_full_disk_is_named(service, out, monkeypatch):
+    with output(out) as new, open("/dev/full", "wb", buffering=0) as full:
+        monkeypatch.setattr(part_files_module, "TemporaryFile", lambda: full)
+        with pytest.raises(OutputError, match=r"No space left on device: name .* in TMPDIR$"):
+            written(new, NEW)
+
+
+def test_a_service_that_fails_ends_the_writing(service, out, monkeypatch):
+    monkeypatch.setattr("laminar.storage.cloud.s3_bucket.ATTEMPTS", 1)
+    with output(out) as new:
+        service.refuse(100, "POST .*uploads")
+        with pytest.raises(
+            OutputError, match=r"cannot write s3://lake/.*: the service is too busy"
+        ):
+            written(new, NEW)
+        service.refuse(0, "")

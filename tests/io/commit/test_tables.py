@@ -1,0 +1,171 @@
+"""Outputs that become part of Delta and Iceberg tables, as those libraries read them."""
+
+import pyarrow as pa
+import pyarrow.parquet as pq
+import pytest
+from deltalake import DeltaTable, write_deltalake
+
+import laminar
+from laminar.errors import ConfigError, InputError, OutputError
+from laminar.io.commit.tables import add_output, as_stored, open_table
+from laminar.io.output_options import OutputOptions
+from laminar.io.read.sources import find_sources
+from laminar.io.schema import pack_schema, unpack_schema
+from laminar.io.target import File
+from laminar.repartition.planner.planning import make_plan
+from laminar.repartition.spec import JobSpec
+
+
+@pytest.fixture
+def lake(tmp_path):
+    (tmp_path / "lake").mkdir()
+    return tmp_path / "lake"
+
+
+def job(out, table, data="x.parquet", by="id", **options):
+    writing = OutputOptions(table=table, **options)
+    return JobSpec(inputs=(str(data),), by=(by,), out=out, writing=writing)
+
+
+def add(rows, spec, table=None):
+    """What a run of a job does at its end, of one file."""
+    spec.out.mkdir()
+    pq.write_table(rows, spec.out / "a b%.parquet")
+    file = File("a b%.parquet", 0, len(rows), (spec.out / "a b%.parquet").stat().st_size, "")
+    add_output(table or open_table(spec.target), spec.target, [file], pack_schema(rows.schema))
+
+
+def test_a_delta_table_is_made_and_rewritten(orders, lake, multiset):
+    table, options = f"delta:{lake}", {"by": "id", "partitions": 2, "workers": 1}
+    new = {"partition_by": "status", "table": table}
+    laminar.run_shuffle(orders, out=lake / "1", **options, **new)
+    laminar.run_shuffle(lake, out=lake / "2", **options, **new, where="id < 100", replace_rows=True)
+    (first, second) = (pa.table(DeltaTable(str(lake), version=it).scan()) for it in (0, 1))
+    names = orders.schema.names
+    assert multiset(first.select(names)) == multiset(orders)
+    assert len(second) == 400
+    assert DeltaTable(str(lake)).metadata().partition_columns == ["status"]
+
+
+def test_a_table_is_not_added_to_itself(orders, lake):
+    table, options = f"delta:{lake}", {"by": "id", "partitions": 2, "workers": 1}
+    laminar.run_shuffle(orders, out=lake / "1", **options, table=table)
+    with pytest.raises(OutputError, match="is inside the input"):
+        laminar.run_shuffle(lake, out=lake / "2", **options, table=table)
+    with pytest.raises(OutputError, match="is not replaced: it holds '_IN_A_TABLE'"):
+        laminar.run_shuffle(orders, out=lake / "1", **options, overwrite=True)
+
+
+def test_transactions_beside_others(lake):
+    rows = pa.table({"id": [1, 2]})
+    add(rows, job(lake / "1", f"delta:{lake}"))
+    late = {one: job(lake / one, f"delta:{lake}", replace_rows=one == "3") for one in ("2", "3")}
+    opened = {one: open_table(spec.target) for one, spec in late.items()}
+    write_deltalake(str(lake), rows, mode="append")
+    add(rows, late["2"], opened["2"])
+    with pytest.raises(
+        OutputError, match=r"3 is complete, but adding it to delta:.*: others have changed it"
+    ):
+        add(rows, late["3"], opened["3"])
+    assert DeltaTable(str(lake)).count() == 6
+    add(rows, job(lake / "4", f"delta:{lake}", replace_rows=True))
+    assert DeltaTable(str(lake)).count() == 2
+
+
+def plan(rows, lake, name="delta", **options):
+    pq.write_table(rows, lake.parent / "x.parquet")
+    return make_plan(job(lake / "new", f"{name}:{lake}", lake.parent / "x.parquet", **options))
+
+
+def test_rows_get_the_types_of_the_table(lake):
+    rows = pa.table({"id": pa.array([1], pa.uint32()), "at": pa.array([1], pa.timestamp("ns"))})
+    assert plan(rows, lake).notes == (
+        "column 'id': uint32 becomes int64 in the table",
+        "column 'at': timestamp[ns] becomes timestamp[us] in the table",
+    )
+    with pytest.raises(OutputError, match=r"'late' is duration\[s\], which Delta tables do not"):
+        plan(rows.append_column("late", pa.array([1], pa.duration("s"))), lake)
+    there = pa.schema([("id", pa.int64()), ("at", pa.timestamp("us")), ("note", pa.string())])
+    DeltaTable.create(str(lake), there)
+    found = unpack_schema(plan(rows, lake).layout.schema)
+    assert found.types == [pa.int64(), pa.timestamp("us")]
+    with pytest.raises(OutputError, match=r"column 'at' is string, and timestamp\[us\] in delta:"):
+        plan(rows.set_column(1, "at", pa.array(["x"])), lake)
+    with pytest.raises(OutputError, match="has no column 'more': add it there, or --select others"):
+        plan(rows.append_column("more", rows["id"]), lake)
+
+
+@pytest.mark.parametrize("make", [pa.decimal32, pa.decimal64, pa.decimal256])
+def test_decimals_get_the_width_that_tables_have(lake, make):
+    rows = pa.table({"id": pa.array([1], make(9, 2))})
+    assert unpack_schema(plan(rows, lake).layout.schema).types == [pa.decimal128(9, 2)]
+
+
+def test_whole_numbers_of_a_csv_suit_a_column_of_floats(lake):
+    DeltaTable.create(str(lake), pa.schema([("id", pa.int64()), ("x", pa.float64())]))
+    (lake.parent / "x.csv").write_text("id,x\n1,7\n2,12.50\n")
+    laminar.run_shuffle(lake.parent / "x.csv", by="id", out=lake / "1", table=f"delta:{lake}")
+    assert pa.table(DeltaTable(str(lake)).scan()).sort_by("id")["x"].to_pylist() == [7.0, 12.5]
+
+
+def test_what_a_delta_table_does_not_take(lake):
+    rows = pa.table({"id": [1], "day": [2]})
+    write_deltalake(str(lake), rows, partition_by=["day"])
+    with pytest.raises(OutputError, match="has --partition-by day"):
+        plan(rows, lake)
+    DeltaTable(str(lake)).alter.add_constraint({"some": "id >= 0"})
+    with pytest.raises(OutputError, match=r"has delta\.constraints\.some, which nobody would"):
+        plan(rows, lake, partition_by=("day",))
+    with pytest.raises(OutputError, match="the files of a Delta table are in its folder: --out"):
+        open_table(job(lake.parent / "out", f"delta:{lake}").target)
+
+
+def test_options_that_tables_do_not_have(lake):
+    for table in ("lake", "delta:", "iceberg:orders", "hudi:x"):
+        with pytest.raises(ConfigError, match="--table is delta:FOLDER, delta:URI or iceberg:"):
+            job(lake / "1", table)
+    with pytest.raises(ConfigError, match="--replace-rows is about those of a --table"):
+        job(lake / "1", None, replace_rows=True)
+    with pytest.raises(ConfigError, match="may still have the files of an earlier output"):
+        job(lake / "1", f"delta:{lake}", append=True)
+
+
+def test_an_iceberg_table_in_and_out(orders, lake, multiset, monkeypatch):
+    from pyiceberg.catalog.sql import SqlCatalog  # takes a second in each process that collects
+    from pyiceberg.utils.config import Config
+
+    settings = {"uri": f"sqlite:///{lake}/catalog.db", "warehouse": f"file://{lake}"}
+    for name, value in settings.items():
+        monkeypatch.setenv(f"PYICEBERG_CATALOG__LAKE__{name.upper()}", value)
+    monkeypatch.setattr("pyiceberg.catalog._ENV_CONFIG", Config())  # was read when it was loaded
+    catalog = SqlCatalog("lake", **settings)
+    catalog.create_namespace("shop")
+    source = catalog.create_table("shop.orders", orders.schema)
+    source.append(orders)
+    source.delete("id < 100")
+    with pytest.raises(InputError, match=r"is an Iceberg table.*scan\(\)\.to_arrow_batch_reader"):
+        find_sources([source.location().removeprefix("file://")])
+    rows = source.scan().to_arrow_batch_reader()
+    name = "iceberg:lake.shop.orders"
+    options = {"by": "id", "partitions": 2, "workers": 1, "table": name, "replace_rows": True}
+    expected = multiset(source.scan().to_arrow())
+    laminar.run_shuffle(rows, out=lake / "1", **options)
+    source.refresh()
+    assert multiset(source.scan().to_arrow()) == expected
+    with pytest.raises(OutputError, match="is not replaced: it holds '_IN_A_TABLE'"):
+        laminar.run_shuffle(rows, out=lake / "1", by="id", overwrite=True)
+    late = job(lake / "2", name, replace_rows=True)
+    opened = open_table(late.target)
+    add(orders, job(lake / "3", name))
+    with pytest.raises(
+        OutputError, match=r"2 is complete, but adding it to iceberg:lake\.shop\.orders"
+    ):
+        add(orders, late, opened)
+    assert source.refresh().scan().count() == 1_600 + 2_000
+    catalog.create_table("shop.lists", pa.schema({"d": pa.list_(pa.decimal128(9, 2))}))
+    lists = job(lake / "4", "iceberg:lake.shop.lists")
+    with pytest.raises(OutputError, match="column 'd' is list<item: decimal256"):
+        as_stored(
+            pa.schema({"d": pa.list_(pa.decimal256(50, 2))}), open_table(lists.target), lists.target
+        )
+    catalog.close()

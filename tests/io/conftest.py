@@ -1,0 +1,3 @@
+from tests.sample_data import multiset, orders, write
+
+__all__ = ["multiset", "orders", "write"]

@@ -1,0 +1,48 @@
+"""Delta tables, compared with what the library and its engine read."""
+
+import json
+
+import pyarrow as pa
+import pyarrow.compute as pc
+import pytest
+from deltalake import DeltaTable, write_deltalake
+
+from laminar.errors import InputError
+from laminar.io.read.sources import find_sources
+from tests.io.test_input_options import read
+
+
+def test_the_rows_of_the_newest_version_are_read(orders, tmp_path):
+    """Of a table that has lost rows, grown a column, and folders with names like numbers."""
+    path = str(tmp_path / "table")
+    rows = orders.append_column("shop", pc.if_else(pc.less(orders["id"], 200), "007", "a b/%"))
+    write_deltalake(path, rows.slice(0, 1_500), partition_by=["shop"])
+    more = rows.slice(1_500).append_column("new", rows["id"][1_500:])
+    write_deltalake(path, more, mode="append", schema_mode="merge")
+    DeltaTable(path).delete("id < 100")
+    table, _ = read(path)
+    expected = pa.table(DeltaTable(path).scan()).to_pylist()
+    assert len(expected) == 1_600
+    assert sorted(map(str, table.select(list(expected[0])).to_pylist())) == sorted(
+        map(str, expected)
+    )
+    for given in (path, f"file://{path}", str(tmp_path), f"file://{tmp_path}"):
+        assert len(find_sources([given])) == len(DeltaTable(path).file_uris())
+
+
+def test_rows_that_are_only_marked_as_deleted_do_not_come_back(tmp_path):
+    write_deltalake(str(tmp_path), pa.table({"id": [1, 2]}))
+    log = tmp_path / "_delta_log"
+    actions = [json.loads(line) for line in (log / f"{0:020}.json").read_text().splitlines()]
+    (add,) = (action["add"] for action in actions if "add" in action)
+    vector = {"storageType": "u", "pathOrInlineDv": "ab^-aqEH.-t@S}K{vb[*k^", "offset": 4}
+    add["deletionVector"] = {**vector, "sizeInBytes": 40, "cardinality": 1}
+    features = {"readerFeatures": ["deletionVectors"], "writerFeatures": ["deletionVectors"]}
+    changes = [
+        {"protocol": {"minReaderVersion": 3, "minWriterVersion": 7, **features}},
+        {"remove": {"path": add["path"], "dataChange": True, "deletionTimestamp": 1}},
+        {"add": add},
+    ]
+    (log / f"{1:020}.json").write_text("\n".join(map(json.dumps, changes)))
+    with pytest.raises(InputError, match=r"marked as deleted: use laminar\.run_shuffle\(DeltaTab"):
+        find_sources([str(tmp_path)])

@@ -1,0 +1,99 @@
+import gzip
+import json
+
+import pyarrow as pa
+import pyarrow.parquet as pq
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from laminar.errors import ColumnTypeError, InputError
+from laminar.io.read.text import json_reader, text_samples
+from laminar.io.read.text.json_reader import blocks_of, inferred, parsed
+from tests.io.test_input_options import read, rows_of
+
+
+@given(
+    st.lists(st.text("ab ", max_size=9), max_size=12),
+    st.sampled_from(["", "\n"]),
+    st.integers(1, 30),
+    st.integers(1, 12),
+)
+def test_pieces_have_every_line_once(tmp_path_factory, lines, end, piece_bytes, block_bytes):
+    path = tmp_path_factory.getbasetemp() / "lines.jsonl"
+    path.write_text("\n".join(lines) + end)
+    with pytest.MonkeyPatch.context() as patched:
+        patched.setattr(json_reader, "PIECE_BYTES", piece_bytes)
+        pieces = range(path.stat().st_size // piece_bytes + 1)
+        blocks = [block for it in pieces for block in blocks_of(str(path), block_bytes, it)]
+    found = [line for block in blocks for line in block.decode().splitlines()]
+    assert [line for line in found if line.strip()] == [line for line in lines if line.strip()]
+
+
+def test_files_are_read_in_pieces_with_their_values_as_they_are(tmp_path, monkeypatch):
+    monkeypatch.setattr(json_reader, "PIECE_BYTES", 1_000)
+    monkeypatch.setattr(text_samples, "PIECE_BYTES", 1_000)
+    rows = [
+        {"id": i, "at": "2026-01-14T10:00:00Z", "zip": "01067", "x": {"y": [i / 2, None]}}
+        for i in range(300)
+    ]
+    text = "\n".join(map(json.dumps, rows))
+    (tmp_path / "a.jsonl").write_text(text)
+    (tmp_path / "b.ndjson.gz").write_bytes(gzip.compress(text.encode()))
+    table, plan = read(tmp_path)
+    assert table.to_pylist() == rows * 2
+    assert sum(len(split.pieces) for split in plan.splits) == len(text) // 1_000 + 2
+    only, _ = read(tmp_path / "a.jsonl", select=("id",), where="id >= 298")
+    assert rows_of(only) == [(298,), (299,)]
+
+
+def test_later_lines_may_have_more(tmp_path, monkeypatch):
+    monkeypatch.setattr(text_samples, "SAMPLE_BYTES", 10)
+    (tmp_path / "a.jsonl").write_text('{"id": 1}\n{"id": 2.5, "name": "b"}\n')
+    with pytest.raises(ColumnTypeError, match=r"a\.jsonl: not all lines are like the first ones"):
+        read(tmp_path)
+    assert rows_of(read(tmp_path, whole_csv=True)[0]) == [(1.0, None), (2.5, "b")]
+
+
+def test_selected_columns_keep_what_later_lines_add(tmp_path, monkeypatch):
+    monkeypatch.setattr(text_samples, "SAMPLE_BYTES", 10)
+    (tmp_path / "a.jsonl").write_text(
+        '{"id": 1, "x": {"y": 1}}\n{"id": 2, "x": {"z": 2}, "w": 3}\n'
+    )
+    for columns in [("id", "x"), ("id", "w")]:
+        with pytest.raises(ColumnTypeError):
+            read(tmp_path, select=columns)
+    assert read(tmp_path, whole_csv=True, select=("id", "x"))[0].to_pylist() == [
+        {"id": 1, "x": {"y": 1, "z": None}},
+        {"id": 2, "x": {"y": None, "z": 2}},
+    ]
+
+
+def test_files_of_other_formats_join(tmp_path):
+    pq.write_table(pa.table({"id": pa.array([1], pa.int32()), "x": ["a"]}), tmp_path / "a.parquet")
+    (tmp_path / "b.jsonl").write_text('{"x": "b", "id": 5000000000}\n')
+    (tmp_path / "c.csv").write_text("id,x\n3,7\n")
+    assert rows_of(read(tmp_path)[0]) == [(1, "a"), (5_000_000_000, "b"), (3, "7")]
+
+
+@pytest.mark.parametrize(
+    ("line", "said"),
+    [
+        ('{"id": 12345678901234567890}', "'id' has 12345678901234567890, an integer that a float"),
+        ('{"id": 1, "x": {"y": [0.5, 9007199254740993]}}', "'x' has 9007199254740993, an integer"),
+        ('{"id": 1}\n{"id": "a"}', r"Column\(/id\) changed from number to string"),
+        ('[{"id": 1}]', "not readable as JSON lines: .*from object to array"),
+        ("id,name", "not readable as JSON lines"),
+        ("{}", "no objects with values"),
+        ("", "no objects with values"),
+    ],
+)
+def test_what_cannot_be_read_unchanged_is_refused(tmp_path, line, said):
+    (tmp_path / "x.jsonl").write_text(line)
+    with pytest.raises(InputError, match=said):
+        read(tmp_path)
+
+
+def test_large_numbers_that_are_floats_are_no_mistake():
+    block = b'{"x": 1e300, "id": 9007199254740993}\n'
+    assert parsed("x", block, inferred(block), partly=False).to_pylist() == [json.loads(block)]

@@ -1,0 +1,55 @@
+from hypothesis import given
+from hypothesis import strategies as st
+
+from laminar.config import WORKERS_MAX
+from laminar.io.memory_budget import (
+    BATCH_ROWS_MAX,
+    FIXED_PART_BYTES,
+    FOOTERS_BYTES_MIN,
+    MIB,
+    PAGES_BYTES_MIN,
+    READING_BATCHES,
+    beyond_pages,
+    divide,
+)
+from laminar.repartition.spec import MEMORY_LIMIT_BYTES_MIN, PEER_BYTES_MIN, SHUFFLE_WORKERS_MAX
+from laminar.repartition.worker.process import shuffle_config
+
+
+@given(st.integers(MEMORY_LIMIT_BYTES_MIN, 1 << 40), st.integers(1, 32), st.integers(0, 1 << 38))
+def test_the_parts_fit_whatever_the_input_is_like(limit, workers, unit_bytes):
+    """``unit_bytes`` is what the format wants in memory at once; planning refuses too much."""
+    limit += beyond_pages(unit_bytes)
+    budget = divide(limit, workers, unit_bytes)
+    reading = READING_BATCHES * budget.batch_bytes
+    fabric = (2 * (workers - 1) + 1) * budget.window_bytes
+    held = 2 * budget.holding_bytes
+    assert budget.pages_bytes >= unit_bytes
+    assert reading + fabric + held + budget.pages_bytes <= limit + PAGES_BYTES_MIN
+    assert budget.footers_bytes <= max(FOOTERS_BYTES_MIN, limit // 64)
+    # The process itself takes up to 150 MiB.
+    assert PAGES_BYTES_MIN + FOOTERS_BYTES_MIN + 150 * MIB <= FIXED_PART_BYTES
+
+
+@given(st.integers(MEMORY_LIMIT_BYTES_MIN, 1 << 40), st.integers(1, WORKERS_MAX))
+def test_the_parts_make_sense(limit, workers):
+    budget = divide(limit, workers)
+    assert 0 < budget.frame_bytes * 4 <= budget.window_bytes
+    assert budget.batch_bytes >= 2 * MIB
+
+
+@given(st.integers(1, SHUFFLE_WORKERS_MAX), st.integers(0, 1 << 34))
+def test_the_windows_of_many_workers_fit_and_can_be_configured(workers, more):
+    """Frames for small windows were smaller than what senders join, which is refused."""
+    limit = max(MEMORY_LIMIT_BYTES_MIN, workers * PEER_BYTES_MIN) + more
+    config = shuffle_config("12ab", "00" * 16, divide(limit, workers))
+    assert (2 * (workers - 1) + 1) * config.window_bytes <= limit // 8
+    assert workers <= config.peers_max
+
+
+@given(st.floats(0, 1e9))
+def test_batches_are_cut_by_the_size_of_rows(row_bytes):
+    budget = divide(512 * MIB, 2)
+    rows = budget.batch_rows(row_bytes)
+    assert rows == 1 or rows * row_bytes <= budget.batch_bytes
+    assert rows == BATCH_ROWS_MAX or (rows + 1) * row_bytes >= budget.batch_bytes

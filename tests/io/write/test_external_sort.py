@@ -1,0 +1,111 @@
+"""Sorting in little memory, compared with another engine that sorts in one piece."""
+
+import datetime
+import decimal
+import math
+
+import duckdb
+import numpy as np
+import pyarrow as pa
+import pytest
+from hypothesis import given, settings
+from hypothesis import strategies as st
+
+from laminar.errors import ConfigError, InputError
+from laminar.io.sort_key import SortKey
+from laminar.io.write.external_sort import check_sortable, in_order, merged
+
+
+@pytest.mark.parametrize(
+    ("text", "key"),
+    [
+        ("ts", SortKey("ts")),
+        ("ts ASC", SortKey("ts")),
+        ("ts desc", SortKey("ts", descending=True)),
+        ("order day desc nulls first", SortKey("order day", descending=True, nulls_first=True)),
+        ("a desc asc", SortKey("a desc")),
+        ("ts NULLS last", SortKey("ts")),
+    ],
+)
+def test_keys_as_in_sql(text, key):
+    assert SortKey.parse(text) == key
+
+
+def test_a_key_has_a_column():
+    with pytest.raises(ConfigError, match="--sort-by names one or more columns"):
+        SortKey.parse(" ")
+
+
+VALUES = {
+    "int": st.integers(-3, 3),
+    "float": st.sampled_from([math.nan, math.inf, -math.inf, -0.0, 0.0, 1.5, -1.5]),
+    "text": st.text("aZé€ ", max_size=2),
+    "day": st.dates(datetime.date(2024, 1, 1), datetime.date(2024, 1, 4)),
+    "price": st.integers(-3, 3).map(lambda cents: decimal.Decimal(cents).scaleb(-2)),
+    "flag": st.booleans(),
+}
+TYPES = {
+    "int": pa.int64(),
+    "float": pa.float64(),
+    "text": pa.string(),
+    "day": pa.date32(),
+    "price": pa.decimal128(9, 2),
+    "flag": pa.bool_(),
+}
+KEYS = st.builds(
+    SortKey, st.sampled_from(sorted(VALUES)), st.booleans(), st.booleans(), st.just(())
+)
+
+
+@settings(max_examples=100, deadline=None)
+@given(
+    rows=st.lists(
+        st.fixed_dictionaries({name: st.none() | of for name, of in VALUES.items()}), min_size=1
+    ),
+    keys=st.lists(KEYS, min_size=1, max_size=3, unique_by=lambda key: key.column),
+    runs=st.integers(1, 5),
+    memory_bytes=st.sampled_from([1, 300, 1 << 20]),
+)
+def test_runs_are_merged_in_the_order_of_duckdb(rows, keys, runs, memory_bytes):
+    table = pa.Table.from_pylist(rows, pa.schema(list(TYPES.items())))
+    table = table.append_column("row", pa.array(range(len(rows))))
+    batch = table.combine_chunks().to_batches()[0]
+    step = -(-len(rows) // runs)
+    parts = [
+        pa.Table.from_batches(in_order(batch.slice(start, step), keys, 3))
+        for start in range(0, len(rows), step)
+    ]
+    found = pa.Table.from_batches(merged(parts, keys, memory_bytes, lambda: None))
+    by = ", ".join(
+        f"{key.column} {'desc' if key.descending else 'asc'} "
+        f"nulls {'first' if key.nulls_first else 'last'}"
+        for key in keys
+    )
+    names = [key.column for key in keys]
+    expected = duckdb.from_arrow(table).order(by)
+    shown = expected.select(*names).fetchall()
+    assert repr(found.select(names).to_pylist()).replace("-0.0", "0.0") == repr(
+        [dict(zip(names, row, strict=True)) for row in shown]
+    ).replace("-0.0", "0.0")
+    assert sorted(found["row"].to_pylist()) == list(range(len(rows)))
+
+
+def test_merging_holds_little_of_runs_in_any_order():
+    """Runs that follow one another, and runs that all span everything."""
+    rows = 20_000
+    for values in (np.arange(rows), np.random.default_rng(1).permutation(rows)):
+        runs = [
+            pa.Table.from_batches(in_order(pa.record_batch({"x": part}), [SortKey("x")], 100))
+            for part in np.split(values, 10)
+        ]
+        batches = list(merged(runs, [SortKey("x")], 8 * 2_000, lambda: None))
+        assert max(batch.num_rows for batch in batches) <= 2_000
+        assert sum(batch.num_rows for batch in batches) / len(batches) > 500
+        assert pa.Table.from_batches(batches)["x"].to_pylist() == list(range(rows))
+
+
+def test_types_without_an_order_are_refused():
+    schema = pa.schema({"xs": pa.list_(pa.int64()), "s": pa.dictionary(pa.int8(), pa.string())})
+    check_sortable(schema, [SortKey("s", descending=True)])
+    with pytest.raises(InputError, match=r"'xs' is list<item: int64>: rows cannot be sorted"):
+        check_sortable(schema, [SortKey("xs")])

@@ -1,0 +1,43 @@
+"""Files that a worker writes into a folder."""
+
+import errno
+
+import pytest
+
+from laminar.errors import OutputError
+from laminar.io.write import part_files as module
+from laminar.io.write.part_files import part_files
+
+NAMES = ["part-0", "day=3/hour=2/part-1"]
+
+
+def written(files):
+    """Files with something in them, which their writer has finished."""
+    for name in NAMES:
+        file = files.create(name)
+        with file.open() as opened:
+            opened.write(b"rows")
+        assert file.finish() == 4
+
+
+def test_a_receipt_means_that_the_file_and_its_name_are_on_the_disk(tmp_path, monkeypatch):
+    synced = []
+    monkeypatch.setattr(module, "sync_file", synced.append)
+    monkeypatch.setattr(module, "sync_folder", synced.append)
+    files = part_files(tmp_path)
+    written(files)
+    assert list(files.receipts(NAMES)) == NAMES
+    folders = {tmp_path, tmp_path / "day=3", tmp_path / "day=3" / "hour=2"}
+    assert set(synced) == {tmp_path / name for name in NAMES} | folders
+    assert set(synced[-len(folders) :]) == folders
+
+
+def test_a_disk_that_fails_late_is_no_finished_file(tmp_path, monkeypatch):
+    def fail(path):
+        raise OSError(errno.ENOSPC, "No space left on device")
+
+    monkeypatch.setattr(module, "sync_file", fail)
+    files = part_files(tmp_path)
+    written(files)
+    with pytest.raises(OutputError, match=r"part-0: No space left on device"):
+        files.receipts(NAMES)

@@ -1,0 +1,48 @@
+from dataclasses import replace
+from pathlib import Path
+
+import pytest
+
+from laminar.repartition.coordinator.activity import run_activity
+from laminar.repartition.protocol import Progress, packed
+from laminar.repartition.spec import JobSpec
+from laminar.repartition.summary import Snapshot
+
+SPEC = JobSpec(inputs=("a", "b"), by=("id",), out=Path("out"), partitions=4, workers=3)
+ONE = Progress("reading", 600, 7_000, 9, 200, 50, 60, 70, packed({0: 5, 3: 1}), packed({1: 2.5}))
+TWO = Progress("writing", 0, 0, 0, 0, 7, 0, 0, packed({1: 8, 3: 2}), packed({0: 0.5}))
+NOW = Snapshot(
+    "shuffling", 10.0, 1000, 20_000, 2, (ONE, TWO, None), (7, 8, 9), (0.0, 6.0, 0.0), losses=("x",)
+)
+
+
+def test_what_a_run_shows():
+    found = run_activity(SPEC, NOW)
+    assert found.headline.title == "a … → out"
+    assert (found.headline.read, found.headline.written) == (0.6, 0.2)
+    assert found.headline.left_s == pytest.approx(15)  # 0.4 of reading and writing took 10 s
+    assert [(worker.name, worker.state) for worker in found.workers] == [
+        ("worker 0", "reading"),
+        ("worker 1", "says nothing for 6 s"),
+        ("worker 2", "starting"),
+    ]
+    assert found.partition_rows == [5, 8, 0, 3]
+    assert found.waited_s == {("worker 0", "worker 1"): 2.5, ("worker 1", "worker 0"): 0.5}
+    assert found.notes == ("x",)
+
+
+def test_whoever_looks_reads_no_password():
+    spec = replace(
+        SPEC, inputs=("s3://key:secret@lake/events?region=eu",), out="s3://me:word@lake/o"
+    )
+    assert run_activity(spec, NOW).headline.title == "s3://lake/events → s3://lake/o"
+
+
+def test_where_files_do_not_say_how_many_rows_they_have_bytes_count():
+    headline = run_activity(SPEC, replace(NOW, rows_total=None)).headline
+    assert (headline.read, headline.written) == (0.35, None)
+
+
+def test_how_it_ended():
+    headline = run_activity(SPEC, NOW, "failed: no space").headline
+    assert (headline.state, headline.ended, headline.left_s) == ("failed: no space", True, None)

@@ -1,0 +1,32 @@
+from laminar.io.read.plan import Split
+from laminar.repartition.coordinator.loss_summary import Losses
+from laminar.repartition.protocol import Progress
+
+SPLIT = Split("in.parquet", "parquet", (3, 4), 100, 5_000, "")
+
+
+def test_what_happened_and_what_it_cost():
+    losses = Losses()
+    losses.reads(0, [SPLIT])
+    assert losses.notes() == ()
+    last = Progress("reading", 1, 2, 3, 4, 5, 6, 7)
+    losses.add("worker 1 (pid 7) was killed by SIGKILL", last)
+    losses.replaced(again=1)
+    assert losses.notes() == ("a worker was lost and replaced; nothing was read again",)
+    losses.reads(0, [SPLIT])
+    (told,) = losses.told
+    assert told.endswith("SIGKILL; another process takes its place, 1 split is read again")
+    assert losses.notes() == (
+        "a worker was lost and replaced, which took reading 1 split (100 rows) again",
+    )
+    assert (losses.progress, losses.rows_again, losses.bytes_again) == ([last], 100, 5_000)
+
+
+def test_a_file_that_ends_its_readers_is_named():
+    losses = Losses()
+    losses.add("worker 1 (pid 7) was killed by SIGSEGV", None)
+    assert str(losses.last_straw([SPLIT])) == (
+        "worker 1 (pid 7) was killed by SIGSEGV; so ends everybody who reads in.parquet "
+        "(pieces 3 to 4): leave it out, or give more memory"
+    )
+    assert "reads one of 2 files, in.parquet to in.parquet: " in str(losses.last_straw([SPLIT] * 2))

@@ -1,0 +1,136 @@
+import signal
+import subprocess
+import sys
+from contextlib import closing
+
+import anyio
+import psutil
+import pytest
+
+from laminar.hosting.local import ChildProcess, LocalHost, environment
+from laminar.repartition.coordinator.worker_pool import Ended, Member, hire
+from laminar.repartition.protocol import Ready
+from laminar.repartition.scheduler import Finish
+from laminar.wire import control
+from laminar.wire.frames import encode_preface
+from tests.wiring import Raw, hello
+
+LIMIT = 64 << 20
+
+
+@pytest.fixture
+def anyio_backend():
+    return "asyncio"
+
+
+async def test_workers_report_where_they_listen_and_leave_when_let_go():
+    async with hire(LocalHost(2), 2, LIMIT, "00ff") as crew:
+        addresses = {}
+        for _ in range(2):
+            member, message = await crew.news.receive()
+            assert isinstance(message, Ready)
+            addresses[message.address] = member
+        assert set(addresses.values()) == set(crew.members)
+        await crew.dismiss()
+        assert [member.process.process.returncode for member in crew.members] == [0, 0]
+
+
+async def test_the_key_of_a_run_is_for_its_workers_only():
+    """Others on this machine can read command lines, and some can read environments."""
+    host = LocalHost(1)
+    async with hire(host, 1, LIMIT, "00ff") as crew:
+        member, ready = await crew.news.receive()
+        process = psutil.Process(member.process.pid)
+        assert host.network.key not in " ".join(process.cmdline())
+        assert host.network.key not in repr(process.environ())
+        stranger = await Raw.dial(ready.address)
+        with closing(stranger.stream):
+            await stranger.send(encode_preface(), hello("worker-1", cluster="laminar-shuffle-00ff"))
+            (goodbye,) = await stranger.frames()
+        assert "offers no key" in control.decode_close(goodbye.body_bytes()).reason
+
+
+async def test_leaving_the_block_leaves_no_process():
+    async with hire(LocalHost(2), 2, LIMIT, "00ff") as crew:
+        members = crew.members
+    assert [member.process.process.returncode for member in members] == [-signal.SIGKILL] * 2
+
+
+async def test_the_last_word_of_a_dead_worker_is_passed_on():
+    async with await anyio.open_process(
+        [sys.executable, "-c", "import sys; sys.exit('the disk is on fire')"],
+        stdin=subprocess.PIPE,
+    ) as process:
+        how = await _end_of(Member(4, ChildProcess("worker 4", process)))
+    text = f"worker 4 (pid {process.pid}) exited with code 1; it last said: the disk is on fire"
+    assert how == text
+
+
+async def test_the_likely_cause_of_a_death_is_named():
+    code = "import sys, os; print(*sys.argv[1:], sep='\\n', file=sys.stderr); os.abort()"
+    said = ["Fatal Python error: too bad", "Current thread:", "  <no Python frame>"]
+    async with await anyio.open_process(
+        [sys.executable, "-c", code, *said], stdin=subprocess.PIPE
+    ) as process:
+        how = await _end_of(Member(0, ChildProcess("worker 0", process)))
+    assert "was killed by SIGABRT (most likely memory ran out" in how
+    assert how.endswith("; it last said: Fatal Python error: too bad")
+
+
+async def _end_of(member):
+    send, receive = anyio.create_memory_object_stream(1)
+    async with send, receive:
+        await member.listen(send)
+        who, news = await receive.receive()
+    assert who is member
+    assert isinstance(news, Ended)
+    return news.how
+
+
+async def test_half_a_message_of_a_killed_worker_is_none():
+    code = 'import os; os.write(1, b\'{"is":"Fini\'); os.kill(os.getpid(), 9)'
+    async with await anyio.open_process([sys.executable, "-c", code]) as process:
+        assert "was killed by SIGKILL" in await _end_of(
+            Member(0, ChildProcess("worker 0", process))
+        )
+
+
+async def test_a_dead_worker_may_be_spoken_to():
+    """Its end is told once, as news."""
+    async with await anyio.open_process([sys.executable, "-c", ""]) as process:
+        await process.wait()
+        member = Member(0, ChildProcess("worker 0", process))
+        for _ in range(1_000):
+            await member.tell(Finish())
+        assert await _end_of(member) == f"{member.name} exited with code 0"
+
+
+async def test_another_process_in_a_place_is_another_life():
+    async with hire(LocalHost(2), 2, LIMIT, "00ff") as crew:
+        first = crew.members[0]
+        first.process.kill("was in the way")
+        while not isinstance((news := await crew.news.receive())[1], Ended):
+            pass
+        assert news == (first, Ended(f"{first.name} was in the way"))
+        await crew.start(0)
+        assert crew.members[0] is not first
+        assert [member.life for member in crew.members] == [2, 1]
+
+
+def test_workers_import_this_package(monkeypatch, tmp_path):
+    monkeypatch.setenv("PYTHONPATH", "/somewhere")
+    monkeypatch.setenv("ARROW_DEFAULT_MEMORY_POOL", "system")
+    given = environment()
+    assert given["PYTHONPATH"].endswith("/somewhere")
+    assert given["ARROW_DEFAULT_MEMORY_POOL"] == "system"
+    found = subprocess.run(
+        [sys.executable, "-P", "-c", "import laminar; print(laminar.__file__)"],
+        env=given,
+        cwd=tmp_path,
+        capture_output=True,
+        text=True,
+        check=True,
+    )
+    import laminar
+
+    assert found.stdout.strip() == laminar.__file__

@@ -1,0 +1,68 @@
+"""Objects in a bucket: in memory, and of an S3 server on which requests go wrong."""
+
+import pytest
+
+from laminar.errors import AlreadyExistsError, StoreError
+from laminar.storage.cloud.object_store import ObjectStore
+from laminar.testing.storage import STORE_CHECKS
+from tests.storage.s3_server import S3Server
+
+pytest.importorskip("obstore")
+
+from obstore.store import MemoryStore, S3Store
+
+
+@pytest.fixture
+def server():
+    with S3Server() as server:
+        yield server
+
+
+def bucket_of(server, **options):
+    return S3Store(
+        "bucket",
+        endpoint=server.url,
+        region="us-east-1",
+        access_key_id="a",
+        secret_access_key="b",
+        client_options={"allow_http": True},
+        **options,
+    )
+
+
+@pytest.mark.parametrize("check", STORE_CHECKS, ids=lambda check: check.__name__)
+def test_memory_keeps_the_contract(check):
+    check(ObjectStore(MemoryStore()))
+
+
+@pytest.mark.parametrize("check", STORE_CHECKS, ids=lambda check: check.__name__)
+def test_s3_keeps_the_contract(check, server):
+    check(ObjectStore(bucket_of(server)))
+
+
+def test_a_throttled_request_is_repeated(server):
+    store = ObjectStore(bucket_of(server))
+    server.troubles = ["throttled", "throttled"]
+    store.create("a", b"content")
+    assert server.objects == {"a": b"content"}
+    assert not server.troubles
+
+
+def test_an_object_whose_answer_was_lost_is_ours(server):
+    store = ObjectStore(bucket_of(server))
+    server.troubles = ["unanswered"]
+    try:
+        store.create("a", b"mine")
+    except AlreadyExistsError:
+        raise
+    except StoreError:  # it may leave the repetition to us
+        store.create("a", b"mine")
+    with pytest.raises(AlreadyExistsError):
+        store.create("a", b"yours")
+
+
+def test_an_error_is_short_and_says_where(server):
+    server.troubles = ["throttled"]
+    store = ObjectStore(bucket_of(server, retry_config={"max_retries": 0}))
+    with pytest.raises(StoreError, match=r"^cannot write S3Store\(.*bucket.*\)/a: .*503.*$"):
+        store.create("a", b"")

@@ -1,0 +1,119 @@
+"""Uploads to S3 that one process makes and another one completes."""
+
+import io
+import socket
+import time
+
+import google.oauth2.credentials
+import pytest
+
+from laminar.errors import ConfigError, StoreError
+from laminar.storage.cloud.bucket import PART_BYTES, Upload, open_bucket, part_bytes
+from tests.storage import moto_server
+
+pytestmark = moto_server.missing
+
+
+@pytest.fixture(scope="module")
+def service():
+    with moto_server.MotoServer() as server:
+        yield server
+
+
+@pytest.fixture
+def bucket(service, monkeypatch, request):
+    service.environment(monkeypatch)
+    return open_bucket(f"s3://lake/{request.node.name}/")
+
+
+def test_objects_come_and_go(bucket):
+    bucket.write("b", b"1")
+    bucket.write("a/c", b"2")
+    bucket.write("b", b"3")
+    assert list(bucket.names()) == ["a/c", "b"]
+    assert bucket.read("b") == b"3"
+    bucket.delete(["b", "never there"])
+    assert list(bucket.names()) == ["a/c"]
+    with pytest.raises(StoreError, match=r"s3://lake/.*/b: "):
+        bucket.read("b")
+
+
+def test_an_upload_shows_when_somebody_else_completes_it(bucket, service):
+    upload = bucket.begin("whole")
+    content = b"x" * PART_BYTES, b"the rest"
+    tags = [bucket.send(upload, i, io.BytesIO(part)) for i, part in enumerate(content, 1)]
+    assert list(bucket.names()) == []
+    assert list(bucket.uploads()) == [upload]
+    other = open_bucket(str(bucket))
+    other.complete(Upload(upload.name, upload.id), tags)
+    service.refuse(1, "POST .*uploadId", moto_server.NO_UPLOAD)  # the first answer was lost
+    other.complete(upload, tags)
+    assert service.refusals == 0
+    assert bucket.read("whole") == b"".join(content)
+    assert list(bucket.uploads()) == []
+
+
+def test_an_aborted_upload_cannot_be_completed(bucket, service):
+    upload = bucket.begin("gone")
+    tag = bucket.send(upload, 1, io.BytesIO(b"x"))
+    bucket.abort(upload)
+    bucket.abort(upload)
+    assert list(bucket.uploads()) == []
+    service.refuse(1, "POST .*uploadId", moto_server.NO_UPLOAD)
+    with pytest.raises(StoreError, match="the upload is gone"):
+        bucket.complete(upload, [tag])
+    assert list(bucket.names()) == []
+
+
+def test_a_throttled_request_is_repeated(bucket, service):
+    upload = bucket.begin("slow")
+    service.refuse(3, "PUT .*partNumber")
+    tag = bucket.send(upload, 1, io.BytesIO(b"content"))
+    assert service.refusals == 0
+    bucket.complete(upload, [tag])
+    assert bucket.read("slow") == b"content"
+
+
+def test_an_address_can_say_where_the_service_is(service, monkeypatch):
+    monkeypatch.setenv("AWS_EC2_METADATA_DISABLED", "true")
+    host = service.url.removeprefix("http://")
+    bucket = open_bucket(f"s3://key:secret@lake/there?endpoint_override={host}&scheme=http")
+    bucket.write("a", b"")
+    assert "there/a" in service.objects()
+    assert "secret" not in str(bucket)
+
+
+def test_google_takes_the_same_requests_with_its_own_token(service, monkeypatch):
+    """So its documentation says; there is no such service to test against."""
+    credentials = google.oauth2.credentials.Credentials("a-token")
+    monkeypatch.setattr("google.auth.default", lambda scopes: (credentials, "project"))
+    bucket = open_bucket(f"gs://lake/there?endpoint_override={service.url[7:]}&scheme=http")
+    upload = bucket.begin("google")
+    bucket.complete(upload, [bucket.send(upload, 1, io.BytesIO(b"content"))])
+    assert service.authorizations[-1] == "Bearer a-token"
+    assert bucket.read("google") == b"content"
+    bucket.delete(["google"])
+    assert "google" not in bucket.names()
+
+
+def test_what_is_wrong_is_said_in_a_line_within_seconds(service, monkeypatch, tmp_path):
+    service.environment(monkeypatch)
+    with pytest.raises(StoreError, match=r"^s3://other/x: there is no such bucket$"):
+        open_bucket("s3://other/x")
+    with pytest.raises(ConfigError, match="no kind of bucket"):
+        open_bucket("hdfs://other/x")
+    with socket.create_server(("127.0.0.1", 0)) as silent:
+        monkeypatch.setattr("laminar.storage.cloud.s3_bucket.FIRST_TIMEOUT_S", 0.1)
+        monkeypatch.setenv("AWS_ENDPOINT_URL", f"http://127.0.0.1:{silent.getsockname()[1]}")
+        started = time.monotonic()
+        with pytest.raises(StoreError, match=r"no answer from http://127.*AWS_ENDPOINT_URL$"):
+            open_bucket("s3://lake/x")
+        assert time.monotonic() - started < 10
+    monkeypatch.delenv("AWS_ACCESS_KEY_ID")
+    monkeypatch.setenv("HOME", str(tmp_path))
+    with pytest.raises(StoreError, match="no credentials: set AWS_PROFILE"):
+        open_bucket("s3://lake/x")
+
+
+def test_the_largest_object_has_a_limit_that_hardly_matters():
+    assert sum(map(part_bytes, range(1, 10_001))) > 400 << 30
