@@ -48,6 +48,7 @@ from laminar.errors import LaminarError as LaminarError
 from laminar.errors import LeaseLostError as LeaseLostError
 from laminar.errors import LocalError as LocalError
 from laminar.errors import MetadataUnavailableError as MetadataUnavailableError
+from laminar.errors import NewerFormatError as NewerFormatError
 from laminar.errors import NodeIdTakenError as NodeIdTakenError
 from laminar.errors import NotDurableError as NotDurableError
 from laminar.errors import NotFoundError as NotFoundError

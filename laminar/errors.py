@@ -12,6 +12,7 @@
     │   ├── BatchTooLargeError     one row does not fit the largest frame
     │   ├── SchemaError            a schema cannot travel, or changed where it must not
     │   ├── UnsupportedKeyError    a key column is missing or cannot be hashed
+    │   ├── NewerFormatError       stored data was written by a newer release
     │   └── NodeIdTakenError       another live node has this one's id and came later
     ├── RemoteError                the peer, or the network between us
     │   ├── PeerUnreachableError   no connection could be made in time
@@ -116,6 +117,10 @@ class SchemaError(LocalError, ValueError):
 
 class UnsupportedKeyError(LocalError, ValueError):
     """A key column does not exist, or its type has no place in the hash contract."""
+
+
+class NewerFormatError(LocalError):
+    """Stored data was written by a newer release. It is left unmodified."""
 
 
 class NodeIdTakenError(LocalError):
