@@ -1,0 +1,65 @@
+"""Earlier releases, unpacked from the git history and run in a subprocess.
+
+::
+
+    old = release("964ac68")
+    old.run("-c", "import laminar; print(laminar.__version__)")
+    subprocess.Popen([*old.laminar, "node", "--id", "a"], env=old.environment)
+"""
+
+import atexit
+import os
+import shutil
+import subprocess
+import sys
+import tempfile
+from dataclasses import dataclass
+from functools import cache
+from pathlib import Path
+
+import pytest
+
+RELEASES = ("5d7eed5", "964ac68")
+PROJECT = Path(__file__).parents[2]
+
+
+@dataclass(frozen=True)
+class Release:
+    root: Path
+    """Contains ``laminar/``, ``examples/``, ``docs/`` and ``README.md``."""
+
+    python = (sys.executable,)
+    laminar = (sys.executable, "-m", "laminar.cli")
+
+    @property
+    def environment(self):
+        """Makes a process and its children import the release, in any working directory."""
+        return os.environ | {"PYTHONPATH": str(self.root), "PYTHONSAFEPATH": "1"}
+
+    def run(self, *arguments, **options):
+        """Run Python with ``arguments``, require success and return its standard output."""
+        done = subprocess.run(
+            [*self.python, *map(str, arguments)],
+            env=self.environment,
+            capture_output=True,
+            text=True,
+            check=False,
+            **options,
+        )
+        assert done.returncode == 0, done.stderr
+        return done.stdout
+
+
+@cache
+def release(commit):
+    """Unpack ``commit`` once per process; skip the test if the history does not have it."""
+    git = ["git", "-C", PROJECT]
+    probe = [*git, "cat-file", "-e", f"{commit}^{{commit}}"]
+    if not shutil.which("git") or subprocess.call(probe, stderr=subprocess.DEVNULL):
+        pytest.skip(f"NOT TESTED without release {commit}: use a git clone with the full history")
+    root = Path(tempfile.mkdtemp(prefix=f"laminar-{commit}-"))
+    atexit.register(shutil.rmtree, root)
+    paths = ["laminar", "examples", "docs", "README.md"]
+    archive = subprocess.check_output([*git, "archive", commit, *paths])
+    subprocess.run(["tar", "-x", "-C", root], input=archive, check=True)
+    return Release(root)
