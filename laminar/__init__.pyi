@@ -108,3 +108,6 @@ from laminar.wire.messages import Message as Message
 from laminar.wire.messages import Watermark as Watermark
 
 __version__: str
+from laminar.errors import PartitionerMismatchError as PartitionerMismatchError
+from laminar.errors import SpillError as SpillError
+from laminar.shuffle.buffer.partition_buffer import BufferPool as BufferPool

@@ -12,6 +12,8 @@
     │   ├── BatchTooLargeError     one row does not fit the largest frame
     │   ├── SchemaError            a schema cannot travel, or changed where it must not
     │   ├── UnsupportedKeyError    a key column is missing or cannot be hashed
+    │   ├── PartitionerMismatchError  two nodes of an exchange would place a key differently
+    │   ├── SpillError             rows cannot be spilled to disk or read back
     │   ├── NewerFormatError       stored data was written by a newer release
     │   └── NodeIdTakenError       another live node has this one's id and came later
     ├── RemoteError                the peer, or the network between us
@@ -117,6 +119,14 @@ class SchemaError(LocalError, ValueError):
 
 class UnsupportedKeyError(LocalError, ValueError):
     """A key column does not exist, or its type has no place in the hash contract."""
+
+
+class PartitionerMismatchError(LocalError, ValueError):
+    """Two nodes of an exchange would send equal keys to different nodes."""
+
+
+class SpillError(LocalError):
+    """Rows cannot be spilled to disk or read back, for example because the disk is full."""
 
 
 class NewerFormatError(LocalError):

@@ -12,7 +12,6 @@ import pyarrow.parquet as pq
 
 from laminar.errors import ConfigError, InputError, ProtocolError
 from laminar.io.input_options import CsvOptions
-from laminar.io.mapped import MappedFile
 from laminar.io.memory_budget import PAGES_BYTES_MIN
 from laminar.io.read.file_facts import (
     READ_ERRORS,
@@ -30,6 +29,7 @@ from laminar.io.read.sources import SourceFile, fingerprint, local_path, locate
 from laminar.io.read.text.text_samples import inspect_csv, inspect_json
 from laminar.io.schema import without
 from laminar.shuffle.arrow.decompression_limit import inflated_sizes
+from laminar.shuffle.buffer.mapped import MappedFile
 
 SAMPLED_ROW_GROUPS: Final = 32
 """Encodings are looked up in this many row groups of a file, spread over it."""

@@ -12,7 +12,6 @@ import pyarrow.parquet as pq
 from laminar.errors import ColumnTypeError, InputError
 from laminar.io import hive
 from laminar.io.input_options import InputOptions
-from laminar.io.mapped import MappedFile
 from laminar.io.memory_budget import PAGES_BYTES_MIN, Budget
 from laminar.io.read.file_facts import READ_ERRORS, unreadable
 from laminar.io.read.footers import is_arrow_stream, selectable
@@ -24,8 +23,9 @@ from laminar.io.read.text.csv_reader import read_text
 from laminar.io.read.text.csv_types import ANY_NUMBER, ColumnTypes
 from laminar.io.read.text.json_reader import blocks_of, is_divisible, parsed
 from laminar.io.schema import arranged, conform, selected, without
-from laminar.io.spill import Spill
 from laminar.shuffle.arrow.codec import size_of
+from laminar.shuffle.buffer.mapped import MappedFile
+from laminar.shuffle.buffer.spill import Spill
 
 READ_BUFFER_BYTES_MIN, READ_BUFFER_BYTES_MAX = 16 << 10, 256 << 10
 """Column chunks are read through a buffer instead of whole; all columns share the largest."""

@@ -18,10 +18,10 @@ from laminar.io.hive import folders
 from laminar.io.naming import numbered
 from laminar.io.output_options import OutputOptions
 from laminar.io.sort_key import SortKey
-from laminar.io.spill import Spill
 from laminar.io.write.external_sort import in_order, merged
 from laminar.io.write.part_files import PartFiles
 from laminar.io.write.writers import Encoding, PartitionFile, Room, cannot_write, open_partition
+from laminar.shuffle.buffer.spill import Spill
 
 FILES_MAX: Final = 100_000
 """Of one partition. More are a mistake: a column to partition by that has a value for each row."""

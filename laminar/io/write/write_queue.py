@@ -14,7 +14,7 @@ from anyio.abc import TaskGroup
 from anyio.streams.memory import MemoryObjectReceiveStream
 
 from laminar.io.write.partition_output import PartitionOutput, Written
-from laminar.io.write.row_buffer import Run, merged
+from laminar.shuffle.buffer.row_buffer import Run, merged
 
 T = TypeVar("T")
 

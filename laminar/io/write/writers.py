@@ -19,8 +19,8 @@ from laminar.io.output_options import OutputFormat
 from laminar.io.read.sources import reason
 from laminar.io.schema import changed_fields, conform, physical_schema, stored_metadata
 from laminar.io.sort_key import SortKey
-from laminar.io.spill import Spill
 from laminar.io.write.part_files import PartFile
+from laminar.shuffle.buffer.spill import Spill
 
 SAMPLE_ROWS: Final = 32_768
 """At most so many of the first rows decide which columns get a dictionary."""

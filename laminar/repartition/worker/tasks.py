@@ -32,7 +32,6 @@ from laminar.io.schema import physical_schema, selected, unpack_schema, without
 from laminar.io.target import File
 from laminar.io.write.part_files import part_files
 from laminar.io.write.partition_output import PartitionOutput
-from laminar.io.write.row_buffer import Holding, Run, sample
 from laminar.io.write.write_queue import Flusher, Outputs
 from laminar.io.write.writers import (
     SAMPLE_ROWS,
@@ -63,6 +62,7 @@ from laminar.repartition.worker.fabric import BEGINS, Fabric, marked
 from laminar.repartition.worker.heavy_hitters import HeavyHitters
 from laminar.repartition.worker.process_memory import peak_rss_bytes, rss_bytes
 from laminar.shuffle.arrow.codec import size_of
+from laminar.shuffle.buffer.row_buffer import Holding, Run, sample
 from laminar.shuffle.receiver import ShuffleReceiver
 from laminar.shuffle.sender import ShuffleSender
 

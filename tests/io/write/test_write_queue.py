@@ -8,8 +8,8 @@ from anyio.lowlevel import checkpoint
 
 from laminar.error_groups import root_cause
 from laminar.errors import OutputError
-from laminar.io.write.row_buffer import Run
 from laminar.io.write.write_queue import Flusher
+from laminar.shuffle.buffer.row_buffer import Run
 
 
 class RecordingFile:

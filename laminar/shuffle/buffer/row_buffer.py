@@ -66,6 +66,10 @@ class Holding:
             self._bytes[partition] = self._bytes.get(partition, 0) + size
             self._total += size
 
+    def runs(self, partition: int) -> list[Run]:
+        """The runs of ``partition``, in order of arrival. They remain held."""
+        return list(self._runs.get(partition, ()))
+
     def due(self) -> dict[int, list[Run]]:
         """Take out what should be written now; empty when everything may stay.
 
@@ -88,7 +92,7 @@ class Holding:
 
     def _keep(self, runs: list[Run]) -> None:
         """Hold runs on, but no longer the memory that they share with others."""
-        for piece in _pieces(runs):
+        for piece in pieces(runs, MERGED_BYTES_MAX):
             ends = [0]
             for run in piece:
                 ends.append(ends[-1] + run.stop - run.start)
@@ -98,14 +102,15 @@ class Holding:
 
 def merged(runs: list[Run]) -> list[pa.RecordBatch]:
     """The rows of all runs in memory of their own: in one batch, or a few when they are many."""
-    return [_copied(piece) for piece in _pieces(runs)]
+    return [_copied(piece) for piece in pieces(runs, MERGED_BYTES_MAX)]
 
 
-def _pieces(runs: list[Run]) -> Iterator[list[Run]]:
+def pieces(runs: list[Run], bytes_max: int) -> Iterator[list[Run]]:
+    """Group consecutive runs up to ``bytes_max``; a larger run is a group by itself."""
     piece: list[Run] = []
     size = 0
     for run in runs:
-        if piece and size + run.size_bytes > MERGED_BYTES_MAX:
+        if piece and size + run.size_bytes > bytes_max:
             yield piece
             piece, size = [], 0
         piece.append(run)

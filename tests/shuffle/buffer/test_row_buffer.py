@@ -3,8 +3,8 @@ import pyarrow as pa
 from hypothesis import given
 from hypothesis import strategies as st
 
-from laminar.io.write.row_buffer import Holding, merged, sample
 from laminar.partition.hash_partitioner import runs
+from laminar.shuffle.buffer.row_buffer import Holding, merged, sample
 
 
 def batch_of(partitions, start=0, columns=1):
