@@ -1,7 +1,9 @@
-"""Manifest: what an unfinished run has finished, so that another one can resume it.
+"""Resume manifest: the progress of an unfinished run, and what a resumed run must agree with.
 
-Invariant: it is replaced as a whole, after all that it names is on the disk. So whatever moment the
-machine fails in, there is one that is true, or none.
+Invariant: the manifest is replaced atomically, after every file that it names is durable.
+
+Stored keys are stable identifiers: the keys of :data:`OPTIONS` and :data:`FILE_FIELDS` and the
+names in :class:`_Stored`. They never change, whatever the attributes behind them are called.
 """
 
 from __future__ import annotations
@@ -13,134 +15,264 @@ from dataclasses import dataclass
 from operator import attrgetter
 from typing import Any, Final
 
+import msgspec
+
 from laminar.errors import ResumeError
+from laminar.formats import check_version
 from laminar.io.naming import MANIFEST
 from laminar.io.read.plan import Plan
-from laminar.io.target import ANEW
-from laminar.repartition.protocol import Planned, PlanRequest, counts_of, decode, encode
+from laminar.io.target import ANEW, File
+from laminar.repartition.protocol import PlanRequest
 from laminar.repartition.scheduler import Received
-from laminar.repartition.spec import JobSpec
+from laminar.repartition.spec import JobSpec, Location
 
-FORMAT: Final = 2
-
+FORMAT: Final = 3
 
 OPTIONS: Final = {
-    "inputs": "INPUT",
-    "by": "--by",
-    "partitions": "--partitions",
-    "workers": "--workers",
-    "output_format": "--format",
-    "codec": "--compression",
-    "reading.select": "--select",
-    "reading.where": "--where",
-    "reading.union_by_name": "--union-by-name",
-    "reading.format": "--input-format",
-    "reading.csv": "what --csv options say",
-    "writing.sort_by": "--sort-by",
-    "writing.partition_by": "--partition-by",
-    "writing.row_group_rows": "--row-group-rows",
-    "writing.file_bytes": "--file-size",
-    "writing.split_hot_keys": "--split-hot-keys",
-    "writing.append": "--append",
-    "writing.table": "--table",
-    "writing.replace_rows": "--replace-rows",
+    "INPUT": "inputs",
+    "--by": "by",
+    "--partitions": "partitions",
+    "--workers": "workers",
+    "--format": "output_format",
+    "--compression": "codec",
+    "--select": "reading.select",
+    "--where": "reading.where",
+    "--union-by-name": "reading.union_by_name",
+    "--input-format": "reading.format",
+    "--csv-delimiter": "reading.csv.delimiter",
+    "--csv-skip": "reading.csv.skip_lines",
+    "--csv-names": "reading.csv.names",
+    "--csv-null": "reading.csv.nulls",
+    "--csv-types": "reading.csv.types",
+    "--csv-all-text": "reading.csv.all_text",
+    "--csv-decimal-comma": "reading.csv.decimal_comma",
+    "--csv-encoding": "reading.csv.encoding",
+    "--sort-by": "writing.sort_by",
+    "--partition-by": "writing.partition_by",
+    "--row-group-rows": "writing.row_group_rows",
+    "--file-size": "writing.file_bytes",
+    "--split-hot-keys": "writing.split_hot_keys",
+    "--append": "writing.append",
+    "--table": "writing.table",
+    "--replace-rows": "writing.replace_rows",
 }
-"""What has to be as it was, and how users call it."""
+"""Options that must not change on resume, and their attributes in a ``JobSpec``.
+
+An option that a manifest lacks had its default value.
+"""
+
+FILE_FIELDS: Final = {
+    "name": "name",
+    "partition": "partition",
+    "rows": "rows",
+    "size_bytes": "size_bytes",
+    "receipt": "receipt",
+}
+"""The stored keys of a finished file, and their attributes in a ``File``."""
 
 _DIGITS: Final = bytes.maketrans(b"\0\1", b"01")
 _FLAGS: Final = bytes.maketrans(b"01", b"\0\1")
 
+Division = tuple[tuple[str, tuple[int, ...], int], ...]
+"""The source, pieces and size of each split."""
+
+
+class _Stored(msgspec.Struct):
+    """Format version 3."""
+
+    options: dict[str, Any]
+    whole_csv: bool
+    fingerprints: dict[str, str]
+    division: Division
+    schema: str
+    spread: tuple[int, ...]
+    files: list[dict[str, Any]]
+    received: list[tuple[str, dict[int, dict[int, int]]]]
+    rows: dict[int, int]
+    format: int = FORMAT
+
 
 @dataclass(frozen=True, slots=True)
 class Manifest:
-    """All that a run has to know of the one that it resumes."""
+    """What a run needs to know about the run that it resumes."""
 
-    request: PlanRequest
-    """How the inputs were looked at, and the files that are finished."""
-    plan: Plan
-    received: tuple[Received, ...]
-    """What is in those files, by worker."""
-    rows: Mapping[int, int]
-    """Of splits that were read to their end."""
+    _stored: _Stored
+
+    @classmethod
+    def of(
+        cls,
+        request: PlanRequest,
+        plan: Plan,
+        received: tuple[Received, ...],
+        rows: Mapping[int, int],
+    ) -> Manifest:
+        """The manifest of a run that has finished ``request.files``."""
+        return cls(
+            _Stored(
+                options=_values(request.spec, OPTIONS),
+                whole_csv=request.whole_csv,
+                fingerprints=_fingerprints(plan),
+                division=_division(plan),
+                schema=plan.layout.schema,
+                spread=plan.layout.spread,
+                files=[_values(file, FILE_FIELDS) for file in request.files],
+                received=[(one.whole.translate(_DIGITS).decode(), one.partly) for one in received],
+                rows=dict(rows),
+            )
+        )
+
+    @property
+    def files(self) -> tuple[File, ...]:
+        """The finished files."""
+        named = [{FILE_FIELDS[key]: file[key] for key in file} for file in self._stored.files]
+        return msgspec.convert(named, tuple[File, ...], str_keys=True)
+
+    @property
+    def received(self) -> tuple[Received, ...]:
+        """The rows in the finished files, by worker."""
+        return tuple(
+            Received(bytearray(whole.encode().translate(_FLAGS)), partly)
+            for whole, partly in self._stored.received
+        )
+
+    @property
+    def rows(self) -> Mapping[int, int]:
+        """The row counts of the splits that were read completely."""
+        return self._stored.rows
+
+    def request(self, spec: JobSpec, place: Location) -> PlanRequest:
+        """The request that plans the resumed run like the earlier one."""
+        return PlanRequest(spec, self._stored.whole_csv, place, self.files, self._stored.schema)
 
     def encode(self) -> bytes:
-        """As :meth:`decode` takes it."""
-        body = json.dumps(
-            {
-                "format": FORMAT,
-                "request": encode(self.request).decode(),
-                "plan": encode(Planned(self.plan)).decode(),
-                "received": [
-                    (one.whole.translate(_DIGITS).decode(), one.partly) for one in self.received
-                ],
-                "rows": self.rows,
-            }
-        ).encode()
+        """A checksum line, followed by JSON."""
+        body = json.dumps(msgspec.to_builtins(self._stored)).encode()
         return _digest(body) + b"\n" + body
 
     @classmethod
     def decode(cls, text: bytes, place: object) -> Manifest:
-        """The one of ``place``. Raises :class:`~laminar.errors.ResumeError` if it is damaged."""
+        """Parse the manifest of ``place``.
+
+        Raises :class:`~laminar.errors.ResumeError` if it is damaged, and
+        :class:`~laminar.errors.NewerFormatError` if a newer release wrote it.
+        """
         path = f"{place}/{MANIFEST}"
+        damaged = ResumeError(f"cannot resume: {path} is damaged: {ANEW}")
         digest, _, body = text.partition(b"\n")
         if digest != _digest(body):
-            raise ResumeError(f"cannot resume: {path} is damaged: {ANEW}")
-        content: dict[str, Any] = json.loads(body)
-        if content["format"] != FORMAT:
-            raise ResumeError(f"cannot resume what another version of laminar began: {ANEW}")
-        request, planned = decode(content["request"].encode()), decode(content["plan"].encode())
-        if not (isinstance(request, PlanRequest) and isinstance(planned, Planned)):
-            raise ResumeError(f"cannot resume: {path} is no manifest: {ANEW}")
-        received = tuple(
-            Received(
-                bytearray(whole.encode().translate(_FLAGS)),
-                {int(split): counts_of(counts) for split, counts in partly.items()},
-            )
-            for whole, partly in content["received"]
-        )
-        return cls(request, planned.plan, received, counts_of(content["rows"]))
+            raise damaged
+        try:
+            content = json.loads(body)
+            check_version("resume manifest", path, content["format"], FORMAT)
+            if content["format"] < FORMAT:
+                content = _from_version_2(content)
+            return cls(msgspec.convert(content, _Stored, str_keys=True))
+        except (ValueError, KeyError, TypeError) as error:
+            raise damaged from error
 
     def notes(self) -> tuple[str, ...]:
-        """What resuming has saved."""
-        rows = sum(file.rows for file in self.request.files)
+        """The summary's note on the work that resuming saved."""
+        rows = sum(file.rows for file in self.files)
         return (f"resumed: {rows:,} rows were in finished files already",)
 
     def check_options(self, spec: JobSpec) -> None:
         """Raise :class:`~laminar.errors.ResumeError` unless ``spec`` asks for the same output."""
-        for name, option in OPTIONS.items():
-            before, now = map(attrgetter(name), (self.request.spec, spec))
-            if before != now:
+        defaults = JobSpec(inputs=spec.inputs, by=spec.by, out=spec.out, workers=1)
+        before = _values(defaults, OPTIONS) | self._stored.options
+        for option, now in _values(spec, OPTIONS).items():
+            if before[option] != now:
                 raise ResumeError(
-                    f"cannot resume: {option} was {_shown(before)} and is {_shown(now)}: "
-                    f"give the same, or {ANEW}"
+                    f"cannot resume: {option} was {_shown(before[option])} and is {_shown(now)}: "
+                    f"use the same value, or {ANEW}"
                 )
 
     def check_plan(self, plan: Plan) -> None:
-        """Raise :class:`~laminar.errors.ResumeError` unless the inputs are what they were."""
-        changed = next(_changes(self.plan, plan), None)
+        """Raise :class:`~laminar.errors.ResumeError` if the inputs have changed."""
+        changed = next(_changes(self._stored, plan), None)
         if changed is not None:
             raise ResumeError(f"cannot resume: {changed}: {ANEW}")
 
 
-def _changes(before: Plan, now: Plan) -> Iterator[str]:
-    prints = {split.source: split.fingerprint for split in before.splits}
-    found = {split.source: split.fingerprint for split in now.splits}
+def _values(of: object, attributes: Mapping[str, str]) -> dict[str, Any]:
+    """Attributes by their identifiers, as they are after a round trip through JSON."""
+    values = {key: attrgetter(name)(of) for key, name in attributes.items()}
+    return dict(json.loads(json.dumps(msgspec.to_builtins(values))))
+
+
+def _fingerprints(plan: Plan) -> dict[str, str]:
+    return {split.source: split.fingerprint for split in plan.splits}
+
+
+def _division(plan: Plan) -> Division:
+    return tuple((split.source, split.pieces, split.size_bytes) for split in plan.splits)
+
+
+def _changes(before: _Stored, now: Plan) -> Iterator[str]:
+    found = _fingerprints(now)
     for source, fingerprint in found.items():
-        if source not in prints:
+        if source not in before.fingerprints:
             yield f"{source} was not among the inputs"
-        elif prints[source] != fingerprint:
+        elif before.fingerprints[source] != fingerprint:
             yield f"{source} has changed"
-    for source in prints.keys() - found.keys():
+    for source in before.fingerprints.keys() - found.keys():
         yield f"{source} is not among the inputs any more"
-    if before != now:
+    if before.schema != now.layout.schema:
+        yield "the schema differs from that of the finished files"
+    if (before.division, before.spread) != (_division(now), now.layout.spread):
         yield "the inputs would be divided in another way"
 
 
 def _shown(value: object) -> str:
-    if value is None:
+    if value in (None, [], {}):
         return "not given"
-    return ",".join(value) if isinstance(value, tuple) else str(value)
+    return ",".join(map(str, value)) if isinstance(value, list) else str(value)
 
 
 def _digest(body: bytes) -> bytes:
     return hashlib.blake2b(body, digest_size=16).hexdigest().encode()
+
+
+def _from_version_2(content: dict[str, Any]) -> dict[str, Any]:
+    """Migrate version 2, which embeds two protocol messages with the field names of its time."""
+    request, plan = json.loads(content["request"]), json.loads(content["plan"])["plan"]
+    spec, splits = request["spec"], plan["splits"]
+    reading, writing, csv = spec["reading"], spec["writing"], spec["reading"]["csv"]
+    default_codec = "snappy" if spec["output_format"] == "parquet" else "none"
+    return {
+        "options": {
+            "INPUT": spec["inputs"],
+            "--by": spec["by"],
+            "--partitions": spec["partitions"],
+            "--workers": spec["workers"],
+            "--format": spec["output_format"],
+            "--compression": spec["compression"] or default_codec,
+            "--select": reading["select"],
+            "--where": reading["where"],
+            "--union-by-name": reading["union_by_name"],
+            "--input-format": reading["format"],
+            "--csv-delimiter": csv["delimiter"],
+            "--csv-skip": csv["skip_lines"],
+            "--csv-names": csv["names"],
+            "--csv-null": csv["nulls"],
+            "--csv-types": csv["types"],
+            "--csv-all-text": csv["all_text"],
+            "--csv-decimal-comma": csv["decimal_comma"],
+            "--csv-encoding": csv["encoding"],
+            "--sort-by": writing["sort_by"],
+            "--partition-by": writing["partition_by"],
+            "--row-group-rows": writing["row_group_rows"],
+            "--file-size": writing["file_bytes"],
+            "--split-hot-keys": writing["split_hot_keys"],
+            "--append": writing["append"],
+            "--table": writing["table"],
+            "--replace-rows": writing["replace_rows"],
+        },
+        "whole_csv": request["whole_csv"],
+        "fingerprints": {split["source"]: split["fingerprint"] for split in splits},
+        "division": [(split["source"], split["pieces"], split["size_bytes"]) for split in splits],
+        "schema": plan["layout"]["schema"],
+        "spread": plan["layout"]["spread"],
+        "files": request["files"],
+        "received": content["received"],
+        "rows": content["rows"],
+    }

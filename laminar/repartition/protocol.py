@@ -1,4 +1,4 @@
-"""What the job's process and its workers tell each other: one JSON object a line.
+"""Worker protocol: the messages between the coordinator and its workers, as JSON lines.
 
 ::
 
@@ -32,7 +32,9 @@ import os
 from collections.abc import Mapping
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Any, Final, Literal, TypeAlias
+from typing import Any, Final, Literal, TypeAlias, get_args
+
+import msgspec
 
 from laminar.errors import (
     ColumnTypeError,
@@ -45,14 +47,12 @@ from laminar.errors import (
     UnsupportedKeyError,
     WorkerError,
 )
-from laminar.io.input_options import CsvOptions, InputOptions
 from laminar.io.location import location
 from laminar.io.memory_budget import OUT_OF_MEMORY
-from laminar.io.output_options import OutputOptions
 from laminar.io.read.plan import Layout, Plan, Split
 from laminar.io.target import File
 from laminar.repartition.scheduler import Counts, Finish, Forget, Read, Readmit, Recall, Save
-from laminar.repartition.spec import JobSpec
+from laminar.repartition.spec import JobSpec, Location
 
 FailureKind: TypeAlias = Literal[
     "column type", "input", "resume", "output", "key", "config", "peer", "other"
@@ -74,10 +74,12 @@ class PlanRequest:
     spec: JobSpec
     whole_csv: bool = False
     """Infer the types of CSV columns from all rows, not from a sample."""
-    place: Path | str = Path()
+    place: Location = Path()
     """Where workers write, see :mod:`.part_files`."""
     files: tuple[File, ...] = ()
     """What an earlier run has left there, which has to be there still."""
+    schema: str = ""
+    """The ``Layout.schema`` of that run, which the plan must keep."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -93,7 +95,7 @@ class Assignment:
 
     spec: JobSpec
     layout: Layout
-    place: Path | str
+    place: Location
     run_id: str
     addresses: tuple[str, ...]
     """Where each worker listens; empty if it is being replaced."""
@@ -233,32 +235,7 @@ FromWorker: TypeAlias = (
 )
 AnyMessage: TypeAlias = ToWorker | FromWorker
 
-_KINDS: Final[dict[str, type[Any]]] = {
-    kind.__name__: kind
-    for kind in (
-        Membership,
-        PlanRequest,
-        Assignment,
-        Work,
-        Forget,
-        Recall,
-        Readmit,
-        Save,
-        Finish,
-        Ready,
-        Planned,
-        Progress,
-        Failure,
-        Done,
-        Received,
-        Forgot,
-        Readmitted,
-        Unreachable,
-        Saving,
-        Saved,
-        Finished,
-    )
-}
+_KINDS: Final[dict[str, type[Any]]] = {kind.__name__: kind for kind in get_args(AnyMessage)}
 
 _FAILURES: Final[list[tuple[type[LaminarError], FailureKind]]] = [
     (ColumnTypeError, "column type"),  # before what it is a kind of
@@ -272,57 +249,27 @@ _FAILURES: Final[list[tuple[type[LaminarError], FailureKind]]] = [
 
 
 def encode(message: AnyMessage) -> bytes:
-    """One line, newline included."""
-    body = {"is": type(message).__name__, **_portable(message)}
-    return json.dumps(body, separators=(",", ":"), default=_portable).encode() + b"\n"
+    """Encode a message as one line, including the newline."""
+    body = {"is": type(message).__name__, **msgspec.to_builtins(message, enc_hook=_path_text)}
+    # Not msgspec.json, which rejects the surrogates that stand for non-UTF-8 bytes in file names.
+    return json.dumps(body, separators=(",", ":")).encode() + b"\n"
 
 
-def _portable(value: Any) -> Any:
-    """What JSON has no types for, by its parts. Not ``asdict``, which copies all of them first.
-
-    A path is for a process whose file names are UTF-8, as those of workers are.
-    """
-    if isinstance(value, Path):
-        return os.fsencode(value).decode("utf-8", "surrogateescape")
-    return {field.name: getattr(value, field.name) for field in dataclasses.fields(value)}
+def _path_text(path: Path) -> str:
+    """A path as workers spell it: their file system encoding is always UTF-8."""
+    return os.fsencode(path).decode("utf-8", "surrogateescape")
 
 
 def decode(line: bytes) -> AnyMessage:
-    """The message of a line. Raises :class:`~laminar.errors.WorkerError` when it is none."""
+    """Decode and validate a line. Raises :class:`~laminar.errors.WorkerError` if it is invalid."""
     try:
         body = json.loads(line)
-        message: AnyMessage = _KINDS[body.pop("is")](**_restored(body))
-    except (ValueError, KeyError, TypeError, AttributeError) as error:
-        raise WorkerError(f"not a message of this protocol: {line[:80]!r}") from error
+        message: AnyMessage = msgspec.convert(
+            body, _KINDS[body["is"]], strict=False, dec_hook=lambda _, text: location(text)
+        )
+    except (ValueError, KeyError, TypeError) as error:
+        raise WorkerError(f"not a message of this protocol ({error}): {line[:80]!r}") from error
     return message
-
-
-def _restored(body: dict[str, Any]) -> dict[str, Any]:
-    """What JSON has no types for, back from lists, objects and text."""
-    restored: dict[str, Any] = {}
-    for key, value in body.items():
-        if key in _PARTS and isinstance(value, dict):
-            restored[key] = _PARTS[key](**_restored(value))
-        elif key in ("begun", "counts", "skip", "whole"):
-            restored[key] = counts_of(value)
-        elif key == "partly":
-            restored[key] = tuple((read, counts_of(counts)) for read, counts in value)
-        elif key == "files" and isinstance(value, list):
-            restored[key] = tuple(File(**file) for file in value)
-        elif key == "splits":
-            restored[key] = tuple(Split(**_restored(split)) for split in value)
-        elif key == "constants":
-            restored[key] = tuple((name, constant) for name, constant in value)
-        elif key in ("out", "place"):
-            restored[key] = location(value)
-        else:
-            restored[key] = tuple(value) if isinstance(value, list) else value
-    return restored
-
-
-def counts_of(body: dict[str, int]) -> dict[int, int]:
-    """Counts by number, which JSON has as text."""
-    return {int(number): count for number, count in body.items()}
 
 
 def packed(numbers: Mapping[int, float]) -> str:
@@ -333,17 +280,6 @@ def packed(numbers: Mapping[int, float]) -> str:
 def unpacked(text: str) -> dict[int, Any]:
     """What was :func:`packed`; an empty text is none."""
     return dict(zip(*json.loads(text), strict=True)) if text else {}
-
-
-_PARTS: Final[dict[str, type[Any]]] = {
-    "spec": JobSpec,
-    "reading": InputOptions,
-    "csv": CsvOptions,
-    "writing": OutputOptions,
-    "layout": Layout,
-    "plan": Plan,
-    "read": Read,
-}
 
 
 def failure_of(error: LaminarError | MemoryError) -> Failure:

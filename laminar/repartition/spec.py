@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 import re
+from abc import ABC
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 from laminar.errors import ConfigError
 from laminar.hosting.cores import default_workers
@@ -13,6 +14,16 @@ from laminar.io.input_options import InputOptions
 from laminar.io.location import location
 from laminar.io.output_options import OutputFormat, OutputOptions
 from laminar.io.target import Target
+
+if TYPE_CHECKING:
+    Location = Path | str
+else:
+
+    class Location(ABC):  # noqa: B024 - a union, not an interface
+        """``Path | str``, which msgspec can only decode as a single custom type."""
+
+    Location.register(Path)
+    Location.register(str)
 
 PARTITIONS_MAX: Final = 100_000
 """The names of files have five digits for the partition."""
@@ -60,7 +71,7 @@ class JobSpec:
     inputs: tuple[str, ...]
     by: tuple[str, ...] = ()
     """The key; without one, the columns that make folders."""
-    out: Path | str
+    out: Location
     """A folder, or the URI of a place in a bucket."""
     reading: InputOptions = InputOptions()  # noqa: RUF009 - a value that never changes
     writing: OutputOptions = OutputOptions()  # noqa: RUF009 - a value that never changes

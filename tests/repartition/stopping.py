@@ -41,4 +41,4 @@ async def stop_at_the_first_save(spec):
 def saved_file(beside: Path) -> Path:
     """One that the manifest of a run into ``beside / "out"`` names; others were only begun."""
     (left,) = beside.glob(".out.laminar-staging-*")
-    return left / Manifest.decode((left / MANIFEST).read_bytes(), left).request.files[0].name
+    return left / Manifest.decode((left / MANIFEST).read_bytes(), left).files[0].name

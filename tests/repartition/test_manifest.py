@@ -8,7 +8,7 @@ from laminar.io.read.plan import Layout, Plan, Split
 from laminar.io.read.sources import fingerprint
 from laminar.io.target import File
 from laminar.io.write.part_files import FolderFiles
-from laminar.repartition.manifest import Manifest
+from laminar.repartition.manifest import FILE_FIELDS, OPTIONS, Manifest
 from laminar.repartition.protocol import PlanRequest
 from laminar.repartition.scheduler import Received
 from laminar.repartition.spec import JobSpec
@@ -18,11 +18,36 @@ SPLITS = tuple(Split(f"{name}.parquet", "parquet", (0,), 10, 100, name) for name
 PLAN = Plan(Layout("schema", (), 12.5), SPLITS, 3, 30, 300, ())
 FILES = (File("part-00001-12ab.parquet", 1, 17, 1_000, "print"),)
 RECEIVED = (Received(bytearray([1, 0, 1]), {1: {0: 7, 14: 3}}), Received(bytearray(3)))
-WHOLE = Manifest(PlanRequest(SPEC, True, Path("left"), FILES), PLAN, RECEIVED, {0: 10, 2: 10})
+WHOLE = Manifest.of(PlanRequest(SPEC, True, Path("left"), FILES), PLAN, RECEIVED, {0: 10, 2: 10})
 
 
 def test_it_comes_back_as_it_was_written():
     assert Manifest.decode(WHOLE.encode(), "left") == WHOLE
+
+
+@pytest.mark.parametrize("version", [2, 3])
+def test_stored_versions_are_read(version):
+    stored = Manifest.decode(Path(__file__).with_name(f"manifest-v{version}").read_bytes(), "left")
+    stored.check_options(SPEC)
+    stored.check_plan(dataclasses.replace(PLAN, notes=("a reworded note",)))
+    assert stored.request(SPEC, "left") == PlanRequest(SPEC, True, "left", FILES, "schema")
+    assert (stored.received, stored.rows) == (RECEIVED, {0: 10, 2: 10})
+    with pytest.raises(OutputError, match="--partitions was 16 and is 4"):
+        stored.check_options(dataclasses.replace(SPEC, partitions=4))
+
+
+def test_every_option_and_file_field_has_an_identifier():
+    def attributes(value, prefix):
+        for field in dataclasses.fields(value):
+            part = getattr(value, field.name)
+            if dataclasses.is_dataclass(part):
+                yield from attributes(part, f"{prefix}{field.name}.")
+            else:
+                yield prefix + field.name
+
+    may_change = {"out", "memory_limit_bytes", "overwrite", "resume", "save_every_s"}
+    assert set(attributes(SPEC, "")) - {*OPTIONS.values(), "compression"} == may_change
+    assert set(FILE_FIELDS.values()) == {field.name for field in dataclasses.fields(File)}
 
 
 @pytest.mark.parametrize("change", [lambda text: text[:-1], lambda text: text.replace(b"7", b"8")])

@@ -83,6 +83,8 @@ MESSAGES = [
     Failure("input", "no such file"),
     Finished((FILE,), 7, {"k = 1": 3}),
     Save(),
+    Failure("input", "not UTF-8: \udcff"),
+    PlanRequest(SPEC, place="s3://bucket/out"),
     Saving(((3, {1: 2}), (4, {}))),
     Saved((FILE, FILE)),
     PlanRequest(SPEC, True, Path("/left"), (FILE,)),

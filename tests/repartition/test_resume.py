@@ -1,5 +1,6 @@
 """Runs that were stopped, and others that go on with what was finished."""
 
+import hashlib
 import os
 
 import anyio
@@ -8,7 +9,7 @@ import pyarrow as pa
 import pyarrow.parquet as pq
 import pytest
 
-from laminar.errors import OutputError, ResumeError
+from laminar.errors import NewerFormatError, OutputError, ResumeError
 from laminar.io.input_options import InputOptions
 from laminar.io.naming import MANIFEST
 from laminar.io.output_options import OutputOptions
@@ -98,6 +99,19 @@ async def test_what_does_not_fit_is_refused_and_stays(stopped):
     with anyio.fail_after(TEST_LIMIT_S), pytest.raises(ResumeError, match="not as it was written"):
         await run_job(spec(stopped, resume=True))
     assert len(list(stopped.glob(f".out*/{MANIFEST}"))) == 1
+
+
+async def test_a_newer_manifest_is_refused_and_left_untouched(tmp_path):
+    body = b'{"format": 99}'
+    checksum = hashlib.blake2b(body, digest_size=16).hexdigest().encode()
+    files = {MANIFEST: checksum + b"\n" + body, "part-00000-ab.parquet": b"rows"}
+    left = tmp_path / f".out.laminar-staging-{os.getpid()}-ab"
+    left.mkdir()
+    for name, content in files.items():
+        (left / name).write_bytes(content)
+    with pytest.raises(NewerFormatError, match="resume manifest format version 99"):
+        await run_job(spec(tmp_path, resume=True, workers=1))
+    assert {path.name: path.read_bytes() for path in tmp_path.glob(".out*/*")} == files
 
 
 async def test_where_nothing_is_left_a_run_begins_anew(orders, write, multiset, tmp_path):

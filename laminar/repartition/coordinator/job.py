@@ -134,7 +134,7 @@ def _request(
         return PlanRequest(spec, whole_csv, output.place), None
     before = Manifest.decode(output.saved(), output.place)
     before.check_options(spec)
-    return replace(before.request, spec=spec, place=output.place), before
+    return before.request(spec, output.place), before
 
 
 class _Run:

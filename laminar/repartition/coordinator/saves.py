@@ -57,7 +57,7 @@ class Saves:
             self._under_way = False
             if files:
                 request = replace(self._request, files=tuple(files.values()))
-                manifest = Manifest(request, plan, scheduler.in_files, scheduler.rows)
+                manifest = Manifest.of(request, plan, scheduler.in_files, scheduler.rows)
                 before, self.rows = self.rows, sum(file.rows for file in files.values())
                 try:
                     await anyio.to_thread.run_sync(self._save, manifest.encode())
