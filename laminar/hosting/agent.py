@@ -20,7 +20,7 @@ from laminar.bus.bus import Bus, Dial
 from laminar.bus.subscription import Subscription
 from laminar.errors import PeerLostError, PeerUnreachableError, WorkerError
 from laminar.hosting.conversation import JOB, TOPIC, Conversation, bus_config
-from laminar.hosting.host import WorkerNetwork
+from laminar.hosting.host import WORKER_PROTOCOL, WorkerNetwork
 from laminar.hosting.local import Piecewise, follow, kill, start
 from laminar.hosting.messages import (
     PIECE_BYTES,
@@ -90,7 +90,7 @@ async def serve(ticket: Ticket) -> None:
         async with anyio.create_task_group() as tasks:
             tasks.start_soon(conversation.repeat)
             tasks.start_soon(_listen, packets, conversation, network, tasks)
-            await conversation.send(Greeting(platform.node()))
+            await conversation.send(Greeting(platform.node(), protocol=WORKER_PROTOCOL))
             released = await _stay(bus)
             tasks.cancel_scope.cancel()
         if not released:

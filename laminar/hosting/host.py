@@ -17,6 +17,11 @@ from dataclasses import asdict, dataclass, field
 from types import TracebackType
 from typing import BinaryIO, Final, Protocol, Self
 
+import laminar
+
+WORKER_PROTOCOL: Final = 2
+"""Version of the messages between a job, its agents and its workers. Release 0.1.0 is version 1."""
+
 STDERR_LINES_KEPT: Final = 50
 FATAL: Final = "Fatal Python error"
 KEY_BYTES: Final = 32
@@ -41,13 +46,25 @@ class WorkerNetwork:
 
     def encode(self) -> bytes:
         """One line, newline included."""
-        return json.dumps(asdict(self)).encode() + b"\n"
+        return json.dumps({**asdict(self), "protocol": WORKER_PROTOCOL}).encode() + b"\n"
 
     @classmethod
     def read(cls, source: BinaryIO) -> WorkerNetwork | None:
-        """The next line of ``source``; ``None`` when that has ended."""
+        """The next line of ``source``; ``None`` when that has ended.
+
+        Exits when the parent process speaks another protocol version, as it does after an upgrade
+        in place.
+        """
         line = source.readline()
-        return cls(**json.loads(line)) if line else None
+        if not line:
+            return None
+        fields = json.loads(line)
+        if (protocol := fields.pop("protocol", 1)) != WORKER_PROTOCOL:
+            raise SystemExit(
+                f"the job uses worker protocol {protocol}, but Laminar {laminar.__version__} with "
+                f"protocol {WORKER_PROTOCOL} is now installed: restart the job"
+            )
+        return cls(**fields)
 
 
 def raise_file_limit() -> None:

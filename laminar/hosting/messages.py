@@ -28,6 +28,8 @@ class Greeting(msgspec.Struct, frozen=True, tag=True):
     version: str = laminar.__version__
     python: str = ".".join(platform.python_version_tuple()[:2])
     """Functions are sent as code of one version."""
+    protocol: int = 1
+    """See ``WORKER_PROTOCOL``. Agents of release 0.1.0 do not send it."""
 
 
 class Start(msgspec.Struct, frozen=True, tag=True):

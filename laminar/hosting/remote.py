@@ -27,6 +27,7 @@ from laminar.hosting.agent import Ticket, new_agent
 from laminar.hosting.agent_pool import AgentPool
 from laminar.hosting.conversation import JOB, TOPIC, Conversation, bus_config
 from laminar.hosting.host import (
+    WORKER_PROTOCOL,
     LineSplitter,
     WorkerNetwork,
     WorkerProcess,
@@ -323,11 +324,12 @@ class RemoteHost:
                 self._assign()
 
     def _check_version(self, theirs: Greeting) -> None:
-        ours = Greeting("")
-        if (theirs.version, theirs.python) != (ours.version, ours.python):
+        ours = Greeting(theirs.host, protocol=WORKER_PROTOCOL)
+        if theirs != ours:
             raise WorkerError(
                 f"the worker on {theirs.host} has Laminar {theirs.version} on Python "
-                f"{theirs.python}, and this is Laminar {ours.version} on Python {ours.python}: "
+                f"{theirs.python} (worker protocol {theirs.protocol}), and this is Laminar "
+                f"{ours.version} on Python {ours.python} (worker protocol {ours.protocol}): "
                 "install the same on both"
             )
 

@@ -287,3 +287,9 @@ def test_the_output_has_to_be_where_all_workers_see_it(tmp_path):
     check_shared(tmp_path)
     with pytest.raises(OutputError, match="a folder that all of them share"):
         check_shared(tmp_path / "elsewhere")
+
+
+@limited
+async def test_agents_of_another_protocol_version_are_refused():
+    program = f"from laminar.hosting import host\nhost.WORKER_PROTOCOL = 99\n{PROGRAM}"
+    assert "(worker protocol 99), and this is" in await _fails(ProcessCluster(1, program))

@@ -135,7 +135,11 @@ async def test_a_stopped_worker_is_shown_and_replaced(
     with anyio.fail_after(TEST_LIMIT_S):
         await run_job(spec(source, tmp_path / "out"), killer)
     assert multiset((tmp_path / "out").iterdir()) == multiset(orders)
-    assert killer.snapshots[-1].losses[0].startswith(f"{killer.struck[0]} has said nothing for 3 s")
+    assert (
+        killer.snapshots[-1]
+        .losses[0]
+        .startswith(f"{killer.struck[0]} has been unresponsive for 3 s")
+    )
     assert any(1.0 <= max(snapshot.silent_s) < 3.0 for snapshot in killer.snapshots)
 
 

@@ -21,7 +21,7 @@ from laminar.checkpoint.job import Job as CoordinatedJob
 from laminar.checkpoint.records import Checkpoint
 from laminar.config import GossipConfig, JobConfig, ShuffleConfig
 from laminar.errors import LaminarError
-from laminar.flow.control.worker_pool import WorkerPool
+from laminar.flow.control.worker_pool import JobWorkers
 from laminar.flow.execution_plan import Plan
 from laminar.flow.runtime.worker import Assignment
 from laminar.hosting.host import Host, WorkerNetwork
@@ -88,7 +88,7 @@ class Supervisor:
         self._show = show
         self._host = host
         self._admin = admin
-        self._pool = WorkerPool(host, self._assign, say)
+        self._pool = JobWorkers(host, self._assign, say)
         self._shuffle = ShuffleConfig(cluster=f"laminar-flow-{name}")
         self._gossip = GossipConfig(suspicion_intervals_max=SUSPICION_INTERVALS)
         self._job: CoordinatedJob | None = None

@@ -1,4 +1,4 @@
-"""The worker processes of a job: started, listened to, and replaced when they die."""
+"""The workers of a streaming job: their assignments, reports and replacement."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ import pickle
 import random
 import sys
 from collections import Counter
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from functools import partial
 from typing import Final
@@ -21,6 +21,7 @@ from laminar.errors import ConfigError, WorkerError
 from laminar.flow.control.worker_membership import WorkerMembership
 from laminar.flow.runtime.worker import EXIT_FAILED, Assignment
 from laminar.hosting.host import Host, WorkerProcess
+from laminar.hosting.pool import PooledWorker, WorkerPool
 
 FAILURE_NOTICE_S: Final = 3.0
 """A worker is replaced that has failed by itself, and the job has not within this time."""
@@ -40,10 +41,9 @@ class Worker:
     """Rows ``read``, ``written`` and ``late``."""
     watermark: int | None = None
     """The event time up to which it has read, in microseconds since 1970."""
-    silent_s: float = 0.0
 
 
-class WorkerPool:
+class JobWorkers:
     """All workers of a job."""
 
     def __init__(
@@ -58,7 +58,7 @@ class WorkerPool:
         """
         self.membership = WorkerMembership(host.workers, random.Random())
         self.workers: dict[str, Worker] = {}
-        self._host = host
+        self._pool = WorkerPool(host, "laminar.flow")
         self._assign = assign
         self._say = say
         self._running: set[str] = set()
@@ -69,8 +69,8 @@ class WorkerPool:
 
         Raises :class:`~laminar.errors.WorkerError` when they cannot even start.
         """
-        async with anyio.create_task_group() as tasks:
-            tasks.start_soon(self._watch_silence)
+        async with self._pool, anyio.create_task_group() as tasks:
+            tasks.start_soon(self._pool.watch, SILENCE_CHECK_S, _timeout_s, self._report_silence)
             while True:
                 before = self.membership.members
                 self._start(tasks)
@@ -98,14 +98,15 @@ class WorkerPool:
         """Run one worker until it ends, and note its end."""
         body = await anyio.to_thread.run_sync(_pickled, self._assign(name))
         head = json.dumps({"path": sys.path, "size": len(body)}).encode()
-        child = await self._host.start(name, "laminar.flow")
+        worker = await self._pool.spawn(name)
+        child = worker.process
         self.workers[name] = Worker(child)
         self._running.add(name)
         try:
             await child.write(head + b"\n" + body)
-            code = await child.follow(partial(self._heard, name), self._say)
+            code = await worker.follow(partial(self._heard, name), self._say)
         finally:
-            await child.aclose()
+            await self._pool.release(worker)
             self._running.discard(name)
         self._change()
         if code == 0:
@@ -117,18 +118,13 @@ class WorkerPool:
             raise WorkerError(f"workers end before they are ready: {child.obituary(code)}")
         self._change()
 
-    async def _watch_silence(self) -> None:
-        """Time is counted in checks: a supervisor that was stopped itself blames no worker."""
-        while True:
-            await anyio.sleep(SILENCE_CHECK_S)
-            for name in self.membership.ready:
-                worker = self.workers[name]
-                silence = f"has said nothing for {worker.silent_s:.0f} s"
-                if worker.silent_s >= SILENCE_MAX_S:
-                    worker.process.kill(f"{silence}: it was stopped, or hangs")
-                elif worker.silent_s == SILENCE_CHECK_S:
-                    self._say(f"{worker.process.name} {silence}; end it to have it replaced now")
-                worker.silent_s += SILENCE_CHECK_S
+    def _report_silence(self, workers: Sequence[PooledWorker]) -> None:
+        for worker in workers:
+            if worker.silent_s == 2 * SILENCE_CHECK_S:  # two checks span one whole interval
+                self._say(
+                    f"{worker.process.name} has been unresponsive for {SILENCE_CHECK_S:.0f} s; "
+                    "kill it to have it replaced now"
+                )
 
     def _heard(self, name: str, line: bytes) -> None:
         said = json.loads(line)
@@ -137,11 +133,14 @@ class WorkerPool:
             self._change()
         worker = self.workers[name]
         worker.watermark, worker.counts = said["watermark"], Counter(said["counts"])
-        worker.silent_s = 0.0
 
     def _change(self) -> None:
         self._changed.set()
         self._changed = anyio.Event()
+
+
+def _timeout_s(worker: PooledWorker) -> float | None:
+    return SILENCE_MAX_S if worker.ready else None
 
 
 def _pickled(assignment: object) -> bytes:

@@ -21,6 +21,7 @@ from laminar.error_groups import leaves_of
 from laminar.errors import ColumnTypeError, JobError, LaminarError, WorkerError
 from laminar.hosting.host import Host
 from laminar.hosting.local import LocalHost
+from laminar.hosting.pool import PooledWorker
 from laminar.io.commit.output import Output, open_output
 from laminar.io.commit.tables import add_output, open_table
 from laminar.io.location import shown
@@ -327,31 +328,25 @@ class _Run:
                     self._losses.replaced(0)
                     self.show("starting")
                     await self._crew.start(member.number)
-            if planner is None or planner.ended:
+            if planner is None or planner.worker.ended:
                 planner = next((one for one in self._crew.members if one.address), None)
                 if planner is not None and plan is None:
                     await planner.tell(self._request)
         return plan
 
     async def watch_silence(self) -> None:
-        """Show workers that say nothing, and end one that does so for too long.
+        """Show unresponsive workers, and kill those that exceed their timeout."""
 
-        Time is counted in checks: a job that is stopped itself does not blame its workers.
-        """
-        while True:
-            await anyio.sleep(SILENCE_CHECK_S)
-            if self._phase != "shuffling":  # planning is one long silence
-                continue
-            for member in self._crew.members:
-                runs = member.process.pid and not member.ended  # others wait for a machine
-                member.silent_s += SILENCE_CHECK_S if runs else 0.0
-                if member.silent_s >= (SILENCE_MAX_S if member.address else START_MAX_S):
-                    member.process.kill(
-                        f"has said nothing for {member.silent_s:.0f} s: "
-                        "it was stopped, or this machine is far too busy"
-                    )
+        def timeout_s(worker: PooledWorker) -> float | None:
+            if self._phase != "shuffling":  # a worker sends nothing while it plans
+                return None
+            return SILENCE_MAX_S if worker.ready else START_MAX_S
+
+        def show(_: object) -> None:
             if any(_notable_s(member) for member in self._crew.members):
                 self.show()
+
+        await self._crew.pool.watch(SILENCE_CHECK_S, timeout_s, show)
 
     def _check_counts(self, plan: Plan, scheduler: Scheduler) -> None:
         """Every row once, or no output."""
@@ -435,7 +430,8 @@ def _orders(scheduler: Scheduler, by: int, message: FromWorker | Overdue) -> Ite
 
 def _notable_s(member: Member) -> float:
     """For how long a worker has said nothing, if it should have."""
-    return member.silent_s if member.address and member.silent_s >= SILENCE_SHOWN_S else 0.0
+    silent_s = member.worker.silent_s
+    return silent_s if member.address and silent_s >= SILENCE_SHOWN_S else 0.0
 
 
 def _explanation(group: BaseExceptionGroup[BaseException]) -> BaseException:

@@ -1,4 +1,4 @@
-"""The worker processes of one job: started, spoken to, watched, replaced, and never left behind.
+"""The workers of a batch job by slot, and the stream of their messages.
 
 Leaving the crew's block kills whatever still runs. Should the job's process itself be killed,
 workers notice the end of their standard input and exit.
@@ -16,7 +16,8 @@ import anyio
 from anyio.abc import TaskGroup
 from anyio.streams.memory import MemoryObjectReceiveStream, MemoryObjectSendStream
 
-from laminar.hosting.host import Host, WorkerProcess
+from laminar.hosting.host import Host
+from laminar.hosting.pool import PooledWorker, WorkerPool
 from laminar.repartition.protocol import FromWorker, Membership, ToWorker, decode, encode
 
 LEAVE_TIMEOUT_S: Final = 2.0
@@ -43,16 +44,14 @@ News: TypeAlias = "tuple[Member, FromWorker | Ended | Overdue]"
 class Member:
     """One worker process."""
 
-    def __init__(self, number: int, process: WorkerProcess, life: int = 1) -> None:
+    def __init__(self, number: int, worker: PooledWorker, life: int = 1) -> None:
         self.number = number
-        self.process = process
+        self.worker = worker
+        self.process = worker.process
         self.life = life
         """Which process it is in its place; the first is 1."""
-        self.ended = False
         self.address = ""
         """Where it listens, while it does."""
-        self.silent_s = 0.0
-        """For how long it has said nothing; only counted while it works."""
 
     @property
     def name(self) -> str:
@@ -67,11 +66,10 @@ class Member:
         """Pass on what the worker says, and at last that its process has ended."""
 
         def said(line: bytes) -> None:
-            self.silent_s = 0.0
             news.send_nowait((self, decode(line)))  # type: ignore[arg-type]
 
-        code = await self.process.follow(said)
-        self.address, self.ended = "", True
+        code = await self.worker.follow(said)
+        self.address = ""
         news.send_nowait((self, Ended(self.process.obituary(code))))
 
 
@@ -80,7 +78,7 @@ class Crew:
 
     def __init__(
         self,
-        host: Host,
+        pool: WorkerPool,
         arguments: Sequence[str],
         news: MemoryObjectSendStream[News],
         heard: MemoryObjectReceiveStream[News],
@@ -91,7 +89,7 @@ class Crew:
         self.news = heard
         """What workers say, as it comes: (who, what)."""
         self.everybody: list[Member] = []
-        self._host = host
+        self.pool = pool
         self._arguments = arguments
         self._news = news
         self._tasks = tasks
@@ -100,8 +98,8 @@ class Crew:
         """Start a process in this place, which is a new one or that of a process that ended."""
         life = 1 + sum(member.number == number for member in self.everybody)
         arguments = [str(number), *self._arguments]
-        process = await self._host.start(f"worker {number}", "laminar.repartition", arguments)
-        member = Member(number, process, life)
+        worker = await self.pool.spawn(f"worker {number}", arguments)
+        member = Member(number, worker, life)
         self.members[number : number + 1] = [member]
         self.everybody.append(member)
         self._tasks.start_soon(member.listen, self._news)
@@ -130,19 +128,11 @@ class Crew:
 async def hire(host: Host, count: int, memory_limit_bytes: int, run_id: str) -> AsyncIterator[Crew]:
     """Start ``count`` workers on ``host``; leaving the block kills those that still run."""
     send, receive = anyio.create_memory_object_stream[News](math.inf)
-    crew = None
-    try:
-        # The group ends before the streams do: who listens must not find them closed.
-        async with send, receive, anyio.create_task_group() as tasks:
-            arguments = [str(count), str(memory_limit_bytes), run_id]
-            crew = Crew(host, arguments, send, receive, tasks)
-            for number in range(count):
-                await crew.start(number)
-            yield crew
-            tasks.cancel_scope.cancel()
-    finally:
-        if crew is not None:
-            for member in crew.everybody:
-                member.process.kill()
-            for member in crew.everybody:
-                await member.process.aclose()
+    pool = WorkerPool(host, "laminar.repartition")
+    # The group ends before the streams do: listeners must not find them closed.
+    async with pool, send, receive, anyio.create_task_group() as tasks:
+        crew = Crew(pool, [str(count), str(memory_limit_bytes), run_id], send, receive, tasks)
+        for number in range(count):
+            await crew.start(number)
+        yield crew
+        tasks.cancel_scope.cancel()

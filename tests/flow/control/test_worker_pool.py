@@ -7,7 +7,7 @@ import pytest
 from trio.testing import MockClock
 
 from laminar.flow.control import worker_membership
-from laminar.flow.control.worker_pool import WorkerPool
+from laminar.flow.control.worker_pool import JobWorkers
 
 
 class Process:
@@ -47,7 +47,7 @@ class Host:
         self.started = defaultdict(anyio.Event)
         self.ends = defaultdict(anyio.Event)
 
-    async def start(self, name, module):
+    async def start(self, name, module, arguments):
         self.started[name].set()
         return Process(name == "worker-1", self.ends[name])
 
@@ -55,7 +55,7 @@ class Host:
 async def test_the_end_of_a_job_does_not_wait_for_a_worker_that_stands_by(monkeypatch):
     monkeypatch.setattr(worker_membership, "SPARE_AFTER_S", 0.0)
     host = Host()
-    pool = WorkerPool(host, assign=str, say=print)
+    pool = JobWorkers(host, assign=str, say=print)
     with anyio.fail_after(10):
         async with anyio.create_task_group() as tasks:
             tasks.start_soon(pool.run)
@@ -70,10 +70,10 @@ async def test_the_end_of_a_job_does_not_wait_for_a_worker_that_stands_by(monkey
 async def test_a_worker_that_stands_still_is_named_and_then_replaced(anyio_backend):
     host, said = Host(), []
     async with anyio.create_task_group() as tasks:
-        tasks.start_soon(WorkerPool(host, assign=str, say=said.append).run)
+        tasks.start_soon(JobWorkers(host, assign=str, say=said.append).run)
         await host.started["worker-3"].wait()
         tasks.cancel_scope.cancel()
     assert said == [
-        "it has said nothing for 10 s; end it to have it replaced now",
-        "has said nothing for 300 s: it was stopped, or hangs",
+        "it has been unresponsive for 10 s; kill it to have it replaced now",
+        "has been unresponsive for 300 s: it is suspended or hung, or its machine is overloaded",
     ]

@@ -8,6 +8,7 @@ import psutil
 import pytest
 
 from laminar.hosting.local import ChildProcess, LocalHost, environment
+from laminar.hosting.pool import PooledWorker
 from laminar.repartition.coordinator.worker_pool import Ended, Member, hire
 from laminar.repartition.protocol import Ready
 from laminar.repartition.scheduler import Finish
@@ -61,7 +62,7 @@ async def test_the_last_word_of_a_dead_worker_is_passed_on():
         [sys.executable, "-c", "import sys; sys.exit('the disk is on fire')"],
         stdin=subprocess.PIPE,
     ) as process:
-        how = await _end_of(Member(4, ChildProcess("worker 4", process)))
+        how = await _end_of(Member(4, PooledWorker(ChildProcess("worker 4", process))))
     text = f"worker 4 (pid {process.pid}) exited with code 1; it last said: the disk is on fire"
     assert how == text
 
@@ -72,7 +73,7 @@ async def test_the_likely_cause_of_a_death_is_named():
     async with await anyio.open_process(
         [sys.executable, "-c", code, *said], stdin=subprocess.PIPE
     ) as process:
-        how = await _end_of(Member(0, ChildProcess("worker 0", process)))
+        how = await _end_of(Member(0, PooledWorker(ChildProcess("worker 0", process))))
     assert "was killed by SIGABRT (most likely memory ran out" in how
     assert how.endswith("; it last said: Fatal Python error: too bad")
 
@@ -91,7 +92,7 @@ async def test_half_a_message_of_a_killed_worker_is_none():
     code = 'import os; os.write(1, b\'{"is":"Fini\'); os.kill(os.getpid(), 9)'
     async with await anyio.open_process([sys.executable, "-c", code]) as process:
         assert "was killed by SIGKILL" in await _end_of(
-            Member(0, ChildProcess("worker 0", process))
+            Member(0, PooledWorker(ChildProcess("worker 0", process)))
         )
 
 
@@ -99,7 +100,7 @@ async def test_a_dead_worker_may_be_spoken_to():
     """Its end is told once, as news."""
     async with await anyio.open_process([sys.executable, "-c", ""]) as process:
         await process.wait()
-        member = Member(0, ChildProcess("worker 0", process))
+        member = Member(0, PooledWorker(ChildProcess("worker 0", process)))
         for _ in range(1_000):
             await member.tell(Finish())
         assert await _end_of(member) == f"{member.name} exited with code 0"
