@@ -33,7 +33,7 @@ class Azurite:
             f"BlobEndpoint={self.endpoint};"
         )
         self._command = ["azurite-blob", "--blobHost", host, "--blobPort", port, "--silent"]
-        self._command += ["--inMemoryPersistence", "--skipApiVersionCheck"]
+        self._command += ["--inMemoryPersistence", "--skipApiVersionCheck", "--disableTelemetry"]
 
     def __enter__(self):
         self._process = subprocess.Popen(self._command, stdout=subprocess.DEVNULL)

@@ -14,7 +14,7 @@ _ENTRY = (
 class S3Server(ThreadingHTTPServer):
     """One bucket, as a context manager that serves it.
 
-    ``troubles`` are what happens to the next objects that are put: ``throttled``, or
+    ``troubles`` are what happens to the next objects that are put: ``throttled``, ``conflict``, or
     ``unanswered``, which is done, but the connection closes without an answer.
     """
 
@@ -49,6 +49,8 @@ class _Handler(BaseHTTPRequestHandler):
             trouble = server.troubles.pop(0) if server.troubles else None
             if trouble == "throttled":
                 return self.answer(503)
+            if trouble == "conflict":
+                return self.answer(409)
             if self.headers["If-None-Match"] == "*" and self.name in server.objects:
                 return self.answer(412)
             server.objects[self.name] = content

@@ -5,7 +5,7 @@ Invariant: nobody sees a file there before the job's process publishes it.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from concurrent.futures import Future, ThreadPoolExecutor
 from functools import partial
 from pathlib import Path
@@ -21,7 +21,7 @@ from laminar.io.commit.output_bucket import receipt_of, upload_of
 from laminar.io.location import shown
 from laminar.io.read.sources import fingerprint, reason
 from laminar.io.target import ANEW, File
-from laminar.storage.cloud.bucket import Bucket, Upload, open_bucket, part_bytes
+from laminar.storage.cloud.bucket import Bucket, Upload, open_bucket, part_sizes
 
 T = TypeVar("T")
 
@@ -145,6 +145,7 @@ class BucketFiles:
 
     def __init__(self, place: str) -> None:
         self.scratch: Path | None = None
+        self._uri = place
         self._place = shown(place)
         self._files: dict[str, BucketFile] = {}
         self._threads = ThreadPoolExecutor(UPLOAD_THREADS)
@@ -163,7 +164,7 @@ class BucketFiles:
 
     def create(self, name: str) -> PartFile:
         """See :meth:`PartFiles.create`."""
-        file = self._files[name] = BucketFile(self, name)
+        file = self._files[name] = BucketFile(self, name, part_sizes(self._uri))
         return file
 
     def receipts(self, names: Iterable[str]) -> Mapping[str, str]:
@@ -176,14 +177,11 @@ class BucketFiles:
     def check(self, files: Sequence[File]) -> None:
         """See :meth:`PartFiles.check`."""
         try:
-            there = set(self.bucket.uploads())
+            gone = next(self.bucket.missing(upload_of(file)[0] for file in files), None)
         except StoreError as error:
             raise ResumeError(f"cannot resume: {error}") from error
-        for file in files:
-            if upload_of(file)[0] not in there:
-                raise ResumeError(
-                    f"cannot resume: the upload of {self}/{file.name} is gone: {ANEW}"
-                )
+        if gone is not None:
+            raise ResumeError(f"cannot resume: the upload of {self}/{gone.name} is gone: {ANEW}")
 
     def submit(self, call: Callable[..., T], *arguments: Any) -> Future[T]:
         """Make a request in a thread, after those before; waits while there are too many.
@@ -212,7 +210,8 @@ class BucketFile:
 
     closed = False
 
-    def __init__(self, files: BucketFiles, name: str) -> None:
+    def __init__(self, files: BucketFiles, name: str, sizes: Iterator[int]) -> None:
+        self._sizes = sizes
         self._files = files
         self._name = name
         self._upload: Future[Upload] | None = None
@@ -268,7 +267,7 @@ class BucketFile:
         return receipt_of(self._upload.result(), [part.result() for part in self._parts])
 
     def _begin_part(self) -> IO[bytes]:
-        self._room = part_bytes(len(self._parts) + 1)
+        self._room = next(self._sizes)
         return TemporaryFile()
 
     def _send(self) -> None:

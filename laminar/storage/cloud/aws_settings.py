@@ -1,8 +1,4 @@
-"""Settings of S3 from a URI, the environment and the profile, for libraries that read only some.
-
-Invariant: whichever library opens a URI speaks to the same service. Credentials that expire, of
-roles and single sign-on, are left to each of them.
-"""
+"""S3 settings from the URI, the environment and the profile, in that order of precedence."""
 
 from __future__ import annotations
 
@@ -14,7 +10,9 @@ from urllib.parse import SplitResult, parse_qsl, unquote, urlsplit
 from laminar.errors import ConfigError
 
 ENDPOINT: Final = "aws_endpoint_url"
-_CREDENTIALS: Final = ("aws_access_key_id", "aws_secret_access_key", "aws_session_token")
+_SCHEMES: Final = ("s3://", "s3a://")
+_TEMPORARY: Final = ("role_arn", "sso_session", "sso_start_url", "credential_process")
+CREDENTIALS: Final = ("aws_access_key_id", "aws_secret_access_key", "aws_session_token")
 
 
 def aws_settings(uri: str) -> dict[str, str]:
@@ -22,11 +20,11 @@ def aws_settings(uri: str) -> dict[str, str]:
 
     Raises :class:`~laminar.errors.ConfigError` when the profile cannot be read.
     """
-    if not uri.lower().startswith("s3://"):
+    if not uri.lower().startswith(_SCHEMES):
         return {}
     parts = urlsplit(uri)
     given = endpoint_of(parts)
-    identity = parts.password or _variable("AWS_ACCESS_KEY_ID", "AWS_WEB_IDENTITY_TOKEN_FILE")
+    identity = _has_identity(parts)
     profile = _profile(needed=not identity)
     endpoint = given.get("endpoint_url") or _configured_endpoint(profile)
     region = given.get("region_name") or _variable("AWS_REGION", "AWS_DEFAULT_REGION")
@@ -36,9 +34,20 @@ def aws_settings(uri: str) -> dict[str, str]:
     if parts.username and parts.password:
         found["aws_access_key_id"] = unquote(parts.username)
         found["aws_secret_access_key"] = unquote(parts.password)
-    elif not identity and "role_arn" not in profile:
-        found |= {name: profile.get(name) for name in _CREDENTIALS}
+    elif not identity and profile.keys().isdisjoint(_TEMPORARY):
+        found |= {name: profile.get(name) for name in CREDENTIALS}
     return {name: value for name, value in found.items() if value}
+
+
+def uses_temporary_credentials(uri: str) -> bool:
+    """Whether ``uri`` is accessed through a role, single sign-on or ``credential_process``."""
+    if not uri.lower().startswith(_SCHEMES) or _has_identity(urlsplit(uri)):
+        return False
+    return not _profile(needed=False).keys().isdisjoint(_TEMPORARY)
+
+
+def _has_identity(uri: SplitResult) -> bool:
+    return bool(uri.password or _variable("AWS_ACCESS_KEY_ID", "AWS_WEB_IDENTITY_TOKEN_FILE"))
 
 
 def endpoint_of(uri: SplitResult) -> dict[str, str]:

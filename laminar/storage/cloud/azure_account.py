@@ -21,7 +21,7 @@ class AzurePlace:
     container: str
     path: str
     endpoint: str = ""
-    """Of the service, if it is not Azure's: ``http://127.0.0.1:10000/account``."""
+    """Of the service, outside the public cloud: ``http://127.0.0.1:10000/account``."""
     key: str | None = field(default=None, repr=False)
     token: str | None = field(default=None, repr=False)
     """A shared access signature. With neither, whoever runs this is asked to prove it."""
@@ -40,16 +40,18 @@ def azure_place(uri: str) -> AzurePlace:
     account = host.partition(".")[0]
     if not container:
         container, account = host, connection.get("AccountName") or _variable("ACCOUNT")
+    if connection.get("AccountName", account) != account:
+        connection = {}  # its endpoint would lead to another account's container of that name
     if not account:
         raise ConfigError(
-            f"{uri}: of which account? set AZURE_STORAGE_ACCOUNT, or write "
+            f"{uri} names no storage account: set AZURE_STORAGE_ACCOUNT, or write "
             f"abfss://{container}@ACCOUNT.dfs{DOMAIN}/"
         )
     return AzurePlace(
         account,
         container,
         unquote(parts.path).strip("/"),
-        connection.get("BlobEndpoint", ""),
+        _endpoint(account, host if parts.username else "", connection),
         unquote(parts.password or "") or connection.get("AccountKey") or _variable("KEY") or None,
         connection.get("SharedAccessSignature") or _variable("SAS_TOKEN") or None,
     )
@@ -65,9 +67,35 @@ def arrow_options(place: AzurePlace) -> dict[str, Any]:
     if place.endpoint:
         endpoint = urlsplit(place.endpoint)
         for service in ("blob", "dfs"):
-            options[f"{service}_storage_authority"] = endpoint.netloc
+            # Arrow puts the account before an authority that starts with a dot, else in the path.
+            authority = endpoint.netloc
+            if not endpoint.path.strip("/") and authority.startswith(f"{place.account}."):
+                authority = authority.removeprefix(place.account).replace(".blob.", f".{service}.")
+            options[f"{service}_storage_authority"] = authority
             options[f"{service}_storage_scheme"] = endpoint.scheme
     return options
+
+
+def azure_settings(place: AzurePlace) -> dict[str, str]:
+    """The same settings, named as ``obstore`` and ``deltalake`` do."""
+    found = {
+        "azure_storage_account_name": place.account,
+        "azure_storage_account_key": place.key,
+        "azure_storage_sas_key": None if place.key else place.token,
+        "azure_storage_endpoint": place.endpoint,
+        "azure_allow_http": "true" if place.endpoint.startswith("http://") else None,
+    }
+    return {name: value for name, value in found.items() if value}
+
+
+def _endpoint(account: str, host: str, connection: dict[str, str]) -> str:
+    """The blob endpoint, unless it is that of the public cloud."""
+    if endpoint := connection.get("BlobEndpoint") or _variable("ENDPOINT"):
+        return endpoint.rstrip("/")
+    suffix = "".join(host.split(".", 2)[2:]) or connection.get("EndpointSuffix")
+    if not suffix or f".{suffix}" == DOMAIN:
+        return ""
+    return f"{connection.get('DefaultEndpointsProtocol', 'https')}://{account}.blob.{suffix}"
 
 
 def _variable(name: str) -> str:

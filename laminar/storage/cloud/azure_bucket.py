@@ -24,6 +24,8 @@ from laminar.storage.cloud.bucket import Upload
 FIRST_RETRIES: Final = 1
 FIRST_TIMEOUT_S: Final = 4
 RETRIES: Final = 10
+BACKOFF_BASE: Final = 1.35
+"""Retry n waits this to the power of n, in seconds: about a minute in all."""
 TIMEOUT_S: Final = 60
 DELETIONS_AT_ONCE: Final = 32
 
@@ -87,6 +89,11 @@ class AzureBucket:
     def abort(self, upload: Upload) -> None:
         """Nothing to do: Azure deletes blocks that nobody commits within a week."""
 
+    def missing(self, uploads: Iterable[Upload]) -> Iterator[Upload]:
+        """See :meth:`.Bucket.missing`."""
+        found = set(self.uploads())
+        return (upload for upload in uploads if upload not in found)
+
     def uploads(self) -> Iterator[Upload]:
         """See :meth:`laminar.storage.cloud.bucket.Bucket.uploads`."""
         there = set(self.names())
@@ -133,6 +140,14 @@ def _connect(place: AzurePlace, retries: int, timeout_s: int) -> Any:
         place.container,
         credential=credential,
         retry_total=retries,
+        # Each kind of failure has a limit of its own, which is 3 unless it is set.
+        retry_connect=retries,
+        retry_read=retries,
+        retry_status=retries,
+        # The default backoff, 15 s + 3^n, would make ten retries last a day.
+        initial_backoff=0,
+        increment_base=BACKOFF_BASE,
+        random_jitter_range=1,
         connection_timeout=min(timeout_s, 10),
         read_timeout=timeout_s,
     )

@@ -11,9 +11,12 @@ from __future__ import annotations
 import re
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass
+from itertools import count, repeat
 from typing import IO, Final, Protocol
+from urllib.parse import urlsplit
 
 from laminar.errors import ConfigError
+from laminar.storage.cloud.aws_settings import ENDPOINT, aws_settings
 from laminar.storage.cloud.azure_account import SCHEMES as AZURE_SCHEMES
 
 PART_BYTES: Final = 8 << 20
@@ -23,9 +26,16 @@ PARTS_ALIKE: Final = 1_000
 """After so many, parts are larger: an object has up to 430 GiB."""
 
 
-def part_bytes(number: int) -> int:
-    """The size of a part, unless it is the last one; they count from 1."""
-    return PART_BYTES * (1 + number // PARTS_ALIKE)
+R2_PART_BYTES: Final = 44 << 20
+"""Cloudflare R2 requires parts of equal size; this one allows objects as large as elsewhere."""
+
+
+def part_sizes(uri: str) -> Iterator[int]:
+    """The size of each part of an upload to ``uri``; the last part may be smaller."""
+    host = urlsplit(aws_settings(uri).get(ENDPOINT, "")).hostname or ""
+    if host.endswith(".r2.cloudflarestorage.com"):
+        return repeat(R2_PART_BYTES)
+    return (PART_BYTES * (1 + number // PARTS_ALIKE) for number in count(1))
 
 
 @dataclass(frozen=True, slots=True)
@@ -66,6 +76,9 @@ class Bucket(Protocol):
 
     def abort(self, upload: Upload) -> None:
         """Delete the parts of an upload, if it is there."""
+
+    def missing(self, uploads: Iterable[Upload]) -> Iterator[Upload]:
+        """Those of ``uploads`` that are no longer in progress."""
 
     def uploads(self) -> Iterator[Upload]:
         """All that have begun and were neither completed nor aborted."""

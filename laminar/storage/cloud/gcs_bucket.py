@@ -13,8 +13,9 @@ from botocore.config import Config
 from google.auth.exceptions import GoogleAuthError
 
 from laminar.errors import StoreError
+from laminar.storage.cloud.aws_session import new_session
 from laminar.storage.cloud.aws_settings import endpoint_of
-from laminar.storage.cloud.s3_bucket import S3Bucket, new_session
+from laminar.storage.cloud.s3_bucket import S3Bucket
 
 ENDPOINT: Final = "https://storage.googleapis.com"
 SCOPE: Final = "https://www.googleapis.com/auth/devstorage.read_write"

@@ -6,16 +6,20 @@ makes the requests, and repeats those that were throttled or got no answer.
 
 from __future__ import annotations
 
+import time
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
-from typing import Any
+from typing import Any, Final
 
 import pyarrow as pa
 
 from laminar.errors import ConfigError, CorruptObjectError, NotFoundError, StoreError
-from laminar.storage.cloud.aws_settings import aws_settings
 from laminar.storage.cloud.bucket import without_password
+from laminar.storage.cloud.clients import open_obstore
 from laminar.storage.store import Data, check_name, check_same, parts_of
+
+CONFLICT_PAUSES_S: Final = (0.0, 0.05, 0.1, 0.2, 0.4, 0.8, 1.6, 3.2)
+"""Before each attempt of a conditional put."""
 
 
 class ObjectStore:
@@ -30,7 +34,6 @@ class ObjectStore:
         try:
             import obstore
             from obstore.exceptions import AlreadyExistsError, BaseError
-            from obstore.store import from_url
         except ImportError as error:
             raise ConfigError(
                 f"{bucket} takes a package that is not installed: "
@@ -41,10 +44,8 @@ class ObjectStore:
         self._failed: tuple[type[Exception], ...] = (BaseError, OSError)
         self._shown = without_password(str(bucket)).rstrip("/")
         if isinstance(bucket, str):
-            settings: Any = aws_settings(bucket)
-            client: Any = {"allow_http": True} if settings.pop("aws_allow_http", None) else None
             try:
-                bucket = from_url(bucket, config=settings or None, client_options=client)
+                bucket = open_obstore(bucket)
             except BaseError as error:
                 raise ConfigError(f"{self._shown} is no store: {_first_line(error)}") from error
         self._bucket: Any = bucket
@@ -56,12 +57,28 @@ class ObjectStore:
         """See :meth:`laminar.storage.store.Store.create`."""
         parts = [memoryview(part).cast("B") for part in parts_of(data)]
         with self._failing_as("write", check_name(name)):
+            for pause_s in CONFLICT_PAUSES_S:
+                time.sleep(pause_s)
+                if self._put_if_absent(name, parts):
+                    return
+        raise StoreError(
+            f"cannot write {self}/{name}: {len(CONFLICT_PAUSES_S)} attempts conflicted with "
+            "concurrent requests; check that only one job uses this store"
+        )
+
+    def _put_if_absent(self, name: str, parts: list[memoryview]) -> bool:
+        """False after a conflict that left no object, such as S3's 409."""
+        try:
+            # A multipart upload cannot be conditional.
+            self._api.put(self._bucket, name, parts, mode="create", use_multipart=False)
+        except self._exists:  # obstore raises this for both 409 and 412
             try:
-                # An upload in several parts cannot be conditional.
-                self._api.put(self._bucket, name, parts, mode="create", use_multipart=False)
-            except self._exists:
-                # It may be this call that did it, if the first answer was lost.
-                check_same(f"{self}/{name}", self.read(name), parts)
+                stored = self.read(name)
+            except NotFoundError:
+                return False
+            # This call may have written it, if the first response was lost.
+            check_same(f"{self}/{name}", stored, parts)
+        return True
 
     def read(self, name: str, start: int = 0, size: int | None = None) -> pa.Buffer:
         """See :meth:`laminar.storage.store.Store.read`."""

@@ -7,18 +7,16 @@ and repeats those that were throttled or got no answer.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from functools import cache
 from itertools import islice
 from typing import IO, Any, Final
 from urllib.parse import SplitResult, unquote, urlsplit
 
-import botocore.loaders
-import botocore.session
 from botocore import exceptions
 from botocore.config import Config
 from botocore.exceptions import BotoCoreError, ClientError
 
 from laminar.errors import StoreError
+from laminar.storage.cloud.aws_session import new_session
 from laminar.storage.cloud.aws_settings import endpoint_of
 from laminar.storage.cloud.bucket import Upload
 
@@ -73,7 +71,7 @@ class S3Bucket:
 
     def names(self) -> Iterator[str]:
         """See :meth:`laminar.storage.cloud.bucket.Bucket.names`."""
-        for page in self._pages("list_objects_v2"):
+        for page in self._pages("list_objects_v2", self._prefix):
             for entry in page.get("Contents", ()):
                 yield entry["Key"].removeprefix(self._prefix)
 
@@ -144,9 +142,27 @@ class S3Bucket:
 
     def uploads(self) -> Iterator[Upload]:
         """See :meth:`laminar.storage.cloud.bucket.Bucket.uploads`."""
-        for page in self._pages("list_multipart_uploads"):
+        for page in self._pages("list_multipart_uploads", self._prefix):
+            if self._prefix and _is_minio(page):
+                # MinIO lists the uploads of one exact key or of the whole bucket, not of a prefix.
+                yield from self._uploads_in(self._pages("list_multipart_uploads", ""))
+                return
+            yield from self._uploads_in([page])
+
+    def missing(self, uploads: Iterable[Upload]) -> Iterator[Upload]:
+        """See :meth:`.Bucket.missing`."""
+        listed = set(self.uploads())
+        for upload in uploads:
+            # MinIO lists a bucket's uploads from one server's memory, which a restart clears.
+            by_key = self._pages("list_multipart_uploads", self._prefix + upload.name)
+            if upload not in listed and upload not in self._uploads_in(by_key):
+                yield upload
+
+    def _uploads_in(self, pages: Iterable[dict[str, Any]]) -> Iterator[Upload]:
+        for page in pages:
             for entry in page.get("Uploads", ()):
-                yield Upload(entry["Key"].removeprefix(self._prefix), entry["UploadId"])
+                if entry["Key"].startswith(self._prefix):
+                    yield Upload(entry["Key"].removeprefix(self._prefix), entry["UploadId"])
 
     def _connect(self, uri: SplitResult, config: Config) -> Any:
         """A client of the service."""
@@ -156,9 +172,9 @@ class S3Bucket:
             options["aws_secret_access_key"] = unquote(uri.password)
         return new_session().create_client("s3", config=config, **options)
 
-    def _pages(self, operation: str) -> Iterator[dict[str, Any]]:
+    def _pages(self, operation: str, prefix: str) -> Iterator[dict[str, Any]]:
         pages = iter(
-            self._client.get_paginator(operation).paginate(Bucket=self._bucket, Prefix=self._prefix)
+            self._client.get_paginator(operation).paginate(Bucket=self._bucket, Prefix=prefix)
         )
         while (page := self._call(lambda **_: next(pages, None))) is not None:
             yield page
@@ -198,17 +214,8 @@ def _config(attempts: int, timeout_s: int) -> Config:
     )
 
 
-def new_session() -> Any:
-    """Where clients come from; it knows the environment as that is now."""
-    session = botocore.session.get_session()
-    session.register_component("data_loader", _loader(session.get_config_variable("data_path")))
-    return session
-
-
-@cache
-def _loader(data_path: str | None) -> Any:
-    """What reads the descriptions of services, which takes longer than all the rest, only once."""
-    return botocore.loaders.create_loader(data_path)
+def _is_minio(response: dict[str, Any]) -> bool:
+    return "minio" in response["ResponseMetadata"]["HTTPHeaders"].get("server", "").lower()
 
 
 def _is_gone(error: BaseException | None) -> bool:

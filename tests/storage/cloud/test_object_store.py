@@ -66,3 +66,13 @@ def test_an_error_is_short_and_says_where(server):
     store = ObjectStore(bucket_of(server, retry_config={"max_retries": 0}))
     with pytest.raises(StoreError, match=r"^cannot write S3Store\(.*bucket.*\)/a: .*503.*$"):
         store.create("a", b"")
+
+
+def test_a_conflicting_put_is_retried(server, monkeypatch):
+    monkeypatch.setattr("laminar.storage.cloud.object_store.CONFLICT_PAUSES_S", (0, 0, 0))
+    store = ObjectStore(bucket_of(server))
+    server.troubles = ["conflict"] * 5
+    with pytest.raises(StoreError, match="3 attempts conflicted"):
+        store.create("a", b"record")
+    store.create("a", b"record")
+    assert server.objects == {"a": b"record"}

@@ -3,12 +3,13 @@
 import io
 import socket
 import time
+from itertools import islice
 
 import google.oauth2.credentials
 import pytest
 
 from laminar.errors import ConfigError, StoreError
-from laminar.storage.cloud.bucket import PART_BYTES, Upload, open_bucket, part_bytes
+from laminar.storage.cloud.bucket import PART_BYTES, Upload, open_bucket, part_sizes
 from tests.storage import moto_server
 
 pytestmark = moto_server.missing
@@ -116,4 +117,11 @@ def test_what_is_wrong_is_said_in_a_line_within_seconds(service, monkeypatch, tm
 
 
 def test_the_largest_object_has_a_limit_that_hardly_matters():
-    assert sum(map(part_bytes, range(1, 10_001))) > 400 << 30
+    assert sum(islice(part_sizes("s3://lake/out"), 10_000)) > 400 << 30
+
+
+def test_r2_gets_parts_of_equal_size():
+    uri = "s3://lake/out?endpoint_override=account.eu.r2.cloudflarestorage.com"
+    sizes = list(islice(part_sizes(uri), 10_000))
+    assert len(set(sizes)) == 1
+    assert sum(sizes) > 400 << 30

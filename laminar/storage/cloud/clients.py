@@ -1,0 +1,165 @@
+"""Passes the settings and credentials of a URI to each client library.
+
+Invariant: Arrow, ``obstore``, ``deltalake`` and ``pyiceberg`` reach the same service with the same
+identity as the SDK that uploads. Each of them alone would ignore some settings.
+"""
+
+from __future__ import annotations
+
+import os
+from datetime import UTC, datetime, timedelta
+from functools import lru_cache
+from importlib.util import find_spec
+from typing import TYPE_CHECKING, Any, Final
+from urllib.parse import quote, unquote, urlsplit
+
+from laminar.storage.cloud.aws_settings import (
+    CREDENTIALS,
+    ENDPOINT,
+    aws_settings,
+    uses_temporary_credentials,
+)
+from laminar.storage.cloud.azure_account import SCHEMES as AZURE_SCHEMES
+from laminar.storage.cloud.azure_account import arrow_options, azure_place, azure_settings
+
+if TYPE_CHECKING:
+    import pyarrow.fs as pafs
+
+_ALIASES: Final = {"s3a": "s3", "gcs": "gs"}
+
+_CREDENTIALS_VALID: Final = timedelta(minutes=10)
+"""``botocore`` never returns credentials that expire sooner."""
+
+_ICEBERG_NAMES: Final = {
+    ENDPOINT: "s3.endpoint",
+    "aws_region": "s3.region",
+    "aws_access_key_id": "s3.access-key-id",
+    "aws_secret_access_key": "s3.secret-access-key",
+    "aws_session_token": "s3.session-token",
+    "account_name": "adls.account-name",
+    "account_key": "adls.account-key",
+    "sas_token": "adls.sas-token",
+    "blob_storage_authority": "adls.blob-storage-authority",
+    "blob_storage_scheme": "adls.blob-storage-scheme",
+    "dfs_storage_authority": "adls.dfs-storage-authority",
+    "dfs_storage_scheme": "adls.dfs-storage-scheme",
+}
+
+
+def arrow_filesystem(uri: str) -> tuple[pafs.FileSystem, str]:
+    """Arrow's file system for ``uri``, and the path on it.
+
+    Temporary credentials are those of this moment: call it for each file, not once per job.
+    """
+    import pyarrow.fs as pafs
+
+    if _is_azure(uri):
+        place = azure_place(uri)
+        return pafs.AzureFileSystem(**arrow_options(place)), f"{place.container}/{place.path}"
+    uri = _canonical(uri)
+    settings = aws_settings(uri)
+    if temporary := _temporary_credentials(uri):
+        parts = urlsplit(uri)
+        endpoint = settings.get(ENDPOINT)
+        filesystem = pafs.S3FileSystem(
+            access_key=temporary["aws_access_key_id"],
+            secret_key=temporary["aws_secret_access_key"],
+            session_token=temporary.get("aws_session_token"),
+            endpoint_override=endpoint,
+            region=settings.get("aws_region", "us-east-1") if endpoint else _region(parts.netloc),
+        )
+        return filesystem, parts.netloc + unquote(parts.path).rstrip("/")
+    if ENDPOINT in settings and "endpoint_override=" not in uri:
+        scheme, _, host = settings[ENDPOINT].rpartition("://")
+        uri += f"{'&' if '?' in uri else '?'}scheme={scheme or 'https'}&endpoint_override={host}"
+    # Arrow accepts only ASCII without spaces.
+    return pafs.FileSystem.from_uri(quote(uri, safe="%/:?@&=+$,;!*'()[]"))
+
+
+def open_obstore(uri: str) -> Any:
+    """The ``obstore`` store of ``uri``; it refreshes temporary credentials."""
+    from obstore.store import from_url
+
+    def provide() -> dict[str, object]:
+        found = _temporary_credentials(uri)
+        return {
+            "access_key_id": found["aws_access_key_id"],
+            "secret_access_key": found["aws_secret_access_key"],
+            "token": found.get("aws_session_token"),
+            "expires_at": datetime.now(UTC) + _CREDENTIALS_VALID,
+        }
+
+    settings = _settings(uri)
+    http = settings.pop("aws_allow_http", None) or settings.pop("azure_allow_http", None)
+    options: dict[str, Any] = {
+        "config": settings or None,
+        "client_options": {"allow_http": True} if http else None,
+        "credential_provider": provide if _temporary_credentials(uri) else None,
+    }
+    return from_url(_plain(uri), **options)
+
+
+def delta_options(location: str) -> dict[str, Any]:
+    """``table_uri`` and ``storage_options`` of ``deltalake`` for a table in object storage.
+
+    Temporary credentials are those of this moment: open the table again before a late commit.
+    """
+    options = _settings(location) | _temporary_credentials(location)
+    return {"table_uri": _plain(location), "storage_options": options or None}
+
+
+def iceberg_properties(uri: str) -> dict[str, str]:
+    """File I/O properties of ``pyiceberg`` for ``uri``; defaults for those of its catalog."""
+    if _is_azure(uri):
+        settings = arrow_options(azure_place(uri))
+    else:
+        settings = aws_settings(uri) | _temporary_credentials(uri)
+    return {new: settings[old] for old, new in _ICEBERG_NAMES.items() if old in settings}
+
+
+def _settings(uri: str) -> dict[str, str]:
+    return azure_settings(azure_place(uri)) if _is_azure_account(uri) else aws_settings(uri)
+
+
+def _is_azure_account(uri: str) -> bool:
+    # With this variable, obstore and deltalake use the emulator's account by themselves.
+    return _is_azure(uri) and os.environ.get("AZURE_STORAGE_USE_EMULATOR") not in ("true", "1")
+
+
+def _temporary_credentials(uri: str) -> dict[str, str]:
+    # Reading needs no extra; without botocore, Arrow resolves the profile itself.
+    if not uses_temporary_credentials(uri) or find_spec("botocore") is None:
+        return {}
+    from laminar.storage.cloud.aws_session import profile_credentials
+
+    found = zip(CREDENTIALS, profile_credentials(), strict=True)
+    return {name: value for name, value in found if value}
+
+
+@lru_cache
+def _region(bucket: str) -> str:
+    import pyarrow.fs as pafs
+
+    return pafs.resolve_s3_region(bucket)
+
+
+def _is_azure(uri: str) -> bool:
+    scheme, separator, _ = uri.partition("://")
+    return bool(separator) and scheme.lower() in AZURE_SCHEMES
+
+
+def _canonical(uri: str) -> str:
+    scheme, separator, rest = uri.partition("://")
+    return f"{_ALIASES.get(scheme.lower(), scheme.lower())}://{rest}" if separator else uri
+
+
+def _plain(uri: str) -> str:
+    """``uri`` without the parts that are passed as settings."""
+    if _is_azure_account(uri):
+        place = azure_place(uri)
+        return f"az://{place.container}{urlsplit(uri).path}" if place.endpoint else uri
+    uri = _canonical(uri)
+    if not uri.startswith(("s3://", "gs://")):
+        return uri
+    parts = urlsplit(uri)
+    return f"{parts.scheme}://{parts.netloc.rpartition('@')[2]}{parts.path}"

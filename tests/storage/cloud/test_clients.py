@@ -1,0 +1,80 @@
+"""Every client library gets the same settings."""
+
+import json
+import threading
+from datetime import UTC, datetime, timedelta
+from http.server import BaseHTTPRequestHandler, HTTPServer
+
+import pytest
+
+from laminar.errors import StoreError
+from laminar.storage.cloud.azure_account import arrow_options, azure_place
+from laminar.storage.cloud.bucket import open_bucket
+from laminar.storage.cloud.clients import delta_options, iceberg_properties, open_obstore
+from laminar.storage.cloud.object_store import ObjectStore
+from tests.storage import azurite
+from tests.storage.aws_profiles import only_profile
+
+
+@pytest.mark.parametrize(
+    ("uri", "suffix"),
+    [
+        ("az://lake/x", ";EndpointSuffix=core.chinacloudapi.cn"),
+        ("abfss://lake@acme.dfs.core.chinacloudapi.cn/x", ""),
+        ("az://lake/x", ";BlobEndpoint=https://acme.blob.core.chinacloudapi.cn/"),
+    ],
+)
+def test_azure_endpoint_suffix(uri, suffix, monkeypatch):
+    monkeypatch.setenv(
+        "AZURE_STORAGE_CONNECTION_STRING", f"AccountName=acme;AccountKey=a2V5{suffix}"
+    )
+    endpoint = "https://acme.blob.core.chinacloudapi.cn"
+    assert azure_place(uri).endpoint == endpoint
+    assert open_obstore(uri).config["endpoint"] == endpoint
+    assert open_obstore(uri).prefix == "x"
+    assert delta_options(uri)["storage_options"]["azure_storage_endpoint"] == endpoint
+    assert arrow_options(azure_place(uri))["dfs_storage_authority"] == ".dfs.core.chinacloudapi.cn"
+    assert iceberg_properties(uri)["adls.blob-storage-authority"] == ".blob.core.chinacloudapi.cn"
+
+
+@azurite.missing
+def test_checkpoints_use_the_azure_connection_string(monkeypatch):
+    with azurite.Azurite() as service:
+        monkeypatch.setenv("AZURE_STORAGE_CONNECTION_STRING", service.connection)
+        ObjectStore("az://lake/state").create("a", b"record")
+        assert open_bucket("az://lake").read("state/a") == b"record"
+
+
+def test_azure_retries_ten_times_within_two_minutes(monkeypatch):
+    class Busy(BaseHTTPRequestHandler):
+        def do_DELETE(self):
+            self.send_error(503)
+
+    pauses = []
+    monkeypatch.setattr("azure.core.pipeline.transport.HttpTransport.sleep", pauses.append)
+    with HTTPServer(("127.0.0.1", 0), Busy) as server:
+        threading.Thread(target=server.serve_forever, args=(0.01,), daemon=True).start()
+        monkeypatch.setenv(
+            "AZURE_STORAGE_CONNECTION_STRING",
+            f"AccountName=a;AccountKey=a2V5;BlobEndpoint=http://127.0.0.1:{server.server_port}/a",
+        )
+        with pytest.raises(StoreError, match="Service Unavailable"):
+            open_bucket("az://lake", known=True).delete(["a"])
+        server.shutdown()
+    assert len(pauses) == 10
+    assert sum(pauses) < 120
+
+
+def test_expiring_credentials_are_refreshed(monkeypatch, tmp_path):
+    only_profile(monkeypatch, tmp_path, f"credential_process = cat {tmp_path}/keys")
+    soon = (datetime.now(UTC) + timedelta(minutes=5)).isoformat()
+    for key in ("first", "second"):
+        keys = {"Version": 1, "AccessKeyId": key, "SecretAccessKey": "s", "Expiration": soon}
+        (tmp_path / "keys").write_text(json.dumps(keys))
+        assert iceberg_properties("s3a://lake/x")["s3.access-key-id"] == key
+
+
+def test_a_failing_profile_is_named(monkeypatch, tmp_path):
+    only_profile(monkeypatch, tmp_path, "credential_process = false")
+    with pytest.raises(StoreError, match=r"AWS profile 'test'.*aws sso login"):
+        ObjectStore("s3://lake/state")
