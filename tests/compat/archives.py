@@ -1,0 +1,72 @@
+"""Fixture archives: folders that a release wrote, packed and unpacked elsewhere.
+
+Laminar identifies inputs and replicas by path, time and inode, which archives lose. Unpacking
+substitutes the new ones and updates the checksums around them. Every other byte is the release's.
+"""
+
+import json
+import shutil
+import tarfile
+import zlib
+from hashlib import blake2b
+from pathlib import Path
+from urllib.request import urlopen
+
+import msgspec
+
+from laminar.storage.local.disk import FolderDisk
+
+FIXTURES = Path(__file__).with_name("fixtures")
+SUPERBLOCK_MAGIC = b"laminar superblock 1\n"
+
+
+def _location(folder):
+    files = map(Path.stat, sorted([*folder.glob("in/*"), *folder.glob(".out.*/*.parquet")]))
+    return [str(folder), *(f" {status.st_mtime_ns} {status.st_ino} " for status in files)]
+
+
+def pack(commit, name, folder):
+    (folder / "location.json").write_text(json.dumps(_location(folder)))
+    shutil.make_archive(FIXTURES / commit / name, "xztar", folder)
+
+
+def unpack(commit, name, folder):
+    with tarfile.open(FIXTURES / commit / f"{name}.tar.xz") as archive:
+        archive.extractall(folder, filter="data")
+    origin = json.loads((folder / "location.json").read_text())
+    moves = dict(zip(origin, _location(folder), strict=True))
+
+    def moved(data):
+        for old, new in moves.items():  # the mark keeps a reused inode from being replaced twice
+            data = data.replace(old.encode(), f"{new[0]}\0{new[1:]}".encode())
+        return data.replace(b"\0", b"")
+
+    for path in folder.glob("state/*/plan"):
+        path.write_bytes(moved(path.read_bytes()))
+    for path in folder.glob("state/*/log/[0-9]*"):
+        head, body = moved(path.read_bytes()).splitlines()
+        path.write_bytes(b"%s%08x\n%s\n" % (head[:-8], zlib.crc32(body), body))
+    for path in folder.glob(".out.*/.laminar-manifest"):
+        _, body = moved(path.read_bytes()).splitlines()
+        path.write_bytes(blake2b(body, digest_size=16).hexdigest().encode() + b"\n" + body)
+    for path in folder.glob("replica/superblock-*"):
+        _move_superblock(path)
+    return folder
+
+
+def _move_superblock(path):
+    data = path.read_bytes()
+    checked = data[len(SUPERBLOCK_MAGIC) + 16 :]
+    fields = msgspec.msgpack.decode(checked[2 : 2 + int.from_bytes(checked[:2], "little")])
+    disk = FolderDisk(path.parent)
+    fields[1] = disk.fingerprint(path.name)
+    disk.close()
+    body = msgspec.msgpack.encode(fields)
+    checked = len(body).to_bytes(2, "little") + body
+    block = SUPERBLOCK_MAGIC + blake2b(checked, digest_size=16).digest() + checked
+    path.write_bytes(block.ljust(len(data), b"\0"))
+
+
+def etcd_call(server, method, **request):
+    with urlopen(f"{server.endpoint}/v3/kv/{method}", json.dumps(request).encode()) as answer:
+        return json.load(answer)

@@ -1,0 +1,75 @@
+"""Records a release: ``python -m tests.compat.generate COMMIT [NAME...]``.
+
+Run it once for each release. Never regenerate a record or a fixture to make a test pass.
+"""
+
+import json
+import sys
+from pathlib import Path
+from tempfile import TemporaryDirectory
+
+import anyio
+
+from tests.compat.archives import etcd_call, pack
+from tests.compat.releases import release
+from tests.etcd_server import EtcdServer
+from tests.metadata.kubernetes_server import KubernetesServer
+
+HERE = Path(__file__).parent
+PROGRAMS = HERE / "programs.py"
+NAMES = ("surface", "operators", "folder", "unaligned", "shuffle", "node", "etcd", "config_map")
+
+# Without this, a shuffle of a small input finishes before its first resume checkpoint.
+SLOW_WORKERS = """
+import time
+from laminar.repartition import readers, saves
+saves.SHARE = 0
+batches = readers.Reader.batches
+def slowly(reader, split):
+    yield from batches(reader, split)
+    time.sleep(1)
+readers.Reader.batches = slowly
+"""
+
+
+async def _config_map(old, folder, scratch):
+    async with KubernetesServer(scratch).running() as server:
+        await anyio.to_thread.run_sync(old.run, PROGRAMS, "config_map", folder, server.url, scratch)
+    (folder / "objects.json").write_text(json.dumps(server.objects))
+
+
+def _etcd(old, folder, scratch):
+    server = EtcdServer(scratch)
+    try:
+        old.run(PROGRAMS, "etcd", folder, server.endpoint)
+        everything = etcd_call(server, "range", key="AA==", range_end="AA==")["kvs"]
+    finally:
+        server.kill()
+    (folder / "keys.json").write_text(json.dumps(everything))
+
+
+def _write(old, name, folder, scratch):
+    if name == "config_map":
+        anyio.run(_config_map, old, folder, scratch)
+    elif name == "etcd":
+        _etcd(old, folder, scratch)
+    else:
+        (old.root / "sitecustomize.py").write_text(SLOW_WORKERS * (name == "shuffle"))
+        if name == "node":
+            old.run("-m", "laminar.cli", "keys", "new", folder / "laminar.keys")
+        old.run(PROGRAMS, name, folder)
+
+
+def main(commit, *names):
+    old = release(commit)
+    for name in names or NAMES:
+        if name == "surface":
+            (HERE / f"records/{commit}.txt").write_text(old.run(HERE / "surface.py"))
+            continue
+        with TemporaryDirectory() as folder, TemporaryDirectory() as scratch:
+            _write(old, name, Path(folder).resolve(), Path(scratch))
+            pack(commit, name, Path(folder).resolve())
+
+
+if __name__ == "__main__":
+    main(*sys.argv[1:])

@@ -1,0 +1,253 @@
+"""Programs that a release starts and the current code continues.
+
+Run as a script, this file imports the release, so it uses the public API only.
+"""
+
+import json
+import os
+import sys
+from contextlib import suppress
+from itertools import repeat, takewhile
+from pathlib import Path
+
+import anyio
+import pyarrow as pa
+import pyarrow.compute as pc
+import pyarrow.csv
+import pyarrow.parquet as pq
+
+import laminar
+from laminar import flow
+from laminar.config import KubernetesConfig
+from laminar.node.settings import read_config
+
+ROWS = 80
+CHECKPOINTED_ROWS = 46
+EVENTS = pa.table(
+    {
+        "name": [f"user {n % 7}" for n in range(ROWS)],
+        "n": range(ROWS),
+        "ts": pa.array(range(0, 1000 * ROWS, 1000), pa.timestamp("ms")),
+    }
+)
+SHUFFLED_ROWS = 200_000
+METADATA = {f"key/{n}": b"value %d" % n for n in range(40)}
+
+NODE_TOML = """\
+node = "a"
+keys_file = "laminar.keys"
+state_file = "incarnation"
+voters = ["a"]
+replica_folder = "replica"
+
+[shuffle]
+cluster = "production"
+
+[consensus]
+election_timeout_s = 0.2
+heartbeat_s = 0.02
+compact_bytes = 1024
+entries_kept_max = 2
+"""
+
+
+class Stop(Exception):
+    """Interrupts a job from its progress callback."""
+
+
+class Stalling:
+    """A source that becomes idle after the rows that the checkpoint is to contain."""
+
+    def __init__(self, source):
+        self.source = source
+        self.kind, self.ordered, self.splits = source.kind, source.ordered, source.splits
+
+    def planned(self):
+        source, facts = self.source.planned()
+        return Stalling(source), facts
+
+    def read(self, positions):
+        items = self.source.read(positions)
+        yield from takewhile(lambda it: it and it[2]["n"][0].as_py() < CHECKPOINTED_ROWS, items)
+        yield from repeat(None)
+
+
+def unchanged(value):
+    return value
+
+
+def operators_job(folder, wrap=unchanged):
+    """Every operator and bounded source, joined into one result row for each name."""
+
+    def files():
+        return flow.read(wrap(flow.files(folder / "in/events.parquet"))).event_time("ts")
+
+    def generated():
+        batches = EVENTS.to_batches(2)
+        return flow.read(wrap(flow.batches(lambda start: batches[start:]))).event_time("ts")
+
+    def total(stream, **columns):
+        return stream.key_by("name").at_end().aggregate(**columns)
+
+    tumbling = generated().key_by("name").window(30, late=flow.parquet(folder / "late"))
+    hopping = generated().key_by("name").window(20, every=10)
+    pairs = files().key_by("name").join(generated().key_by("name"), within=15)
+    text = flow.read(flow.files(folder / "in/events.csv"))
+    result = text.map(lambda batch: batch).filter(pc.field("n") < 7)
+    for branch in (
+        total(files(), rows="count", total=("n", "sum"), low=("n", "min"), high=("n", "max")),
+        total(generated().key_by("name").aggregate(c="count"), running=("c", "max")),
+        total(tumbling.aggregate(s=("n", "sum")), tumbling="count", tumbling_sum=("s", "sum")),
+        total(hopping.aggregate(s=("n", "sum")), hopping="count", hopping_sum=("s", "sum")),
+        total(pairs, pairs="count", pairs_sum=("n_right", "sum")),
+    ):
+        result = result.key_by("name").join(branch.key_by("name"))
+    return result.write(flow.parquet(folder / "out"))
+
+
+def folder_job(folder, wrap=unchanged):
+    """Numbers the rows of each name in a watched folder, with a custom fold."""
+
+    def number(state, batch):
+        rows = []
+        for name in batch["name"].to_pylist():
+            before = state.get(pa.table({"name": [name]}))["seen"][0].as_py() or 0
+            rows.append({"name": name, "seen": before + 1})
+            state.put(pa.Table.from_pylist(rows[-1:]))
+        return pa.Table.from_pylist(rows)
+
+    rows = flow.read(wrap(flow.folder(folder / "in")))
+    return (
+        rows.key_by("name").fold(number, {"seen": pa.int64()}).write(flow.parquet(folder / "out"))
+    )
+
+
+async def unaligned_job(folder, *, interrupt):
+    """Stores each row in keyed state. Returns the state, and the rows that this run received."""
+    state, received = laminar.KeyedState(["n"]), []
+
+    async def send(epoch, rows):
+        async with rows.source() as source:
+            for n in range(epoch.positions.get("events", 0), ROWS):
+                await source.send(EVENTS.slice(n, 1), {"events": n + 1})
+                await anyio.sleep(0.02 * interrupt)
+
+    async def work(epoch):
+        state.restore(epoch.state("rows"), epoch.store)
+        state.expect(EVENTS.schema)
+        async with epoch.exchange("by-n", ["n"]) as rows, anyio.create_task_group() as tasks:
+            tasks.start_soon(send, epoch, rows)
+            async for _, message in rows:
+                if isinstance(message, laminar.Barrier):
+                    epoch.save(message, "rows", state)
+                elif isinstance(message, laminar.Data):
+                    state.put(pa.table(message.batch))
+                    received.extend(message.batch["n"].to_pylist())
+                    await anyio.sleep(0.1 * interrupt)
+                if interrupt and job.checkpoint and "in-flight/by-n" in job.checkpoint.state:
+                    scope.cancel()
+
+    config = laminar.JobConfig(checkpoint_every_s=0.6, unaligned_after_s=0.05)
+    async with laminar.Node(laminar.NodeConfig("a")) as node:
+        store = laminar.open_store(folder / "state")
+        job = laminar.Job(node, "job", ["a"], store=store, config=config)
+        with anyio.CancelScope() as scope:
+            await job.run(work)
+    assert scope.cancelled_caught == interrupt
+    return state.rows(), received
+
+
+def shuffle(folder, **options):
+    return laminar.run_shuffle(
+        folder / "in", by="n", out=folder / "out", partitions=2, workers=1, **options
+    )
+
+
+def etcd_node(name, endpoint):
+    return laminar.NodeConfig(name, etcd=laminar.EtcdConfig(endpoints=(endpoint,)))
+
+
+def config_map_node(name, url, account):
+    kubernetes = KubernetesConfig(api_server=url, account_folder=str(account))
+    return laminar.NodeConfig(name, kubernetes=kubernetes)
+
+
+def _write_input(path, table, **options):
+    path.parent.mkdir(exist_ok=True)
+    (pa.csv.write_csv if path.suffix == ".csv" else pq.write_table)(table, path, **options)
+
+
+def _run_until(job, folder, rows):
+    reached = []
+
+    def stop(progress):
+        if progress.rows_read >= rows:
+            reached.append(progress.checkpoint)
+            if progress.checkpoint > reached[0]:
+                raise Stop
+
+    with suppress(Stop):
+        flow.run(job, workers=2, store=folder / "state", checkpoint_every_s=6, on_progress=stop)
+        raise AssertionError("the job finished before it was interrupted")
+
+
+def start_operators(folder):
+    _write_input(folder / "in/events.parquet", EVENTS, row_group_size=1)
+    _write_input(folder / "in/events.csv", EVENTS.select(["name", "n"]))
+    _run_until(operators_job(folder, Stalling), folder, ROWS + 6 * CHECKPOINTED_ROWS)
+
+
+def start_folder(folder):
+    _write_input(folder / "in/a.parquet", EVENTS[:4])
+    _write_input(folder / "in/b.parquet", EVENTS[4:], row_group_size=2)
+    _run_until(folder_job(folder, Stalling), folder, CHECKPOINTED_ROWS)
+    # As after a crash between the checkpoint and the sink's commit.
+    record = json.loads(max(folder.glob("state/job/log/*")).read_bytes().partition(b"\n")[2])
+    ((name, *_),) = record["transactions"].values()
+    if not (pending := folder / f"out/.flow-{name}").exists():
+        (folder / f"out/{name}.parquet").rename(pending)
+
+
+def start_unaligned(folder):
+    anyio.run(lambda: unaligned_job(folder, interrupt=True))
+
+
+def start_shuffle(folder):
+    def stop(progress):
+        if progress.rows_saved:
+            os._exit(0)
+
+    for part in range(10):
+        table = pa.table({"n": [part] * (SHUFFLED_ROWS // 10)})
+        _write_input(folder / f"in/{part}.parquet", table)
+    shuffle(folder, save_every_s=0.01, on_progress=stop)
+    raise AssertionError("the shuffle finished before it was interrupted")
+
+
+async def _fill(config, folder):
+    async with laminar.Node(config) as node:
+        await node.kv.write("colour/eyes", "grün")
+        await node.metadata.commit({"deleted": b""})
+        for key, value in METADATA.items():
+            await node.metadata.commit({key: value})
+        async with node.lead("reports") as token:
+            revision = await node.metadata.commit({"deleted": None})
+        (folder / "last.json").write_text(json.dumps({"revision": revision, "token": token}))
+        os._exit(0)  # a clean exit would delete the node's keys
+
+
+def start_node(folder):
+    (folder / "node.toml").write_text(NODE_TOML)
+    anyio.run(_fill, read_config(folder / "node.toml"), folder)
+
+
+def start_etcd(folder, endpoint):
+    anyio.run(_fill, etcd_node("old/1", endpoint), folder)
+
+
+def start_config_map(folder, url, account):
+    anyio.run(_fill, config_map_node("old", url, account), folder)
+
+
+if __name__ == "__main__":
+    globals()[f"start_{sys.argv[1]}"](Path(sys.argv[2]), *sys.argv[3:])

@@ -1,0 +1,150 @@
+"""The current code opens and continues what release 964ac68 stored."""
+
+import json
+from base64 import b64decode
+from collections import Counter
+from dataclasses import replace
+from functools import partial
+
+import duckdb
+import pyarrow.parquet as pq
+import pytest
+
+from laminar import LaminarError, Node, NodeConfig, flow
+from laminar.node.settings import read_config
+from tests import etcd_server
+from tests.compat import archives, programs
+from tests.compat.programs import EVENTS, METADATA, ROWS
+from tests.metadata.kubernetes_server import KubernetesServer
+
+unpack = partial(archives.unpack, "964ac68")
+
+OPERATOR_RESULTS = """
+with hopping as (select name, n, unnest([n // 10, n // 10 - 1]) as w from events)
+from (select name, min(n), count(*), sum(n), min(n), max(n), count(*), count(distinct n // 30),
+      sum(n) from events group by name)
+join (select name, count(distinct w), sum(n) from hopping group by name) using (name)
+join (select name, count(*), sum(b.n) from events a join events b using (name)
+      where abs(a.n - b.n) <= 15 group by name) using (name)
+"""
+
+
+@pytest.fixture
+def anyio_backend():
+    return "asyncio"
+
+
+def output(folder):
+    tables = map(pq.read_table, folder.glob("out/*.parquet"))
+    return sorted(tuple(row.values()) for table in tables for row in table.to_pylist())
+
+
+def expected(query):
+    with duckdb.connect() as database:
+        return sorted(database.register("events", EVENTS).execute(query).fetchall())
+
+
+def test_every_operator_and_bounded_source_resumes(tmp_path):
+    job = programs.operators_job(unpack("operators", tmp_path))
+    done = flow.run(job, workers=1, store=tmp_path / "state")
+    assert done.rows_read == 6 * (ROWS - programs.CHECKPOINTED_ROWS)
+    assert output(tmp_path) == expected(OPERATOR_RESULTS)
+
+
+def test_a_watched_folder_a_fold_and_a_pending_parquet_commit_resume(tmp_path):
+    def stop(progress):
+        if len(output(tmp_path)) >= ROWS or progress.seconds > 60:
+            raise programs.Stop
+
+    job = programs.folder_job(unpack("folder", tmp_path))
+    assert 0 < len(output(tmp_path)) < ROWS
+    with pytest.raises(programs.Stop):
+        flow.run(job, workers=1, store=tmp_path / "state", on_progress=stop)
+    numbered = "select name, row_number() over (partition by name) from events"
+    assert output(tmp_path) == expected(numbered)
+
+
+async def test_an_unaligned_checkpoint_resumes(tmp_path):
+    state, received = await programs.unaligned_job(unpack("unaligned", tmp_path), interrupt=False)
+    assert state.select(EVENTS.column_names).sort_by("n").to_pylist() == EVENTS.to_pylist()
+    assert received[0] > 0
+    assert received == list(range(received[0], ROWS))
+
+
+def test_a_shuffle_resumes(tmp_path):
+    summary = programs.shuffle(unpack("shuffle", tmp_path), resume=True)
+    assert any(note.startswith("resumed") for note in summary.notes)
+    found = Counter(pq.read_table(tmp_path / "out")["n"].to_pylist())
+    assert found == dict.fromkeys(range(10), programs.SHUFFLED_ROWS // 10)
+
+
+async def continue_metadata(node, revision=0, token=0):
+    items = await node.metadata.scan("key/")
+    assert {key: item.value for key, item in items.items()} == METADATA
+    assert await node.metadata.get("deleted") is None
+    unchanged = {"key/0": items["key/0"].revision}
+    assert await node.metadata.commit({"key/0": b"new"}, unchanged) > revision
+    async with node.lead("reports") as granted:
+        assert granted > token
+
+
+def last(folder):
+    return json.loads((folder / "last.json").read_text())
+
+
+async def test_a_node_restarts_from_its_toml_keys_incarnation_and_raft_snapshot(tmp_path):
+    config = read_config(unpack("node", tmp_path) / "node.toml")
+    incarnation = int((tmp_path / "incarnation").read_text())
+    key = b64decode((tmp_path / "laminar.keys").read_text().splitlines()[-1])
+    async with Node(config) as node:
+        await continue_metadata(node, **last(tmp_path))
+        assert node.members()["a"].incarnation > incarnation
+        shuffle = replace(config.shuffle, cluster="production", keys=(key,))
+        async with Node(NodeConfig("b", seeds=(node.local_addr,), shuffle=shuffle)) as peer:
+            assert list(await peer.ready(min_members=2)) == ["a", "b"]
+    async with Node(config) as node:
+        assert (await node.metadata.get("key/0")).value == b"new"
+
+
+@etcd_server.missing
+async def test_the_etcd_layout_is_continued(tmp_path):
+    items = json.loads((unpack("etcd", tmp_path) / "keys.json").read_text())
+    server = etcd_server.EtcdServer(tmp_path)
+    try:
+        for item in items:
+            # The recorded port may belong to another process now.
+            if not b64decode(item["key"]).endswith(b":addr"):
+                archives.etcd_call(server, "put", key=item["key"], value=item.get("value", ""))
+        async with Node(programs.etcd_node("new", server.endpoint)) as node:
+            assert await node.kv.read_from("old/1", "colour/eyes") == "grün"
+            await continue_metadata(node)
+    finally:
+        server.kill()
+
+
+async def test_the_config_map_layout_is_continued(tmp_path):
+    objects = json.loads((unpack("config_map", tmp_path) / "objects.json").read_text())
+    async with KubernetesServer(tmp_path).running() as server:
+        for whole in objects.values():
+            server._note("ADDED", whole)
+        async with Node(programs.config_map_node("new", server.url, tmp_path)) as node:
+            await continue_metadata(node, **last(tmp_path))
+
+
+@pytest.mark.parametrize(
+    ("guard", "target", "value"),
+    [
+        (test_an_unaligned_checkpoint_resumes, "checkpoint.in_flight._PREFIX", "renamed/"),
+        (test_an_unaligned_checkpoint_resumes, "checkpoint.records._MAGIC", b"renamed"),
+        (test_the_config_map_layout_is_continued, "metadata.config_map._KEY", "renamed"),
+        (
+            test_a_node_restarts_from_its_toml_keys_incarnation_and_raft_snapshot,
+            "consensus.replica_storage._LOG",
+            "renamed",
+        ),
+    ],
+)
+async def test_a_planted_format_change_fails_its_guard(guard, target, value, tmp_path, monkeypatch):
+    monkeypatch.setattr(f"laminar.{target}", value)
+    with pytest.raises((AssertionError, LaminarError)):
+        await guard(tmp_path)

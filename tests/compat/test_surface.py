@@ -1,0 +1,74 @@
+"""Everything public in a release is still there."""
+
+import sys
+from pathlib import Path
+
+import pytest
+
+import laminar
+from laminar.admin import metrics, routes
+from laminar.admin.statistics import NodeStatistics
+from tests.compat import surface
+
+
+def record(commit):
+    return Path(__file__).with_name("records").joinpath(f"{commit}.txt").read_text().splitlines()
+
+
+def test_the_surface_of_964ac68_is_kept():
+    assert surface.breaks(record("964ac68")) == []
+
+
+def test_planted_breaks_in_the_code_are_found(monkeypatch):
+    table = routes.Routes.table
+    monkeypatch.setattr(
+        routes.Routes, "table", lambda self: [it for it in table(self) if it.path != "/readyz"]
+    )
+    kept = [it for it in metrics.METRICS if it.name != "laminar_members"]
+    monkeypatch.setattr(metrics, "METRICS", kept)
+    monkeypatch.setattr(laminar.Node, "lead", lambda self, *, name: None)
+    monkeypatch.delitem(laminar.GossipConfig.__annotations__, "forget_s")
+    monkeypatch.delattr(NodeStatistics, "uptime_s")
+    monkeypatch.delitem(surface._definition(NodeStatistics).members, "uptime_s")
+    monkeypatch.setitem(sys.modules, "laminar.testing.trace", None)
+    assert set(surface.breaks(record("964ac68"))) >= {
+        "route GET /readyz is missing",
+        "metric laminar_members is missing",
+        "laminar:Node.lead changed its positional order",
+        "setting gossip.forget_s is missing",
+        "laminar:Node.statistics.uptime_s is missing",
+        "laminar.testing.trace: is missing",
+    }
+
+
+@pytest.mark.parametrize(
+    ("line", "expected"),
+    [
+        ("laminar:Gone", "is missing"),
+        ("laminar:ConfigError is StoreError", "no longer holds"),
+        ("command laminar gone", "is missing"),
+        ("command laminar keys new", "requires #1"),
+        ("flag laminar shuffle --gone", "is missing"),
+        ("flag laminar shuffle --format\tparquet gone", "rejects gone"),
+        ("metric laminar_members\tstate gone", "changed its labels"),
+    ],
+)
+def test_planted_facts_in_the_record_are_missed(line, expected):
+    assert surface.breaks([line]) == [line.partition("\t")[0] + " " + expected]
+
+
+@pytest.mark.parametrize(
+    ("now", "compatible"),
+    [
+        (lambda a=0, b=1, new=2, *, c=3, other=4: None, True),
+        (lambda a, b=1, **options: None, True),
+        (lambda a, new=2, b=1, *, c=3: None, False),
+        (lambda a, b, *, c=3: None, False),
+        (lambda a, b=1, *, c=3, new: None, False),
+        (lambda a, b=1: None, False),
+        ("a value", False),
+    ],
+)
+def test_a_signature_may_only_accept_more_calls(now, compatible):
+    found = list(surface.signature_breaks("def a b= * c=", surface.signature(now)))
+    assert (found == []) == compatible
