@@ -64,6 +64,7 @@ def summary_lines(summary: Summary) -> list[str]:
         f"  shuffled {size(summary.bytes_shuffled)} of rows{wire if summary.workers > 1 else ''}",
         f"  wrote {size(summary.bytes_written)} to {summary.output}",
         f"  largest worker {size(summary.peak_rss_bytes)}",
+        *(["", f"{summary.create_table};"] if summary.create_table else []),
     ]
 
 

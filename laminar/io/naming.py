@@ -6,6 +6,7 @@ import re
 from typing import Final
 
 from laminar.io.output_options import OutputFormat
+from laminar.partition.hash_names import HashName
 
 EXTENSION: Final[dict[str, str]] = {"parquet": "parquet", "arrow": "arrow"}
 
@@ -27,20 +28,35 @@ DELTA_LOG: Final = "_delta_log"
 """The folder in a Delta table that says which of its files count."""
 
 _PART = re.compile(
-    rf"(?:part-(?P<partition>\d{{5}})-[0-9a-f]+(?:-\d{{5,}})?|{UNFINISHED})\.(?:parquet|arrow)"
+    r"(?:part-(?P<partition>\d{5})-[0-9a-f]+(?:-\d{5,})?"
+    r"(?:(?P<spark>_(?P=partition)\.c000)|(?P<iceberg>\.iceberg))?"
+    rf"|{UNFINISHED})\.(?:parquet|arrow)"
 )
 _HIDDEN = re.compile(r"\.(?:.+\.)?laminar-(?P<role>staging|old)-(?P<pid>\d+)-[0-9a-f]+")
 
 
-def part_name(partition: int, run_id: str, output_format: OutputFormat) -> str:
-    """``part-00007-1a2b3c4d.parquet``: the five digits are the partition."""
-    return f"part-{partition:05d}-{run_id}.{EXTENSION[output_format]}"
+def part_name(
+    partition: int, run_id: str, output_format: OutputFormat, hash_name: HashName = "laminar"
+) -> str:
+    """``part-00007-1a2b3c4d.parquet``: the five digits are the partition.
+
+    Other hashes add a suffix. Spark reads the bucket from the digits after the underscore.
+    """
+    suffix = {"laminar": "", "spark": f"_{partition:05d}.c000", "iceberg": ".iceberg"}[hash_name]
+    return f"part-{partition:05d}-{run_id}{suffix}.{EXTENSION[output_format]}"
+
+
+def hash_of(name: str) -> HashName:
+    """The hash that partitioned the output file with this name or path."""
+    match = _PART.fullmatch(name.rpartition("/")[2])
+    if match and match["spark"]:
+        return "spark"
+    return "iceberg" if match and match["iceberg"] else "laminar"
 
 
 def numbered(name: str, number: int) -> str:
     """One of several files that have the rows of ``name``: in order, also of their names."""
-    stem, dot, extension = name.rpartition(".")
-    return f"{stem}-{number:05d}{dot}{extension}"
+    return re.sub(r"(?=[_.])", f"-{number:05d}", name, count=1)
 
 
 def partition_of(name: str) -> int | None:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+from collections.abc import Iterable
 from dataclasses import dataclass
 from typing import Final, Literal, TypeAlias
 
@@ -12,6 +13,34 @@ from laminar.io.sort_key import SortKey
 OutputFormat: TypeAlias = Literal["parquet", "arrow"]
 
 _TABLE: Final = re.compile(r"delta:.+|iceberg:[^.]+(\.[^.]+)+")
+
+FUNCTIONS: Final = ("date", "year", "month", "day", "hour")
+_CALL: Final = re.compile(r"(\w+)\s*\((.+)\)\s+as\s+(.+)", re.IGNORECASE)
+
+
+@dataclass(frozen=True, slots=True)
+class Derived:
+    """A computed column: ``function(source) as name``."""
+
+    function: str
+    source: str
+    name: str
+
+    def __str__(self) -> str:
+        return f"{self.function}({self.source}) as {self.name}"
+
+    @classmethod
+    def parse(cls, text: str) -> Derived | None:
+        """Parse an entry of ``--partition-by``; None if it is a column name."""
+        match = _CALL.fullmatch(text.strip())
+        if match is None:
+            return None
+        function, source, name = (part.strip().strip('"') for part in match.groups())
+        if function.lower() not in FUNCTIONS:
+            raise ConfigError(
+                f"--partition-by {text!r}: the function must be one of {', '.join(FUNCTIONS)}"
+            )
+        return cls(function.lower(), source, name)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -37,8 +66,14 @@ class OutputOptions:
     """A table that the output is added to; see :mod:`.tables`."""
     replace_rows: bool = False
     """That table has nothing else afterwards."""
+    derived: tuple[Derived, ...] = ()
+    """Columns to compute. ``date(ts) as day`` in ``partition_by`` adds one and leaves ``day``."""
 
     def __post_init__(self) -> None:
+        calls = {text: call for text in self.partition_by if (call := Derived.parse(text))}
+        names = tuple(calls[text].name if text in calls else text for text in self.partition_by)
+        object.__setattr__(self, "partition_by", names)
+        object.__setattr__(self, "derived", (*self.derived, *calls.values()))
         for option, columns in (
             ("--sort-by", [key.column for key in self.order]),
             ("--partition-by", list(self.partition_by)),
@@ -59,6 +94,16 @@ class OutputOptions:
             )
         if self.replace_rows and self.table is None:
             raise ConfigError("--replace-rows is about those of a --table: name it")
+
+    @property
+    def expressions(self) -> tuple[str, ...]:
+        """The derived columns as text."""
+        return tuple(map(str, self.derived))
+
+    def sources(self, columns: Iterable[str]) -> tuple[str, ...]:
+        """The input columns that are needed to produce ``columns``."""
+        source_of = {column.name: column.source for column in self.derived}
+        return tuple(dict.fromkeys(source_of.get(name, name) for name in columns))
 
     @property
     def order(self) -> tuple[SortKey, ...]:

@@ -23,13 +23,20 @@ class SortKey(NamedTuple):
     """All values as text, first to last, if they have an order of their own."""
 
     @classmethod
-    def parse(cls, text: str) -> SortKey:
+    def parse(cls, text: str, *, nulls_low: bool = False) -> SortKey:
         """``ts``, ``ts desc``, ``ts desc nulls first``.
 
+        With ``nulls_low``, nulls sort below all values by default, as in Spark.
         Raises :class:`~laminar.errors.ConfigError` when there is no column.
         """
         match = _KEY.fullmatch(text.strip())
         if match is None:
             raise ConfigError("--sort-by names one or more columns, separated by commas")
         direction, nulls = (match[part] or "" for part in ("direction", "nulls"))
-        return cls(match["column"], direction.lower() == "desc", nulls.lower() == "first")
+        descending = direction.lower() == "desc"
+        nulls_first = nulls.lower() == "first" if nulls else nulls_low and not descending
+        return cls(match["column"], descending, nulls_first)
+
+    def __str__(self) -> str:
+        direction = "desc" if self.descending else "asc"
+        return f"{self.column} {direction} nulls {'first' if self.nulls_first else 'last'}"

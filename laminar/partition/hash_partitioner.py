@@ -15,11 +15,24 @@ import pyarrow as pa
 
 from laminar.errors import ConfigError, UnsupportedKeyError
 from laminar.partition.batch_split import split_by_rank
+from laminar.partition.buckets import (
+    check_iceberg_key,
+    check_spark_key,
+    iceberg_buckets,
+    spark_buckets,
+)
+from laminar.partition.hash_names import HashName, check_hash
 from laminar.partition.hashing import VNodes, check_key_type, hash_columns, vnodes_of
 from laminar.partition.partitioner import Parts, checked_nodes, column_index, key_names
 from laminar.partition.placement import Placement, check_counts, place
 
 DEFAULT_VNODES: Final = 256
+
+_KEY_CHECKS: Final = {
+    "laminar": check_key_type,
+    "spark": check_spark_key,
+    "iceberg": check_iceberg_key,
+}
 
 
 class HashPartitioner:
@@ -28,6 +41,9 @@ class HashPartitioner:
     ``columns`` are the key, their order matters; ``nodes`` are the destinations. Every node
     of an exchange is given the same columns, vnodes, and set of nodes. ``placement`` assigns
     each vnode an index in ``nodes``; without it they are placed by rendezvous hashing.
+
+    With ``hash="spark"`` or ``hash="iceberg"``, a row's vnode is its bucket in a table of that
+    engine with ``vnodes`` buckets. Iceberg takes one key column; a null key goes to vnode 0.
 
     Raises :class:`ConfigError` when the arguments make no sense together.
     """
@@ -39,8 +55,11 @@ class HashPartitioner:
         vnodes: int = DEFAULT_VNODES,
         *,
         placement: Sequence[int] | npt.NDArray[np.integer[Any]] | None = None,
+        hash: HashName = "laminar",  # noqa: A002 - named after --hash
     ) -> None:
         self.columns = key_names(columns)
+        check_hash(hash, self.columns)
+        self.hash = hash
         self.nodes = checked_nodes(nodes)
         check_counts(vnodes, self.nodes)
         self.vnode_count = vnodes
@@ -59,7 +78,7 @@ class HashPartitioner:
     def check(self, schema: pa.Schema) -> None:
         """Raise :class:`UnsupportedKeyError` unless batches of ``schema`` can be split."""
         for column in self.columns:
-            check_key_type(schema.field(column_index(schema, column)).type, column)
+            _KEY_CHECKS[self.hash](schema.field(column_index(schema, column)).type, column)
 
     def vnodes(self, batch: pa.RecordBatch) -> VNodes:
         """The vnode of each row: ``uint32[batch.num_rows]``.
@@ -67,9 +86,13 @@ class HashPartitioner:
         Raises :class:`UnsupportedKeyError` when a key column is missing, ambiguous or of a
         type outside the hash contract.
         """
-        indices = [column_index(batch.schema, column) for column in self.columns]
+        keys = [batch.column(column_index(batch.schema, column)) for column in self.columns]
         try:
-            hashes = hash_columns([batch.column(index) for index in indices])
+            if self.hash == "spark":
+                return spark_buckets(keys, self.vnode_count)
+            if self.hash == "iceberg":
+                return iceberg_buckets(keys[0], self.vnode_count)
+            hashes = hash_columns(keys)
         except UnsupportedKeyError:
             self.check(batch.schema)  # the same error, with the name of the column
             raise

@@ -89,7 +89,7 @@ def hash_array(array: pa.Array[Any]) -> Hashes:
     hashes = hasher(array)
     # A column of type null, or an extension of it, has nulls and no bitmap.
     if array.null_count and array.buffers()[0] is not None:
-        hashes[_is_null(array)] = _NULL
+        hashes[null_mask(array)] = _NULL
     return hashes
 
 
@@ -145,7 +145,7 @@ def _combine(hashes: Hashes, more: Hashes) -> None:
     mix64(hashes)
 
 
-def _values(array: pa.Array[Any], dtype: npt.DTypeLike, width: int = 1) -> npt.NDArray[Any]:
+def raw_values(array: pa.Array[Any], dtype: npt.DTypeLike, width: int = 1) -> npt.NDArray[Any]:
     """The data buffer as ``dtype[len(array) * width]``, whatever the nulls hide. No copy."""
     data: Any = array.buffers()[1]
     count = len(array) * width
@@ -156,7 +156,7 @@ def _values(array: pa.Array[Any], dtype: npt.DTypeLike, width: int = 1) -> npt.N
     return values
 
 
-def _is_null(array: pa.Array[Any]) -> npt.NDArray[np.bool_]:
+def null_mask(array: pa.Array[Any]) -> npt.NDArray[np.bool_]:
     """The nulls of an array that has a validity bitmap: ``bool[len(array)]``."""
     bitmap: Any = array.buffers()[0]
     first, skipped = divmod(array.offset, 8)
@@ -171,16 +171,16 @@ def _hash_null(array: pa.Array[Any]) -> Hashes:
 
 
 def _hash_boolean(array: pa.Array[Any]) -> Hashes:
-    return mix64(_values(array.cast(pa.uint8()), np.uint8) ^ _BOOLEAN)
+    return mix64(raw_values(array.cast(pa.uint8()), np.uint8) ^ _BOOLEAN)
 
 
 def _hash_signed(array: pa.Array[Any]) -> Hashes:
-    values = _values(array, f"i{array.type.bit_width // 8}")
+    values = raw_values(array, f"i{array.type.bit_width // 8}")
     return mix64(values.astype(np.int64, copy=False).view(np.uint64) ^ _INTEGER)
 
 
 def _hash_unsigned(array: pa.Array[Any]) -> Hashes:
-    values = _values(array, f"u{array.type.bit_width // 8}")
+    values = raw_values(array, f"u{array.type.bit_width // 8}")
     words = values ^ _INTEGER
     if array.type.bit_width == 64:
         # The same 64 bits mean a negative number in a signed column: another family.
@@ -190,7 +190,7 @@ def _hash_unsigned(array: pa.Array[Any]) -> Hashes:
 
 
 def _hash_float(array: pa.Array[Any]) -> Hashes:
-    values = _values(array, f"f{array.type.bit_width // 8}").astype(np.float64)
+    values = raw_values(array, f"f{array.type.bit_width // 8}").astype(np.float64)
     values += 0.0  # turns -0.0 into 0.0
     words = values.view(np.uint64)
     np.copyto(words, _NAN_BITS, where=np.isnan(values))
@@ -212,24 +212,24 @@ def _hash_ticks(ticks: npt.NDArray[Any], nanoseconds: int, family: np.uint64) ->
 
 
 def _hash_date32(array: pa.Array[Any]) -> Hashes:
-    return _hash_ticks(_values(array, np.int32), _DAY_NANOSECONDS, _INSTANT)
+    return _hash_ticks(raw_values(array, np.int32), _DAY_NANOSECONDS, _INSTANT)
 
 
 def _hash_date64(array: pa.Array[Any]) -> Hashes:
-    return _hash_ticks(_values(array, np.int64), _NANOSECONDS["ms"], _INSTANT)
+    return _hash_ticks(raw_values(array, np.int64), _NANOSECONDS["ms"], _INSTANT)
 
 
 def _hash_timestamp(array: pa.Array[Any]) -> Hashes:
-    return _hash_ticks(_values(array, np.int64), _NANOSECONDS[array.type.unit], _INSTANT)
+    return _hash_ticks(raw_values(array, np.int64), _NANOSECONDS[array.type.unit], _INSTANT)
 
 
 def _hash_time(array: pa.Array[Any]) -> Hashes:
-    ticks = _values(array, f"i{array.type.bit_width // 8}")
+    ticks = raw_values(array, f"i{array.type.bit_width // 8}")
     return _hash_ticks(ticks, _NANOSECONDS[array.type.unit], _TIME_OF_DAY)
 
 
 def _hash_duration(array: pa.Array[Any]) -> Hashes:
-    return _hash_ticks(_values(array, np.int64), _NANOSECONDS[array.type.unit], _DURATION)
+    return _hash_ticks(raw_values(array, np.int64), _NANOSECONDS[array.type.unit], _DURATION)
 
 
 def _hash_decimal(array: pa.Array[Any]) -> Hashes:
@@ -252,8 +252,8 @@ def _decimal_words(array: pa.Array[Any]) -> Hashes:
     """The unscaled values in two's complement: ``uint64[n, words]``, lowest word first."""
     bits = array.type.bit_width
     if bits == 32:
-        return _values(array, np.int32).astype(np.int64).view(np.uint64).reshape(-1, 1)
-    words = _values(array, np.uint64, bits // 64).reshape(-1, bits // 64)
+        return raw_values(array, np.int32).astype(np.int64).view(np.uint64).reshape(-1, 1)
+    words = raw_values(array, np.uint64, bits // 64).reshape(-1, bits // 64)
     return words[:, :1] if array.type.precision <= _INT64_DIGITS else words
 
 
@@ -300,13 +300,13 @@ def _hash_bytes(array: pa.Array[Any]) -> Hashes:
         array = pa.repeat(pa.scalar(b"", pa.binary()), len(array))
     frame = polars.DataFrame({"key": polars.from_arrow(array)})
     hashed = frame.select(polars_hash.col("key").nchash.xxh3_64()).to_series().to_arrow()
-    return _values(hashed, np.uint64).copy()
+    return raw_values(hashed, np.uint64).copy()
 
 
 def _hash_dictionary(array: Any) -> Hashes:
     """Hash the dictionary once and look the rows up in it, or only what the rows use of it."""
     dictionary, indices = array.dictionary, array.indices
-    positions = _values(indices, indices.type.to_pandas_dtype()).astype(np.int64)
+    positions = raw_values(indices, indices.type.to_pandas_dtype()).astype(np.int64)
     np.clip(positions, 0, max(0, len(dictionary) - 1), out=positions)  # a null hides anything
     if len(dictionary) > len(array):
         return hash_array(gather(dictionary, positions))
@@ -316,7 +316,7 @@ def _hash_dictionary(array: Any) -> Hashes:
 def _hash_run_end_encoded(array: Any) -> Hashes:
     """Hash each run once and repeat it; a slice may start and stop within runs."""
     first, count = array.find_physical_offset(), array.find_physical_length()
-    ends = _values(array.run_ends, array.run_ends.type.to_pandas_dtype())[first : first + count]
+    ends = raw_values(array.run_ends, array.run_ends.type.to_pandas_dtype())[first : first + count]
     stops = np.minimum(ends.astype(np.int64) - array.offset, len(array))
     return np.repeat(hash_array(array.values.slice(first, count)), np.diff(stops, prepend=0))
 
@@ -348,7 +348,7 @@ def _hash_list_view(array: Any) -> Hashes:
     """Lay the items of each row end to end, then hash as a list."""
     sizes = array.sizes.to_numpy().astype(np.int64)
     if array.null_count:  # offsets and sizes of a null mean nothing
-        sizes = np.where(_is_null(array), 0, sizes)
+        sizes = np.where(null_mask(array), 0, sizes)
     stops = np.cumsum(sizes)
     shift = array.offsets.to_numpy().astype(np.int64) - (stops - sizes)
     positions = np.arange(stops[-1]) + np.repeat(shift, sizes)

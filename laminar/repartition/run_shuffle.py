@@ -28,6 +28,7 @@ from laminar.io.input_options import CsvOptions, InputOptions
 from laminar.io.memory_budget import FIXED_PART_BYTES
 from laminar.io.output_options import OutputFormat, OutputOptions
 from laminar.io.read.plan import SourceFormat
+from laminar.partition.hash_names import HashName
 from laminar.repartition.coordinator.job import run_job
 from laminar.repartition.spec import JobSpec
 from laminar.repartition.summary import OnProgress, Summary
@@ -60,6 +61,7 @@ def run_shuffle(
     by: str | Sequence[str] = ...,
     out: Name,
     partitions: int = ...,
+    hash: HashName = ...,
     select: Sequence[str] | None = ...,
     where: str | None = ...,
     union_by_name: bool = ...,
@@ -92,6 +94,7 @@ def run_shuffle(  # type: ignore[misc] # a dry run takes the same options, and n
     by: str | Sequence[str] = (),
     out: Name,
     partitions: int = 16,
+    hash: HashName = "laminar",  # noqa: A002 - named after --hash
     select: Sequence[str] | None = None,
     where: str | None = None,
     union_by_name: bool = False,
@@ -168,6 +171,7 @@ def run_shuffle(  # type: ignore[misc] # a dry run takes the same options, and n
             replace_rows=replace_rows,
         ),
         partitions=partitions,
+        hash=hash,
         workers=default_workers() if workers is None else workers,
         memory_limit_bytes=memory_limit_bytes,
         output_format=output_format,
@@ -235,7 +239,9 @@ def _kept(stream: ArrowStream, spec: JobSpec) -> AbstractContextManager[Path]:
     from laminar.io.write.stream_files import stream_files
 
     reader = pa.RecordBatchReader.from_stream(stream)
-    check_columns(reader.schema, (*spec.by, *(spec.reading.select or ())), STREAM)
+    check_columns(
+        reader.schema, spec.writing.sources((*spec.by, *(spec.reading.select or ()))), STREAM
+    )
     if spec.reading.where is not None:
         RowFilter(spec.reading.where, reader.schema, STREAM)
     return stream_files(reader)

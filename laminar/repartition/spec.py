@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 from abc import ABC
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
@@ -13,7 +13,9 @@ from laminar.hosting.cores import default_workers
 from laminar.io.input_options import InputOptions
 from laminar.io.location import location
 from laminar.io.output_options import OutputFormat, OutputOptions
+from laminar.io.sort_key import SortKey
 from laminar.io.target import Target
+from laminar.partition.hash_names import HashName, check_hash
 
 if TYPE_CHECKING:
     Location = Path | str
@@ -86,6 +88,8 @@ class JobSpec:
     """Go on with what an earlier run has left that was killed, if there is something."""
     save_every_s: float = 120.0
     """How long a run goes on, at least, before it finishes files to resume from, and others."""
+    hash: HashName = "laminar"
+    """The function that assigns a key to its partition."""
 
     def __post_init__(self) -> None:
         if not self.inputs or not all(self.inputs):
@@ -93,7 +97,14 @@ class JobSpec:
         if not _OUT.match(str(self.out)):
             raise ConfigError(f"--out is a local folder, or one in {BUCKETS}: {self.out}")
         object.__setattr__(self, "out", location(str(self.out)))
+        if self.reading.select is not None:
+            names = (*self.reading.select, *(column.name for column in self.writing.derived))
+            reading = replace(self.reading, select=tuple(dict.fromkeys(names)))
+            object.__setattr__(self, "reading", reading)
         self._check_keys()
+        check_hash(self.hash, self.by)
+        if self.hash == "spark":
+            self._follow_spark()
         _check_range("--partitions", self.partitions, 1, PARTITIONS_MAX)
         _check_range("--workers", self.workers, 1, SHUFFLE_WORKERS_MAX)
         if self.writing.append and self.overwrite:
@@ -124,6 +135,20 @@ class JobSpec:
     def has_saves(self) -> bool:
         """Whether a run can be resumed."""
         return self.workers * self.partitions <= SAVED_COUNTS_MAX
+
+    def _follow_spark(self) -> None:
+        if both := set(self.by) & set(self.writing.partition_by):
+            raise ConfigError(
+                f"Spark cannot bucket by the --partition-by column {min(both)!r}: "
+                "name other columns in --by"
+            )
+        order = tuple(str(SortKey.parse(text, nulls_low=True)) for text in self.writing.sort_by)
+        object.__setattr__(self, "writing", replace(self.writing, sort_by=order))
+
+    @property
+    def is_spark_table(self) -> bool:
+        """Whether Spark can register the output as a bucketed table."""
+        return self.hash == "spark" and self.output_format == "parquet" and not self.writing.table
 
     def _check_table(self) -> None:
         if self.output_format != "parquet":

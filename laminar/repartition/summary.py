@@ -87,3 +87,5 @@ class Summary:
     """Of the largest worker."""
     output: str
     notes: tuple[str, ...]
+    create_table: str | None = None
+    """With ``hash="spark"``: the statement that registers the output as a bucketed table."""

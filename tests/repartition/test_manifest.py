@@ -46,7 +46,10 @@ def test_every_option_and_file_field_has_an_identifier():
                 yield prefix + field.name
 
     may_change = {"out", "memory_limit_bytes", "overwrite", "resume", "save_every_s"}
-    assert set(attributes(SPEC, "")) - {*OPTIONS.values(), "compression"} == may_change
+    assert (
+        set(attributes(SPEC, "")) - {*OPTIONS.values(), "compression", "writing.derived"}
+        == may_change
+    )
     assert set(FILE_FIELDS.values()) == {field.name for field in dataclasses.fields(File)}
 
 
@@ -62,6 +65,7 @@ def test_a_damaged_one_is_refused(change):
         ({"partitions": 4}, "--partitions was 16 and is 4"),
         ({"by": ("x",)}, "--by was x,y and is x"),
         ({"compression": "zstd"}, "--compression was snappy and is zstd"),
+        ({"hash": "spark"}, "--hash was laminar and is spark"),
         ({"workers": 3}, "--workers was 2 and is 3"),
     ],
 )

@@ -76,6 +76,7 @@ def job_spec(arguments: argparse.Namespace) -> JobSpec:
         reading=input_options(arguments),
         writing=output_options(arguments),
         partitions=arguments.partitions,
+        hash=arguments.hash,
         workers=default_workers() if arguments.workers is None else arguments.workers,
         memory_limit_bytes=arguments.memory_limit,
         output_format=arguments.format,
@@ -97,6 +98,7 @@ def json_object(summary: Summary) -> dict[str, Any]:
         "partitions": summary.partitions,
         "peak_rss_bytes": summary.peak_rss_bytes,
         "output": utf8(summary.output, "--out"),
+        **({"create_table": summary.create_table} if summary.create_table else {}),
     }
 
 

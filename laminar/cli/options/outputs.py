@@ -25,7 +25,8 @@ def add_output_options(parser: argparse.ArgumentParser, size: Callable[[str], in
         default=[],
         metavar="COL[,COL]",
         help="put rows into folders by value, day=3/, as Hive, Spark and DuckDB do; without --by, "
-        "the rows of a folder are in one partition",
+        "the rows of a folder are in one partition. Derive a column with 'date(ts) as day' "
+        "(also year, month, day, hour)",
     )
     add("--row-group-rows", type=int, metavar="N", help="rows of a row group, memory permitting")
     add(

@@ -13,6 +13,7 @@ from laminar.cli.options.common import (
 )
 from laminar.cli.options.inputs import add_input_options
 from laminar.cli.options.outputs import add_output_options
+from laminar.partition.hash_names import HASH_NAMES
 
 DASHBOARD_ADDR: Final = "127.0.0.1:0"
 
@@ -67,6 +68,13 @@ def register(add_parser: Adder) -> None:
         help="output folder, also in a bucket (s3://, gs://, az://); must be empty or not exist",
     )
     add("--partitions", type=int, default=16, metavar="N", help="how many files (default 16)")
+    add(
+        "--hash",
+        default="laminar",
+        choices=HASH_NAMES,
+        help="hash function (default laminar); with spark or iceberg, the partitions are that "
+        "engine's buckets, and spark also prints the CREATE TABLE statement",
+    )
     add("--workers", type=int, metavar="N", help="worker processes (default: one per core)")
     add(
         "--memory-limit",

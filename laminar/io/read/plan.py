@@ -73,6 +73,8 @@ class Plan:
     size_bytes: int
     notes: tuple[str, ...]
     """In words: what the output format cannot keep, and columns that no file has."""
+    create_table: str | None = None
+    """The statement that registers the output in Spark."""
 
 
 def pack(splits: Sequence[Split], workers: int) -> Iterator[tuple[Split, ...]]:

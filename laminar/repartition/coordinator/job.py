@@ -402,6 +402,7 @@ class _Run:
             partitions=self._spec.partitions,
             peak_rss_bytes=max(report.peak_rss_bytes for report in progress),
             output=shown(self._spec.out),
+            create_table=self._plan.create_table if self._plan else None,
             notes=(
                 *(self._plan.notes if self._plan else ()),
                 *skew_notes(self._samples, self._spec),

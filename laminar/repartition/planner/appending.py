@@ -16,7 +16,7 @@ import pyarrow.parquet as pq
 from laminar.errors import OutputError
 from laminar.io.commit.outputs import files_in
 from laminar.io.hive import column, keys_of
-from laminar.io.naming import EXTENSION, partition_of
+from laminar.io.naming import EXTENSION, hash_of, partition_of
 from laminar.io.read.file_facts import READ_ERRORS
 from laminar.io.read.sources import reason
 from laminar.io.schema import without
@@ -42,12 +42,14 @@ def check_appendable(spec: JobSpec, schema: pa.Schema) -> None:
     for name in names:
         if not name.endswith(EXTENSION[spec.output_format]):
             raise _unlike(spec, name, "is of another --format")
+        if hash_of(name) != spec.hash:
+            raise _unlike(spec, name, f"was written with --hash {hash_of(name)}, not {spec.hash}")
         if tuple(key for key, _ in keys_of(name)) != folders:
             raise _unlike(spec, name, "is in other folders than --partition-by makes")
     there = {partition_of(name) for name in names}
     if not (there <= set(range(spec.partitions)) and (folders or len(there) == spec.partitions)):
         raise OutputError(f"cannot append to {out}: it has {len(there):,} --partitions")
-    hashing = HashPartitioner(spec.by, ["all"], vnodes=spec.partitions)
+    hashing = HashPartitioner(spec.by, ["all"], vnodes=spec.partitions, hash=spec.hash)
     for name in names[:: -(-len(names) // SAMPLED_FILES)]:
         try:
             found, rows = _first_rows(out / name)

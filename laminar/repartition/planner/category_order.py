@@ -8,10 +8,9 @@ from typing import Any
 import pyarrow as pa
 
 from laminar.errors import InputError
-from laminar.io.memory_budget import divide
 from laminar.io.read.plan import Plan
-from laminar.io.read.readers import Reader
-from laminar.io.schema import physical_schema, unpack_schema
+from laminar.io.schema import unpack_schema
+from laminar.repartition.planner.split_reader import SplitReader
 from laminar.repartition.spec import JobSpec
 
 
@@ -29,16 +28,7 @@ def category_order(spec: JobSpec, plan: Plan) -> Mapping[str, tuple[str, ...]]:
             found[key.column] = ()
     if not found:
         return {}
-    physical = physical_schema(logical, plan.layout.dictionary_columns)
-    budget = divide(spec.memory_limit_bytes, spec.workers, plan.layout.unit_bytes, len(logical))
-    reader = Reader(
-        logical,
-        physical,
-        plan.layout.row_bytes,
-        budget,
-        columns=list(found),
-        options=spec.reading,
-    )
+    reader = SplitReader(spec, plan.layout, list(found))
     for split in {split.source: split for split in plan.splits}.values():
         batch = next(reader.batches(split), None)
         if batch is None:

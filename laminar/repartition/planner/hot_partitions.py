@@ -12,11 +12,9 @@ from typing import Final
 
 import numpy as np
 
-from laminar.io.memory_budget import divide
 from laminar.io.read.plan import Plan
-from laminar.io.read.readers import Reader
-from laminar.io.schema import physical_schema, unpack_schema
 from laminar.partition.hash_partitioner import HashPartitioner
+from laminar.repartition.planner.split_reader import SplitReader
 from laminar.repartition.skew import hot_share
 from laminar.repartition.spec import PARTITIONS_MAX, JobSpec
 
@@ -45,14 +43,8 @@ def with_spread(spec: JobSpec, plan: Plan) -> Plan:
 
 def _sampled_rows(spec: JobSpec, plan: Plan) -> np.ndarray[tuple[int], np.dtype[np.int64]]:
     """Rows of each partition, in a sample."""
-    layout = plan.layout
-    logical = unpack_schema(layout.schema)
-    physical = physical_schema(logical, layout.dictionary_columns)
-    budget = divide(spec.memory_limit_bytes, spec.workers, layout.unit_bytes, len(logical))
-    reader = Reader(
-        logical, physical, layout.row_bytes, budget, columns=spec.by, options=spec.reading
-    )
-    hashing = HashPartitioner(spec.by, ["all"], vnodes=spec.partitions)
+    reader = SplitReader(spec, plan.layout, spec.by)
+    hashing = HashPartitioner(spec.by, ["all"], vnodes=spec.partitions, hash=spec.hash)
     counts = np.zeros(spec.partitions, np.int64)
     for split in plan.splits[:: -(-len(plan.splits) // SAMPLED_SPLITS) or 1]:
         batch = next(reader.batches(split), None)

@@ -15,7 +15,6 @@ import pyarrow as pa
 from laminar.errors import ColumnTypeError, ConfigError, InputError, OutputError
 from laminar.io.commit.tables import Table, as_stored, open_table
 from laminar.io.hive import check_folders
-from laminar.io.input_options import InputOptions
 from laminar.io.location import shown
 from laminar.io.memory_budget import MIB, beyond_pages
 from laminar.io.read.dataset import split_of, unify
@@ -31,14 +30,17 @@ from laminar.io.schema import (
     pack_schema,
     selected,
     unpack_schema,
+    without,
 )
 from laminar.io.schema_union import common_schema, differences
+from laminar.io.write.derived import with_derived
 from laminar.io.write.external_sort import check_sortable
 from laminar.io.write.writers import check_writable
-from laminar.partition.hashing import check_key_type
+from laminar.partition.hash_partitioner import HashPartitioner
 from laminar.repartition.planner.appending import check_appendable
 from laminar.repartition.planner.category_order import category_order
 from laminar.repartition.planner.hot_partitions import with_spread
+from laminar.repartition.planner.spark_table import spark_schema, with_create_table
 from laminar.repartition.spec import JobSpec
 
 SPLIT_BYTES_MAX: Final = 64 << 20
@@ -63,7 +65,7 @@ def make_plan(spec: JobSpec, *, whole_csv: bool = False) -> Plan:
         inspect,
         whole_csv=whole_csv,
         csv=reading.csv,
-        wanted=columns_read(reading),
+        wanted=columns_read(spec),
         compared=columns_in(reading.where),
     )
     if len(sources) == 1:
@@ -84,16 +86,19 @@ def make_plan(spec: JobSpec, *, whole_csv: bool = False) -> Plan:
     if spec.writing.append:
         read = unpack_schema(plan.layout.schema)
         check_appendable(spec, selected(read, spec.reading.select))
+    if spec.is_spark_table:
+        plan = with_create_table(spec, plan)
     if spec.writing.split_hot_keys and spec.workers > 1:
         return with_spread(spec, plan)
     return plan
 
 
-def columns_read(reading: InputOptions) -> tuple[str, ...] | None:
+def columns_read(spec: JobSpec) -> tuple[str, ...] | None:
     """The columns to keep, and others that the filter looks at; None is all."""
+    reading = spec.reading
     if reading.select is None:
         return None
-    return tuple(dict.fromkeys((*reading.select, *columns_in(reading.where))))
+    return spec.writing.sources((*reading.select, *columns_in(reading.where)))
 
 
 def divide(spec: JobSpec, facts: Sequence[FileFacts], table: Table | None = None) -> Plan:
@@ -112,7 +117,8 @@ def divide(spec: JobSpec, facts: Sequence[FileFacts], table: Table | None = None
         )
         schema = stored
     if spec.reading.where is not None:
-        facts = _filtered(_row_filter(spec.reading.where, schema, facts), facts)
+        unfiltered = without(schema, [column.name for column in spec.writing.derived])
+        facts = _filtered(_row_filter(spec.reading.where, unfiltered, facts), facts)
     _check_memory(spec, facts)
     dictionaries = _dictionary_columns(spec, facts)
     kept = selected(schema, spec.reading.select)
@@ -148,7 +154,7 @@ def divide(spec: JobSpec, facts: Sequence[FileFacts], table: Table | None = None
 def read_schema(spec: JobSpec, facts: Sequence[FileFacts]) -> tuple[pa.Schema, tuple[str, ...]]:
     """The schema of all columns that are read, and what to say of files that differ in it."""
     reading, first = spec.reading, facts[0]
-    columns = columns_read(reading)
+    columns = columns_read(spec)
     schemas = [
         (fact.source.name, pa.schema([it for it in fact.schema if it.name in columns]))
         if columns is not None
@@ -165,10 +171,14 @@ def read_schema(spec: JobSpec, facts: Sequence[FileFacts]) -> tuple[pa.Schema, t
         folders = [name for name, _ in first.constants]
         fields = sorted(schema, key=lambda field: field.name in folders)
         schema = pa.schema(fields).with_metadata(schema.metadata)
+    notes = differences(schemas, schema)
+    if spec.is_spark_table:
+        changes = changed_fields(schema, schema := spark_schema(schema))
+        notes += tuple(f"column {name!r}: {change} for Spark" for name, change in changes.items())
+    schema = with_derived(schema, spec.writing.derived, first.source.name)
     check_columns(schema, spec.by, first.source.name)
-    for column in spec.by:
-        check_key_type(schema.field(column).type, column)
-    return schema, differences(schemas, schema)
+    HashPartitioner(spec.by, ["all"], 1, hash=spec.hash).check(schema)
+    return schema, notes
 
 
 def _row_filter(where: str, schema: pa.Schema, facts: Sequence[FileFacts]) -> RowFilter:

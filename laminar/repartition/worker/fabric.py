@@ -20,6 +20,7 @@ from laminar.errors import (
 )
 from laminar.model import NodeId
 from laminar.partition.gather import Positions, gather_rows
+from laminar.partition.hash_names import HashName
 from laminar.partition.hash_partitioner import HashPartitioner, runs
 from laminar.partition.hashing import VNodes
 from laminar.partition.partitioner import Parts
@@ -151,13 +152,16 @@ class Fabric:
         partitions: int,
         unreachable: Callable[[int, int, str], None],
         spread: Sequence[int] = (),
+        hash_name: HashName = "laminar",
     ) -> None:
         self._nodes = [node_name(worker) for worker in range(len(peers))]
         self._lives = [life for _, life in peers]
         placement = owners(partitions, len(peers))
         self._sender = sender
         self._unreachable = unreachable
-        self._partitioner = HashPartitioner(by, self._nodes, vnodes=partitions, placement=placement)
+        self._partitioner = HashPartitioner(
+            by, self._nodes, vnodes=partitions, placement=placement, hash=hash_name
+        )
         self._router = Router(self._partitioner, spread)
         self._shares = shares(self._nodes.index(sender.local_id), partitions, len(peers), spread)
         self._exchange = Exchange(

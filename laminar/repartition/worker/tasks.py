@@ -27,7 +27,6 @@ from laminar.hosting.cores import default_workers
 from laminar.io.memory_budget import Budget, divide
 from laminar.io.naming import part_name
 from laminar.io.read.plan import Split
-from laminar.io.read.readers import Reader
 from laminar.io.schema import physical_schema, selected, unpack_schema, without
 from laminar.io.target import File
 from laminar.io.write.part_files import part_files
@@ -40,6 +39,7 @@ from laminar.io.write.writers import (
     dictionary_columns,
 )
 from laminar.repartition.placement import owned, shares
+from laminar.repartition.planner.split_reader import SplitReader
 from laminar.repartition.protocol import (
     AnyMessage,
     Assignment,
@@ -99,15 +99,7 @@ class Worker:
         """By the number of this worker's share, the partition that it is of."""
         self._sample = HeavyHitters(spec.by)
         self._files = part_files(job.place)
-        self._reader = Reader(
-            read,
-            physical_schema(read, layout.dictionary_columns),
-            layout.row_bytes,
-            self._budget,
-            self._files.scratch,
-            spec.reading.select,
-            spec.reading,
-        )
+        self._reader = SplitReader(spec, layout, scratch=self._files.scratch)
         before = {partition: job.begun.get(partition, 0) for partition in self._partitions}
         self._arrivals = Arrivals(job.since, before)
         self._partition_rows = ""
@@ -153,7 +145,9 @@ class Worker:
         """
         spec, spread = self._job.spec, self._job.layout.spread
         peers = list(zip(self._job.addresses, self._job.lives, strict=True))
-        fabric = Fabric(sender, receiver, peers, spec.by, spec.partitions, self._miss, spread)
+        fabric = Fabric(
+            sender, receiver, peers, spec.by, spec.partitions, self._miss, spread, spec.hash
+        )
         works = anyio.create_memory_object_stream[Work](math.inf)
         batches = anyio.create_memory_object_stream[Piece](0)
         async with anyio.create_task_group() as tasks:
@@ -318,7 +312,7 @@ class Worker:
         if partition in self._shared:
             partition = self._shared[partition]
             later = f"{life:02x}{self._generation:04x}{self._number:02x}"
-        return part_name(partition, job.run_id + later, job.spec.output_format)
+        return part_name(partition, job.run_id + later, job.spec.output_format, job.spec.hash)
 
     def _new_room(self) -> Room:
         return Room(self._budget.footers_bytes, self._budget.holding_bytes // self._threads)

@@ -1,0 +1,131 @@
+"""A bucketed output as a Spark table: the types Spark reads, and ``CREATE TABLE``."""
+
+from __future__ import annotations
+
+import os
+import re
+from dataclasses import replace
+from itertools import takewhile
+from pathlib import Path
+from typing import Any, Final
+
+import pyarrow as pa
+import pyarrow.types as pat
+
+from laminar.errors import UnsupportedKeyError
+from laminar.io.location import shown
+from laminar.io.read.plan import Plan
+from laminar.io.schema import selected, unpack_schema
+from laminar.partition.buckets import DECIMAL_DIGITS_MAX
+from laminar.repartition.spec import JobSpec
+
+_TYPES: Final[dict[str, tuple[pa.DataType, ...]]] = {
+    "BOOLEAN": (pa.bool_(),),
+    "TINYINT": (pa.int8(),),
+    "SMALLINT": (pa.int16(), pa.uint8()),
+    "INT": (pa.int32(), pa.uint16()),
+    "BIGINT": (pa.int64(), pa.uint32()),
+    "DECIMAL(20,0)": (pa.uint64(),),
+    "FLOAT": (pa.float32(),),
+    "DOUBLE": (pa.float64(),),
+    "STRING": (pa.string(), pa.large_string(), pa.string_view()),
+    "BINARY": (pa.binary(), pa.large_binary(), pa.binary_view()),
+    "DATE": (pa.date32(), pa.date64()),
+    "TIME": (pa.time64("us"),),
+    "INTERVAL DAY TO SECOND": (pa.duration("us"),),
+}
+_HADOOP_SCHEMES: Final = {"s3": "s3a", "gcs": "gs"}
+
+
+def spark_schema(schema: pa.Schema) -> pa.Schema:
+    """``schema`` with microseconds where Spark cannot read the unit. Reading checks each value."""
+    fields = [field.with_type(_readable(field.type)) for field in schema]
+    return pa.schema(fields).with_metadata(schema.metadata)
+
+
+def _readable(kind: Any) -> Any:
+    if pat.is_timestamp(kind) and kind.unit == "ns":
+        return pa.timestamp("us", kind.tz)
+    if pat.is_time(kind):
+        return pa.time64("us")
+    return pa.duration("us") if pat.is_duration(kind) else kind
+
+
+def with_create_table(spec: JobSpec, plan: Plan) -> Plan:
+    """Add the statement that registers the output, and a note for each column it has to omit.
+
+    Raises :class:`~laminar.errors.UnsupportedKeyError` if Spark cannot read a key.
+    """
+    schema = selected(unpack_schema(plan.layout.schema), spec.reading.select)
+    folders = spec.writing.partition_by
+    types, notes = {}, []
+    for field in schema:
+        try:
+            types[field.name] = _sql_type(field.type)
+        except UnsupportedKeyError as error:
+            if field.name in (*spec.by, *folders):
+                raise UnsupportedKeyError(f"column {field.name!r}: {error}: cast it") from None
+            notes.append(f"CREATE TABLE omits column {field.name!r}: {error}")
+    # SORTED BY means ascending by value, nulls first, and in the files of earlier runs too.
+    order = takewhile(
+        lambda key: (
+            key.nulls_first
+            and not key.descending
+            and key.column in types.keys() - plan.layout.categories.keys()
+        ),
+        (key for key in spec.writing.order if key.column not in folders),
+    )
+    sorted_by = () if spec.writing.append else [key.column for key in order]
+    place = _location(spec.out)
+    name = _quoted(re.sub(r"\W", "_", place.rpartition("/")[2], flags=re.ASCII))
+    columns = ", ".join(f"{_quoted(column)} {kind}" for column, kind in types.items())
+    literal = re.sub(r"['\\{]", r"\\\g<0>", place)  # Spark substitutes ${…} even in literals
+    lines = [
+        f"CREATE TABLE {name} ({columns})",
+        "USING parquet",
+        f"PARTITIONED BY ({_quoted(*folders)})" if folders else "",
+        f"CLUSTERED BY ({_quoted(*spec.by)})",
+        f"SORTED BY ({_quoted(*sorted_by)})" if sorted_by else "",
+        f"INTO {spec.partitions} BUCKETS",
+        f"LOCATION '{literal}'",
+    ]
+    if folders:
+        notes.append(f"after CREATE TABLE, run MSCK REPAIR TABLE {name} to register the folders")
+    return replace(plan, create_table="\n".join(filter(None, lines)), notes=(*plan.notes, *notes))
+
+
+def _location(out: Path | str) -> str:
+    if isinstance(out, Path):
+        return f"file:{os.path.abspath(out)}"
+    # In an ABFS URI, the part before the @ is the container, not a credential.
+    uri = out.partition("?")[0] if out.startswith("abfs") else shown(out)
+    scheme, _, path = uri.partition("://")
+    return f"{_HADOOP_SCHEMES.get(scheme, scheme)}://{path.rstrip('/')}"
+
+
+def _quoted(*names: str) -> str:
+    return ", ".join(f"`{name.replace('`', '``')}`" for name in names)
+
+
+def _sql_type(kind: Any) -> str:
+    for name, kinds in _TYPES.items():
+        if kind in kinds:
+            return name
+    if isinstance(kind, pa.BaseExtensionType) and kind != pa.uuid():
+        is_variant = kind.extension_name.endswith("parquet.variant")
+        return "VARIANT" if is_variant else _sql_type(kind.storage_type)
+    if pat.is_dictionary(kind):
+        return _sql_type(kind.value_type)
+    if pat.is_fixed_size_binary(kind):
+        return "BINARY"
+    if pat.is_decimal(kind) and kind.precision <= DECIMAL_DIGITS_MAX:
+        return f"DECIMAL({kind.precision},{kind.scale})"
+    if pat.is_timestamp(kind) and kind.unit != "ns":
+        return "TIMESTAMP_LTZ" if kind.tz else "TIMESTAMP_NTZ"
+    if pat.is_struct(kind):
+        return f"STRUCT<{', '.join(f'{_quoted(it.name)}: {_sql_type(it.type)}' for it in kind)}>"
+    if pat.is_map(kind):
+        return f"MAP<{_sql_type(kind.key_type)}, {_sql_type(kind.item_type)}>"
+    if hasattr(kind, "value_field"):
+        return f"ARRAY<{_sql_type(kind.value_type)}>"
+    raise UnsupportedKeyError(f"Spark cannot read {kind}")
