@@ -29,9 +29,21 @@ spec:
       labels:
         app: laminar
     spec:
+      securityContext:
+        runAsNonRoot: true
+        runAsUser: 65532
+        runAsGroup: 65532
+        fsGroup: 65532
+        fsGroupChangePolicy: OnRootMismatch
+        seccompProfile:
+          type: RuntimeDefault
       containers:
         - name: node
-          image: laminar:0.1.0
+          image: laminar:0.2.0
+          securityContext:
+            allowPrivilegeEscalation: false
+            capabilities:
+              drop: [ALL]
           env:
             - name: POD
               valueFrom:
@@ -60,4 +72,4 @@ spec:
         - name: keys
           secret:
             secretName: laminar
-            defaultMode: 256 # 0400: keys are for their owner only
+            defaultMode: 288 # 0440: root owns the file, and the pod reads it through fsGroup

@@ -6,23 +6,34 @@ import json
 from base64 import b64encode
 from collections.abc import Sequence
 from dataclasses import dataclass
+from hashlib import sha256
 from typing import Final
 
 PORT: Final = 7946
 KEYS: Final = "/etc/laminar"
+USER: Final = 65532
+"""The default user and group of pods; that of the project's Dockerfile."""
 
-MANIFEST: Final = """\
+SECRET: Final = """\
 apiVersion: v1
 kind: Secret
 metadata:
-  name: {name}
+  name: {secret}
+  labels:
+    laminar-job: {name}
+immutable: true
 stringData:
   keys: {key}
 ---
+"""
+
+MANIFEST: Final = """\
 apiVersion: v1
 kind: Service
 metadata:
   name: {name}
+  labels:
+    laminar-job: {name}
 spec:
   clusterIP: None
   publishNotReadyAddresses: true
@@ -33,6 +44,8 @@ apiVersion: batch/v1
 kind: Job
 metadata:
   name: {name}
+  labels:
+    laminar-job: {name}
 spec:
   completionMode: Indexed
   completions: {pods}
@@ -56,10 +69,12 @@ spec:
       subdomain: {name}
       serviceAccountName: {account}
       restartPolicy: Never
+      securityContext: {pod_security}
       containers:
         - name: laminar
           image: {image}
           command: {command}
+          securityContext: {container_security}
           env:
             - name: LAMINAR_KEYS_FILE
               value: {keys}/keys
@@ -74,8 +89,8 @@ spec:
       volumes:
         - name: keys
           secret:
-            secretName: {name}
-            defaultMode: 256  # 0400: keys are for their owner only
+            secretName: {secret}
+            defaultMode: 288  # 0440: root owns the file, and the pod reads it through fsGroup
 {volumes}\
 """
 
@@ -102,33 +117,65 @@ def manifest(
     name: str,
     image: str,
     command: Sequence[str],
-    key: bytes,
+    key: bytes | str,
     pods: int,
     *,
     memory_bytes: int | None = None,
     volumes: Sequence[Volume] = (),
     secrets: Sequence[str] = (),
     account: str = "default",
+    user: tuple[int, int] = (USER, USER),
 ) -> str:
     """YAML for ``kubectl apply``: ``pods`` pods run ``command``, and know ``key``.
 
     Each asks for a CPU, and for ``memory_bytes`` if that is known. It runs as the service
-    ``account``, with the keys of ``secrets`` as environment variables.
+    ``account``, with the keys of ``secrets`` as environment variables, and as ``user``, a UID and
+    a GID. A ``key`` that is text names an existing Secret.
     """
     requests = {"cpu": "1", **({"memory": str(memory_bytes)} if memory_bytes else {})}
     where = ["--on", "kubernetes", "--advertise", f"{name}-0.{name}:{PORT}"]
     numbered = list(enumerate(volumes))
-    # What JSON calls a text, a list or an object, YAML does, too.
-    return MANIFEST.format(
-        name=json.dumps(name),
-        key=json.dumps(b64encode(key).decode()),
+    if isinstance(key, str):
+        secret, head = key, ""
+    else:
+        # Named after its content, so that a second manifest cannot replace a running Job's key.
+        secret = f"{name}-{sha256(key).hexdigest()[:10]}"
+        head = SECRET.format(
+            name=_yaml(name), secret=_yaml(secret), key=_yaml(b64encode(key).decode())
+        )
+    pod_security, container_security = _security_contexts(*user)
+    return head + MANIFEST.format(
+        name=_yaml(name),
+        secret=_yaml(secret),
+        pod_security=_yaml(pod_security),
+        container_security=_yaml(container_security),
         pods=pods,
-        image=json.dumps(image),
-        command=json.dumps([*command, *where]),
-        requests=json.dumps(requests),
+        image=_yaml(image),
+        command=_yaml([*command, *where]),
+        requests=_yaml(requests),
         keys=KEYS,
-        account=json.dumps(account),
-        secrets=json.dumps([{"secretRef": {"name": secret}} for secret in secrets]),
-        mounts="".join(MOUNT.format(number=n, path=json.dumps(it.path)) for n, it in numbered),
-        volumes="".join(VOLUME.format(number=n, claim=json.dumps(it.claim)) for n, it in numbered),
+        account=_yaml(account),
+        secrets=_yaml([{"secretRef": {"name": each}} for each in secrets]),
+        mounts="".join(MOUNT.format(number=n, path=_yaml(it.path)) for n, it in numbered),
+        volumes="".join(VOLUME.format(number=n, claim=_yaml(it.claim)) for n, it in numbered),
     )
+
+
+def _security_contexts(uid: int, gid: int) -> tuple[dict[str, object], dict[str, object]]:
+    """Of pod and container, for the "restricted" Pod Security level; root cannot meet it."""
+    if uid == 0:
+        return {"runAsUser": 0, "runAsGroup": gid}, {}
+    pod = {
+        "runAsNonRoot": True,
+        "runAsUser": uid,
+        "runAsGroup": gid,
+        "fsGroup": gid,
+        "fsGroupChangePolicy": "OnRootMismatch",
+        "seccompProfile": {"type": "RuntimeDefault"},
+    }
+    return pod, {"allowPrivilegeEscalation": False, "capabilities": {"drop": ["ALL"]}}
+
+
+def _yaml(value: object) -> str:
+    """JSON is valid YAML, except for its escaped surrogate pairs."""
+    return json.dumps(value, ensure_ascii=False)

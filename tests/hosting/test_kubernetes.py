@@ -80,6 +80,7 @@ def test_the_key_is_in_the_secret_only(manifest):
         (["--volume=lake:/lake", "shuffle", "in", "--by=id", "--out=/lake/out"], "--workers N"),
         (["shuffle", "s3://b/in", "--out=s3://b/out", "--workers=2"], "--by"),
         (["--name=My_Job", "run", "job.py", "--store=s3://b/state", "--workers=2"], "--name"),
+        (["--user=app", "run", "job.py", "--store=s3://b/state", "--workers=2"], "numeric UID"),
         (["--volume=lake", "run", "job.py", "--store=/lake", "--workers=2"], "CLAIM:/PATH"),
         (["run", "job.py", "--store=s3://b/state", "--workers=2", "--on=ray"], "leave --on out"),
     ],

@@ -45,7 +45,7 @@ def run(arguments: argparse.Namespace) -> int:
         memory_bytes = job_spec(job).memory_limit_bytes + 2 * FIXED_PART_BYTES
         if not job.resume:
             command.append("--resume")  # should the first pod be replaced
-    key = secrets.token_bytes(KEY_BYTES_TYPICAL)
+    key = arguments.key_secret or secrets.token_bytes(KEY_BYTES_TYPICAL)
     print(
         manifest(
             arguments.name,
@@ -57,10 +57,18 @@ def run(arguments: argparse.Namespace) -> int:
             volumes=volumes,
             secrets=arguments.env_secret,
             account=arguments.service_account,
+            user=_user(arguments.user),
         ),
         end="",
     )
     return 0
+
+
+def _user(text: str) -> tuple[int, int]:
+    match = re.fullmatch(r"([0-9]+)(?::([0-9]+))?", text)
+    if match is None:
+        raise ConfigError(f"--user must be a numeric UID or UID:GID, got {text!r}")
+    return int(match[1]), int(match[2] or match[1])
 
 
 def _volume(text: str) -> Volume:

@@ -10,6 +10,7 @@ from laminar.cli.options.common import (
     Adder,
     add_command,
 )
+from laminar.hosting.manifest import USER
 
 EXAMPLES: Final = """\
 examples:
@@ -51,5 +52,16 @@ def register(add: Adder) -> None:
         help="a Secret whose keys become variables, such as AWS_ACCESS_KEY_ID; may be repeated",
     )
     option("--service-account", default="default", metavar="NAME", help="as whom the pods run")
+    option(
+        "--user",
+        default=str(USER),
+        metavar="UID[:GID]",
+        help="user and group of the pods (default %(default)s); 0 runs them as root",
+    )
+    option(
+        "--key-secret",
+        metavar="NAME",
+        help="use the entry `keys` of this existing Secret instead of generating a key",
+    )
     option("job", choices=["shuffle", "run"], help="what the pods are to run")
     option("arguments", nargs=argparse.REMAINDER, metavar="…", help="as that command has them")
