@@ -1,11 +1,13 @@
-"""A network of one's own: nothing but the loopback, and nobody else's traffic on it."""
+"""A network namespace with only a loopback: ``python -m benchmarks.namespace COMMAND…``."""
 
 from __future__ import annotations
 
 import fcntl
+import os
 import socket
 import struct
 import subprocess
+import sys
 from pathlib import Path
 
 from benchmarks.process import PeerMissing
@@ -35,9 +37,20 @@ def inside() -> list[str]:
 def raise_loopback() -> None:
     """Bring the loopback of this process's namespace up."""
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as anything:
-        asked = fcntl.ioctl(anything, SIOCGIFFLAGS, REQUEST.pack(b"lo", 0))
-        name, flags = REQUEST.unpack(asked[: REQUEST.size])
-        fcntl.ioctl(anything, SIOCSIFFLAGS, REQUEST.pack(name, flags | IFF_UP))
+        fcntl.ioctl(anything, SIOCSIFFLAGS, REQUEST.pack(b"lo", _flags("lo") | IFF_UP))
+
+
+def is_isolated() -> bool:
+    """Whether the loopback is the only interface that is up, so no packet can leave the machine."""
+    return sys.platform == "linux" and all(
+        name == "lo" or not _flags(name) & IFF_UP for _, name in socket.if_nameindex()
+    )
+
+
+def _flags(interface: str) -> int:
+    with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as anything:
+        asked = fcntl.ioctl(anything, SIOCGIFFLAGS, REQUEST.pack(interface.encode(), 0))
+    return REQUEST.unpack(asked[: REQUEST.size])[1]
 
 
 def loopback_bytes() -> int:
@@ -52,3 +65,19 @@ def received_bytes(table: str, interface: str) -> int:
         if name.strip() == interface:
             return int(figures.split()[0])
     raise ValueError(f"no interface {interface}")
+
+
+def main(command: list[str]) -> None:
+    """Run ``command`` isolated if possible. Whatever starts Ray checks :func:`is_isolated`."""
+    if not is_isolated():
+        try:
+            command = [*inside(), sys.executable, "-m", "benchmarks.namespace", *command]
+        except PeerMissing as missing:
+            print(f"{missing}; Ray will be skipped", file=sys.stderr)
+    elif not _flags("lo") & IFF_UP:
+        raise_loopback()
+    os.execvp(command[0], command)
+
+
+if __name__ == "__main__":
+    main(sys.argv[1:])

@@ -30,6 +30,9 @@ hypothesis.settings.load_profile(os.environ.get("HYPOTHESIS_PROFILE", "repeatabl
 # matrices that none of them multiplies.
 os.environ.setdefault("OPENBLAS_NUM_THREADS", "1")
 
+# Cloud SDKs query metadata addresses for credentials and regions unless told not to.
+os.environ.update(AWS_EC2_METADATA_DISABLED="true", NO_GCE_CHECK="true")
+
 
 # What nohup and a shell's background ignore, the programs under test would ignore as well.
 for number in (signal.SIGINT, signal.SIGHUP):

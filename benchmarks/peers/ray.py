@@ -12,12 +12,15 @@ import ray.data
 from ray.data.context import DataContext, ShuffleStrategy
 
 from benchmarks.child import Link
+from benchmarks.namespace import is_isolated
 
 OBJECT_STORE_BYTES = 6 << 30
 
 
 @contextmanager
 def _cluster(workers: int) -> Iterator[DataContext]:
+    if not is_isolated():  # Ray queries cloud metadata addresses even without usage statistics
+        raise RuntimeError("Ray runs only under `python -m benchmarks.namespace`")
     ray.init(
         num_cpus=workers,
         include_dashboard=False,

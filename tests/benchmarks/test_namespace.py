@@ -9,6 +9,7 @@ import pytest
 
 from benchmarks import namespace
 from benchmarks.process import PeerMissing
+from tests.hosting.clusters import RayServers
 
 TABLE = """\
 Inter-|   Receive                                                |  Transmit
@@ -53,3 +54,26 @@ def test_what_is_sent_in_there_is_counted_to_the_byte() -> None:
     )
     done = subprocess.run([*way, sys.executable, "-c", program], capture_output=True, check=True)
     assert int(done.stdout) == 20 + 8 + 100
+
+
+def test_an_isolated_command_has_a_working_loopback_and_no_route() -> None:
+    try:
+        namespace.inside()
+    except PeerMissing as missing:
+        pytest.skip(f"NOT TESTED: {missing}")
+    program = (
+        "import socket\n"
+        "server = socket.create_server(('127.0.0.1', 0))\n"
+        "socket.create_connection(server.getsockname())\n"
+        "print(open('/proc/self/net/route').readlines()[1:])"
+    )
+    command = [sys.executable, "-m", "benchmarks.namespace", sys.executable, "-c", program]
+    assert subprocess.check_output(command, text=True) == "[]\n"
+
+
+def test_ray_does_not_start_while_another_interface_is_up(monkeypatch, tmp_path) -> None:
+    monkeypatch.setattr("socket.if_nameindex", lambda: [(1, "lo"), (2, "eth0")])
+    monkeypatch.setattr(namespace, "_flags", lambda _: namespace.IFF_UP)
+    monkeypatch.delattr("tests.hosting.clusters._Servers.start")
+    with pytest.raises(pytest.skip.Exception, match="network namespace"):
+        RayServers(tmp_path).__enter__()

@@ -10,6 +10,7 @@ from pathlib import Path
 import psutil
 import pytest
 
+from benchmarks.namespace import is_isolated
 from tests.wiring import free_addr
 
 START_LIMIT_S = 60
@@ -165,6 +166,12 @@ class RayServers(_Servers):
     on = "ray"
 
     def __enter__(self):
+        if not is_isolated():  # Ray queries cloud metadata addresses even without usage statistics
+            pytest.skip("NOT TESTED ON ray: it needs a network namespace (make test-clusters)")
+        environment = self._stack.enter_context(pytest.MonkeyPatch.context())
+        environment.setenv("RAY_USAGE_STATS_ENABLED", "0")
+        # Despite its name, this makes Ray use the loopback address on every platform.
+        environment.setenv("RAY_ENABLE_WINDOWS_OR_OSX_CLUSTER", "0")
         pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE}
         self._driver = self.start("-c", RAY, free_addr().rpartition(":")[2], **pipes)
         self._stack.callback(self._leave)
