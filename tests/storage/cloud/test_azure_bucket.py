@@ -44,7 +44,7 @@ def test_an_upload_shows_when_somebody_else_completes_it(lake):
 def test_an_account_is_named_as_tools_of_azure_want_it(monkeypatch):
     for name in ("CONNECTION_STRING", "ACCOUNT", "ACCOUNT_NAME", "KEY", "ACCOUNT_KEY"):
         monkeypatch.delenv(f"AZURE_STORAGE_{name}", raising=False)
-    with pytest.raises(ConfigError, match="of which account"):
+    with pytest.raises(ConfigError, match="names no storage account"):
         azure_place("az://lake/x")
     place = azure_place("abfss://lake@mine.dfs.core.windows.net/x/y%20z/")
     assert (place.account, place.container, place.path) == ("mine", "lake", "x/y z")

@@ -1,0 +1,141 @@
+"""Uploads, checkpoints and credentials on a real MinIO, which verifies every signature."""
+
+import json
+import os
+from contextlib import ExitStack
+from uuid import uuid4
+
+import botocore.session
+import deltalake
+import pyarrow as pa
+import pyarrow.dataset as ds
+import pyarrow.parquet as pq
+import pytest
+from botocore.exceptions import BotoCoreError, ClientError
+
+import laminar
+from laminar.repartition.coordinator.job import run_job
+from laminar.repartition.spec import JobSpec
+from laminar.storage.cloud.bucket import open_bucket
+from laminar.storage.cloud.clients import arrow_filesystem, delta_options
+from laminar.storage.cloud.object_store import ObjectStore
+from laminar.testing.storage import STORE_CHECKS
+from tests.interop.servers import requires, running
+from tests.repartition.stopping import stop_at_the_first_save
+from tests.storage.aws_profiles import only_profile, sso_profile
+from tests.wiring import free_addr
+
+pytestmark = [pytest.mark.interop, requires("minio", "minio-server")]
+
+USER, PASSWORD = "laminar", "laminar-secret"
+STATIC = f"aws_access_key_id = {USER}\naws_secret_access_key = {PASSWORD}\n"
+ROWS = pa.table({"id": range(2_000)})
+
+
+class Minio(ExitStack):
+    def __init__(self, folder):
+        super().__init__()
+        self.folder, self.address = folder, free_addr()
+        self.url = f"http://{self.address}"
+        self.s3 = self.client("s3")
+
+    def client(self, service):
+        return botocore.session.get_session().create_client(
+            service,
+            "us-east-1",
+            endpoint_url=self.url,
+            aws_access_key_id=USER,
+            aws_secret_access_key=PASSWORD,
+        )
+
+    def restart(self):
+        self.close()
+        command = ["minio", "server", "--address", self.address]
+        command += ["--certs-dir", self.folder / "certs", self.folder / "data"]
+        env = os.environ | {"MINIO_ROOT_USER": USER, "MINIO_ROOT_PASSWORD": PASSWORD}
+        env |= {"MINIO_UPDATE": "off", "MINIO_BROWSER": "off"}
+        self.enter_context(running(command, self.folder / "log", self._is_ready, env))
+
+    def _is_ready(self):
+        try:
+            return self.s3.list_buckets()
+        except (BotoCoreError, ClientError):
+            return False
+
+
+@pytest.fixture(scope="module")
+def minio(tmp_path_factory):
+    with Minio(tmp_path_factory.mktemp("minio")) as server:
+        server.restart()
+        yield server
+
+
+@pytest.fixture
+def lake(minio, monkeypatch, tmp_path):
+    only_profile(monkeypatch, tmp_path, f"endpoint_url = {minio.url}\n{STATIC}")
+    name = uuid4().hex
+    minio.s3.create_bucket(Bucket=name)
+    filesystem, path = arrow_filesystem(f"s3://{name}/in/a.parquet")
+    pq.write_table(ROWS, path, filesystem=filesystem, row_group_size=100)
+    return f"s3://{name}"
+
+
+def read(uri):
+    filesystem, path = arrow_filesystem(uri)
+    return ds.dataset(path, filesystem=filesystem).to_table().sort_by("id")
+
+
+@pytest.mark.parametrize("check", STORE_CHECKS, ids=lambda check: check.__name__)
+def test_store_contract(lake, check):
+    check(ObjectStore(f"{lake}/state"))
+
+
+@pytest.mark.parametrize("restarted", [False, True])
+async def test_resume(minio, lake, restarted):
+    job = {"inputs": (f"{lake}/in",), "by": ("id",), "out": f"{lake}/out", "workers": 1}
+    job |= {"partitions": 2, "save_every_s": 0.01}
+    await stop_at_the_first_save(JobSpec(**job))
+    if restarted:
+        minio.restart()
+    summary = await run_job(JobSpec(**job, resume=True))
+    assert any(note.startswith("resumed: ") for note in summary.notes)
+    assert read(f"{lake}/out") == ROWS
+
+
+def test_only_uploads_below_the_prefix_are_listed(lake):
+    bucket = open_bucket(f"{lake}/out")
+    kept, aborted = bucket.begin("a"), bucket.begin("b")
+    open_bucket(f"{lake}/out2").begin("c")
+    bucket.abort(aborted)
+    assert list(bucket.uploads()) == [kept]
+    assert list(bucket.missing([kept, aborted])) == [aborted]
+
+
+@pytest.fixture(params=["role", "process", "sso"])
+def profile(request, minio, tmp_path):
+    role = "arn:aws:iam::123456789012:role/lake"
+    keys = minio.client("sts").assume_role(RoleArn=role, RoleSessionName="test")["Credentials"]
+    if request.param == "role":
+        yield f"role_arn = {role}\nsource_profile = base\n[profile base]\n{STATIC}"
+    elif request.param == "process":
+        (tmp_path / "keys").write_text(json.dumps({"Version": 1, **keys}, default=str))
+        yield f"credential_process = cat {tmp_path}/keys\n"
+    else:
+        with sso_profile(tmp_path, keys) as text:
+            yield text
+
+
+def test_every_client_uses_temporary_credentials_and_s3a(
+    minio, lake, profile, monkeypatch, tmp_path
+):
+    only_profile(monkeypatch, tmp_path, f"endpoint_url = {minio.url}\n{profile}")
+    lake = lake.replace("s3:", "s3a:")
+    laminar.run_shuffle(
+        f"{lake}/in", by="id", out=f"{lake}/t/1", table=f"delta:{lake}/t", workers=1, partitions=2
+    )
+    table = deltalake.DeltaTable(**delta_options(f"{lake}/t"))
+    assert len(table.file_uris()) == 2
+    assert read(f"{lake}/t/1") == ROWS
+    store = ObjectStore(f"{lake}/state")
+    store.create("a", b"record")
+    assert store.read("a") == b"record"
