@@ -3,6 +3,8 @@
 #   make demo      repartition six million rows and check the result with another engine
 #   make test      run the tests
 #   make test-clusters  run the tests on clusters of Ray and Dask
+#   make test-interop  run the tests against Spark, Kafka, MinIO, Kubernetes and older releases
+#   make test-lowest  run a shuffle and a stream with the oldest supported dependencies
 #   make nightly   run the long tests, and all simulators:
 #   make simulate  run 50,000 seeds of the fabric's
 #   make simulate-gossip  run 10,000 seeds of the gossip's
@@ -29,6 +31,7 @@ WHEEL_PYTEST_ARGS ?= -m "" tests/test_wheel.py tests/test_imports.py \
     tests/test_exports.py tests/test_documents.py tests/test_examples.py \
     tests/cli/test_main.py tests/cli/commands/test_shuffle.py tests/admin/test_dashboard.py
 BENCH_ARGS ?=
+LOWEST_EXTRAS := azure delta etcd iceberg kafka objects testing uvloop
 # The first seed, and the first one not to run.
 SEEDS ?= 0 50000
 GOSSIP_SEEDS ?= 0 10000
@@ -54,8 +57,8 @@ WHEEL_DIR := $(BUILD)/wheel
 
 .DEFAULT_GOAL := help
 .DELETE_ON_ERROR:
-.PHONY: help demo test test-wheel test-clusters nightly simulate simulate-gossip simulate-jobs \
-    simulate-consensus verify check bench fuzz fmt requirements clean
+.PHONY: help demo test test-wheel test-clusters test-interop test-lowest nightly simulate \
+    simulate-gossip simulate-jobs simulate-consensus verify check bench fuzz fmt requirements clean
 
 help:
 	@sed -n 's/^#   //p' Makefile
@@ -140,21 +143,36 @@ test-wheel: $(VENV)/dev/.ready $(VENV)/wheel/.installed
 	bin="$$(cd $(WHEEL) && pwd)"; \
 	outside="$$(mktemp -d)"; \
 	trap 'rm -rf "$$outside"' EXIT; \
-	cp -R tests examples benchmarks fuzz docs README.md CONTRIBUTING.md pyproject.toml "$$outside"; \
+	cp -R tests examples benchmarks fuzz docs *.md pyproject.toml "$$outside"; \
 	cd "$$outside"; \
 	LAMINAR_TEST_WHEEL=1 "$$bin"/$(PYTEST) $(WHEEL_PYTEST_ARGS)
 
 # Ray and Dask are heavy, so they have an environment of their own. Tests share its clusters.
+# Ray queries cloud metadata addresses, so it runs in a network namespace without a route.
 test-clusters: $(VENV)/clusters/.ready
-	$(VENV)/clusters/bin/python -m pytest tests/hosting $(PYTEST_ARGS)
+	$(VENV)/clusters/bin/python -m benchmarks.namespace \
+	    $(VENV)/clusters/bin/python -m pytest tests/hosting $(PYTEST_ARGS)
+
+# Needs Java 17 and Maven; the summary names any server that is missing.
+test-interop: $(VENV)/interop/.ready
+	$(VENV)/interop/bin/python -m pytest -n 2 --dist loadfile -m "interop and not nightly" \
+	    tests/interop tests/compat $(PYTEST_ARGS)
+
+# Not pinned: the lower bounds in pyproject.toml are what this tests.
+test-lowest: $(VENV)/dev/.ready
+	$(DEV)/python -m venv --clear --without-pip $(VENV)/lowest
+	$(DEV)/uv pip install --quiet --python $(VENV)/lowest/bin/python --resolution lowest-direct \
+	    --requirements pyproject.toml $(LOWEST_EXTRAS:%=--extra %)
+	$(VENV)/lowest/bin/python -m tests.lowest_versions
 
 # --- nightly -----------------------------------------------------------------------------
 
 nightly: $(VENV)/dev/.ready
-	$(DEV)/$(PYTEST) -m nightly $(PYTEST_ARGS)
+	$(DEV)/$(PYTEST) -m "nightly and not interop" $(PYTEST_ARGS)
 	$(DEV)/$(PYTEST) --every-loop $(PYTEST_ARGS)
 	HYPOTHESIS_PROFILE=explore $(DEV)/$(PYTEST) -m hypothesis --timeout 3600 $(PYTEST_ARGS)
 	@$(MAKE) test-clusters PYTEST_ARGS="-m nightly"
+	@$(MAKE) test-interop PYTEST_ARGS="-m 'interop and nightly'"
 	@$(MAKE) simulate simulate-gossip simulate-jobs simulate-consensus
 
 simulate: $(VENV)/dev/.ready
@@ -201,12 +219,14 @@ fuzz: $(VENV)/fuzz/.ready
 # --- upkeep ------------------------------------------------------------------------------
 
 # Pins every requirement anew: what the package needs (pyproject.toml) and what each task adds.
-COMPILE = $(DEV)/uv pip compile --quiet --upgrade --universal --python-version 3.11 \
+# `make requirements UPGRADE=` keeps the versions that are pinned already.
+UPGRADE ?= --upgrade
+COMPILE = $(DEV)/uv pip compile --quiet $(UPGRADE) --universal --python-version 3.11 \
     --generate-hashes --no-header --no-emit-index-url --no-emit-find-links --extra uvloop
 
 requirements: $(VENV)/dev/.ready
 	$(COMPILE) pyproject.toml --output-file requirements/runtime.txt
-	for name in demo dev bench clusters fuzz; do \
+	for name in demo dev interop bench clusters fuzz; do \
 	    $(COMPILE) pyproject.toml requirements/$$name.in --constraints requirements/runtime.txt \
 	        --output-file requirements/$$name.txt || exit 1; \
 	done

@@ -1,5 +1,7 @@
 """What the documents show works, and what they point at is there."""
 
+import os
+import pkgutil
 import re
 import subprocess
 import sys
@@ -16,7 +18,7 @@ PAGES = [ROOT / "README.md", *sorted((ROOT / "docs").rglob("*.md"))]
 def programs():
     for page in PAGES:
         for number, code in enumerate(
-            re.findall(r"```python\n(.*?)```", page.read_text(), re.DOTALL)
+            re.findall(r"(?<!-->\n)```python\n(.*?)```", page.read_text(), re.DOTALL)
         ):
             if "anyio.run(" in code:
                 yield pytest.param(code, id=f"{page.name}-{number}")
@@ -34,6 +36,30 @@ def test_programs_run_as_they_stand(code):
     )
     assert done.returncode == 0, done.stderr
     assert done.stdout
+
+
+def marked_blocks(page):
+    return re.findall(r"<!-- test -->\s*```(\w+)\n(.*?)```", page.read_text(), re.DOTALL)
+
+
+@pytest.mark.nightly
+@pytest.mark.parametrize("page", list(filter(marked_blocks, PAGES)), ids=lambda page: page.name)
+def test_marked_examples_run_in_order(page, tmp_path):
+    """Each block after ``<!-- test -->`` is a program; those of a page share one folder."""
+    path = os.pathsep.join([str(Path(sys.executable).parent), os.environ["PATH"]])
+    interpreters = {"python": [sys.executable], "bash": ["bash", "-euo", "pipefail"]}
+    (tmp_path / "work").mkdir()
+    for language, code in marked_blocks(page):
+        (tmp_path / "example.py").write_text(code)
+        done = subprocess.run(
+            [*interpreters[language], tmp_path / "example.py"],
+            capture_output=True,
+            text=True,
+            cwd=tmp_path / "work",
+            env=ENVIRONMENT | {"PATH": path},
+            check=False,
+        )
+        assert done.returncode == 0, f"{code}\n{done.stderr}"
 
 
 @pytest.mark.parametrize("page", PAGES, ids=lambda page: page.name)
@@ -58,4 +84,4 @@ def test_files_that_are_named_are_there(page):
         assert found, f"{page.name} names {name}"
     for name in re.findall(r"`(laminar(?:\.[a-z_]+)+)`", page.read_text()):
         path = "/" + name.replace(".", "/")
-        assert {path, f"{path}.py"} & files, f"{page.name} names {name}"
+        assert {path, f"{path}.py"} & files or pkgutil.resolve_name(name)
