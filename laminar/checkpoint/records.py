@@ -151,4 +151,7 @@ def decode_record(name: str, data: bytes, job: str) -> Record:
         raise CorruptObjectError(f"{name} cannot be read: {error}") from error
     if record.job != job:
         raise ConfigError(f"{name} belongs to the job {record.job!r}, not to {job!r}")
+    if isinstance(record, Checkpoint):  # refuse before a coordinator appends to the log
+        for chunk in record.chunks():
+            chunk.check_version()
     return record

@@ -20,7 +20,7 @@ from laminar.partition.gather import gather_rows
 from laminar.partition.hashing import hash_columns, vnodes_of
 from laminar.shuffle.arrow.codec import BatchDecoder, BatchEncoder
 from laminar.state.columns import Frozen
-from laminar.state.snapshot import ChunkRef
+from laminar.state.snapshot import CHUNK_FORMAT, ChunkRef
 from laminar.storage.store import Data, Store, checksum, verify
 
 BLOCK_BYTES: Final = 4 << 20
@@ -57,8 +57,9 @@ def write_blocks(
         if start and start + size > OBJECT_BYTES:
             store.create(current, data)
             data, start, current = [], 0, f"{name}.{len(refs)}"
+        crc = checksum(buffers)
         refs.append(
-            ChunkRef(current, size, checksum(buffers), len(rows), start, lowest, highest, removed)
+            ChunkRef(current, size, crc, len(rows), start, lowest, highest, removed, CHUNK_FORMAT)
         )
         data += buffers
         start += size
@@ -161,6 +162,8 @@ def read_chunks(
 
     Raises :class:`~laminar.errors.CorruptObjectError` when a chunk is not what was written.
     """
+    for chunk in chunks:
+        chunk.check_version()
     wanted = np.zeros(vnode_count, np.bool_)
     wanted[list(vnodes)] = True
     needed = [chunk for chunk in chunks if wanted[_span(chunk, vnode_count)].any()]

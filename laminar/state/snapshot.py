@@ -7,12 +7,16 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
-from typing import Any, Protocol, TypeAlias
+from typing import Any, Final, Protocol, TypeAlias
 
+from laminar.formats import check_version
 from laminar.storage.store import Store
 
 Json: TypeAlias = Any
 """What JSON can hold."""
+
+CHUNK_FORMAT: Final = 1
+"""The format version of the chunks that this release writes."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -32,6 +36,12 @@ class ChunkRef:
     """to here."""
     removed: bool = False
     """Whether these rows, of which there are only the keys, are there no more."""
+    version: int = 1
+    """The chunk's format version. References written before chunks were versioned mean 1."""
+
+    def check_version(self) -> None:
+        """Raise :class:`~laminar.errors.NewerFormatError` if this release cannot read the chunk."""
+        check_version("state chunk", self.name, self.version, CHUNK_FORMAT)
 
 
 @dataclass(frozen=True, slots=True)
