@@ -7,7 +7,8 @@ source had told by then; so what is before it in the data is before it in the so
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import AsyncIterator, Callable, Iterable, Mapping
+from contextlib import asynccontextmanager
 from types import TracebackType
 from typing import Self
 
@@ -85,14 +86,16 @@ class JobExchange:
 
     # -- sending -------------------------------------------------------------------------------
 
-    def source(self) -> Source:
+    def source(self, *others: JobExchange) -> Source:
         """Read a source into this exchange, in an ``async with`` block.
 
         Every node that sends on the exchange does this once, also if it has nothing to read.
+        ``others`` are forwarding exchanges fed by the same source, which get its barriers too;
+        send to them within :meth:`Source.atomic`.
         """
         if self._forwards:
             raise ConfigError(f"{self.name} forwards barriers of other exchanges: use send")
-        return Source(self._participant, self)
+        return Source(self._participant, self, *others)
 
     async def send(self, data: ArrowData) -> None:
         """Send rows that came out of another exchange; see :meth:`laminar.Exchange.send`."""
@@ -169,8 +172,11 @@ class Source:
     checkpoint's barrier: behind it, the exchange ends.
     """
 
-    def __init__(self, participant: ParticipantDriver, exchange: JobExchange) -> None:
+    def __init__(
+        self, participant: ParticipantDriver, exchange: JobExchange, *others: JobExchange
+    ) -> None:
         self._participant = participant
+        self._all = (exchange, *others)
         self._exchange = exchange
         self._positions: dict[str, Json] = {}
         self._turn = anyio.Lock(fast_acquire=True)
@@ -207,6 +213,19 @@ class Source:
                 self._torn = False
             self._positions |= positions
 
+    @asynccontextmanager
+    async def atomic(self, positions: Mapping[str, Json]) -> AsyncIterator[None]:
+        """Hold back barriers while the block sends rows and watermarks on the exchanges.
+
+        Everything the block sends is in the same checkpoint as ``positions``.
+        """
+        async with self._turn:
+            self._check_whole()
+            self._torn = True
+            yield
+            self._torn = False
+            self._positions |= positions
+
     async def watermark(self, timestamp: int) -> None:
         """See :meth:`laminar.Exchange.watermark`."""
         async with self._turn:
@@ -229,6 +248,8 @@ class Source:
             async with self._turn:
                 self._check_whole()
                 self._participant.read(newest, self._positions)
-                await self._exchange.barrier(Barrier(barrier))
-        await self._exchange.end()
+                for exchange in self._all:
+                    await exchange.barrier(Barrier(barrier))
+        for exchange in self._all:
+            await exchange.end()
         self._ended.set()

@@ -13,6 +13,7 @@ from itertools import chain
 from typing import Any, Final, NamedTuple
 
 import numpy as np
+import numpy.typing as npt
 import pyarrow as pa
 import pyarrow.compute as pc
 import pyarrow.types as pat
@@ -137,6 +138,11 @@ class KeyedState:
         values = [column.get(slots) for column in self._table.values]
         fields = [field.with_nullable(True) for field in self.schema]
         return pa.table([*arrays, *values], schema=pa.schema(fields))
+
+    def contains(self, keys: ArrowData) -> npt.NDArray[np.bool_]:
+        """Whether each key has a row, in the order of ``keys``."""
+        _, slots = self._find(self._columns(single_batch(keys), len(self.by)))
+        return slots >= 0
 
     def put(self, rows: ArrowData) -> None:
         """Add ``rows``, replacing those with the same keys; of equal keys in it the last counts."""
