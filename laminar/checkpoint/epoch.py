@@ -41,6 +41,8 @@ class JobEpoch:
     ) -> None:
         self.number = participant.epoch
         """Grows with each recovery."""
+        self.job = generation.job
+        """The name of the job."""
         self.node = node.id
         self.nodes = generation.nodes
         """Who takes part."""

@@ -287,8 +287,15 @@ class Job:
 def _share(
     generation: Generation, checkpoint: Checkpoint | None, node: NodeId
 ) -> dict[str, list[Json]]:
-    """The transactions that ``node`` commits of those that were left over."""
+    """The restored transactions that ``node`` commits.
+
+    Those of one checkpoint are divided among the nodes. A record written by 0.1 may hold those of
+    several; every node then commits all of them, which keeps each writer's order.
+    """
     if checkpoint is None:
         return {}
     index, count = generation.nodes.index(node), len(generation.nodes)
-    return {sink: list(each[index::count]) for sink, each in checkpoint.transactions.items()}
+    return {
+        sink: list(each if len(each) > len(checkpoint.nodes) else each[index::count])
+        for sink, each in checkpoint.transactions.items()
+    }

@@ -3,6 +3,10 @@
 Pure. Invariant: a part is whole when the barrier was sent on every exchange that this node sends
 on, has come out of every one that it receives from, and all that was to be saved at it is stored;
 and when that is so of all checkpoints before.
+
+Commit order: a part is withheld while this node has an uncommitted transaction of an earlier
+checkpoint. A decision needs every part, so all commits of checkpoint N precede the decision of
+N + 1, and a record holds the transactions of one checkpoint only.
 """
 
 from __future__ import annotations
@@ -82,6 +86,8 @@ class Participant:
         parts = {}
         for checkpoint in sorted(begun):
             if checkpoint > done or self._unfinished[checkpoint]:
+                break
+            if any(each.checkpoint < checkpoint for each in self._transactions):
                 break
             transactions: dict[str, list[Json]] = {}
             for each in self.due(checkpoint):

@@ -48,6 +48,7 @@ class Plan:
     faults: Faults
     store_faults: StoreFaults
     store_delay_s: float
+    commit_delay_s: float
     lost_renames: float
     """The chance that a node loses power in a commit, of which only a part is on disk."""
     troubles: tuple[Trouble, ...]
@@ -87,6 +88,7 @@ def plan_of(seed: int) -> Plan:
         faults=_faults(rng),
         store_faults=_store_faults(rng),
         store_delay_s=rng.choice((0.0, 0.01, 0.1)),
+        commit_delay_s=1.5 if seed % 5 == 3 else 0.0,
         lost_renames=0.15 if seed % 4 == 3 else 0.0,
         troubles=_troubles(rng, (*nodes, SUPERVISOR) if supervised else nodes),
         gone_at_s=rng.uniform(0, 3)

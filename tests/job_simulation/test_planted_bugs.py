@@ -40,6 +40,14 @@ BUGS = {
         (Participant.__init__, "for data in left", "for data in ()"),
         35,
     ),
+    "a checkpoint is decided before the previous one is committed": (
+        (Participant.whole, "each.checkpoint < checkpoint", "False"),
+        23,
+    ),
+    "a checkpoint is decided before restored transactions are committed": (
+        (Participant.whole, "each.checkpoint < checkpoint", "NONE < each.checkpoint < checkpoint"),
+        33,
+    ),
 }
 """Each with a seed that finds it."""
 

@@ -1,7 +1,8 @@
 """Runs a plan: whole nodes with a job on them, on a simulated network and a faulty store.
 
 What counts is what somebody outside sees: a table that takes part in the checkpoints. At the end
-every row is in it once, and every checkpoint ever decided is a consistent cut.
+every row is in it once, and every checkpoint ever decided is a consistent cut. All commits of a
+checkpoint precede any commit of a later one.
 """
 
 import json
@@ -86,6 +87,7 @@ class Table:
     def __init__(self) -> None:
         self.prepared: dict[str, list] = {}
         self.committed: dict[str, list] = {}
+        self.newest = 0
 
     def prepare(self, transaction: str, rows: list) -> str:
         self.prepared[transaction] = rows
@@ -95,6 +97,10 @@ class Table:
         for transaction in transactions:
             if transaction not in self.prepared:
                 raise Violation(f"{transaction} is to be committed and was never prepared")
+            checkpoint = int(transaction.rpartition("-")[2])
+            if transaction not in self.committed and checkpoint < self.newest:
+                raise Violation(f"commit order: {transaction} follows checkpoint {self.newest}")
+            self.newest = max(self.newest, checkpoint)
             self.committed[transaction] = self.prepared[transaction]
 
     def rows(self) -> Counter:
@@ -331,12 +337,14 @@ class WatchedStore(FaultyStore):
 
 
 @contextmanager
-def repeatable(seed: int, delay_s: float):
+def repeatable(seed: int, delay_s: float, commit_delay_s: float = 0.0):
     """Have everything that is not drawn from the simulation's chance come from ``seed`` too."""
     rng = random.Random(seed)
 
     async def run_sync(function, *args, abandon_on_cancel=False, limiter=None):
         await anyio.sleep(rng.random() * delay_s)
+        if commit_delay_s and isinstance(function, partial) and function.func.__name__ == "commit":
+            await anyio.sleep(rng.random() * commit_delay_s)
         result = function(*args)
         await anyio.sleep(rng.random() * delay_s)
         return result
@@ -360,5 +368,5 @@ def run_seed(seed: int) -> Outcome[World]:
         await world.run()
         return world
 
-    with repeatable(seed, plan.store_delay_s):
+    with repeatable(seed, plan.store_delay_s, plan.commit_delay_s):
         return simulate(seed, scenario, faults=plan.faults, limit_s=LIMIT_S, turns_max=TURNS_MAX)
