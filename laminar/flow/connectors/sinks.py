@@ -2,12 +2,17 @@
 
 from __future__ import annotations
 
+import secrets
 from collections.abc import Sequence
+from contextlib import suppress
+from dataclasses import dataclass
 from typing import Protocol, runtime_checkable
 
 import pyarrow as pa
 
+from laminar.errors import AlreadyExistsError
 from laminar.state.snapshot import Json
+from laminar.storage.store import Store
 
 
 class Transaction(Protocol):
@@ -20,6 +25,7 @@ class Transaction(Protocol):
         """Make everything durable, and return what :meth:`Sink.commit` needs; None for nothing.
 
         From now on the rows can be committed by any process, also after this one has died.
+        At the job's last checkpoint an optional method ``finish`` is called instead.
         """
 
 
@@ -42,9 +48,9 @@ class Sink(Protocol):
         """Begin a transaction. No other one, of any job, has this ``name``, failed or not."""
 
     def commit(self, prepared: Sequence[Json]) -> None:
-        """Publish transactions. Again and again, if need be: only the first time counts.
+        """Publish transactions, idempotently: a recovery repeats commits, even concurrently.
 
-        After a failure, or when two workers do it at the same time.
+        All commits of a checkpoint return, on every worker, before any of the next one starts.
         """
 
     def abandon(self, epoch: int, prepared: Sequence[Json]) -> None:
@@ -53,3 +59,32 @@ class Sink(Protocol):
         These are yet to be committed; nobody commits the others any more. A worker of each epoch
         calls this when it begins.
         """
+
+
+@dataclass(frozen=True, slots=True)
+class SinkContext:
+    """Where one worker's copy of a sink runs during one epoch."""
+
+    store: Store
+    """The checkpoint store."""
+    prefix: str
+    """Objects whose names start with this belong to the sink. Ends with a slash."""
+    worker: int
+    """The index of this worker, below ``workers``."""
+    workers: int
+    epoch: int
+
+    def identity(self) -> str:
+        """A random id of this sink of this job, the same on all workers and in all runs. Blocks."""
+        name = f"{self.prefix}id"
+        with suppress(AlreadyExistsError):  # the first writer chooses
+            self.store.create(name, secrets.token_hex(8).encode())
+        return self.store.read(name).to_pybytes().decode()
+
+
+@runtime_checkable
+class AttachableSink(Protocol):
+    """Optional for a :class:`Sink` that needs the checkpoint store or its worker's index."""
+
+    def attached(self, context: SinkContext) -> Sink:
+        """Return the sink that this worker uses during this epoch. Must not block."""

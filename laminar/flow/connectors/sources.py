@@ -6,7 +6,7 @@ import dis
 import inspect
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
-from typing import Protocol, TypeAlias, runtime_checkable
+from typing import Final, Protocol, TypeAlias, runtime_checkable
 
 import pyarrow as pa
 
@@ -15,7 +15,13 @@ from laminar.shuffle.arrow.codec import ArrowData, single_batch
 from laminar.state.snapshot import Json
 
 Item: TypeAlias = tuple[str, Json, pa.RecordBatch]
-"""The split that rows are of, the position behind them, and the rows."""
+"""The split that rows are of, the position behind them, and the rows.
+
+A batch without rows only advances the position.
+"""
+
+DEAD_LETTER: Final = "__dead_letter__"
+"""A struct column in the batches of a source with a ``dead_letters`` sink; null in decoded rows."""
 
 
 @runtime_checkable
@@ -52,6 +58,47 @@ class Source(Protocol):
 
         Runs in a thread. Yields None when there is nothing to read now but may be later.
         """
+
+
+@runtime_checkable
+class GrowingSource(Protocol):
+    """Optional for a :class:`Source` whose ``read`` yields splits that appeared after planning."""
+
+    def parent(self, split: str) -> str:
+        """The planned split whose worker also reads ``split``."""
+
+    def describe(self, split: str) -> str:
+        """The split as it is named in messages."""
+
+
+@runtime_checkable
+class ResumableSource(Protocol):
+    """Optional for a :class:`Source` whose input may change between runs."""
+
+    def resumed(self, facts: Json) -> Source:
+        """Continue the job whose first run planned ``facts``; replaces the check for equality.
+
+        Raises :class:`~laminar.errors.InputError` when the input is incompatible.
+        """
+
+
+@runtime_checkable
+class AcknowledgingSource(Protocol):
+    """Optional for a :class:`Source` that reports its progress to the system it reads."""
+
+    def checkpointed(self, positions: Mapping[str, Json]) -> None:
+        """``positions`` are durable. Runs in a thread of the supervisor, for some checkpoints."""
+
+
+def decoded_rows(batch: pa.RecordBatch) -> pa.RecordBatch:
+    """The rows that are not dead letters, without the column :data:`DEAD_LETTER`."""
+    dead, rows = batch[DEAD_LETTER], batch.drop_columns([DEAD_LETTER])
+    return rows if dead.null_count == len(dead) else rows.filter(dead.is_null())
+
+
+def dead_letter_rows(batch: pa.RecordBatch) -> pa.RecordBatch:
+    """The dead letters, with the fields of :data:`DEAD_LETTER` as columns."""
+    return pa.RecordBatch.from_struct_array(batch[DEAD_LETTER].drop_null())
 
 
 @dataclass(frozen=True, slots=True)

@@ -21,6 +21,7 @@ from laminar.config import WORKERS_MAX, JobConfig
 from laminar.error_groups import root_cause
 from laminar.errors import ConfigError, CorruptObjectError, InputError
 from laminar.flow.connectors.sinks import Sink
+from laminar.flow.connectors.sources import ResumableSource
 from laminar.flow.control.failover import LoadedHost, Outcome, run_in_turn
 from laminar.flow.control.progress_display import Terminal, outcome
 from laminar.flow.control.supervisor import Progress, Supervisor
@@ -36,6 +37,7 @@ from laminar.storage.opening import open_store
 from laminar.storage.store import Store, check_name
 
 FORMAT: Final = 2
+_START_OVER: Final = "use another job name or store to start over"
 
 _T = TypeVar("_T")
 
@@ -148,8 +150,12 @@ def prepared(plan: Plan, store: Store, name: str, *, resuming: bool) -> Plan:
     :class:`~laminar.errors.InputError` when its inputs were.
     """
     sources, inputs = [], {}
+    known = _recorded(store, name)["inputs"] if resuming else {}
     for stage in plan.sources:
         source, facts = stage.source.planned()
+        if stage.name in known and isinstance(source, ResumableSource):
+            facts = known[stage.name]
+            source = source.resumed(facts)
         sources.append(replace(stage, source=source))
         inputs[stage.name] = facts
     stages = [
@@ -169,6 +175,16 @@ def prepared(plan: Plan, store: Store, name: str, *, resuming: bool) -> Plan:
     return planned
 
 
+def _recorded(store: Store, name: str) -> _Facts:
+    """The facts of the job's first run."""
+    try:
+        return msgspec.json.decode(store.read(f"{name}/plan").to_pybytes(), type=_Facts)
+    except msgspec.MsgspecError as error:
+        raise CorruptObjectError(
+            f"{store}/{name}/plan is truncated or was altered: restore it, or {_START_OVER}"
+        ) from error
+
+
 def _compare(store: Store, name: str, facts: _Facts, resuming: bool) -> None:
     """Raise unless ``facts`` are those of the checkpoint; without one, remember them."""
     record = f"{name}/plan"
@@ -176,13 +192,7 @@ def _compare(store: Store, name: str, facts: _Facts, resuming: bool) -> None:
         store.delete(record)  # of a run that never got to a checkpoint
         store.create(record, json.dumps(facts).encode())
         return
-    anew = "run it under another name, or with another store, to begin anew"
-    try:
-        known = msgspec.json.decode(store.read(record).to_pybytes(), type=_Facts)
-    except msgspec.MsgspecError as error:
-        raise CorruptObjectError(
-            f"{store}/{record} is truncated or was altered: restore it, or {anew}"
-        ) from error
+    known, anew = _recorded(store, name), _START_OVER
     if known["format"] != facts["format"]:
         raise ConfigError(f"the checkpoints of {name!r} are of another version of Laminar: {anew}")
     for number, (before, now) in enumerate(zip_longest(known["steps"], facts["steps"])):

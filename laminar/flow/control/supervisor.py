@@ -21,8 +21,10 @@ from laminar.checkpoint.job import Job as CoordinatedJob
 from laminar.checkpoint.records import Checkpoint
 from laminar.config import GossipConfig, JobConfig, ShuffleConfig
 from laminar.errors import LaminarError
+from laminar.flow.connectors.sources import AcknowledgingSource
 from laminar.flow.control.worker_pool import JobWorkers
 from laminar.flow.execution_plan import Plan
+from laminar.flow.runtime.source_reader import AT
 from laminar.flow.runtime.worker import Assignment
 from laminar.hosting.host import Host, WorkerNetwork
 from laminar.node.config import NodeConfig
@@ -32,6 +34,7 @@ from laminar.storage.store import Store
 NAME: Final = "supervisor"
 SHOW_INTERVAL_S: Final = 0.25
 LEAVE_TIMEOUT_S: Final = 2.0
+ACKNOWLEDGE_INTERVAL_S: Final = 5.0
 
 SUSPICION_INTERVALS: Final = 3600.0
 """The supervisor sees the ends of its workers. To the others, one that stands still is none that
@@ -94,6 +97,7 @@ class Supervisor:
         self._job: CoordinatedJob | None = None
         self._checkpoint: Checkpoint | None = None
         self._checkpoint_bytes = 0
+        self._acknowledging = anyio.Lock()
         self._began = time.monotonic()
 
     async def run(self) -> Progress:
@@ -121,6 +125,7 @@ class Supervisor:
             )
             tasks.start_soon(self._follow_members, job, members)
             tasks.start_soon(self._show_progress)
+            tasks.start_soon(self._keep_acknowledging, job)
             try:
                 await job.run(None)
             except LaminarError as error:
@@ -129,6 +134,7 @@ class Supervisor:
                 await self._pool.leave()  # their last words: totals, or where one has failed
             if self.failure is not None:
                 raise self.failure
+            await self._acknowledge(job)
             tasks.cancel_scope.cancel()
         return self._progress()
 
@@ -148,6 +154,26 @@ class Supervisor:
         while True:
             members = await self._pool.members(members)
             job.set_nodes(members)
+
+    async def _keep_acknowledging(self, job: CoordinatedJob) -> None:
+        while True:
+            await anyio.sleep(ACKNOWLEDGE_INTERVAL_S)
+            await self._acknowledge(job)
+
+    async def _acknowledge(self, job: CoordinatedJob) -> None:
+        """Give sources the positions of the latest checkpoint."""
+        async with self._acknowledging:
+            checkpoint = job.checkpoint
+            for stage in self._plan.sources:
+                if checkpoint is not None and isinstance(stage.source, AcknowledgingSource):
+                    positions = {
+                        name.partition("/")[2]: saved.get(AT)
+                        for name, saved in checkpoint.positions.items()
+                        if name.startswith(f"{stage.name}/")
+                    }
+                    await anyio.to_thread.run_sync(
+                        stage.source.checkpointed, positions, abandon_on_cancel=True
+                    )
 
     async def _show_progress(self) -> None:
         while True:

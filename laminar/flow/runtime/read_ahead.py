@@ -7,6 +7,7 @@ have come meanwhile become one.
 from __future__ import annotations
 
 import threading
+import time
 from collections import deque
 from collections.abc import Generator, Iterator
 from typing import Final, Self
@@ -73,10 +74,13 @@ class ReadAhead:
 
     def _read(self) -> None:
         try:
+            asked_at = time.monotonic()
             for item in self._items:
                 with self._changed:
                     if item is None:
-                        self._changed.wait_for(lambda: self._closed, PATIENCE_S)
+                        # A source that has blocked for that long is polled again at once.
+                        rest_s = asked_at + PATIENCE_S - time.monotonic()
+                        self._changed.wait_for(lambda: self._closed, rest_s)
                     else:
                         self._waiting.append(item)
                         self._rows += item[2].num_rows
@@ -84,6 +88,7 @@ class ReadAhead:
                         self._changed.wait_for(lambda: self._closed or self._rows < ROWS_MAX)
                     if self._closed:
                         break
+                asked_at = time.monotonic()
             if isinstance(self._items, Generator):
                 self._items.close()
         except BaseException as error:  # noqa: BLE001 - raised where the rows are taken

@@ -11,7 +11,8 @@ import pyarrow as pa
 
 from laminar.checkpoint.epoch import JobEpoch
 from laminar.checkpoint.exchange import JobExchange
-from laminar.flow.connectors.sinks import Sink, Transaction
+from laminar.flow.connectors.sinks import AttachableSink, Sink, SinkContext, Transaction
+from laminar.model import BarrierFlags
 from laminar.state.snapshot import Json
 from laminar.wire.messages import Barrier
 
@@ -64,6 +65,10 @@ class ToSink:
     def __init__(
         self, name: str, sink: Sink, epoch: JobEpoch, node: str, counts: Counter[str]
     ) -> None:
+        if isinstance(sink, AttachableSink):
+            prefix, worker = f"{epoch.job}/sinks/{name}/", epoch.nodes.index(epoch.node)
+            context = SinkContext(epoch.store, prefix, worker, len(epoch.nodes), epoch.number)
+            sink = sink.attached(context)
         self._name = name
         self._sink = sink
         self._epoch = epoch
@@ -90,7 +95,10 @@ class ToSink:
     async def barrier(self, barrier: Barrier) -> None:
         """See :class:`Output`."""
         done, self._transaction = self._transaction, self._begin()
-        self._transactions.prepare(barrier, done.prepare)
+        prepare = done.prepare
+        if BarrierFlags.STOP in barrier.barrier.flags:
+            prepare = getattr(done, "finish", prepare)
+        self._transactions.prepare(barrier, prepare)
 
     async def end(self) -> None:
         """The last transaction was prepared at the last barrier."""
