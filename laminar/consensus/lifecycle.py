@@ -16,7 +16,7 @@ from typing import Final
 
 from laminar.config import ConsensusConfig
 from laminar.consensus.entries import Saved
-from laminar.consensus.membership import Membership, ReplicaId, node_of
+from laminar.consensus.membership import CLUSTER_VERSION, Membership, ReplicaId, node_of
 from laminar.consensus.messages import (
     Envelope,
     JoinReply,
@@ -65,6 +65,10 @@ class Lifecycle:
         """Who else looks for a cluster."""
         self._newcomers: dict[NodeId, ReplicaId] = {}
         """Who does not vote in this one, and would."""
+        self._supported = {replica: CLUSTER_VERSION}
+        """The newest cluster version that each replica supports, as of its last message."""
+        self._reported_version = 1
+        """The newest cluster version in a peer's log; 0.1.0 omits it from the logs it writes."""
         self._ask_at = now
         self._outbox: list[tuple[NodeId, bytes]] = []
 
@@ -84,6 +88,7 @@ class Lifecycle:
         """Note that it is ``now``."""
         if self.replica is not None:
             self.replica.tick(now)
+            self._upgrade(self.replica)
         if now >= self._ask_at:
             self._ask_at = now + ASK_S
             if self.replica is None or self.id not in self.replica.log.membership.voters:
@@ -95,16 +100,23 @@ class Lifecycle:
         """The node ``peer`` has sent ``data``.
 
         Raises :class:`~laminar.errors.ProtocolError`, with the reason ``cluster`` when it belongs
-        to another one, ``recipient`` when the message is for an earlier replica of this node, and
-        ``consensus`` when it makes no sense.
+        to another one, ``recipient`` when the message is for an earlier replica of this node,
+        ``version`` when the sender is too old to lead, and ``consensus`` when it is malformed.
         """
         envelope = decode(peer, data)
         sender, message = envelope.sender, envelope.message
         if node_of(sender) != peer:
             raise ProtocolError("consensus", f"{peer} speaks for {sender}", peer=peer)
+        if self.cluster and envelope.cluster not in ("", self.cluster):
+            detail = (
+                f"{peer} belongs to the cluster {envelope.cluster}, not to {self.cluster}: "
+                "run `laminar doctor`"
+            )
+            raise ProtocolError("cluster", detail, peer=peer)
         if envelope.recipient not in (None, self.id):
             detail = f"{peer} wants {envelope.recipient}, and this is {self.id}"
             raise ProtocolError("recipient", detail, peer=peer)
+        self._supported[sender] = envelope.supported_version
         if isinstance(message, JoinRequest):
             self._asked(sender)
         elif isinstance(message, JoinReply):
@@ -112,13 +124,12 @@ class Lifecycle:
                 self.invitation = message
         elif self.replica is None:
             raise ProtocolError("recipient", f"{self.id} has not joined yet", peer=peer)
-        elif envelope.cluster != self.cluster:
-            detail = f"{peer} belongs to the cluster {envelope.cluster}, not to {self.cluster}"
-            raise ProtocolError("cluster", detail, peer=peer)
+        elif not envelope.cluster:
+            raise ProtocolError("cluster", f"{peer} belongs to no cluster", peer=peer)
         else:
-            members = self.replica.log.membership.replicas
-            if isinstance(message, VoteRequest) and sender not in members:
-                self._newcomers[peer] = sender  # it was removed, and does not know that
+            self._reported_version = max(self._reported_version, envelope.cluster_version)
+            if isinstance(message, VoteRequest):
+                self._check_candidate(self.replica, sender)
             self.replica.receive(sender, message, now)
 
     def set_voter(self, replica: Replica, node: NodeId, *, votes: bool) -> bool:
@@ -134,6 +145,8 @@ class Lifecycle:
                     f"{node} has not asked to vote: run it with a `replica_folder`, and `voters` "
                     "that name a voter of this cluster"
                 )
+            if reason := self._too_old(self._newcomers[node]):
+                raise ConfigError(reason)
             replica.admit(self._newcomers[node])
         elif votes or not members:
             return replica.commit >= replica.log.membership_index
@@ -153,6 +166,40 @@ class Lifecycle:
         outbox, self._outbox = self._outbox, []
         return outbox
 
+    @property
+    def _version(self) -> int:
+        """The cluster version in the local log, committed or not."""
+        return 1 if self.replica is None else self.replica.log.membership.version
+
+    def _common_version(self, replicas: Iterable[ReplicaId]) -> int:
+        """The newest cluster version that this replica and all of ``replicas`` support."""
+        return min(self._supported.get(each, 1) for each in (self.id, *replicas))
+
+    def _upgrade(self, replica: Replica) -> None:
+        """As the leader, raise the cluster version once every replica supports a newer one."""
+        if replica.leadership is None or self._version >= CLUSTER_VERSION:
+            return
+        members = replica.log.membership
+        version = max(self._common_version(members.replicas), self._reported_version)
+        if members.version < version <= self._supported[self.id]:
+            with suppress(NotLeaderError, Backpressure):  # retried at the next tick
+                replica.change_membership(Membership(members.voters, members.learners, version))
+
+    def _too_old(self, replica: ReplicaId) -> str:
+        """Why ``replica`` must not be elected or promoted; empty if it may be."""
+        if self._supported[replica] >= self._version:
+            return ""
+        return (
+            f"{node_of(replica)} runs a release that does not support cluster version "
+            f"{self._version}, so it cannot be elected or become a voter: upgrade it"
+        )
+
+    def _check_candidate(self, replica: Replica, candidate: ReplicaId) -> None:
+        if candidate not in replica.log.membership.replicas:
+            self._newcomers[node_of(candidate)] = candidate  # it is unaware of its removal
+        if reason := self._too_old(candidate):  # as the leader it would ignore leases
+            raise ProtocolError("version", reason, peer=node_of(candidate))
+
     def _asked(self, sender: ReplicaId) -> None:
         """``sender`` looks for a cluster."""
         if self.replica is not None:
@@ -160,6 +207,8 @@ class Lifecycle:
             self._say(node_of(sender), sender, reply)
             self._newcomers[node_of(sender)] = sender
             if node_of(sender) in map(node_of, self.replica.log.membership.replicas):
+                if reason := self._too_old(sender):
+                    raise ProtocolError("version", reason, peer=node_of(sender))
                 with suppress(NotLeaderError, Backpressure):  # it will ask again
                     self.replica.admit(sender)
         else:
@@ -177,9 +226,11 @@ class Lifecycle:
             return
         if self.voters[:1] == [node_of(self.id)] and self._founders.keys() >= {*self.voters}:
             voters = tuple(sorted(self._founders[voter] for voter in self.voters))
-            self.invitation = JoinReply(self._new_cluster, Membership(voters))
+            membership = Membership(voters, version=self._common_version(voters))
+            self.invitation = JoinReply(self._new_cluster, membership)
 
     def _say(
         self, node: NodeId, to: ReplicaId | None, message: Message | JoinRequest | JoinReply
     ) -> None:
-        self._outbox.append((node, encode(Envelope(self.cluster, self.id, to, message))))
+        versions = self._supported[self.id], self._version
+        self._outbox.append((node, encode(Envelope(self.cluster, self.id, to, message, *versions))))

@@ -7,7 +7,7 @@ replica, which nobody takes for the old one: it has to be added like any other.
 from __future__ import annotations
 
 from collections.abc import Iterable
-from typing import NewType
+from typing import Final, NewType
 
 import msgspec
 
@@ -16,6 +16,13 @@ from laminar.model import NodeId
 
 ReplicaId = NewType("ReplicaId", str)
 """``NODE@DISK``, the disk as hexadecimal digits."""
+
+CLUSTER_VERSION: Final = 2
+"""The newest cluster version that this release supports.
+
+1. Only the Raft leader runs ``Node.lead`` blocks (Laminar 0.1.0).
+2. Any node runs them, under a lease. Replicas that support only version 1 must not be elected.
+"""
 
 
 def replica_id(node: NodeId, disk: str) -> ReplicaId:
@@ -33,6 +40,8 @@ class Membership(msgspec.Struct, frozen=True, array_like=True):
 
     voters: tuple[ReplicaId, ...]
     learners: tuple[ReplicaId, ...] = ()
+    version: int = 1
+    """The cluster version. The leader raises it once every replica supports a newer one."""
 
     @property
     def replicas(self) -> tuple[ReplicaId, ...]:
@@ -42,18 +51,19 @@ class Membership(msgspec.Struct, frozen=True, array_like=True):
     def with_voter(self, replica: ReplicaId) -> Membership:
         """The same with ``replica`` as a voter."""
         others = self.without(replica)
-        return Membership(_sorted({*others.voters, replica}), others.learners)
+        return Membership(_sorted({*others.voters, replica}), others.learners, self.version)
 
     def with_learner(self, replica: ReplicaId) -> Membership:
         """The same with ``replica`` as a learner."""
         others = self.without(replica)
-        return Membership(others.voters, _sorted({*others.learners, replica}))
+        return Membership(others.voters, _sorted({*others.learners, replica}), self.version)
 
     def without(self, replica: ReplicaId) -> Membership:
         """The same without ``replica``."""
         return Membership(
             tuple(voter for voter in self.voters if voter != replica),
             tuple(learner for learner in self.learners if learner != replica),
+            self.version,
         )
 
 

@@ -49,6 +49,10 @@ class MemoryLog:
         """The entry that made it so."""
         return self._memberships[-1][0]
 
+    def membership_at(self, index: int) -> Membership:
+        """The membership in effect at entry ``index``, which is not before the snapshot."""
+        return next(each for since, each in reversed(self._memberships) if since <= index)
+
     def is_electable(self, replica: ReplicaId, commit: int) -> bool:
         """Whether ``replica`` is a voter, or was until a change that may not be committed.
 

@@ -131,6 +131,10 @@ class Envelope(msgspec.Struct, frozen=True, array_like=True, gc=False):
     recipient: ReplicaId | None
     """``None``: whatever replica is on the node."""
     message: Message | JoinRequest | JoinReply
+    supported_version: int = 1
+    """The newest cluster version that the sender supports."""
+    cluster_version: int = 1
+    """The cluster version in the sender's log."""
 
 
 _encoder = msgspec.msgpack.Encoder()

@@ -99,6 +99,8 @@ class Replica:
             self._restart_timer(now)
             if self.log.is_electable(self.id, self.commit):
                 self._campaign(now, trial=True)
+            else:
+                self.leader = None  # a learner must not keep reporting a silent leader
 
     @property
     def wake_at(self) -> float:

@@ -6,21 +6,27 @@ durable when :meth:`ReplicaStorage.save` returns. Calls block.
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
-from typing import TypeVar
+from typing import Final, TypeVar
 
 import msgspec
 
 from laminar.consensus.entries import Entry, Saved, Snapshot, Write
-from laminar.consensus.membership import Membership, ReplicaId, node_of, replica_id
+from laminar.consensus.membership import CLUSTER_VERSION, Membership, ReplicaId, node_of, replica_id
+from laminar.consensus.record_format import RecordFormat
 from laminar.errors import ConfigError, CorruptObjectError
+from laminar.formats import check_version
 from laminar.model import NodeId
 from laminar.storage.local.append_log import AppendLog
 from laminar.storage.local.disk import Disk
 from laminar.storage.local.superblock import Superblock
 
+FORMAT: Final = RecordFormat("Raft log", 2)
+"""Of the identity, snapshots and entries. Version 2 adds the cluster version to memberships."""
+
 _LOG = "log"
+FILES: Final = ("superblock-0", "superblock-1", _LOG)
 _T = TypeVar("_T")
 
 
@@ -47,26 +53,31 @@ class ReplicaStorage:
     Raises :class:`~laminar.errors.ConfigError` when it belongs to another node, and
     :class:`~laminar.errors.CorruptObjectError` when anything that was promised may be lost, or
     promised by another copy of it. Errors of the disk are passed on.
+    Data of a newer release, or data that ``check`` rejects, is not modified.
     """
 
-    def __init__(self, disk: Disk, node: NodeId, new_disk: str) -> None:
+    def __init__(
+        self,
+        disk: Disk,
+        node: NodeId,
+        new_disk: str,
+        check: Callable[[Saved, object], None] | None = None,
+    ) -> None:
         self.saved: Saved | None = None
         """What there was to begin with; ``None`` when it belongs to no cluster yet."""
-        self._disk = disk
+        self._disk, self._check = disk, check
         self._superblock = Superblock(disk)
         self._log = AppendLog(disk, _LOG)
         with _saying_what_to_do(disk):
-            content = self._superblock.open()
+            content = self._superblock.open(lambda content: FORMAT.check(content, disk))
             if content is not None:
-                self._identity = _decode(content, _Identity)
+                self._identity = _decode_identity(content, disk, node)
             elif disk.read(_LOG) is not None:
                 raise CorruptObjectError(f"{disk} has a log and no superblock")
             else:
                 self._write_identity(_Identity(replica_id(node, new_disk)))
-            if (owner := node_of(self.replica)) != node:
-                raise ConfigError(f"{disk} belongs to the node {owner}: give {node} one of its own")
             if self.cluster:
-                self.saved = self._read()
+                self._log.open(self._load)
 
     @property
     def replica(self) -> ReplicaId:
@@ -86,7 +97,7 @@ class ReplicaStorage:
     def join(self, cluster: str, membership: Membership) -> Saved:
         """Belong to ``cluster``, which began with ``membership``, from now on."""
         self.saved = Saved(Snapshot(0, 0, membership))
-        self._log.create([msgspec.msgpack.encode(self.saved.snapshot)])
+        self._log.create([FORMAT.encode(self.saved.snapshot)])
         self._write_identity(_Identity(self.replica, cluster))
         return self.saved
 
@@ -101,9 +112,9 @@ class ReplicaStorage:
             self._write_identity(_Identity(self.replica, self.cluster, term, vote))
         records: list[bytes] = []
         for write in writes:
-            entries = msgspec.msgpack.encode(_Entries(write.commit, write.entries))
+            entries = FORMAT.encode(_Entries(write.commit, write.entries))
             if write.snapshot is not None:
-                self._log.create([msgspec.msgpack.encode(write.snapshot), entries])
+                self._log.create([FORMAT.encode(write.snapshot), entries])
                 records = []
             elif write.entries:
                 records.append(entries)
@@ -111,32 +122,68 @@ class ReplicaStorage:
             self._log.append(records)
 
     def _write_identity(self, identity: _Identity) -> None:
-        self._superblock.write(msgspec.msgpack.encode(identity))
+        self._superblock.write(FORMAT.encode(identity))
         self._identity = identity
 
-    def _read(self) -> Saved:
-        first, *others = self._log.open()
-        snapshot = _decode(first, Snapshot)
-        commit, entries = snapshot.index, list[Entry]()
-        for record in others:
-            part = _decode(record, _Entries)
-            commit = max(commit, part.commit)
-            if part.entries:
-                position = part.entries[0].index - snapshot.index - 1
-                if not 0 <= position <= len(entries):
-                    raise CorruptObjectError(f"the log in {self._disk} has a gap")
-                entries[position:] = part.entries
-        if commit > snapshot.index + len(entries):
-            raise CorruptObjectError(f"the log in {self._disk} lacks entries that were committed")
-        identity = self._identity
-        return Saved(snapshot, identity.term, identity.vote, commit, tuple(entries))
+    def _load(self, records: list[bytes]) -> None:
+        self.saved = _decode_log(records, self._disk, self._identity)
+        if self._check is not None:
+            self._check(self.saved, self._disk)
 
 
-def _decode(data: bytes, kind: type[_T]) -> _T:
+def read_replica(disk: Disk, node: NodeId) -> Saved | None:
+    """Read the replica of ``node``, or a copy of it, without modifying it."""
+    content = Superblock(disk).read()
+    if content is None:
+        return None
+    identity = _decode_identity(content, disk, node)
+    return _decode_log(AppendLog(disk, _LOG).read(), disk, identity) if identity.cluster else None
+
+
+def replace_replica(disk: Disk, replica: ReplicaId, cluster: str, snapshot: Snapshot) -> None:
+    """Make ``disk`` the first replica of the new ``cluster``, starting from ``snapshot``.
+
+    The identity is written first. A crash then leaves the old log under an identity that is not
+    among its voters, so the replica takes no part in either cluster.
+    """
+    superblock = Superblock(disk)
+    superblock.read()  # the new copies must supersede the existing ones
+    superblock.write(FORMAT.encode(_Identity(replica, cluster, snapshot.term)))
+    AppendLog(disk, _LOG).create([FORMAT.encode(snapshot)])
+
+
+def _decode_identity(content: bytes, disk: Disk, node: NodeId) -> _Identity:
+    identity = _decode(content, _Identity, disk)
+    if (owner := node_of(identity.replica)) != node:
+        raise ConfigError(f"{disk} belongs to the node {owner}: give {node} its own folder")
+    return identity
+
+
+def _decode_log(records: list[bytes], disk: Disk, identity: _Identity) -> Saved:
+    first, *others = records
+    snapshot = _decode(first, Snapshot, disk)
+    commit, entries = snapshot.index, list[Entry]()
+    for record in others:
+        part = _decode(record, _Entries, disk)
+        commit = max(commit, part.commit)
+        if part.entries:
+            position = part.entries[0].index - snapshot.index - 1
+            if not 0 <= position <= len(entries):
+                raise CorruptObjectError(f"the log in {disk} has a gap")
+            entries[position:] = part.entries
+    if commit > snapshot.index + len(entries):
+        raise CorruptObjectError(f"the log in {disk} lacks entries that were committed")
+    for membership in filter(None, (snapshot.membership, *(each.membership for each in entries))):
+        check_version("cluster", disk, membership.version, CLUSTER_VERSION)
+    return Saved(snapshot, identity.term, identity.vote, commit, tuple(entries))
+
+
+def _decode(data: bytes, kind: type[_T], disk: Disk) -> _T:
+    FORMAT.check(data, disk)
     try:
         return msgspec.msgpack.decode(data, type=kind)
     except msgspec.MsgspecError as error:
-        raise ConfigError(f"it was written by another version of Laminar: {error}") from error
+        raise ConfigError(f"{disk} was written by another version of Laminar: {error}") from error
 
 
 @contextmanager
@@ -145,7 +192,8 @@ def _saying_what_to_do(disk: Disk) -> Iterator[None]:
         yield
     except CorruptObjectError as error:
         raise CorruptObjectError(
-            f"{error}. This replica may not know all that it has promised, and does not start. "
-            f"Delete {disk} and start the node again: it becomes a new replica, which gets all "
-            "data from the others when it takes the place of this one among the voters"
+            f"{error}. This replica may have lost votes or entries, so it does not start. If "
+            f"`laminar status` on another voter shows a leader, move {disk} aside and restart this "
+            "node: it rejoins as a new replica. Otherwise keep the folder, which may be the only "
+            "copy, and see `laminar metadata recover --help`"
         ) from error

@@ -9,8 +9,8 @@ from __future__ import annotations
 import logging
 import secrets
 from collections import Counter
-from collections.abc import AsyncIterator, Callable, Iterable
-from contextlib import AsyncExitStack, asynccontextmanager, suppress
+from collections.abc import AsyncIterator, Callable, Iterable, Iterator
+from contextlib import AsyncExitStack, asynccontextmanager, contextmanager, suppress
 from pathlib import Path
 from threading import Condition
 from typing import Final, Generic, Self, TypeVar
@@ -20,9 +20,9 @@ import anyio.from_thread
 import anyio.to_thread
 
 from laminar.config import ConsensusConfig
-from laminar.consensus.entries import Entry, Snapshot, Write
+from laminar.consensus.entries import Entry, Saved, Snapshot, Write
 from laminar.consensus.lifecycle import Lifecycle
-from laminar.consensus.membership import node_of
+from laminar.consensus.membership import Membership, node_of
 from laminar.consensus.replica import Replica
 from laminar.consensus.replica_storage import ReplicaStorage
 from laminar.consensus.state_machine import StateMachine
@@ -74,6 +74,7 @@ class ReplicatedLog:
 
     ``folder`` holds its replica. ``send`` hands a message to another node, or loses it; what comes
     is for :meth:`receive`. ``fail`` is called when this node cannot take part any more.
+    ``check`` can reject the stored log before it is modified.
     """
 
     def __init__(
@@ -85,7 +86,11 @@ class ReplicatedLog:
         send: Callable[[NodeId, bytes], None],
         fail: Callable[[LaminarError], None],
         config: ConsensusConfig | None = None,
+        check: Callable[[Saved, object], None] | None = None,
     ) -> None:
+        self._check = check
+        self._membership: Membership | None = None
+        """The committed membership that was last logged."""
         self._node, self._folder, self._voters = node, folder, tuple(voters)
         self._machine, self._send, self._fail = machine, send, fail
         self._config = config or ConsensusConfig()
@@ -118,7 +123,9 @@ class ReplicatedLog:
         disk = await anyio.to_thread.run_sync(FolderDisk, self._folder)
         try:
             name = secrets.token_hex(6)
-            self._storage = await anyio.to_thread.run_sync(ReplicaStorage, disk, self._node, name)
+            self._storage = await anyio.to_thread.run_sync(
+                ReplicaStorage, disk, self._node, name, self._check
+            )
         except BaseException:
             disk.close()
             raise
@@ -175,22 +182,36 @@ class ReplicatedLog:
 
     @asynccontextmanager
     async def lead(self, name: str) -> AsyncIterator[int]:
-        """Run the block when this node leads, and once at a time for each ``name``.
-
-        See :meth:`laminar.Node.lead`.
-        """
+        """Wait until this node is the Raft leader, and run one block at a time per ``name``."""
         async with self._led.setdefault(name, anyio.Lock()):
             while not self._term:
                 await self._elected.wait()
-            term, block = self._term, anyio.CancelScope()
-            self._blocks.add(block)
-            try:
-                with block:
-                    yield term
-            finally:
-                self._blocks.discard(block)
+            with self.while_leader() as term:
+                yield term
+
+    @contextmanager
+    def while_leader(self) -> Iterator[int]:
+        """Yield the current term, and cancel the block when this node steps down.
+
+        Raises :class:`~laminar.errors.NotLeaderError` then, or at once if it is not the leader.
+        """
+        if not self._term:
+            raise NotLeaderError(f"{self._node} is not the Raft leader")
+        term, block = self._term, anyio.CancelScope()
+        self._blocks.add(block)
+        try:
+            with block:
+                yield term
+        finally:
+            self._blocks.discard(block)
         if block.cancelled_caught:
-            raise NotLeaderError(f"{self._node} does not lead any more, and did in term {term}")
+            raise NotLeaderError(f"{self._node} does not lead any more: term {term} has ended")
+
+    @property
+    def cluster_version(self) -> int:
+        """The newest cluster version that this replica knows to be committed."""
+        replica = self._lifecycle.replica
+        return 1 if replica is None else replica.log.membership_at(replica.commit).version
 
     async def set_voter(
         self, node: NodeId, *, votes: bool, is_connected: Callable[[NodeId], bool]
@@ -252,6 +273,7 @@ class ReplicatedLog:
             lag={node_of(each): last - progress[each].match for each in progress},
             down=tuple(sorted(node for node in others if not is_connected(node))),
             refused=dict(self._refused),
+            cluster_version=self.cluster_version,
         )
 
     @property
@@ -328,6 +350,7 @@ class ReplicatedLog:
                 reader.give(None)
         self._confirmed = [read for read in self._confirmed if read[0] > self._applied]
         self._follow_role(replica)
+        self._log_membership(replica.log.membership_at(replica.commit))
         if replica.compactable and self._applied > replica.log.snapshot.index:
             replica.compact(self._applied, self._machine.save())
             self._wake()
@@ -352,6 +375,17 @@ class ReplicatedLog:
         if answer is not None:
             lost = NotLeaderError("another leader was elected, and the command is not applied")
             answer.give(result if term == entry.term else lost)
+
+    def _log_membership(self, membership: Membership) -> None:
+        before, self._membership = self._membership, membership
+        if before is None or before is membership:
+            return
+        voters = ", ".join(map(node_of, membership.voters))
+        for voter in sorted({*before.voters} ^ {*membership.voters}):
+            change = "added" if voter in membership.voters else "removed"
+            _log.warning("voter %s was %s; the voters are now %s", voter, change, voters)
+        if membership.version != before.version:
+            _log.info("all voters are upgraded; the cluster version is %d", membership.version)
 
     def _follow_role(self, replica: Replica) -> None:
         """Let those who lead by this node know."""

@@ -4,8 +4,21 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from dataclasses import dataclass
+from typing import Final
 
+from laminar.consensus.membership import ReplicaId, node_of
 from laminar.model import NodeId
+
+NO_QUORUM_ADVICE: Final = (
+    "start a majority of the voters with their replica folders (all voters, for a new cluster) and "
+    "check the network between them. If a majority of the folders is lost, keep the remaining ones "
+    "and see `laminar metadata recover --help`"
+)
+
+UPGRADE_ADVICE: Final = (
+    "only the Raft leader can lead until every voter has run Laminar 0.2.0 or newer: upgrade the "
+    "remaining voters, or remove them with `laminar voters remove`"
+)
 
 
 @dataclass(frozen=True, slots=True)
@@ -32,6 +45,18 @@ class ConsensusStatistics:
     """Other members that cannot be sent to now."""
     refused: Mapping[str, int]
     """Messages that were refused, by reason."""
+    cluster_version: int = 1
+    """The committed cluster version; 1 until every voter has been upgraded from 0.1.0."""
+
+    @property
+    def has_quorum(self) -> bool | None:
+        """Whether this node is in contact with a leader; ``None`` if it is not a member.
+
+        A leader steps down when it loses its majority, so a live leader implies a quorum.
+        """
+        if self.leader is not None:
+            return True
+        return False if node_of(ReplicaId(self.replica)) in self.voters + self.learners else None
 
     @property
     def leads(self) -> bool:

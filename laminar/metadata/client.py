@@ -20,7 +20,7 @@ from laminar.errors import (
     ProtocolError,
 )
 from laminar.metadata.commands import Begin, Conflict, Done, End, Grant, Refused, Transaction
-from laminar.metadata.lease_holder import holding
+from laminar.metadata.lease_holder import acquire, holding
 from laminar.metadata.messages import Answer, Follow, Get, News, Page, Question, Renew, Scan
 from laminar.metadata.session import Session
 from laminar.metadata.store import (
@@ -159,7 +159,7 @@ class MetadataClient:
         """The session of this node."""
         async with self._beginning:
             if self._session is None:
-                began = await self._ask(Begin(time.time_ns() // 1_000_000), Done)
+                began = await self._ask(Begin(time.time_ns() // 1_000), Done)
                 self._session = Session(began.number)
             return self._session
 
@@ -171,8 +171,8 @@ class MetadataClient:
             raise LeaseLostError("the lease of a transaction has ended: nothing was done")
         if result == Refused("full"):
             raise ConfigError(
-                f"the metadata store is full: delete something, or raise bytes_max from "
-                f"{self._config.bytes_max}"
+                "the metadata store is full: delete keys with `laminar metadata delete`, or raise "
+                f"metadata.bytes_max from {self._config.bytes_max} on all nodes"
             )
         if isinstance(result, Refused):
             raise ConfigError(f"the metadata store refuses a transaction: {result.reason}")
@@ -181,9 +181,9 @@ class MetadataClient:
     @asynccontextmanager
     async def lease(self, duration_s: float) -> AsyncIterator[LeaseId]:
         check_duration(duration_s)
-        since = anyio.current_time()
-        with answered_within(self._config.request_timeout_s, self._calls):
-            lease = LeaseId((await self._ask(Grant(duration_s), Done)).number)
+
+        async def grant() -> LeaseId:
+            return LeaseId((await self._ask(Grant(duration_s), Done)).number)
 
         async def renew(lease: LeaseId) -> bool:
             answer, _ = await self._calls.ask(Renew(lease))
@@ -192,6 +192,8 @@ class MetadataClient:
         async def end(lease: LeaseId) -> None:
             await self._ask(End((lease,)), Done)
 
+        with answered_within(self._config.request_timeout_s, self._calls):
+            lease, since = await acquire(duration_s, grant, renew)
         tasks = self._calls.tasks
         async with holding(lease, duration_s, since, renew, end, tasks):
             yield lease

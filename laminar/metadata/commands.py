@@ -2,17 +2,21 @@
 
 from __future__ import annotations
 
-from typing import TypeAlias
+from typing import Final, TypeAlias
 
 import msgspec
+
+from laminar.consensus.record_format import RecordFormat
+
+COMMAND_FORMAT: Final = RecordFormat("metadata command", 1)
 
 
 class Begin(msgspec.Struct, frozen=True, tag="b", array_like=True, gc=False):
     """Begin a session, in which transactions are numbered."""
 
     first_revision: int
-    """Where revisions begin in an empty store: milliseconds since 1970. So no revision means two
-    things, even if all voters lose their disks, and others still know the store that was."""
+    """The first revision of an empty store, in microseconds since 1970, so that a store that is
+    created again does not reuse revisions."""
 
 
 class Transaction(msgspec.Struct, frozen=True, tag="t", array_like=True):
@@ -69,15 +73,15 @@ class Refused(msgspec.Struct, frozen=True, tag="R", array_like=True, gc=False):
 
 Result: TypeAlias = Done | Conflict | Refused
 
-_encoder = msgspec.msgpack.Encoder()
 _decoder: msgspec.msgpack.Decoder[Command] = msgspec.msgpack.Decoder(Command)
 
 
 def encode_command(command: Command) -> bytes:
     """MessagePack."""
-    return _encoder.encode(command)
+    return COMMAND_FORMAT.encode(command)
 
 
 def decode_command(data: bytes) -> Command:
     """The inverse of :func:`encode_command`."""
+    COMMAND_FORMAT.check(data, "the replicated log")
     return _decoder.decode(data)

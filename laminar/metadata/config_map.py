@@ -5,6 +5,7 @@ from __future__ import annotations
 from base64 import b64decode, b64encode
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
+from io import BytesIO
 from pathlib import Path
 from typing import Any, Final, Self
 
@@ -14,6 +15,11 @@ import msgspec
 from laminar.config import KubernetesConfig
 from laminar.errors import ConfigError, MetadataUnavailableError, ProtocolError
 from laminar.net.certificates import trusting
+
+FULL_ADVICE: Final = (
+    "Kubernetes limits a ConfigMap to 1 MiB, and no setting raises that. Delete keys with `laminar "
+    "metadata delete`, keep large values in object storage, or use `voters` or `etcd` instead"
+)
 
 _KEY: Final = "metadata"
 _TIMEOUT_S: Final = 10.0
@@ -48,6 +54,9 @@ class ConfigMap:
         self._account = Path(config.account_folder)
         self._namespace = config.namespace or self._read("namespace")
         self._path = f"/api/v1/namespaces/{self._namespace}/configmaps"
+
+    def __str__(self) -> str:
+        return f"the ConfigMap {self._namespace}/{self._config.config_map}"
 
     async def __aenter__(self) -> Self:
         server = self._config.api_server
@@ -112,10 +121,12 @@ class ConfigMap:
         missing: bool = False,
     ) -> AsyncIterator[aiohttp.ClientResponse]:
         headers = {"Authorization": f"Bearer {self._read('token')}"}  # it is replaced every hour
+        headers["Content-Type"] = "application/json"
+        body = None if content is None else BytesIO(msgspec.json.encode(content))  # may be large
         timeout = aiohttp.ClientTimeout(total=_WATCH_S + _TIMEOUT_S if parameters else _TIMEOUT_S)
         try:
             async with self._session.request(
-                method, path, json=content, params=parameters, headers=headers, timeout=timeout
+                method, path, data=body, params=parameters, headers=headers, timeout=timeout
             ) as response:
                 if response.status not in (200, 201, 409, 404 if missing else 200):
                     await self._refuse(method, response)
@@ -126,13 +137,15 @@ class ConfigMap:
             ) from error
 
     async def _refuse(self, method: str, response: aiohttp.ClientResponse) -> None:
-        what = f"{method} of the ConfigMap {self._namespace}/{self._config.config_map}"
-        detail = f"Kubernetes answers {response.status} to a {what}: {await response.text()}"
-        if response.status in (410, 429) or response.status >= 500:
+        status, body = response.status, await response.text()
+        detail = f"Kubernetes returned {status} for a {method} of {self}: {body}"
+        if status in (410, 429) or status >= 500:
             raise MetadataUnavailableError(detail)
-        raise ConfigError(
-            f"{detail}; the service account needs get, create, update and watch on configmaps"
-        )
+        if status == 413 or (status == 422 and "Too long" in body):
+            raise ConfigError(f"the metadata store is full ({self}): {FULL_ADVICE}")
+        if status in (401, 403):
+            detail += "; the service account needs get, create, update and watch on configmaps"
+        raise ConfigError(detail)
 
     def _read(self, name: str) -> str:
         try:

@@ -24,17 +24,20 @@ from anyio.abc import TaskGroup
 
 from laminar.backoff import backoff_s
 from laminar.config import KubernetesConfig, MetadataConfig
-from laminar.errors import LaminarError, MetadataUnavailableError
+from laminar.consensus.record_format import RecordFormat
+from laminar.errors import ConfigError, LaminarError, MetadataUnavailableError
 from laminar.metadata.commands import Done, End, Refused, Result, Transaction, encode_command
-from laminar.metadata.config_map import ConfigMap, Held
+from laminar.metadata.config_map import FULL_ADVICE, ConfigMap, Held
 from laminar.metadata.lease_clock import TICK_S, LeaseClock
 from laminar.metadata.messages import Answer, Follow, Get, Question, Renew, Scan
-from laminar.metadata.state import MetadataState
+from laminar.metadata.state import SNAPSHOT_FORMAT, MetadataState
 from laminar.metadata.state_reader import StateReader
 from laminar.net.tasks import leave
 
 BYTES_MAX: Final = 900 * 1024
 """Most bytes of all keys and values; Kubernetes takes 1 MiB."""
+
+FORMAT: Final = RecordFormat("ConfigMap layout", 1)
 
 _SESSIONS_MAX: Final = 1024
 _PAUSE_S: Final = 0.02, 1.0
@@ -125,6 +128,11 @@ class KubernetesCalls:
         if isinstance(question, Transaction):
             question = msgspec.structs.replace(question, bytes_max=self._bytes_max)
         result: Result = state.apply(encode_command(question))
+        if result == Refused("full") and self._bytes_max == BYTES_MAX:
+            raise ConfigError(
+                f"the metadata store is full ({self._object} holds {state.bytes:,} of "
+                f"{BYTES_MAX:,} bytes): {FULL_ADVICE}"
+            )
         if isinstance(result, Done) and not await self._write(held, content, state):
             return None
         return result
@@ -139,14 +147,18 @@ class KubernetesCalls:
         """Have the object hold ``state``; whether it was still as it was ``held``."""
         signs = {lease: content.signs.get(lease, 0) for lease in state.leases}
         content = _Content(state.save(), content.writes + 1, signs)
-        written = await self._object.replace(held, msgspec.msgpack.encode(content))
+        written = await self._object.replace(held, FORMAT.encode(content))
         if written is not None:
             self._take(written)
         return written is not None
 
     def _take(self, held: Held) -> _Content:
         """Note what the object holds, unless something newer is known."""
-        content = msgspec.msgpack.decode(held.data, type=_Content) if held.data else _Content()
+        content = _Content()
+        if held.data:
+            FORMAT.check(held.data, self._object)
+            content = msgspec.msgpack.decode(held.data, type=_Content)
+            SNAPSHOT_FORMAT.check(content.state, self._object)
         if held.id != self._id or content.writes > self._seen.writes:
             for lease, sign in content.signs.items():
                 if sign != self._seen.signs.get(lease):

@@ -57,7 +57,7 @@ class LeaderCalls:
     ``voters`` say who leads them; the first is asked first.
     """
 
-    advice = "do most of the voters run, on the disks that they had, and reach each other?"
+    advice = "most of the voters must be running and connected; see `laminar status`"
 
     def __init__(self, bus: Bus, voters: Iterable[NodeId], rng: random.Random) -> None:
         self._bus, self._voters, self._rng = bus, tuple(voters), rng
@@ -89,16 +89,20 @@ class LeaderCalls:
             patience_s += FOLLOW_S
         number = next(self._numbers)
         asked = self._asked[number] = _Asked(self._voters[0])
+        silent: NodeId | None = None
         try:
             for attempt in count():
                 if self._closed:
                     raise ClosedError("the metadata store is used outside the block of its node")
                 if not asked.over.is_set():
-                    asked.peer = self._leader or self._voters[attempt % len(self._voters)]
+                    # A second timeout on a frozen leader could cost the caller its lease.
+                    voters = [each for each in self._voters if each != silent] or self._voters
+                    asked.peer = self._leader or voters[attempt % len(voters)]
                     self._send(number, question, asked)
                     with anyio.move_on_after(patience_s):
                         await asked.over.wait()
                 peer, answer = asked.peer, asked.answer
+                silent = peer if answer is None else None
                 asked.answer, asked.over = None, anyio.Event()
                 if answer is not None and not isinstance(answer, NotLeading):
                     self._leader = peer

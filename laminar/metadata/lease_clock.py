@@ -25,11 +25,16 @@ class LeaseClock:
         """The holder of ``lease`` lives."""
         self._left_s.pop(lease, None)
 
+    def has_expired(self, lease: int) -> bool:
+        """Whether :meth:`tick` has reported ``lease``, so that its revocation may be in flight."""
+        return lease in self._left_s and self._left_s[lease] <= 0
+
     def tick(self, leases: Mapping[int, float], now: float) -> tuple[int, ...]:
         """Those of ``leases``, which last so long, that have ended."""
         passed_s, self._now = min(now - self._now, 2 * TICK_S), now
+        # Time since the last tick may precede a renewal, so it is not charged to a renewed lease.
         self._left_s = {
-            lease: self._left_s.get(lease, duration_s + TICK_S) - passed_s
+            lease: self._left_s[lease] - passed_s if lease in self._left_s else duration_s
             for lease, duration_s in leases.items()
         }
         return tuple(lease for lease, left_s in self._left_s.items() if left_s <= 0)

@@ -22,6 +22,25 @@ _END_TIMEOUT_S: Final = 1.0
 _log = logging.getLogger(__name__)
 
 
+async def acquire(
+    duration_s: float,
+    grant: Callable[[], Awaitable[LeaseId]],
+    renew: Callable[[LeaseId], Awaitable[bool]],
+) -> tuple[LeaseId, float]:
+    """Return a lease with at least half its duration left, and the time from which it counts.
+
+    A holder has to count from its request. If the reply is slow, for example during an election,
+    little of that time remains, so the lease is renewed before it is used.
+    """
+    lease: LeaseId | None = None
+    while True:
+        since = anyio.current_time()
+        if lease is None or not await renew(lease):
+            lease = await grant()
+        if anyio.current_time() - since <= duration_s / 2:
+            return lease, since
+
+
 @asynccontextmanager
 async def holding(
     lease: LeaseId,
@@ -31,34 +50,26 @@ async def holding(
     end: Callable[[LeaseId], Awaitable[object]],
     tasks: TaskGroup,
 ) -> AsyncIterator[LeaseId]:
-    """Keep ``lease``, which was asked for at ``since``; see :class:`MetadataStore`.
+    """Renew ``lease``, which counts from ``since``, and cancel the block when it may have expired.
 
-    ``renew`` says whether it goes on.
+    ``renew`` returns whether the lease still exists.
     """
-    block, renewals = anyio.CancelScope(), anyio.CancelScope()
+    block, renewals = anyio.CancelScope(deadline=since + duration_s), anyio.CancelScope()
 
-    async def keep(until: float) -> None:
-        goes_on = True
-        while goes_on:
-            pause_s = duration_s / RENEWALS_PER_LEASE
-            await anyio.sleep_until(min(until, anyio.current_time() + pause_s))
-            asked_at = anyio.current_time()
-            with anyio.CancelScope(deadline=until) as late:
+    async def keep(asked_at: float) -> None:
+        with renewals:
+            while not block.cancel_called:
+                await anyio.sleep_until(asked_at + duration_s / RENEWALS_PER_LEASE)
+                asked_at = anyio.current_time()
                 try:
-                    goes_on = await renew(lease)
-                    until = asked_at + duration_s
+                    if not await renew(lease):
+                        block.cancel()
+                        return
+                    block.deadline = asked_at + duration_s
                 except LaminarError as error:
                     _log.warning("a lease could not be renewed: %s", error)
-                    goes_on = anyio.current_time() < until
-                    continue
-            goes_on = goes_on and not late.cancelled_caught
-        block.cancel()
 
-    async def run() -> None:
-        with renewals:
-            await keep(since + duration_s)
-
-    tasks.start_soon(run)
+    tasks.start_soon(keep, since)
     try:
         with block:
             yield lease
@@ -68,5 +79,5 @@ async def holding(
             await end(lease)
     if block.cancelled_caught:
         raise LeaseLostError(
-            f"a lease has ended: the metadata store has not heard of this node for {duration_s:g} s"
+            f"a lease has ended: it was revoked, or could not be renewed within {duration_s:g} s"
         )

@@ -75,6 +75,11 @@ class MetadataServer:
         self.state.load(state)
         self._reader.changed()
 
+    async def wait_applied(self, revision: int) -> None:
+        """Wait until the local state has reached ``revision``."""
+        while self.state.revision < revision:
+            await self._reader.answer(Follow("", self.state.revision))
+
     # -- answering --------------------------------------------------------------------------------
 
     async def run(self, log: ReplicatedLog, bus: Bus) -> None:
@@ -132,6 +137,8 @@ class MetadataServer:
     def _renew(self, lease: int) -> Answer:
         if self._clock is None:
             return NotLeading(None)
+        if self._clock.has_expired(lease):
+            return Refused("lease")
         self._clock.renewed(lease)
         return Done() if lease in self.state.leases else Refused("lease")
 

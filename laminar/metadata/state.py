@@ -13,7 +13,10 @@ from typing import Final
 
 import msgspec
 
+from laminar.consensus.entries import Saved
+from laminar.consensus.record_format import RecordFormat
 from laminar.metadata.commands import (
+    COMMAND_FORMAT,
     Begin,
     Conflict,
     Done,
@@ -24,6 +27,8 @@ from laminar.metadata.commands import (
     decode_command,
 )
 from laminar.metadata.store import ABSENT, KEYS_MAX, Item, Update
+
+SNAPSHOT_FORMAT: Final = RecordFormat("metadata snapshot", 1)
 
 SESSIONS_MAX: Final = 16_384
 """Whoever has not written for longest has to begin a new one."""
@@ -98,6 +103,16 @@ class MetadataState:
             size = sum(_size(key, item.value if item else b"") for key, item in changed.items())
             self._remember(Update(self.revision, changed), size)
 
+    def restart_at(self, revision: int) -> None:
+        """Continue at ``revision`` after a recovery that may have lost transactions.
+
+        Clients may still hold ids from the lost history, so new ids skip ahead as well. Sessions
+        end because their results are incomplete. Leases stay, and expire unless they are renewed.
+        """
+        self.revision = self._forgotten = revision
+        self._last_id = max(self._last_id, revision)
+        self._sessions.clear()
+
     def _next_id(self) -> int:
         self._last_id += 1
         return self._last_id
@@ -131,7 +146,7 @@ class MetadataState:
     def save(self) -> bytes:
         """See :class:`~laminar.consensus.state_machine.StateMachine`."""
         items = [self._items[key] for key in self._keys]
-        return msgspec.msgpack.encode(
+        return SNAPSHOT_FORMAT.encode(
             _Saved(
                 self._keys,
                 [item.value for item in items],
@@ -146,6 +161,7 @@ class MetadataState:
 
     def load(self, state: bytes) -> None:
         """See :class:`~laminar.consensus.state_machine.StateMachine`."""
+        SNAPSHOT_FORMAT.check(state, "the metadata store")
         self._restore(msgspec.msgpack.decode(state, type=_Saved))
 
     # -- reading ----------------------------------------------------------------------------------
@@ -253,6 +269,15 @@ class MetadataState:
             forgotten, size = self._history.popleft()
             self._history_bytes -= size
             self._forgotten = forgotten.revision
+
+
+def check_formats(saved: Saved, where: object) -> None:
+    """Raise :class:`~laminar.errors.NewerFormatError` unless this release can apply the log."""
+    if saved.snapshot.state:
+        SNAPSHOT_FORMAT.check(saved.snapshot.state, where)
+    for entry in saved.entries:
+        if entry.command:
+            COMMAND_FORMAT.check(entry.command, where)
 
 
 def _size(key: str, value: bytes) -> int:

@@ -14,9 +14,10 @@ from laminar.consensus.replicated_log import ReplicatedLog
 from laminar.consensus.statistics import ConsensusStatistics
 from laminar.errors import Backpressure, ConfigError, LaminarError, PeerUnreachableError
 from laminar.metadata.client import MetadataClient
-from laminar.metadata.election import lead
+from laminar.metadata.election import VoterElection, lead
 from laminar.metadata.leader_calls import LeaderCalls
 from laminar.metadata.server import MetadataServer
+from laminar.metadata.state import check_formats
 from laminar.metadata.store import MetadataStore
 from laminar.metadata.voters import Voters
 from laminar.model import NodeId, node_id
@@ -24,6 +25,9 @@ from laminar.net.tasks import leave
 from laminar.node.config import NodeConfig
 
 REPLICA_TOPIC: Final = "consensus"
+
+_LEASE_ELECTIONS: Final = 3
+"""A leader lease lasts this many election timeouts, so that it survives one Raft election."""
 
 
 class ControlPlane:
@@ -62,13 +66,14 @@ class ControlPlane:
 
     async def _open(self) -> None:
         config, enter = self._config, self._stack.enter_async_context
+        server = None
         if config.replica_folder is not None:
-            await self._open_replica(config.replica_folder)
+            server = await self._open_replica(config.replica_folder)
         if config.voters:
             nearest = sorted(map(node_id, config.voters), key=lambda voter: voter != self._node)
             leader = LeaderCalls(self._bus, nearest, self._rng)
             self._metadata = await enter(MetadataClient(leader, config.metadata))
-            self._voters = Voters(leader, config.metadata.request_timeout_s)
+            self._voters = Voters(leader, config.metadata.request_timeout_s, server)
         elif config.etcd is not None:
             from laminar.metadata.etcd_store import EtcdMetadata  # an extra
 
@@ -79,18 +84,26 @@ class ControlPlane:
             kubernetes = KubernetesCalls(config.kubernetes, config.metadata, self._rng)
             self._metadata = await enter(MetadataClient(kubernetes, config.metadata))
 
-    async def _open_replica(self, folder: str) -> None:
+    async def _open_replica(self, folder: str) -> MetadataServer:
         config = self._config
         server = MetadataServer(config.metadata)
         voters = map(node_id, config.voters)
         self._log = await self._stack.enter_async_context(
             ReplicatedLog(
-                self._node, folder, voters, server, self._tell, self._fail, config.consensus
+                self._node,
+                folder,
+                voters,
+                server,
+                self._tell,
+                self._fail,
+                config.consensus,
+                check_formats,
             )
         )
         self._tasks = await self._stack.enter_async_context(anyio.create_task_group())
         self._tasks.start_soon(self._listen, self._log)
         self._tasks.start_soon(server.run, self._log, self._bus)
+        return server
 
     # -- what users want --------------------------------------------------------------------------
 
@@ -108,19 +121,26 @@ class ControlPlane:
     def voters(self) -> Voters:
         """See :attr:`laminar.Node.voters`."""
         if self._voters is None:
-            raise ConfigError(f"{self._node} has no `voters` that it could ask")
+            raise ConfigError(
+                f"{self._node} has no `voters`; a metadata store in etcd or Kubernetes is managed "
+                "and backed up with etcdctl or kubectl"
+            )
         return self._voters
 
     def lead(self, name: str) -> AbstractAsyncContextManager[int]:
         """See :meth:`laminar.Node.lead`."""
-        if self._log is not None:
-            return self._log.lead(name)
-        if self._metadata is None or self._config.voters:
+        if self._metadata is None:
             raise ConfigError(
-                f"{self._node} elects nobody: give `voters` and a `replica_folder` (of shards, "
-                "only the first has it), `etcd` or `kubernetes`"
+                f"{self._node} has no metadata store for leader election: configure `voters` "
+                "(each with a `replica_folder`), `etcd` or `kubernetes`"
             )
-        return lead(self._metadata, name, self._node, self._config.metadata.leader_lease_s)
+        lease_s = self._config.metadata.leader_lease_s
+        if self._voters is None:
+            return lead(self._metadata, name, self._node, lease_s)
+        lease_s = max(1, min(lease_s, _LEASE_ELECTIONS * self._config.consensus.election_timeout_s))
+        return VoterElection(self._node, self._metadata, self._voters, self._log).lead(
+            name, lease_s
+        )
 
     def statistics(self) -> ConsensusStatistics | None:
         """Of the replica, if the node has one."""

@@ -8,8 +8,8 @@ from laminar.config import ConsensusConfig
 from laminar.consensus.entries import Saved, Snapshot
 from laminar.consensus.lifecycle import Lifecycle
 from laminar.consensus.membership import Membership
-from laminar.consensus.messages import AppendRequest, Envelope, encode
-from laminar.errors import ProtocolError
+from laminar.consensus.messages import AppendRequest, Envelope, JoinRequest, VoteRequest, encode
+from laminar.errors import ConfigError, ProtocolError
 
 
 def lifecycle(replica, voters="abc"):
@@ -39,7 +39,7 @@ def test_a_cluster_is_founded_when_all_are_there():
     exchange(a, b)
     assert (a.invitation, b.invitation) == (None, None)
     exchange(a, b, c, now=2.0)
-    assert a.invitation.membership == Membership(("a@1", "b@1", "c@1"))
+    assert a.invitation.membership == Membership(("a@1", "b@1", "c@1"), version=2)
     join(a)
     exchange(a, b, c, now=4.0)
     assert b.invitation == c.invitation
@@ -89,3 +89,24 @@ def test_what_makes_no_sense_is_an_error_and_no_more():
     ):
         with pytest.raises(ProtocolError):
             life.receive("b", data, 0.0)
+
+
+def test_a_cluster_founded_with_an_old_voter_has_version_1():
+    a = lifecycle("a@1", "ab")
+    a.receive("b", encode(Envelope("", "b@1", None, JoinRequest())), 0.0)
+    assert a.invitation.membership.version == 1
+
+
+def test_an_old_replica_is_neither_elected_nor_promoted_after_the_upgrade():
+    life = lifecycle("a@1")
+    replica = life.start("mine", Saved(Snapshot(0, 0, Membership(("a@1", "b@1"), version=2))), 0.0)
+    for envelope in (
+        Envelope("mine", "b@1", "a@1", VoteRequest(9, 9, 9)),
+        Envelope("", "b@2", None, JoinRequest()),
+    ):
+        with pytest.raises(ProtocolError, match="b runs a release that does not support"):
+            life.receive("b", encode(envelope), 5.0)
+    assert replica.term == 0
+    life.receive("d", encode(Envelope("", "d@1", None, JoinRequest())), 5.0)
+    with pytest.raises(ConfigError, match="upgrade it"):
+        life.set_voter(replica, "d", votes=True)

@@ -246,5 +246,5 @@ async def test_damage_is_refused_with_what_to_do(tmp_path):
     content = bytearray((tmp_path / "a/log").read_bytes())
     content[-3] ^= 1
     (tmp_path / "a/log").write_bytes(content)
-    with pytest.raises(CorruptObjectError, match=r"a/log is damaged at byte .* Delete .*/a and"):
+    with pytest.raises(CorruptObjectError, match=r"a/log is damaged at byte .* keep the folder"):
         await trio.running("a", "a").__aenter__()

@@ -25,3 +25,12 @@ def test_time_in_which_the_leader_stood_still_does_not_count():
     assert clock.tick(leases, 0.25) == ()
     assert clock.tick(leases, 100.0) == ()
     assert ticks(clock, leases, 100.0, 110) == {1: 101.5}
+
+
+def test_a_late_tick_does_not_shorten_a_renewed_lease():
+    clock, leases = LeaseClock(0.0), {1: 2.0}
+    clock.renewed(1)  # at 0.5, just before the tick
+    assert clock.tick(leases, 0.5) == ()
+    assert not clock.has_expired(1)
+    assert ticks(clock, leases, 0.5, 10) == {1: 2.5}
+    assert clock.has_expired(1)

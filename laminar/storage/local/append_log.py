@@ -16,14 +16,16 @@ its writing was not finished.
 
 from __future__ import annotations
 
+import re
 import secrets
 import struct
 import zlib
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from hashlib import blake2b
 from typing import Final
 
 from laminar.errors import CorruptObjectError
+from laminar.formats import check_version
 from laminar.storage.local.disk import Disk
 
 PAGE: Final = 4096
@@ -49,14 +51,34 @@ class AppendLog:
         self._slot = 1
         """Of the newest mark."""
 
-    def open(self) -> list[bytes]:
-        """Read all records, and cut off an unfinished end.
+    def read(self) -> list[bytes]:
+        """Return all complete records without modifying the file; raises as :meth:`open` does."""
+        return self._scan()[0]
 
-        Raises :class:`~laminar.errors.CorruptObjectError` when something else is wrong.
+    def open(self, check: Callable[[list[bytes]], None] | None = None) -> list[bytes]:
+        """Read all records and truncate a torn tail; ``check`` can reject the records first.
+
+        Raises :class:`~laminar.errors.CorruptObjectError` for any other damage, and
+        :class:`~laminar.errors.NewerFormatError`.
         """
+        records, data, end = self._scan()
+        if check is not None:
+            check(records)
+        if end < len(data):
+            self._disk.replace(self._name, data[:end])
+        else:
+            self._disk.sync(self._name)  # a killed process may not have synced its last write
+        self.bytes = end
+        self._mark()
+        return records
+
+    def _scan(self) -> tuple[list[bytes], bytes, int]:
+        """The complete records, the file's content, and the offset at which the records end."""
         data = self._disk.read(self._name)
         if data is None:
             raise CorruptObjectError(f"{self._where} is missing")
+        if header := re.match(rb"laminar append log (\d{1,9})\n", data):
+            check_version("append log", self._where, int(header[1]), 1)
         if len(data) < START or not data.startswith(_MAGIC):
             raise CorruptObjectError(f"{self._where} has no proper header")
         synced, self._slot = max((_decode_mark(data, slot), slot) for slot in (1, 2))
@@ -68,13 +90,7 @@ class AppendLog:
                 f"{self._where} is damaged at byte {end:,}, behind {len(records)} records: "
                 f"{synced - end:,} bytes from there on were complete"
             )
-        if end < len(data):
-            self._disk.replace(self._name, data[:end])
-        else:
-            self._disk.sync(self._name)  # a process that was killed may not have come to it
-        self.bytes = end
-        self._mark()
-        return records
+        return records, data, end
 
     def create(self, records: Iterable[bytes]) -> None:
         """Begin anew with ``records``, in place of all that is there; durable on return."""

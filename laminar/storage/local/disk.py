@@ -64,7 +64,7 @@ class FolderDisk:
         except OSError as error:
             os.close(self._lock)
             raise ConfigError(
-                f"another process uses {self._path}: give each node a folder of its own"
+                f"another process uses {self._path}: stop it, or give each node a folder of its own"
             ) from error
 
     def __str__(self) -> str:

@@ -10,12 +10,15 @@ promise something else.
 
 from __future__ import annotations
 
+import re
+from collections.abc import Callable
 from hashlib import blake2b
 from typing import Final
 
 import msgspec
 
 from laminar.errors import ConfigError, CorruptObjectError
+from laminar.formats import check_version
 from laminar.storage.local.disk import Disk
 
 _SIZE: Final = 4096
@@ -39,30 +42,47 @@ class Superblock:
         self._versions = {f"{name}-0": 0, f"{name}-1": 0}
         """That of each copy; 0 for one that cannot be relied on."""
 
-    def open(self) -> bytes | None:
-        """What was written last; ``None`` when nothing ever was.
+    def read(self) -> bytes | None:
+        """Return the last content without repairing anything, even if the files were copied."""
+        copies = self._copies()
+        return copies[-1].content if copies else None
 
-        Raises :class:`~laminar.errors.CorruptObjectError` when neither copy can be read, or one is
-        not where it was written.
+    def open(self, check: Callable[[bytes], None] | None = None) -> bytes | None:
+        """Return the last content, if any, and repair a stale copy; ``check`` can reject it first.
+
+        Raises :class:`~laminar.errors.CorruptObjectError` when neither copy is readable or the
+        files were copied, and :class:`~laminar.errors.NewerFormatError`.
         """
-        copies, blank = [], False
-        for name in self._versions:
-            data = self._disk.read(name) or b""
-            copy = _decode(data)
-            if not data.strip(b"\0"):
-                blank = True
-            elif copy is not None and copy.name == name:
-                self._check_place(copy)
-                self._versions[name] = copy.version
-                copies.append(copy)
-        if not copies and not blank:
-            raise CorruptObjectError(f"neither copy of the superblock in {self._disk} can be read")
+        copies = self._copies()
         if not copies:
             return None
-        newest = max(copies, key=lambda copy: copy.version)
+        content = copies[-1].content
+        if check is not None:
+            check(content)
+        for copy in copies:
+            self._check_place(copy)
         if len({*self._versions.values()}) > 1:
-            self.write(newest.content)
-        return newest.content
+            self.write(content)
+        return content
+
+    def _copies(self) -> list[_Copy]:
+        """The intact copies, oldest first."""
+        files = {name: self._disk.read(name) or b"" for name in self._versions}
+        copies = []
+        for name, data in files.items():
+            copy = _decode(data)
+            if copy is not None and copy.name == name:
+                self._versions[name] = copy.version
+                copies.append(copy)
+        if not copies:
+            for data in files.values():
+                if header := re.match(rb"laminar superblock (\d{1,9})\n", data):
+                    check_version("superblock", self._disk, int(header[1]), 1)
+            if all(data.strip(b"\0") for data in files.values()):
+                raise CorruptObjectError(
+                    f"neither copy of the superblock in {self._disk} can be read"
+                )
+        return sorted(copies, key=lambda copy: copy.version)
 
     def write(self, content: bytes) -> None:
         """Replace what is there, durable on return."""
