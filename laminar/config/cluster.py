@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 
 from laminar.config.checks import MIB, check_order, check_positive
 from laminar.errors import ConfigError
@@ -69,6 +69,23 @@ class EtcdConfig:
     response_bytes_max: int = 32 * MIB
     """Largest answer, or message of a watch, that is read."""
 
+    ca: str | None = None
+    """PEM file of the CAs that sign etcd's certificates; by default the system's CAs."""
+
+    certificate: str | None = None
+    """PEM file of the client certificate."""
+
+    key: str | None = None
+    """PEM file of its unencrypted private key, unless ``certificate`` contains it."""
+
+    username: str | None = None
+    """The etcd user; requires ``password`` or ``password_file``."""
+
+    password: str | None = field(default=None, repr=False)
+
+    password_file: str | None = None
+    """A file with the password, read at each authentication."""
+
     def __post_init__(self) -> None:
         endpoints: object = self.endpoints
         if not isinstance(endpoints, tuple) or not endpoints:
@@ -82,6 +99,12 @@ class EtcdConfig:
             )
         check_positive(self)
         check_order(self, "backoff_initial_s", "backoff_max_s")
+        if self.key and not self.certificate:
+            raise ConfigError("etcd.key requires etcd.certificate")
+        if (self.ca or self.certificate) and any(url.startswith("http:") for url in self.endpoints):
+            raise ConfigError("etcd.ca and etcd.certificate require https:// endpoints")
+        if bool(self.password) + bool(self.password_file) != bool(self.username):
+            raise ConfigError("set etcd.username with either etcd.password or etcd.password_file")
 
 
 @dataclass(frozen=True, slots=True)

@@ -76,7 +76,8 @@ class MetadataConfig:
     """Longest time for one call, all attempts and the election of a leader counted."""
 
     leader_lease_s: float = 5.0
-    """With etcd or Kubernetes, another node leads so long after the leader was last heard of."""
+    """Duration of the lease behind ``Node.lead``. With voters it is capped at three times
+    ``consensus.election_timeout_s``."""
 
     def __post_init__(self) -> None:
         check_positive(self)

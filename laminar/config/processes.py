@@ -27,6 +27,10 @@ class AdminConfig:
     watch_heartbeat_s: float = 15.0
     """How often a watcher to whom there is nothing to tell gets an empty line."""
 
+    token_file: str | None = None
+    """A file with the bearer token that every write request must present. It is read for each
+    write, so it can be rotated. Without it, any local user can write."""
+
     def __post_init__(self) -> None:
         check_positive(self)
 

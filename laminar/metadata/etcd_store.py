@@ -25,6 +25,7 @@ from laminar.cluster.etcd.messages import (
     text,
 )
 from laminar.cluster.etcd.statistics import EtcdCounters
+from laminar.cluster.etcd.version import check_layout
 from laminar.config import EtcdConfig, MetadataConfig
 from laminar.errors import (
     ConflictError,
@@ -41,7 +42,7 @@ from laminar.metadata.etcd_requests import (
     transaction,
     updates,
 )
-from laminar.metadata.lease_holder import holding
+from laminar.metadata.lease_holder import acquire, holding
 from laminar.metadata.store import (
     NO_CONDITION,
     NO_LEASE,
@@ -79,6 +80,7 @@ class EtcdMetadata:
         self._etcd, self._config = etcd, config
         self._layout = MetadataLayout(etcd.prefix)
         self._client = EtcdClient(etcd, None, rng, EtcdCounters())
+        self._layout_checked = False
         self._markers: list[_Marker] = []
         """Those that nobody uses."""
         self._marker_lease, self._marker_lease_until = 0, -math.inf
@@ -88,6 +90,7 @@ class EtcdMetadata:
     async def __aenter__(self) -> Self:
         await self._stack.enter_async_context(self._client)
         self._tasks = await self._stack.enter_async_context(anyio.create_task_group())
+        self._tasks.start_soon(self._client.monitor)
         return self
 
     async def __aexit__(self, _: object, exc: BaseException | None, __: object) -> None:
@@ -95,12 +98,18 @@ class EtcdMetadata:
         self._tasks.cancel_scope.cancel()
         await leave(self._stack, exc)
 
+    async def _call(self, method: str, request: Json) -> Json:
+        if not self._layout_checked:  # on first use, because opening the store needs no etcd
+            await check_layout(self._client, self._etcd.prefix)
+            self._layout_checked = True
+        return await self._client.call(method, request)
+
     # -- reading ----------------------------------------------------------------------------------
 
     async def get(self, key: str) -> Item | None:
         check_key(key, self._config)
         with _unavailable():
-            answer = await self._client.call("kv/range", {"key": text(self._layout.key(key))})
+            answer = await self._call("kv/range", {"key": text(self._layout.key(key))})
         return items(self._layout, objects_of(answer, "kvs")).get(key)
 
     async def scan(self, prefix: str = "") -> dict[str, Item]:
@@ -122,7 +131,7 @@ class EtcdMetadata:
         found: dict[str, Item] = {}
         position = 0, 0
         while True:
-            answer = await self._client.call("kv/range", request)
+            answer = await self._call("kv/range", request)
             entries = objects_of(answer, "kvs")
             found |= items(self._layout, entries)
             if "revision" not in request:
@@ -190,7 +199,7 @@ class EtcdMetadata:
                 ids = path, marker.revision, marker.lease
                 request = transaction(self._layout, *ids, changes, when, lease)
                 try:
-                    answer = await self._client.call("kv/txn", request)
+                    answer = await self._call("kv/txn", request)
                 except KvRefusedError as error:
                     if error.code != LEASE_NOT_FOUND:
                         raise
@@ -227,28 +236,44 @@ class EtcdMetadata:
 
     async def _grant(self, duration_s: float) -> int:
         request = {"TTL": str(math.ceil(duration_s))}
-        return integer(await self._client.call("lease/grant", request), "ID")
+        return integer(await self._call("lease/grant", request), "ID")
 
     @asynccontextmanager
     async def lease(self, duration_s: float) -> AsyncIterator[LeaseId]:
         check_duration(duration_s)
-        since = anyio.current_time()
-        with _unavailable():
-            lease = LeaseId(await self._grant(duration_s))
-            sign = {"key": text(self._layout.lease(lease)), "lease": str(lease)}
-            await self._client.call("kv/put", sign)
+
+        async def grant() -> LeaseId:
+            with _unavailable():
+                lease = LeaseId(await self._grant(duration_s))
+                sign = {"key": text(self._layout.lease(lease)), "lease": str(lease)}
+                try:
+                    await self._call("kv/put", sign)
+                except KvRefusedError as error:
+                    if error.code != LEASE_NOT_FOUND:
+                        raise
+                    return await grant()  # it expired during a failover
+            return lease
+
+        timeout_s = max(self._config.request_timeout_s, 2 * self._etcd.request_timeout_s)
+        try:
+            with anyio.fail_after(timeout_s):
+                lease, since = await acquire(duration_s, grant, self._renew)
+        except TimeoutError as error:
+            raise MetadataUnavailableError(
+                f"etcd responds too slowly for a lease of {duration_s:g} s: use a longer lease"
+            ) from error
         async with holding(lease, duration_s, since, self._renew, self._end, self._tasks):
             yield lease
 
     async def _renew(self, lease: LeaseId) -> bool:
         with _unavailable():
-            answer = await self._client.call("lease/keepalive", {"ID": str(lease)})
+            answer = await self._call("lease/keepalive", {"ID": str(lease)})
         return integer(result(answer), "TTL") > 0
 
     async def _end(self, lease: LeaseId) -> None:
         with _unavailable():
             try:
-                await self._client.call("lease/revoke", {"ID": str(lease)})
+                await self._call("lease/revoke", {"ID": str(lease)})
             except KvRefusedError as error:
                 if error.code != LEASE_NOT_FOUND:  # it has ended by itself
                     raise

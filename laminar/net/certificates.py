@@ -30,17 +30,28 @@ class Certificates:
         return self._contexts.statistics()
 
 
-def trusting(authorities: str) -> ssl.SSLContext:
-    """For asking a server over HTTPS whose certificate is of one of the ``authorities``.
+def trusting(
+    authorities: str | None, certificate: str | None = None, key: str | None = None
+) -> ssl.SSLContext:
+    """An HTTPS client context with the given or the system's CAs, and an optional certificate.
 
-    Raises :class:`~laminar.errors.ConfigError` when that is no PEM file of certificates.
+    Raises :class:`~laminar.errors.ConfigError` when a PEM file cannot be used.
     """
     try:
-        return ssl.create_default_context(cafile=authorities)
+        context = ssl.create_default_context(cafile=authorities)
     except OSError as error:
         raise ConfigError(
             f"the authorities in {authorities} cannot be used ({reason_of(error)})"
         ) from error
+    if certificate:
+        try:
+            context.load_cert_chain(certificate, key, password="")  # never prompt
+        except OSError as error:
+            raise ConfigError(
+                f"cannot use the client certificate {certificate} with key {key or certificate} "
+                f"({reason_of(error)}): they must be matching, unencrypted PEM files"
+            ) from error
+    return context
 
 
 def _contexts(config: TlsConfig) -> tuple[ssl.SSLContext, ssl.SSLContext]:

@@ -1,30 +1,45 @@
-"""Calls to etcd over HTTP: attempts until one is answered, one member after another.
+"""An HTTP client for etcd, with authentication and failover between members.
 
-Only what may be asked twice goes through here: all that :class:`~laminar.cluster.etcd.EtcdKv`
-asks for is the same when it is done again.
+Requests are retried, so callers send only idempotent ones.
 """
 
 from __future__ import annotations
 
 import json
+import math
 import random
 from collections.abc import AsyncGenerator, AsyncIterator, Callable
-from contextlib import aclosing, asynccontextmanager
+from contextlib import aclosing, asynccontextmanager, suppress
 from itertools import count
 from types import TracebackType
-from typing import Self, TypeAlias
+from typing import Final, Self, TypeAlias
 
 import anyio
 import httpx2
 
 from laminar.backoff import backoff_s
-from laminar.cluster.etcd.messages import TRANSIENT, Json, parse
+from laminar.cluster.etcd.messages import TRANSIENT, Json, parse, text
 from laminar.cluster.etcd.statistics import EtcdCounters
 from laminar.config import EtcdConfig
-from laminar.errors import KvRefusedError, KvUnavailableError, ProtocolError
+from laminar.config.secret_file import read_secret
+from laminar.errors import (
+    ConfigError,
+    KvRefusedError,
+    KvUnavailableError,
+    LaminarError,
+    ProtocolError,
+)
+from laminar.net.certificates import trusting
 
 Transport: TypeAlias = Callable[[], httpx2.AsyncBaseTransport]
 """Makes what carries the requests of one event loop."""
+
+_ATTEMPTS_MAX: Final = 3
+"""A call divides its timeout among this many members: enough to skip two frozen ones of five."""
+
+_UNAUTHENTICATED: Final = 16
+_STALE_TOKEN: Final = ("invalid auth token", "revision of auth store is old", "user name is empty")
+"""Errors that a new token resolves. etcd gives two of them only a generic status code."""
 
 
 class EtcdClient:
@@ -42,17 +57,25 @@ class EtcdClient:
         self._counters = counters
         self._member = 0
         self._transport = transport
+        self._attempt_s = config.request_timeout_s / min(len(config.endpoints), _ATTEMPTS_MAX)
+        self._streams: set[anyio.CancelScope] = set()
+        self._token: str | None = None
+        """Empty when etcd has authentication disabled."""
 
     async def __aenter__(self) -> Self:
         """Open a pool of connections."""
+        config = self._config
+        custom = config.ca or config.certificate
         # Nothing ambient: no proxy, no credentials of the environment.
         self._http = httpx2.AsyncClient(
             # Reading the system's certificates takes longer than all the rest.
-            verify=any(url.startswith("https:") for url in self._config.endpoints),
+            verify=trusting(config.ca, config.certificate, config.key)
+            if custom
+            else any(url.startswith("https:") for url in self._config.endpoints),
             transport=self._transport() if self._transport else None,
             trust_env=False,
-            headers={"accept-encoding": "identity"},
-            timeout=self._config.request_timeout_s,
+            # A member without a leader then fails requests and watches instead of staying silent.
+            headers={"accept-encoding": "identity", "grpc-metadata-hasleader": "true"},
             limits=httpx2.Limits(max_connections=None, max_keepalive_connections=4),
         )
         await self._http.__aenter__()
@@ -72,6 +95,16 @@ class EtcdClient:
         config = self._config
         pause_s = backoff_s(attempt, config.backoff_initial_s, config.backoff_max_s, self._rng)
         await anyio.sleep(pause_s)
+
+    async def monitor(self) -> None:
+        """Probe the current member while streams are open: a frozen one looks like an idle one."""
+        request = {"key": text(f"{self._config.prefix}/".encode()), "serializable": True}
+        while len(self._config.endpoints) > 1:
+            await anyio.sleep(self._attempt_s)
+            if self._streams:
+                # A failed attempt ends the streams, and their owners report lasting errors.
+                with suppress(LaminarError):
+                    await self.call("kv/range", request)
 
     async def call(self, method: str, request: Json) -> Json:
         """Return what etcd answers to ``request``.
@@ -132,32 +165,81 @@ class EtcdClient:
     async def _attempt(
         self, method: str, request: Json, idle_s: float | None
     ) -> AsyncIterator[httpx2.Response]:
-        """One request to one member; the next attempt goes to another one if it fails."""
-        endpoint = self._config.endpoints[self._member % len(self._config.endpoints)]
-        timeout_s = self._config.request_timeout_s
-        timeout = httpx2.Timeout(timeout_s, read=timeout_s if idle_s is None else idle_s)
+        """One request to the current member. A failure makes the next member current."""
+        member = self._member
+        endpoint = self._config.endpoints[member % len(self._config.endpoints)]
+        scope = anyio.move_on_after(self._attempt_s)
+        if idle_s is not None:
+            self._streams.add(scope)
         try:
-            async with self._http.stream(
-                "POST",
-                f"{endpoint.rstrip('/')}/v3/{method}",
-                content=json.dumps(request).encode(),
-                timeout=timeout,
-            ) as response:
-                if response.status_code != 200:
-                    await self._refuse(response)
-                yield response
-        except httpx2.TransportError as error:
-            self._next_member()
+            with scope:
+                await self._authenticate(endpoint)
+                async with self._post(endpoint, method, request, idle_s) as response:
+                    if idle_s is not None:
+                        scope.deadline = math.inf
+                    yield response
+        except (httpx2.TransportError, OSError) as error:  # TLS alerts arrive as OSError
+            self._fail_over(member)
             what = ": ".join(filter(None, (type(error).__name__, _text(error))))
             raise KvUnavailableError(f"{endpoint}: {what}") from error
         except KvRefusedError as error:
-            if error.code not in TRANSIENT:
+            if error.code in TRANSIENT:
+                self._fail_over(member)
+            elif not any(reason in str(error) for reason in _STALE_TOKEN):
                 raise
-            self._next_member()
+            elif self._config.username:
+                self._token = None
+            else:
+                advice = "set etcd.username and etcd.password_file"
+                raise KvRefusedError(error.code, f"{error}; {advice}") from error
             raise KvUnavailableError(f"{endpoint}: {error}") from error
+        finally:
+            self._streams.discard(scope)
+        if scope.cancelled_caught:
+            self._fail_over(member)
+            raise KvUnavailableError(f"{endpoint} is unresponsive")
+
+    async def _authenticate(self, endpoint: str) -> None:
+        config = self._config
+        if not config.username or self._token is not None:
+            return
+        file = config.password_file
+        try:
+            password = read_secret(file, "etcd password") if file else config.password
+        except ConfigError as error:  # background tasks retry after a refusal
+            raise KvRefusedError(_UNAUTHENTICATED, str(error)) from error
+        request = {"name": config.username, "password": password}
+        try:
+            async with self._post(endpoint, "auth/authenticate", request, None) as response:
+                self._token = str(parse(await self._body(response)).get("token", ""))
+        except KvRefusedError as error:
+            if "authentication is not enabled" not in str(error):
+                raise
+            self._token = ""  # credentials are rolled out before authentication is enabled
+
+    @asynccontextmanager
+    async def _post(
+        self, endpoint: str, method: str, request: Json, idle_s: float | None
+    ) -> AsyncIterator[httpx2.Response]:
+        async with self._http.stream(
+            "POST",
+            f"{endpoint.rstrip('/')}/v3/{method}",
+            content=json.dumps(request).encode(),
+            headers={"authorization": self._token} if self._token else None,
+            timeout=httpx2.Timeout(None, read=idle_s),
+        ) as response:
+            if response.status_code != 200:
+                await self._refuse(response)
+            yield response
 
     async def _refuse(self, response: httpx2.Response) -> None:
         body = await self._body(response)
+        if response.status_code == 400 and b"CommonName" in body:
+            raise KvRefusedError(
+                _UNAUTHENTICATED,
+                "with authentication enabled, etcd's HTTP gateway rejects client certificates that "
+                "have a Common Name: use a certificate without one, and set etcd.username",
+            )
         try:
             parse(body)
         except ProtocolError:
@@ -182,9 +264,13 @@ class EtcdClient:
                 "raise response_bytes_max or lower page_keys_max",
             )
 
-    def _next_member(self) -> None:
-        self._member += 1
+    def _fail_over(self, member: int) -> None:
         self._counters.attempts_failed += 1
+        if member == self._member:  # concurrent failures must not rotate back to the same member
+            self._member += 1
+            if len(self._config.endpoints) > 1:
+                for stream in self._streams:
+                    stream.cancel()
 
 
 @asynccontextmanager

@@ -19,6 +19,7 @@ from laminar.cluster.etcd.lease import LeasedKeys
 from laminar.cluster.etcd.messages import Change, page, text
 from laminar.cluster.etcd.snapshot import read_all
 from laminar.cluster.etcd.statistics import EtcdCounters, EtcdStatistics
+from laminar.cluster.etcd.version import check_layout
 from laminar.cluster.etcd.watch import EtcdWatch
 from laminar.cluster.kv import VALUE_BYTES_MAX, KvEvent, check_key, check_value
 from laminar.cluster.kv_watcher import KvWatcher
@@ -106,9 +107,11 @@ class EtcdKv:
         self._entered = True
         async with AsyncExitStack() as stack:
             await stack.enter_async_context(self._client)
+            await check_layout(self._client, self._config.prefix)
             await self._slot.take_lease()
             self._tasks = await stack.enter_async_context(anyio.create_task_group())
             self._tasks.start_soon(self._slot.keep_lease)
+            self._tasks.start_soon(self._client.monitor)
             self._backup.start()
             self._tasks.start_soon(self._backup.beat)
             self._stack = stack.pop_all()

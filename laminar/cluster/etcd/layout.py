@@ -13,6 +13,9 @@ from laminar.cluster.kv import check_key
 from laminar.errors import ConfigError
 from laminar.model import NodeId, node_id
 
+VERSION: Final = 1
+"""Of this layout and of the metadata store's; stored in the key ``<prefix>.format``."""
+
 Cell: TypeAlias = tuple[NodeId, str]
 """A key of a node."""
 

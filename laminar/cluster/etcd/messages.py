@@ -87,7 +87,7 @@ def parse(data: bytes | bytearray) -> Json:
         raise _unexpected(f"no JSON but {bytes(data[:80])!r}") from error
     if not isinstance(message, dict):
         raise _unexpected(f"no JSON object but {bytes(data[:80])!r}")
-    if "error" in message:
+    if "error" in message or {"code", "message"} <= message.keys():  # etcd 3.6 omits "error"
         raise _refusal(message)
     return message
 
@@ -184,7 +184,7 @@ def _changes(
 
 def _refusal(message: Json) -> KvRefusedError:
     """What an error, as a call or as a stream tells it, says."""
-    inner = message["error"]
+    inner = message.get("error")
     told = inner if isinstance(inner, dict) else message
     code = told.get("grpc_code", told.get("code", 2))
     detail = told.get("message", inner)
