@@ -42,13 +42,14 @@ class AdminClient:
     :class:`~laminar.errors.ProtocolError` when what answers is no Laminar node.
     """
 
-    def __init__(self, addr: str) -> None:
-        """``addr`` is ``host:port``.
+    def __init__(self, addr: str, *, token: str | None = None) -> None:
+        """``addr`` is ``host:port``; ``token`` authorizes writes.
 
         Raises :class:`~laminar.errors.ConfigError` when it is not of that form.
         """
         parse_addr(addr)
         self._addr = addr
+        self._headers = {} if token is None else {"Authorization": f"Bearer {token}"}
         self._session: aiohttp.ClientSession | None = None
 
     async def __aenter__(self) -> Self:
@@ -61,7 +62,7 @@ class AdminClient:
             f"http://{self._addr}",
             timeout=timeout,
             auto_decompress=False,
-            headers={"Accept-Encoding": "identity"},
+            headers={"Accept-Encoding": "identity", **self._headers},
         )
         return self
 
@@ -73,6 +74,11 @@ class AdminClient:
         """What the node answers to a GET of ``path``, from JSON."""
         async with self._asking(path, parameters) as response:
             return _decode(await self._body(response))
+
+    async def download(self, path: str, **parameters: str) -> bytes:
+        """Return the raw body of a GET of ``path``."""
+        async with self._asking(path, parameters) as response:
+            return await self._body(response)
 
     async def change(self, method: str, path: str, body: bytes = b"", **parameters: str) -> Any:
         """What the node answers when asked to ``PUT`` or ``DELETE`` something."""

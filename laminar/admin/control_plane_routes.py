@@ -26,6 +26,7 @@ class ControlPlaneRoutes:
             web.get("/metadata/{key:.+}", self.get, allow_head=False),
             web.put("/metadata/{key:.+}", self.change),
             web.delete("/metadata/{key:.+}", self.change),
+            web.get("/backup", self.backup, allow_head=False),
             web.get("/voters", self.voters, allow_head=False),
             web.put("/voters/{node}", self.add_voter),
             web.delete("/voters/{node}", self.remove_voter),
@@ -57,6 +58,10 @@ class ControlPlaneRoutes:
         except ConflictError as error:
             return error_response(409, str(error))
         return json_response({"revision": revision})
+
+    async def backup(self, request: web.Request) -> web.Response:
+        local = flag(parameters_of(request, "local"), "local")
+        return web.Response(body=await self._node.voters.backup(local=local))
 
     async def voters(self, request: web.Request) -> web.Response:
         parameters_of(request)

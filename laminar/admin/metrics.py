@@ -216,6 +216,11 @@ METRICS: Final[tuple[Metric, ...]] = (
         (),
         _one(lambda node: node.consensus),
         ("laminar_consensus_term", "term", "The newest term that this voter knows."),
+        (
+            "laminar_consensus_has_quorum",
+            "has_quorum",
+            "1 while this voter is in contact with a leader, 0 without a quorum.",
+        ),
         ("laminar_consensus_leads", "leads", "1 while this node leads the voters."),
         (
             "laminar_consensus_committed_entries_total",

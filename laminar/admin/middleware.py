@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import hmac
 import ipaddress
 from collections.abc import Awaitable, Callable, Mapping
 from typing import Final, TypeAlias
@@ -10,6 +11,7 @@ import msgspec
 from aiohttp import web
 from aiohttp.typedefs import Middleware
 
+from laminar.config.secret_file import read_secret
 from laminar.errors import ConfigError, LaminarError
 
 Handler: TypeAlias = Callable[[web.Request], Awaitable[web.StreamResponse]]
@@ -37,14 +39,12 @@ _FORWARDED: Final = {"forwarded", "via", "x-forwarded-for"}
 """Headers of a request that comes from elsewhere, whatever its connection says."""
 
 
-def guard(*, local: bool) -> Middleware:
-    """Keeps out whom the server is not for, and makes answers of errors.
+def guard(*, local: bool, token_file: str | None = None) -> Middleware:
+    """Authorize each request, and turn errors into JSON responses.
 
-    ``local``: whether only this machine can connect. Then a page in an operator's browser can
-    still have a name of its own resolve to 127.0.0.1, and read what is served there (DNS
-    rebinding); but it cannot pretend that it asked for another name.
-
-    Changes are only ever made from this machine.
+    ``local`` means that the server listens on loopback only. A web page can still reach it by DNS
+    rebinding, but cannot forge the ``Host`` and ``Origin`` headers. Writes must come from this
+    machine, with the token in ``token_file`` if there is one.
     """
 
     @web.middleware
@@ -57,13 +57,17 @@ def guard(*, local: bool) -> Middleware:
             if (local or changes) and not is_loopback_host(request.headers.get("Host", "")):
                 reason = "the Host header must be localhost or a loopback address"
                 raise web.HTTPForbidden(reason=reason)
+            _check_origin(request)
+            if changes and token_file is not None:
+                _check_token(request, token_file)
             return await handler(request)
         except web.HTTPNotFound:
             return error_response(404, f"there is nothing at {request.path}; see /")
         except web.HTTPException as error:
             response = error_response(error.status, error.reason)
-            if "Allow" in error.headers:
-                response.headers["Allow"] = error.headers["Allow"]
+            for name in ("Allow", "WWW-Authenticate"):
+                if name in error.headers:
+                    response.headers[name] = error.headers[name]
             return response
         except ConfigError as error:
             return error_response(400, str(error))
@@ -71,6 +75,24 @@ def guard(*, local: bool) -> Middleware:
             return error_response(503, str(error))
 
     return around
+
+
+def _check_origin(request: web.Request) -> None:
+    origin, host = request.headers.get("Origin"), request.headers.get("Host", "").lower()
+    if origin is not None and origin.lower() not in (f"http://{host}", f"https://{host}"):
+        raise web.HTTPForbidden(reason="cross-origin request refused: Origin must match Host")
+
+
+def _check_token(request: web.Request, token_file: str) -> None:
+    scheme, _, token = request.headers.get("Authorization", "").partition(" ")
+    expected = read_secret(token_file, "admin token").encode()
+    given = token.strip().encode(errors="surrogateescape")
+    if scheme.lower() != "bearer" or not hmac.compare_digest(given, expected):
+        raise web.HTTPUnauthorized(
+            reason="the admin token is missing or wrong: pass --token-file FILE, or send the "
+            "header `Authorization: Bearer TOKEN`",
+            headers={"WWW-Authenticate": "Bearer"},
+        )
 
 
 def is_loopback_host(host: str) -> bool:

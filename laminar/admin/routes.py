@@ -16,6 +16,7 @@ from laminar.admin.parameters import flag, number, parameters_of
 from laminar.admin.watch_stream import Watchers
 from laminar.cluster.gossip.member import MemberState
 from laminar.cluster.kv import SHUFFLE_ADDR_KEY
+from laminar.consensus.statistics import NO_QUORUM_ADVICE
 from laminar.errors import NAMED_MAX
 from laminar.model import NodeId, node_id
 
@@ -33,6 +34,7 @@ GET /kv?prefix=P             what the nodes tell of themselves; ?watch follows i
 GET /kv/NODE/KEY             one value
 GET /metadata?prefix=P       what the cluster agrees on; ?watch follows it
 GET /metadata/KEY            one value; PUT sets it, DELETE deletes it, ?revision=N if it has that
+GET /backup                  a backup of the metadata store; ?local works without a quorum
 GET /voters                  what their leader knows; PUT and DELETE /voters/NODE change them
 """
 
@@ -78,7 +80,13 @@ class Routes:
         parameters_of(request)
         if self._node.error is not None:
             return error_response(503, str(self._node.error))
-        return json_response({"node": self._node.id, "addr": self._node.local_addr})
+        health: dict[str, object] = {"node": self._node.id, "addr": self._node.local_addr}
+        consensus = self._node.statistics().consensus
+        if consensus is not None and consensus.has_quorum is not None:
+            health |= {"quorum": consensus.has_quorum, "leader": consensus.leader}
+            if not consensus.has_quorum:  # still 200: restarting the survivors would not help
+                health["warning"] = f"no quorum: {NO_QUORUM_ADVICE}"
+        return json_response(health)
 
     async def readyz(self, request: web.Request) -> web.Response:
         wanted = number(parameters_of(request, "min_members"), "min_members", "1")

@@ -16,6 +16,7 @@ from laminar.admin.node_interface import ServedNode
 from laminar.admin.routes import Routes
 from laminar.admin.watch_stream import Watchers
 from laminar.config import ADMIN_ADDR, AdminConfig
+from laminar.config.secret_file import read_secret
 from laminar.errors import ClosedError, ConfigError
 from laminar.net.address import format_addr, parse_addr, reaches_beyond_loopback
 from laminar.net.tcp import listening_socket
@@ -58,6 +59,8 @@ class HttpServer:
         Raises :class:`~laminar.errors.ConfigError` when that is no address.
         """
         parse_addr(listen)
+        if config.token_file is not None:
+            read_secret(config.token_file, "admin token")  # fail now, not at the first write
         self._listen = listen
         self._table = table
         self._shown = shown
@@ -113,7 +116,7 @@ class HttpServer:
         return self._local_addr
 
     def _make_runner(self, local: bool) -> web.AppRunner:
-        app = web.Application(middlewares=[guard(local=local)])
+        app = web.Application(middlewares=[guard(local=local, token_file=self._config.token_file)])
         app.add_routes(self._table(self._watchers))
         return web.AppRunner(
             app,

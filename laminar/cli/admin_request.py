@@ -13,20 +13,24 @@ from laminar.admin.client import AdminClient
 from laminar.cli.signals import EXIT_SIGNAL, until_signal
 from laminar.cli.streams import complain, give_up
 from laminar.cli.text import one_line
+from laminar.config.secret_file import read_secret
 from laminar.errors import ConfigError, LaminarError
 
 EXIT_OK: Final = 0
 EXIT_FAILURE: Final = 1
 
 
-def ask(addr: str, question: Callable[[AdminClient], Awaitable[None]]) -> int:
+def ask(
+    addr: str, question: Callable[[AdminClient], Awaitable[None]], token_file: str | None = None
+) -> int:
     """Put ``question`` to the node whose admin server is at ``addr``; returns the exit code.
 
     Raises :class:`~laminar.errors.ConfigError` when that is no address.
     """
+    token = None if token_file is None else read_secret(token_file, "admin token")
 
     async def work() -> None:
-        async with AdminClient(addr) as client:
+        async with AdminClient(addr, token=token) as client:
             await question(client)
 
     return anyio.run(partial(exit_code, work), backend="asyncio")

@@ -1,7 +1,7 @@
 """Diagnosis of a cluster from the answers to health probes: what is wrong, and what to do. Pure.
 
 All is well only if every node that is expected, named or known to another one answers, and all of
-them see the same nodes alive.
+them see the same nodes alive, and the voters have a quorum.
 """
 
 from __future__ import annotations
@@ -14,6 +14,8 @@ from itertools import chain
 from typing import Final
 
 from laminar.cluster.gossip.member import Member, MemberState
+from laminar.consensus.membership import CLUSTER_VERSION
+from laminar.consensus.statistics import NO_QUORUM_ADVICE, UPGRADE_ADVICE, ConsensusStatistics
 from laminar.errors import NAMED_MAX
 from laminar.model import NodeId
 from laminar.node.status import Status
@@ -53,6 +55,8 @@ class Findings:
     """Addresses that were too many."""
     trouble: str = ""
     """Why etcd did not tell who is there."""
+    voters: tuple[str, ...] = ()
+    """The voters in the doctor's own configuration."""
 
     @property
     def nodes(self) -> set[NodeId]:
@@ -129,6 +133,7 @@ def diagnose(findings: Findings, expected: int | Collection[str] | None) -> list
     }
     verdicts += sorted(found, key=lambda verdict: (verdict.about, verdict.text))
     verdicts += _views(findings.statuses)
+    verdicts += _quorum(findings)
     for node, status in findings.statuses.items():
         verdicts += [Verdict(Level.NOTE, f"node {node}", text) for text in status.refused]
     verdicts.append(_presence(findings, expected))
@@ -194,6 +199,56 @@ def _views(statuses: Mapping[NodeId, Status]) -> Iterator[Verdict]:
         if len(viewers) > 1:
             advice = "see what lies between them, and give each node seeds on both sides"
         yield Verdict(Level.WRONG, "views", text, advice)
+
+
+def _quorum(findings: Findings) -> Iterator[Verdict]:
+    """Whether the voters form one cluster that has a leader."""
+    statuses = findings.statuses
+    replicas = {node: each.consensus for node, each in sorted(statuses.items()) if each.consensus}
+    voters = set(findings.voters).union(*(each.voters for each in statuses.values()))
+    if not replicas:
+        if voters & findings.nodes:
+            text = "unknown, because the voters do not report it"
+            yield Verdict(Level.NOTE, "quorum", text, "run `laminar status`, or upgrade them")
+        elif voters:
+            text = f"no quorum: none of the voters {names(voters)} responds"
+            yield Verdict(Level.WRONG, "quorum", text, NO_QUORUM_ADVICE)
+        return
+    clusters: dict[str, list[NodeId]] = {}
+    for node, replica in replicas.items():
+        if replica.cluster:
+            clusters.setdefault(replica.cluster, []).append(node)
+    if len(clusters) > 1:
+        text = "; ".join(f"{names(nodes)} in {cluster}" for cluster, nodes in clusters.items())
+        advice = (
+            "keep the cluster that the last recovery created: stop the other nodes, move their "
+            "replica folders aside, and start them again"
+        )
+        yield Verdict(Level.WRONG, "quorum", f"replicas of different clusters: {text}", advice)
+    else:
+        yield from _leadership(replicas, findings.nodes)
+
+
+def _leadership(
+    replicas: Mapping[NodeId, ConsensusStatistics], present: set[NodeId]
+) -> Iterator[Verdict]:
+    best = max(replicas.values(), key=lambda each: (bool(each.leader), each.term, each.leads))
+    if best.leader is None:
+        views = "; ".join(
+            f"{node}: {each.role}, term {each.term}, {each.last_index} log entries"
+            for node, each in replicas.items()
+        )
+        text = f"no quorum among the voters {names(best.voters)} ({views})"
+        yield Verdict(Level.WRONG, "quorum", text, NO_QUORUM_ADVICE)
+        return
+    text = f"{best.leader} leads the voters {names(best.voters)} in term {best.term}"
+    yield Verdict(Level.OK, "quorum", text)
+    isolated = {node for node, each in replicas.items() if each.has_quorum is False}
+    if missing := isolated | ({*best.voters, *best.learners} - present):
+        advice = "start or reconnect them, or remove them with `laminar voters remove`"
+        yield Verdict(Level.WRONG, "voters", f"not following the leader: {names(missing)}", advice)
+    if best.cluster_version < CLUSTER_VERSION:
+        yield Verdict(Level.NOTE, "voters", "the upgrade is incomplete", UPGRADE_ADVICE)
 
 
 def _dead_since(node: NodeId, statuses: Iterable[Status]) -> str:

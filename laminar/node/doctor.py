@@ -68,6 +68,7 @@ class Doctor:
     async def examine(self) -> Findings:
         """Probe whom the configuration names, and whom they tell of, until nobody is new."""
         findings, config = self._findings, self._config
+        findings.voters = config.voters
         findings.named = dict.fromkeys(config.seeds)
         findings.named |= {addr: NodeId(node) for node, addr in config.peers.items()}
         if config.etcd is not None:

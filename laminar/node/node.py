@@ -361,15 +361,15 @@ class Node:
 
             while True:
                 with suppress(NotLeaderError):
-                    async with node.lead("reports") as term:
+                    async with node.lead("reports") as token:
                         ...
 
-        Waits until ``NodeConfig.voters`` have elected this node, and nobody else on it is in such a
-        block of that ``name``. ``term`` is higher than in any block before: have whatever the block
-        writes to reject lower ones, since a node that stood still learns late that it was replaced.
-        The block is then cancelled, and left with :class:`~laminar.errors.NotLeaderError`.
+        Waits until this node holds the lease on ``name``. Any node with a metadata store can lead
+        any name. If the lease is lost, the block is cancelled and raises
+        :class:`~laminar.errors.NotLeaderError`. A paused process notices that late, so systems
+        that the block writes to should check the fencing ``token``, which rises with each grant.
 
-        With ``etcd`` or ``kubernetes`` instead of voters, whoever gets a lease on ``name`` leads.
+        While any voter runs Laminar 0.1.0, only the Raft leader leads, with its term as the token.
         """
         return self._require(self._control_plane).lead(name)
 
@@ -419,7 +419,11 @@ class Node:
 
     def _status(self, logger: EventLogger) -> bytes:
         """What a probe is told."""
-        return encode(Status(tuple(self.members().values()), logger.refusals()))
+        members, consensus = (
+            self.members().values(),
+            self._require(self._control_plane).statistics(),
+        )
+        return encode(Status(tuple(members), logger.refusals(), self.config.voters, consensus))
 
     def _require(self, part: _T | None) -> _T:
         if part is None:

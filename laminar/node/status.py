@@ -8,6 +8,7 @@ from datetime import UTC, datetime
 import msgspec
 
 from laminar.cluster.gossip.member import Member
+from laminar.consensus.statistics import ConsensusStatistics
 from laminar.errors import ProtocolError
 
 
@@ -19,6 +20,10 @@ class Status:
     """All that it knows, itself included."""
     refused: tuple[str, ...] = ()
     """What it refused since it started, and why, in words."""
+    voters: tuple[str, ...] = ()
+    """The voters in its configuration."""
+    consensus: ConsensusStatistics | None = None
+    """The state of its replica, if it has one. Laminar 0.1.0 does not report it."""
 
 
 def encode(status: Status) -> bytes:

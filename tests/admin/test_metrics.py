@@ -59,6 +59,7 @@ VALUES = [
     ("bus_drops_total", (("reason", "backpressure"),), 79),
     ("etcd_up", (), 1),
     ("consensus_term", (), 121),
+    ("consensus_has_quorum", (), 1),
     ("consensus_leads", (), 1),
     ("consensus_committed_entries_total", (), 122),
     ("consensus_log_bytes", (), 124),

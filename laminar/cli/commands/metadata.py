@@ -13,13 +13,16 @@ from urllib.parse import quote
 
 from laminar.admin.client import AdminClient
 from laminar.cli.admin_request import ask
+from laminar.cli.commands import metadata_recovery
 from laminar.cli.text import printable, table
 
 
 def run(arguments: argparse.Namespace) -> int:
     """Do or print what is asked for; returns the exit code."""
+    if arguments.action in ("backup", "restore", "recover"):
+        return metadata_recovery.run(arguments)
     action = {"get": _get, "list": _list, "watch": _watch}.get(arguments.action, _change)
-    return ask(arguments.admin, partial(action, arguments))
+    return ask(arguments.admin, partial(action, arguments), getattr(arguments, "token_file", None))
 
 
 def _path(arguments: argparse.Namespace) -> str:

@@ -1,16 +1,27 @@
-"""``laminar status``: who leads the voters, and how far each is."""
+"""``laminar status``: the Raft leader and the voters, or the local view without a quorum."""
 
 from __future__ import annotations
 
 import argparse
 import json
 from functools import partial
-from typing import Any
+from typing import Any, Final
+
+import anyio
 
 from laminar.admin.client import AdminClient
 from laminar.cli.admin_request import ask
 from laminar.cli.commands.voters import lines
 from laminar.cli.text import count, printable, size
+from laminar.consensus.membership import CLUSTER_VERSION
+from laminar.consensus.statistics import NO_QUORUM_ADVICE, UPGRADE_ADVICE
+from laminar.errors import AdminRefusedError, MetadataUnavailableError
+
+_ELECTION_S: Final = 3.0
+"""How long to wait for an election on a voter that knows no leader."""
+
+_STARTUP_S: Final = 10.0
+"""A voter that has just started also needs time to find its peers."""
 
 
 def run(arguments: argparse.Namespace) -> int:
@@ -19,10 +30,44 @@ def run(arguments: argparse.Namespace) -> int:
 
 
 async def _show(client: AdminClient, *, as_json: bool) -> None:
-    status: dict[str, Any] = await client.get("/voters")
-    if as_json:
-        print(json.dumps(status), flush=True)
+    status = await _leader_view(client)
+    if status is not None:
+        text = json.dumps(status | {"quorum": True}) if as_json else "\n".join(_describe(status))
+        print(text, flush=True)
         return
-    log = f"{count(status['last_index'])} entries, {size(status['log_bytes'])}"
-    head = [f"leader  {printable(status['leader'])}, term {status['term']}", f"log     {log}"]
-    print("\n".join([*head, "", *lines(status)]), flush=True)
+    node = await client.get("/statistics")
+    local = node["consensus"]
+    if as_json:
+        verdict = {"leader": None, "quorum": False, "advice": NO_QUORUM_ADVICE}
+        print(json.dumps((local or {}) | verdict), flush=True)
+    elif local is None:
+        members = ", ".join(f"{name} {each['state']}" for name, each in node["members"].items())
+        print(printable(f"{node['node']} has no replica and sees: {members}"), flush=True)
+    else:
+        title = printable(f"local view of {local['replica']} ({local['role']})")
+        print("\n".join([title, *_describe(local)]), flush=True)
+    raise MetadataUnavailableError(f"no quorum: {NO_QUORUM_ADVICE}")
+
+
+async def _leader_view(client: AdminClient) -> dict[str, Any] | None:
+    """The leader's view, or ``None`` if no leader responds."""
+    node = await client.get("/statistics")
+    leaderless = node["consensus"] is not None and node["consensus"]["leader"] is None
+    timeout_s = max(_ELECTION_S, _STARTUP_S - node["uptime_s"]) if leaderless else None
+    with anyio.move_on_after(timeout_s):
+        try:
+            return dict(await client.get("/voters"))
+        except AdminRefusedError as error:
+            if error.status != 503:
+                raise
+    return None
+
+
+def _describe(status: dict[str, Any]) -> list[str]:
+    head = [
+        f"leader  {printable(status['leader'] or 'none')}, term {status['term']}",
+        f"log     {count(status['last_index'])} entries, {size(status['log_bytes'])}",
+    ]
+    if status["leader"] and status.get("cluster_version", 1) < CLUSTER_VERSION:
+        head.append(f"note    {UPGRADE_ADVICE}")
+    return [*head, "", *lines(status)]

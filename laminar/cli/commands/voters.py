@@ -20,7 +20,8 @@ METHODS: Final = {"add": "PUT", "remove": "DELETE"}
 def run(arguments: argparse.Namespace) -> int:
     """Do or print what is asked for; returns the exit code."""
     node = getattr(arguments, "node", "")
-    return ask(arguments.admin, partial(_work, arguments.action, node=node, as_json=arguments.json))
+    work = partial(_work, arguments.action, node=node, as_json=arguments.json)
+    return ask(arguments.admin, work, getattr(arguments, "token_file", None))
 
 
 async def _work(action: str, client: AdminClient, *, node: str, as_json: bool) -> None:
@@ -38,10 +39,11 @@ async def _work(action: str, client: AdminClient, *, node: str, as_json: bool) -
 def lines(status: dict[str, Any]) -> list[str]:
     """The members of the log as a table."""
     rows = [HEAD]
-    for node in sorted([*status["voters"], *status["learners"]]):
+    for node in sorted({*status["voters"], *status["learners"]}):
         role = "voter" if node in status["voters"] else "learner"
         if node == status["leader"]:
             role = "leader"
         state = "cannot be reached" if node in status["down"] else "connected"
-        rows.append((printable(node), role, count(status["lag"].get(node, 0)), state))
+        lag = count(status["lag"][node]) if node in status["lag"] else "-"
+        rows.append((printable(node), role, lag, state))
     return table(rows)

@@ -14,6 +14,7 @@ Adder: TypeAlias = Callable[..., argparse.ArgumentParser]
 """Adds a command with its name."""
 
 ADMIN_VARIABLE: Final = "LAMINAR_ADMIN"
+TOKEN_VARIABLE: Final = "LAMINAR_ADMIN_SERVER_TOKEN_FILE"
 
 _SIZE = re.compile(r"(\d+(?:\.\d+)?)\s*([kmgt]?)(i?)b?", re.IGNORECASE)
 _POWERS: Final = {"": 0, "k": 1, "m": 2, "g": 3, "t": 4}
@@ -90,6 +91,16 @@ def add_asking(parser: argparse.ArgumentParser) -> None:
         help=f"the admin address of the node to ask (default ${ADMIN_VARIABLE}, or {ADMIN_ADDR})",
     )
     parser.add_argument("--json", action="store_true", help="print JSON")
+
+
+def add_token(parser: argparse.ArgumentParser) -> None:
+    """The option of commands that write through an admin server."""
+    parser.add_argument(
+        "--token-file",
+        metavar="FILE",
+        default=os.environ.get(TOKEN_VARIABLE),
+        help=f"file with the node's admin token, if it requires one (default ${TOKEN_VARIABLE})",
+    )
 
 
 def add_command(

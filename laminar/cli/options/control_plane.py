@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from laminar.cli.options.common import Adder, add_asking, add_command
+from laminar.cli.options.common import Adder, add_asking, add_command, add_token
 
 STATUS_EXAMPLES: Final = """\
 examples:
@@ -24,6 +24,15 @@ examples:
   laminar metadata set reports/owner a
   laminar metadata get reports/owner
   laminar metadata watch reports/ --json
+  laminar metadata backup metadata.backup
+"""
+
+RECOVERY_STEPS: Final = """\
+steps:
+  1. Stop all voters.
+  2. {}
+  3. Move the replica folders of all other voters aside. Never use them again.
+  4. Start all voters. The others receive the data and become voters again.
 """
 
 
@@ -32,9 +41,9 @@ def register(add: Adder) -> None:
     status = add_command(
         add,
         "status",
-        "show who leads the voters, and how far each is",
-        "Show who leads the nodes that keep the metadata store, in which term, how long their log "
-        "is, and how many entries each lacks. Any node of the cluster can be asked.",
+        "show the Raft leader and the state of each voter",
+        "Show the Raft leader, its term, the log size and the lag of each voter. Without a quorum, "
+        "show the local view and the remedy, and exit with 1.",
         STATUS_EXAMPLES,
     )
     add_asking(status)
@@ -46,18 +55,19 @@ def _add_voters(add: Adder) -> None:
     voters = add_command(
         add,
         "voters",
-        "list, add or remove nodes that vote",
+        "list, add or remove voters",
         "List or change the nodes that elect leaders and keep the metadata store.",
         VOTERS_EXAMPLES,
     )
     actions = voters.add_subparsers(dest="action", metavar="ACTION", required=True)
-    add_asking(actions.add_parser("list", help="who votes, and how far each is"))
+    add_asking(actions.add_parser("list", help="list the voters and their lag"))
     for name, title in (
-        ("add", "have a node vote, once it has the log"),
-        ("remove", "have a node vote no more"),
+        ("add", "add a voter, once it has caught up"),
+        ("remove", "remove a voter"),
     ):
         action = actions.add_parser(name, help=title)
         action.add_argument("node", metavar="NODE")
+        add_token(action)
         add_asking(action)
 
 
@@ -65,8 +75,8 @@ def _add_metadata(add: Adder) -> None:
     metadata = add_command(
         add,
         "metadata",
-        "read and change what the cluster agrees on",
-        "Read and change the metadata store. Changes are made on the machine of the node.",
+        "read, write, back up and recover the metadata store",
+        "Read and change the metadata store. Run writes on the node's own machine.",
         METADATA_EXAMPLES,
     )
     actions = metadata.add_subparsers(dest="action", metavar="ACTION", required=True)
@@ -80,14 +90,51 @@ def _add_metadata(add: Adder) -> None:
         if name == "set":
             action.add_argument("value", metavar="VALUE")
         if name != "get":
+            add_token(action)
             action.add_argument(
-                "--revision", metavar="N", help="only if it has this one; 0: if it is not there"
+                "--revision", metavar="N", help="require this revision; 0 requires an absent key"
             )
         add_asking(action)
     for name, title in (
         ("list", "all keys that begin with PREFIX"),
-        ("watch", "the same, and then every change"),
+        ("watch", "list them, then follow every change"),
     ):
         action = actions.add_parser(name, help=title)
         action.add_argument("prefix", metavar="PREFIX", nargs="?", default="")
         add_asking(action)
+    _add_recovery(actions.add_parser)
+
+
+def _add_recovery(add: Adder) -> None:
+    backup = add("backup", help="save a consistent backup from a running voter")
+    backup.add_argument("file", metavar="FILE")
+    backup.add_argument(
+        "--local",
+        action="store_true",
+        help="save this voter's replica without a quorum; it may lack recent writes",
+    )
+    add_asking(backup)
+    restore = add_command(
+        add,
+        "restore",
+        "create a new cluster from a backup",
+        "Create a new cluster from a backup. Writes made after the backup are lost.",
+        RECOVERY_STEPS.format("Run this on the voter with the lowest id, with an empty folder."),
+    )
+    restore.add_argument("file", metavar="FILE")
+    recover = add_command(
+        add,
+        "recover",
+        "force a new cluster from one surviving replica",
+        "Force a new cluster from one surviving replica, after a majority is permanently lost.\n"
+        "Writes that never reached it are lost. If no replica survives, use `restore`.",
+        RECOVERY_STEPS.format("Run this on ONE survivor: the one with the most recent log."),
+    )
+    for action in (restore, recover):
+        action.add_argument(
+            "--config", metavar="FILE", help="the voter's settings (default: LAMINAR_* variables)"
+        )
+        action.add_argument(
+            "--id", metavar="NODE", help="the voter's id, unless the settings have it"
+        )
+        action.add_argument("--json", action="store_true", help="print JSON")
