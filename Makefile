@@ -12,6 +12,7 @@
 #   make simulate-consensus  run 50,000 seeds of the replicated log's
 #   make verify    check the replicated log with tools that others wrote, in Go and Rust
 #   make check     format, lint, types, layers
+#   make docs      generate the reference and build the manual in build/site
 #   make bench     run the comparisons with other systems
 #   make fuzz      look for bytes of a stranger that break something
 #   make fmt       format and fix what can be fixed
@@ -58,7 +59,7 @@ WHEEL_DIR := $(BUILD)/wheel
 .DEFAULT_GOAL := help
 .DELETE_ON_ERROR:
 .PHONY: help demo test test-wheel test-clusters test-interop test-lowest nightly simulate \
-    simulate-gossip simulate-jobs simulate-consensus verify check bench fuzz fmt requirements clean
+    simulate-gossip simulate-jobs simulate-consensus verify check docs bench fuzz fmt requirements clean
 
 help:
 	@sed -n 's/^#   //p' Makefile
@@ -202,6 +203,12 @@ check: $(VENV)/dev/.ready
 fmt: $(VENV)/dev/.ready
 	$(DEV)/ruff check --fix .
 	$(DEV)/ruff format .
+
+# --- docs --------------------------------------------------------------------------------
+
+docs: $(VENV)/dev/.ready
+	$(DEV)/python -m docs.generate_reference
+	$(DEV)/python -m sphinx --quiet --fail-on-warning --fresh-env docs $(BUILD)/site
 
 # --- bench -------------------------------------------------------------------------------
 
