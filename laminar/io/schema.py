@@ -23,6 +23,7 @@ from typing import Any, Final
 import pyarrow as pa
 
 from laminar.errors import InputError
+from laminar.io.cast import cast
 
 STORED_SCHEMA_KEY: Final = b"ARROW:schema"
 
@@ -102,7 +103,7 @@ def conform(batch: pa.RecordBatch, schema: pa.Schema) -> pa.RecordBatch:
         if not field.nullable and column.null_count:
             raise pa.ArrowInvalid(f"column {field.name!r} holds nulls, and its schema forbids it")
         try:
-            columns.append(_cast(column, field.type))
+            columns.append(cast(column, field.type))
         except pa.ArrowInvalid as error:
             why = ""
             if pa.types.is_integer(column.type) and pa.types.is_floating(field.type):
@@ -111,14 +112,6 @@ def conform(batch: pa.RecordBatch, schema: pa.Schema) -> pa.RecordBatch:
                 )
             raise pa.ArrowInvalid(f"column {field.name!r}: {why}{error}") from error
     return pa.RecordBatch.from_arrays(columns, schema=schema)
-
-
-def _cast(column: Any, kind: pa.DataType) -> Any:
-    if column.type == kind:
-        return column
-    if pa.types.is_dictionary(column.type) and not pa.types.is_dictionary(kind):
-        column = column.dictionary_decode()  # Arrow casts dictionaries to some types only
-    return column.cast(kind)
 
 
 def arranged(batch: pa.RecordBatch, schema: pa.Schema) -> pa.RecordBatch:

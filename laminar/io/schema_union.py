@@ -13,6 +13,7 @@ from typing import Any, Final, TypeAlias
 import pyarrow as pa
 
 from laminar.errors import InputError
+from laminar.io.nested import children, map_children
 
 CSV_HINT: Final = "; CSV types are inferred: write the values of a column alike, or see --csv-types"
 NOTES_MAX: Final = 8
@@ -23,7 +24,8 @@ _FAMILIES: Final[dict[str, tuple[Callable[[Any], bool], ...]]] = {
     "time": (pa.types.is_timestamp,),
     "text": (pa.types.is_string, pa.types.is_large_string, pa.types.is_string_view),
     "binary": (pa.types.is_binary, pa.types.is_large_binary, pa.types.is_binary_view),
-    "list": (pa.types.is_list,),
+    "list": (pa.types.is_list, pa.types.is_large_list),
+    "map": (pa.types.is_map,),
     "struct": (pa.types.is_struct,),
 }
 """Types of one family have a common one."""
@@ -141,9 +143,8 @@ def wider(one: Any, other: Any) -> Any | None:
         return None
     if family in ("text", "binary"):
         return one
-    if family == "list":
-        item = wider(one.value_type, other.value_type)
-        return None if item is None else pa.list_(one.value_field.with_type(item))
+    if family in ("list", "map"):
+        return _wider_container(one, other)
     if family == "struct":
         return _wider_struct(one, other)
     pair = [pa.schema([("", one)]), pa.schema([("", other)])]
@@ -151,6 +152,17 @@ def wider(one: Any, other: Any) -> Any | None:
         return pa.unify_schemas(pair, promote_options="permissive").field(0).type
     except pa.ArrowException:  # as of two time zones
         return None
+
+
+def _wider_container(one: Any, other: Any) -> Any | None:
+    fields = {}
+    for name, field in children(one).items():
+        peer = children(other)[name]
+        kind = wider(field.type, peer.type)
+        if kind is None:
+            return None
+        fields[name] = field.with_type(kind).with_nullable(field.nullable or peer.nullable)
+    return map_children(one, lambda name, _: fields[name])
 
 
 def _wider_struct(one: Any, other: Any) -> Any | None:

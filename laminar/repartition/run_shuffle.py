@@ -232,13 +232,11 @@ def _preview(spec: JobSpec) -> Preview:
 
 def _kept(stream: ArrowStream, spec: JobSpec) -> AbstractContextManager[Path]:
     """The folder with a stream's rows, if it has the columns for ``spec``."""
-    import pyarrow as pa
-
     from laminar.io.read.row_filter import RowFilter
     from laminar.io.schema import check_columns
-    from laminar.io.write.stream_files import stream_files
+    from laminar.io.write.stream_files import open_stream, stream_files
 
-    reader = pa.RecordBatchReader.from_stream(stream)
+    reader = open_stream(stream)
     check_columns(
         reader.schema, spec.writing.sources((*spec.by, *(spec.reading.select or ()))), STREAM
     )

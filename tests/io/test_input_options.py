@@ -122,14 +122,6 @@ def test_wrong_columns_and_types_are_told_before_the_run(lake, options, said):
     assert said in str(refused.value)
 
 
-def test_intervals_that_lose_their_type_are_noted(tmp_path):
-    path = tmp_path / "x.parquet"
-    duckdb.sql(f"copy (select 1 as id, interval 3 days as late) to '{path}'")
-    _, plan = read(path)
-    assert plan.notes == ("column 'late': INTERVAL becomes 12 bytes, since Arrow does not know it",)
-    assert read(path, select=("id",))[1].notes == ()
-
-
 def test_what_makes_no_sense_is_refused_at_once():
     given = {"inputs": ("x",), "by": ("id",), "out": Path("out")}
     with pytest.raises(ConfigError, match="--select leaves out 'id', which --by needs"):

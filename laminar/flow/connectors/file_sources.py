@@ -26,8 +26,8 @@ from laminar.io.read.file_facts import FileFacts
 from laminar.io.read.footers import inspect
 from laminar.io.read.plan import Split
 from laminar.io.read.readers import Reader
+from laminar.io.read.reconcile import reconcile
 from laminar.io.read.sources import Kinds, SourceFile, find_sources, walk
-from laminar.io.schema_union import common_schema
 from laminar.state.snapshot import Json
 
 LANES: Final = 64
@@ -54,7 +54,7 @@ class Files:
         sources = find_sources(self.inputs)
         with ThreadPoolExecutor(INSPECTION_THREADS) as pool:
             facts = unify(list(pool.map(inspect, sources)))
-        schema = common_schema([(fact.source.name, fact.schema) for fact in facts])
+        schema, _ = reconcile(facts)
         check_columns(self.columns, schema, facts[0].source.name)
         pieces = tuple(split_of(fact, [piece]) for fact in facts for piece in fact.pieces)
         row_bytes = max(fact.row_bytes for fact in facts)

@@ -13,12 +13,12 @@ from pathlib import Path
 from typing import Any, Final, Literal, TypeAlias
 
 import pyarrow as pa
-import pyarrow.parquet as pq
 
 from laminar.durable import replace_file, sync_folder
 from laminar.errors import ConfigError, OutputError
 from laminar.flow.connectors.sinks import Sink, Transaction
 from laminar.io.location import is_uri
+from laminar.io.write.parquet_writer import ParquetWriter
 from laminar.io.write.writers import SAMPLE_ROWS, Encoding, dictionary_columns, parquet_writer
 from laminar.state.snapshot import Json
 
@@ -91,7 +91,7 @@ class ParquetFile:
         self._folder = folder
         self._name = name
         self._compression = compression
-        self._writer: pq.ParquetWriter | None = None
+        self._writer: ParquetWriter | None = None
         self._file: Any = None
         self._held: list[pa.RecordBatch] = []
         self._rows = 0
@@ -142,7 +142,7 @@ class ParquetFile:
                     dictionaries=dictionary_columns(table[:SAMPLE_ROWS]),
                 )
                 self._writer = parquet_writer(self._file, encoding)
-            self._writer.write_table(table)
+            self._writer.write(table)
         except OSError as error:
             raise OutputError(f"cannot write to {self._folder}: {error}") from error
 

@@ -9,6 +9,7 @@ from typing import Final
 import pyarrow as pa
 
 from laminar.errors import InputError
+from laminar.io.dialects.categories import Categories
 from laminar.io.hive import Keys
 from laminar.io.memory_budget import OUT_OF_MEMORY
 from laminar.io.read.row_filter import Ranges
@@ -60,8 +61,8 @@ class FileFacts:
     """Those of its columns that other files have as floats."""
     options: Mapping[str, str] = field(default_factory=dict)
     """Which option would give a type to a column of text, by name."""
-    intervals: tuple[str, ...] = ()
-    """Columns of Parquet's type INTERVAL, which Arrow takes for 12 bytes without a meaning."""
+    categories: Categories = field(default_factory=dict)
+    """Of the dictionary columns whose common type depends on their values."""
 
 
 READ_ERRORS: Final = (pa.ArrowException, OSError, EOFError, ValueError)

@@ -3,14 +3,15 @@
 from __future__ import annotations
 
 import dataclasses
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from functools import partial
 from typing import Any, Final
 
 import pyarrow as pa
-import pyarrow.parquet as pq
 
 from laminar.errors import ConfigError, InputError, ProtocolError
+from laminar.io.dialects import categories
+from laminar.io.dialects.pandas import range_index
 from laminar.io.input_options import CsvOptions
 from laminar.io.memory_budget import PAGES_BYTES_MIN
 from laminar.io.read.file_facts import (
@@ -23,6 +24,7 @@ from laminar.io.read.file_facts import (
     unreadable,
 )
 from laminar.io.read.pages import page_header, pages_of
+from laminar.io.read.parquet_input import ParquetInput
 from laminar.io.read.plan import FORMATS
 from laminar.io.read.row_filter import Ranges
 from laminar.io.read.sources import SourceFile, fingerprint, local_path, locate
@@ -46,6 +48,8 @@ INDEX_BYTES_MAX: Final = 4
 PAGE_HEADER_BYTES_MAX: Final = 16 << 10
 """Headers of pages hold the smallest and the largest value."""
 
+INSPECTION_BUFFER_BYTES: Final = 1 << 20
+
 ARROW_FILE_MAGIC: Final = b"ARROW1"
 ARROW_FILE_START_BYTES: Final = 8
 """Behind the magic, a file goes on like a stream."""
@@ -60,16 +64,28 @@ def inspect(
     csv: CsvOptions = CsvOptions(),  # noqa: B008 - a value that never changes
     wanted: Collection[str] | None = None,
     compared: Collection[str] = (),
+    sample_int96: bool = False,
+    legacy_types: bool = False,
 ) -> FileFacts:
     """Look at one file; at all of it with ``whole_csv``, if it is CSV or JSON.
 
     Sizes are of the columns ``wanted``, if not all are; the schema has the others, too. Rows will
     be filtered by those ``compared``. Raises :class:`~laminar.errors.InputError` when it cannot be
     read.
+
+    With ``sample_int96`` the first rows decide the unit of INT96 columns, and reading may raise
+    :class:`~laminar.errors.ColumnTypeError`. ``legacy_types`` gives Parquet and Arrow files the
+    types of release 0.1.
     """
     look: dict[str, Callable[[SourceFile], FileFacts]] = {
-        "parquet": partial(_inspect_parquet, wanted=wanted, compared=compared),
-        "arrow": _inspect_arrow,
+        "parquet": partial(
+            _inspect_parquet,
+            wanted=wanted,
+            compared=compared,
+            sample=sample_int96,
+            legacy=legacy_types,
+        ),
+        "arrow": partial(_inspect_arrow, legacy=legacy_types),
         "csv": partial(inspect_csv, whole=whole_csv, options=csv),
         "json": partial(inspect_json, whole=whole_csv),
     }
@@ -87,12 +103,17 @@ def inspect(
 
 
 def _inspect_parquet(
-    source: SourceFile, wanted: Collection[str] | None, compared: Collection[str]
+    source: SourceFile,
+    wanted: Collection[str] | None,
+    compared: Collection[str],
+    *,
+    sample: bool,
+    legacy: bool,
 ) -> FileFacts:
     filesystem, path = locate(source.name)
-    with pq.ParquetFile(path, filesystem=filesystem, pre_buffer=False) as file:
+    with filesystem.open_input_file(path) as raw:
+        file = ParquetInput(source.name, raw, pre_buffer=False, buffer_size=INSPECTION_BUFFER_BYTES)
         metadata, schema = file.metadata, file.schema_arrow
-        leaves = [file.schema.column(i) for i in range(len(file.schema))]
         pieces = _parquet_pieces(metadata, source.size_bytes, compared)
         step = max(1, metadata.num_row_groups // SAMPLED_ROW_GROUPS)
         groups = [metadata.row_group(i) for i in range(0, metadata.num_row_groups, step)]
@@ -101,13 +122,13 @@ def _inspect_parquet(
             read &= set(wanted)
         return FileFacts(
             source,
-            schema,
+            file.legacy_schema() if legacy else file.schema(read, sample=sample),
             pieces,
             _parquet_row_bytes(pa.schema([one for one in schema if one.name in read]), groups)
             + _repeated_bytes(source.name, groups, read),
             _low_cardinality(schema, groups),
             _largest_page(source.name, metadata, read),
-            intervals=tuple(leaf.name for leaf in leaves if leaf.converted_type == "INTERVAL"),
+            categories={} if legacy else file.categories(read),
         )
 
 
@@ -243,7 +264,7 @@ def _is_all_indices(chunk: Any) -> bool:
     return bool(indices_bytes <= INDEX_BYTES_MAX * chunk.num_values + PAGE_HEADER_BYTES_MAX)
 
 
-def _inspect_arrow(source: SourceFile) -> FileFacts:
+def _inspect_arrow(source: SourceFile, *, legacy: bool) -> FileFacts:
     filesystem, path = locate(source.name)
     with filesystem.open_input_file(path) as file:
         magic = file.read(len(ARROW_FILE_MAGIC))
@@ -262,7 +283,28 @@ def _inspect_arrow(source: SourceFile) -> FileFacts:
             unit = _largest_batch(
                 source, ARROW_FILE_START_BYTES, source.size_bytes // max(1, count)
             )
-        return FileFacts(source, schema, pieces, row_bytes_of(schema), unit=unit)
+        found: categories.Categories = {}
+        if not legacy and (names := categories.open_columns(schema)):
+            found = categories.collect(arrow_columns(file, [*map(schema.names.index, names)]))
+        index = None if legacy else range_index(schema)
+        if index and len(index.values) == sum(map(len, arrow_columns(file, [0]))):
+            schema = index.in_schema(schema)
+        return FileFacts(source, schema, pieces, row_bytes_of(schema), unit=unit, categories=found)
+
+
+def arrow_columns(file: pa.NativeFile, positions: list[int]) -> Iterator[pa.RecordBatch]:
+    """Some columns of all batches of an Arrow file or stream."""
+    file.seek(0)
+    options = pa.ipc.IpcReadOptions(included_fields=positions, use_threads=False)
+    batches: Iterable[pa.RecordBatch]
+    if is_arrow_stream(file):
+        batches = pa.ipc.open_stream(file, options=options)
+    else:
+        reader = pa.ipc.open_file(file, options=options)
+        batches = map(reader.get_batch, range(reader.num_record_batches))
+    for batch in batches:
+        batch.validate(full=True)
+        yield batch
 
 
 def _largest_batch(source: SourceFile, start: int, remote_bytes: int) -> Unit:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
+from itertools import accumulate, chain
 from pathlib import Path
 from typing import Any
 
@@ -11,11 +12,13 @@ import pyarrow.parquet as pq
 
 from laminar.errors import ColumnTypeError, InputError
 from laminar.io import hive
+from laminar.io.dialects.pandas import range_index
 from laminar.io.input_options import InputOptions
 from laminar.io.memory_budget import PAGES_BYTES_MIN, Budget
 from laminar.io.read.file_facts import READ_ERRORS, unreadable
-from laminar.io.read.footers import is_arrow_stream, selectable
+from laminar.io.read.footers import arrow_columns, is_arrow_stream, selectable
 from laminar.io.read.pages import pages_of
+from laminar.io.read.parquet_input import ParquetInput
 from laminar.io.read.plan import FORMATS, Split
 from laminar.io.read.row_filter import RowFilter
 from laminar.io.read.sources import fingerprint, local_path, locate, reason
@@ -72,6 +75,8 @@ class Reader:
             if pa.types.is_dictionary(other.type) and not pa.types.is_dictionary(one.type)
         ]
         self._open: tuple[str, Any] | None = None
+        self._first_rows: dict[str, list[int]] = {}
+        """Where each batch starts, for the last Arrow file that had a pandas range index."""
 
     def batches(self, split: Split) -> Iterator[pa.RecordBatch]:
         """The rows of a split, in order, in batches of about ``budget.batch_bytes``.
@@ -123,7 +128,7 @@ class Reader:
     def close(self) -> None:
         """Close the file that is kept open between splits."""
         if self._open is not None:
-            self._open[1].close(force=True)  # and what it reads from
+            self._open[1].close()
             self._open = None
 
     def _with_constants(self, batch: pa.RecordBatch, split: Split) -> pa.RecordBatch:
@@ -153,16 +158,14 @@ class Reader:
                 pa.default_memory_pool().release_unused()  # the last one's pages may be as large
             bundles = self._bundles(file, group, split.source)
             if len(bundles) > 1:
-                yield from self._by_bundle(file, group, bundles)
-                continue
-            yield from file.iter_batches(
-                batch_size=self._budget.batch_rows(self._row_bytes),
-                row_groups=[group],
-                columns=bundles[0] if len(bundles[0]) < len(file.schema_arrow) else None,
-                use_threads=False,
-            )
+                batches = self._by_bundle(file, group, bundles)
+            else:
+                rows = self._budget.batch_rows(self._row_bytes)
+                names = bundles[0] if len(bundles[0]) < len(file.schema_arrow) else None
+                batches = file.batches(group, rows, names, self._logical)
+            yield from file.indexed(batches, group)
 
-    def _bundles(self, file: pq.ParquetFile, group: int, name: str) -> list[list[str]]:
+    def _bundles(self, file: ParquetInput, group: int, name: str) -> list[list[str]]:
         """Columns that can be read together: their pages are in memory at the same time."""
         names = self._names(file)
         metadata = file.metadata.row_group(group)
@@ -187,7 +190,7 @@ class Reader:
             held += size
         return bundles
 
-    def _names(self, file: pq.ParquetFile) -> list[str]:
+    def _names(self, file: ParquetInput) -> list[str]:
         """The columns to read of a file."""
         names: list[str] = file.schema_arrow.names
         if not selectable(names):
@@ -196,7 +199,7 @@ class Reader:
         return [name for name in names if name in wanted]
 
     def _by_bundle(
-        self, file: pq.ParquetFile, group: int, bundles: list[list[str]]
+        self, file: ParquetInput, group: int, bundles: list[list[str]]
     ) -> Iterator[pa.RecordBatch]:
         """The rows of a group whose pages do not fit into memory together.
 
@@ -205,14 +208,7 @@ class Reader:
         share = self._row_bytes / len(bundles)
         spill = Spill(self._folder)
         for names in bundles:
-            spill.append(
-                file.iter_batches(
-                    batch_size=self._budget.batch_rows(share),
-                    row_groups=[group],
-                    columns=names,
-                    use_threads=False,
-                )
-            )
+            spill.append(file.batches(group, self._budget.batch_rows(share), names, self._logical))
         mapped, tables = spill.read()
         spill.close()
         columns: dict[str, Any] = {}
@@ -224,7 +220,7 @@ class Reader:
             yield from whole.slice(start, rows).combine_chunks().to_batches()
             mapped.release()
 
-    def _parquet_file(self, name: str) -> pq.ParquetFile:
+    def _parquet_file(self, name: str) -> ParquetInput:
         if self._open is None or self._open[0] != name:
             self.close()
             filesystem, path = locate(name)
@@ -233,7 +229,8 @@ class Reader:
             is_remote = local_path(name) is None
             shared = self._budget.pages_bytes // (4 * len(self._logical))
             most = REMOTE_BUFFER_BYTES_MAX if is_remote else READ_BUFFER_BYTES_MAX
-            file = pq.ParquetFile(
+            file = ParquetInput(
+                name,
                 raw,
                 metadata=metadata,
                 read_dictionary=self._dictionary_columns or None,
@@ -241,10 +238,27 @@ class Reader:
                 pre_buffer=is_remote and _largest_group(metadata) <= self._budget.ahead_bytes,
             )
             self._open = (name, file)
-        opened: pq.ParquetFile = self._open[1]
+        opened: ParquetInput = self._open[1]
         return opened
 
     def _arrow(self, split: Split) -> Iterator[pa.RecordBatch]:
+        batches = self._stored_arrow(split)
+        first = next(batches, None)
+        if first is None:
+            return batches
+        batches, index = chain([first], batches), range_index(first.schema)
+        if index is None or index.column not in self._held.names:
+            return batches
+        if split.source not in self._first_rows:
+            filesystem, path = locate(split.source)
+            with filesystem.open_input_file(path) as file:
+                counts = map(len, arrow_columns(file, [0]))
+                self._first_rows = {split.source: list(accumulate(counts, initial=0))}
+        starts = self._first_rows[split.source]
+        is_valid = starts[-1] == len(index.values)
+        return index.in_batches(batches, starts[split.pieces[0]]) if is_valid else batches
+
+    def _stored_arrow(self, split: Split) -> Iterator[pa.RecordBatch]:
         local = local_path(split.source)
         if local is None:
             filesystem, path = locate(split.source)

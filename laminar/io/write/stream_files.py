@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Iterator
+from collections.abc import Iterator, Sized
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from tempfile import TemporaryDirectory
@@ -12,6 +12,7 @@ from typing import Any, Final
 import pyarrow as pa
 
 from laminar.errors import OutputError
+from laminar.io.dialects.pandas import range_index
 from laminar.io.read.sources import reason
 from laminar.io.schema import conform, physical_schema
 
@@ -24,6 +25,17 @@ FILES_MAX: Final = 256
 
 PLACE: Final = "/var/tmp"
 """For files that may be large; ``/tmp`` is often in memory."""
+
+
+def open_stream(data: Any) -> pa.RecordBatchReader:
+    """A reader of anything with ``__arrow_c_stream__``; a named pandas index becomes a column."""
+    reader = pa.RecordBatchReader.from_stream(data)
+    index = range_index(reader.schema)
+    if index is None or not isinstance(data, Sized) or len(data) != len(index.values):
+        return reader
+    return pa.RecordBatchReader.from_batches(
+        index.in_schema(reader.schema), index.in_batches(reader, 0)
+    )
 
 
 @contextmanager
@@ -44,7 +56,7 @@ def stream_files(reader: pa.RecordBatchReader) -> Iterator[Path]:
 
 
 def _write(reader: pa.RecordBatchReader, folder: Path) -> None:
-    schema = physical_schema(reader.schema, ()).with_metadata(_lasting(reader.schema.metadata))
+    schema = physical_schema(reader.schema, ()).with_metadata(reader.schema.metadata)
     batches = (part for batch in reader for part in _parts(batch))
     written = files = 0
     more = True
@@ -65,10 +77,3 @@ def _parts(batch: pa.RecordBatch) -> Iterator[pa.RecordBatch]:
     rows = max(1, batch.num_rows * BATCH_BYTES // max(1, batch.nbytes))
     for start in range(0, batch.num_rows, rows):
         yield batch.slice(start, rows)
-
-
-def _lasting(metadata: Any) -> Any:
-    """Without the range of numbers that pandas would lay over rows in another order."""
-    if metadata is None or b'"kind": "range"' not in metadata.get(b"pandas", b""):
-        return metadata
-    return {key: value for key, value in metadata.items() if key != b"pandas"}

@@ -14,11 +14,15 @@ import pyarrow.compute as pc
 import pyarrow.parquet as pq
 
 from laminar.errors import OutputError
+from laminar.io.dialects.logical_types import is_ordered, name_of
+from laminar.io.dialects.metadata import for_file
 from laminar.io.memory_budget import OUT_OF_MEMORY
+from laminar.io.nested import FieldPath, children, leaves, map_child_arrays, walk
 from laminar.io.output_options import OutputFormat
 from laminar.io.read.sources import reason
-from laminar.io.schema import changed_fields, conform, physical_schema, stored_metadata
+from laminar.io.schema import changed_fields, conform, physical_schema
 from laminar.io.sort_key import SortKey
+from laminar.io.write.parquet_writer import ParquetWriter, column_paths
 from laminar.io.write.part_files import PartFile
 from laminar.shuffle.buffer.spill import Spill
 
@@ -72,6 +76,8 @@ class Encoding:
     """Columns that get a Parquet dictionary; None before the first rows were seen."""
     order: tuple[SortKey, ...] = ()
     """What the rows that are written are sorted by."""
+    for_table: bool = False
+    """Write statistics and NaN counts for all columns; a table copies them into its log."""
 
 
 class PartitionFile(Protocol):
@@ -128,7 +134,7 @@ class ParquetFile:
         self._sink: Any = None
         self._encoding = encoding
         self._room = room
-        self._writer: pq.ParquetWriter | None = None
+        self._writer: ParquetWriter | None = None
         self._spill: Spill | None = None
 
     def write(self, rows: pa.Table, *, last: bool = False) -> None:
@@ -150,7 +156,7 @@ class ParquetFile:
     def _append(self, rows: pa.Table) -> None:
         if self._writer is None:
             self._writer = self._open()
-        self._writer.write_table(_unify(rows), row_group_size=max(1, rows.num_rows))
+        self._writer.write(_unify(rows))
 
     def _append_spilled(self, spill: Spill) -> None:
         mapped, tables = spill.read()
@@ -182,49 +188,42 @@ class ParquetFile:
     def abandon(self) -> None:
         """Nothing to do: the process ends, or the folder is removed."""
 
-    def _open(self) -> pq.ParquetWriter:
+    def _open(self) -> ParquetWriter:
         self._sink = self._file.open()
         return parquet_writer(self._sink, self._encoding)
 
 
-def parquet_writer(where: Any, encoding: Encoding) -> pq.ParquetWriter:
+def parquet_writer(where: Any, encoding: Encoding) -> ParquetWriter:
     """A writer that leaves the schema as it is: names of list elements, types, ids."""
-    make_writer: Any = pq.ParquetWriter
-    writer: pq.ParquetWriter = make_writer(
+    columns = [column for field in encoding.physical for column in column_paths(field)]
+    categories = [path for path, leaf in columns if pa.types.is_dictionary(leaf.type)]
+    return ParquetWriter(
         where,
+        encoding.logical,
         encoding.physical,
+        count_nans=encoding.for_table,
         compression=encoding.codec,
-        use_dictionary=list(encoding.dictionaries or ()),
+        use_dictionary=[*(encoding.dictionaries or ()), *categories],
         column_encoding=dict.fromkeys(_with_differences(encoding), "DELTA_BINARY_PACKED"),
         write_statistics=_with_statistics(encoding),
-        store_schema=False,
         store_decimal_as_integer=True,
         use_compliant_nested_type=False,
         sorting_columns=_sorting_columns(encoding),
         write_page_index=bool(encoding.order),  # for readers to skip pages, too
     )
-    metadata: Any = stored_metadata(encoding.logical)
-    writer.add_key_value_metadata(metadata)
-    return writer
 
 
 def _sorting_columns(encoding: Encoding) -> list[pq.SortingColumn] | None:
     """The order of the rows, in terms of the columns that Parquet has: those without parts."""
     first: dict[str, int] = {}
-    leaves = 0
+    position = 0
     for field in encoding.physical:
-        first[field.name] = leaves
-        leaves += _leaves(field.type)
+        first[field.name] = position
+        position += len(list(leaves([field])))
     by_value = takewhile(lambda key: not key.categories, encoding.order)
     return [
         pq.SortingColumn(first[key.column], key.descending, key.nulls_first) for key in by_value
     ] or None
-
-
-def _leaves(kind: Any) -> int:
-    if pa.types.is_dictionary(kind) or not kind.num_fields:
-        return 1
-    return sum(_leaves(kind.field(place).type) for place in range(kind.num_fields))
 
 
 def _with_differences(encoding: Encoding) -> list[str]:
@@ -257,10 +256,14 @@ def _with_statistics(encoding: Encoding) -> list[str]:
     After a repartition every row group has all of those, so their smallest and largest say
     nothing, and finding them takes as long as writing the column.
     """
+    if encoding.for_table:
+        columns = (column for field in encoding.logical for column in column_paths(field))
+        return [path for path, leaf in columns if is_ordered(leaf)]
     return [
         held.name
         for field, held in zip(encoding.logical, encoding.physical, strict=True)
         if field.type == held.type or not pa.types.is_dictionary(held.type)
+        if is_ordered(field)
     ]
 
 
@@ -272,7 +275,7 @@ class ArrowFile:
         self._encoding = encoding
         self._sink: Any = None
         self._writer: pa.RecordBatchFileWriter | None = None
-        self._dictionaries: dict[int, Any] = {}
+        self._dictionaries: dict[FieldPath, Any] = {}
 
     def write(self, rows: pa.Table, *, last: bool = False) -> None:
         """Append ``rows`` as one record batch."""
@@ -314,29 +317,37 @@ class ArrowFile:
         An Arrow file may add to a dictionary (a delta), but never replace it.
         """
         for i, field in enumerate(self._encoding.logical):
-            if not pa.types.is_dictionary(field.type):
-                continue
-            column: Any = batch.column(i)
-            before = self._dictionaries.get(i)
-            if before is not None:
-                none = pa.DictionaryArray.from_arrays(pa.nulls(0, column.type.index_type), before)
-                merged = pa.chunked_array([none.cast(column.type), column]).unify_dictionaries()
-                column = merged.chunk(merged.num_chunks - 1)
-            self._dictionaries[i] = column.dictionary
-            batch = batch.set_column(i, batch.schema.field(i), column)
+            if any(pa.types.is_dictionary(leaf.type) for leaf in leaves([field])):
+                column = self._extended((str(i),), batch.column(i))
+                batch = batch.set_column(i, batch.schema.field(i), column)
         return batch
+
+    def _extended(self, path: FieldPath, array: Any) -> Any:
+        if children(array.type):
+            return map_child_arrays(
+                array, array.type, lambda child, field: self._extended((*path, field.name), child)
+            )
+        if not pa.types.is_dictionary(array.type):
+            return array
+        before = self._dictionaries.get(path)
+        if before is not None:
+            none = pa.DictionaryArray.from_arrays(pa.nulls(0, array.type.index_type), before)
+            merged = pa.chunked_array([none.cast(array.type), array]).unify_dictionaries()
+            array = merged.chunk(merged.num_chunks - 1)
+        self._dictionaries[path] = array.dictionary
+        return array
 
 
 def arrow_writer(sink: Any, schema: pa.Schema, codec: str) -> pa.RecordBatchFileWriter:
     """A writer of the random access format that allows dictionaries to grow."""
     compression: Any = None if codec == "none" else codec
     options = pa.ipc.IpcWriteOptions(compression=compression, emit_dictionary_deltas=True)
-    return pa.ipc.new_file(sink, schema, options=options)
+    return pa.ipc.new_file(sink, for_file(schema), options=options)
 
 
 def _unify(rows: pa.Table) -> pa.Table:
     """One dictionary per dictionary column, so that a row group has one."""
-    if any(pa.types.is_dictionary(field.type) for field in rows.schema):
+    if any(pa.types.is_dictionary(field.type) for field in leaves(rows.schema)):
         return rows.unify_dictionaries()
     return rows
 
@@ -397,7 +408,10 @@ def check_writable(
             written = pa.ipc.open_file(sink.getvalue()).schema
     except (pa.ArrowException, OSError) as error:
         raise OutputError(f"these columns do not fit {output_format}: {reason(error)}") from error
-    changes = changed_fields(logical, written)
+    changes = dict(changed_fields(logical, written))
+    for path, field in walk(logical if output_format == "arrow" else ()):
+        if name := name_of(field):
+            changes[path[0]] = f"{name} becomes its storage type"
     return tuple(
         f"column {name!r}: {change} in {output_format}" for name, change in changes.items()
     )

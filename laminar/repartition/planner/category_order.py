@@ -8,6 +8,7 @@ from typing import Any
 import pyarrow as pa
 
 from laminar.errors import InputError
+from laminar.io.dialects.categories import declared
 from laminar.io.read.plan import Plan
 from laminar.io.schema import unpack_schema
 from laminar.repartition.planner.split_reader import SplitReader
@@ -22,12 +23,15 @@ def category_order(spec: JobSpec, plan: Plan) -> Mapping[str, tuple[str, ...]]:
     """
     logical = unpack_schema(plan.layout.schema)
     found: dict[str, tuple[str, ...]] = {}
+    enums: dict[str, tuple[str, ...]] = {}
     for key in spec.writing.order:
         kind: Any = logical.field(key.column).type
-        if pa.types.is_dictionary(kind) and kind.ordered:
+        if categories := declared(logical.field(key.column)):
+            enums[key.column] = categories
+        elif pa.types.is_dictionary(kind) and kind.ordered:
             found[key.column] = ()
     if not found:
-        return {}
+        return enums
     reader = SplitReader(spec, plan.layout, list(found))
     for split in {split.source: split for split in plan.splits}.values():
         batch = next(reader.batches(split), None)
@@ -43,4 +47,4 @@ def category_order(spec: JobSpec, plan: Plan) -> Mapping[str, tuple[str, ...]]:
                 )
             found[name] = now
     reader.close()
-    return found
+    return found | enums

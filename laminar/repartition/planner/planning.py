@@ -21,6 +21,7 @@ from laminar.io.read.dataset import split_of, unify
 from laminar.io.read.file_facts import FileFacts, Piece
 from laminar.io.read.footers import inspect
 from laminar.io.read.plan import SPLITS_PER_WORKER, Layout, Plan, Split
+from laminar.io.read.reconcile import reconcile
 from laminar.io.read.row_filter import RowFilter, columns_in
 from laminar.io.read.sources import Kinds, find_sources, format_of, local_path
 from laminar.io.read.text.csv_hints import hints
@@ -32,7 +33,6 @@ from laminar.io.schema import (
     unpack_schema,
     without,
 )
-from laminar.io.schema_union import common_schema, differences
 from laminar.io.write.derived import with_derived
 from laminar.io.write.external_sort import check_sortable
 from laminar.io.write.writers import check_writable
@@ -64,6 +64,7 @@ def make_plan(spec: JobSpec, *, whole_csv: bool = False) -> Plan:
     look = partial(
         inspect,
         whole_csv=whole_csv,
+        sample_int96=not whole_csv,
         csv=reading.csv,
         wanted=columns_read(spec),
         compared=columns_in(reading.where),
@@ -144,7 +145,6 @@ def divide(spec: JobSpec, facts: Sequence[FileFacts], table: Table | None = None
             *_folder_notes(facts[0], kept),
             *found,
             *hints([fact.options for fact in facts], kept),
-            *_interval_notes(facts, kept),
             *_save_notes(spec),
             *notes,
         ),
@@ -155,23 +155,17 @@ def read_schema(spec: JobSpec, facts: Sequence[FileFacts]) -> tuple[pa.Schema, t
     """The schema of all columns that are read, and what to say of files that differ in it."""
     reading, first = spec.reading, facts[0]
     columns = columns_read(spec)
-    schemas = [
-        (fact.source.name, pa.schema([it for it in fact.schema if it.name in columns]))
-        if columns is not None
-        else (fact.source.name, fact.schema)
-        for fact in facts
-    ]
-    schema = common_schema(schemas, union_by_name=reading.union_by_name)
+    sort_by = [key.column for key in spec.writing.order]
+    schema, notes = reconcile(facts, columns, union_by_name=reading.union_by_name, sort_by=sort_by)
     if columns is not None:
         missing = [column for column in columns if column not in schema.names]
         check_columns(first.schema, missing, first.source.name)
         check_columns(schema, columns, first.source.name)
-        schema = selected(schema, columns).with_metadata(first.schema.metadata)
+        schema = selected(schema, columns)
     elif reading.union_by_name:  # what folders say stays last, whatever files add
         folders = [name for name, _ in first.constants]
         fields = sorted(schema, key=lambda field: field.name in folders)
         schema = pa.schema(fields).with_metadata(schema.metadata)
-    notes = differences(schemas, schema)
     if spec.is_spark_table:
         changes = changed_fields(schema, schema := spark_schema(schema))
         notes += tuple(f"column {name!r}: {change} for Spark" for name, change in changes.items())
@@ -230,15 +224,6 @@ def _check_memory(spec: JobSpec, facts: Sequence[FileFacts]) -> None:
 def _folder_notes(first: FileFacts, kept: pa.Schema) -> tuple[str, ...]:
     names = ", ".join(repr(name) for name, _ in first.constants if name in kept.names)
     return (f"columns from the names of folders: {names}",) if names else ()
-
-
-def _interval_notes(facts: Sequence[FileFacts], kept: pa.Schema) -> tuple[str, ...]:
-    found = {name for fact in facts for name in fact.intervals}
-    return tuple(
-        f"column {name!r}: INTERVAL becomes 12 bytes, since Arrow does not know it"
-        for name in kept.names
-        if name in found
-    )
 
 
 def _save_notes(spec: JobSpec) -> tuple[str, ...]:

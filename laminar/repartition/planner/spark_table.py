@@ -13,6 +13,7 @@ import pyarrow as pa
 import pyarrow.types as pat
 
 from laminar.errors import UnsupportedKeyError
+from laminar.io.dialects.logical_types import is_variant
 from laminar.io.location import shown
 from laminar.io.read.plan import Plan
 from laminar.io.schema import selected, unpack_schema
@@ -112,8 +113,9 @@ def _sql_type(kind: Any) -> str:
         if kind in kinds:
             return name
     if isinstance(kind, pa.BaseExtensionType) and kind != pa.uuid():
-        is_variant = kind.extension_name.endswith("parquet.variant")
-        return "VARIANT" if is_variant else _sql_type(kind.storage_type)
+        return _sql_type(kind.storage_type)
+    if is_variant(kind):
+        return "VARIANT"
     if pat.is_dictionary(kind):
         return _sql_type(kind.value_type)
     if pat.is_fixed_size_binary(kind):

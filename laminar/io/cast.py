@@ -1,0 +1,64 @@
+"""Checked casts at every depth: a value is converted exactly, or the cast fails."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pyarrow as pa
+
+from laminar.io.dialects.logical_types import is_variant
+from laminar.io.dialects.variant import unshred
+from laminar.io.nested import Field, child_arrays, children, is_list, map_child_arrays
+
+
+def cast(array: Any, kind: Any) -> Any:
+    """``array`` as ``kind``. Raises ``pyarrow.ArrowInvalid`` for a value that does not fit."""
+    if array.type == kind:
+        return array
+    _check_required(array, kind)
+    return _convert(array, kind)
+
+
+def _check_required(array: Any, kind: Any) -> None:
+    """Arrow ignores required list elements, and rejects required fields of a null struct."""
+    wanted = children(kind)
+    if not wanted or is_variant(kind):
+        return
+    if isinstance(array, pa.ExtensionArray):
+        array = array.storage
+    inherited = array.null_count if pa.types.is_struct(kind) else 0
+    for name, values in zip(children(array.type), child_arrays(array), strict=False):
+        if name in wanted:
+            if not wanted[name].nullable and values.null_count > inherited:
+                raise pa.ArrowInvalid(f"the required field {name!r} contains nulls")
+            _check_required(values, wanted[name].type)
+
+
+def _convert(array: Any, kind: Any) -> Any:
+    if array.type == kind:
+        return array
+    if isinstance(array, pa.ExtensionArray):
+        return _convert(array.storage, kind)
+    if pa.types.is_null(array.type):
+        return pa.nulls(len(array), kind)
+    if pa.types.is_dictionary(array.type) and not pa.types.is_dictionary(kind):
+        array = array.dictionary_decode()  # Arrow casts dictionaries to some types only
+    if is_variant(kind) and "typed_value" in children(array.type).keys() - children(kind).keys():
+        array = unshred(array)
+    if is_list(array.type) and pa.types.is_large_list(kind) and array.type.id != kind.id:
+        array = array.cast(pa.large_list(array.type.value_field))
+    sizes = {getattr(one, "list_size", None) for one in (array.type, kind)}
+    if children(kind) and array.type.id == kind.id and len(sizes) == 1:
+        return map_child_arrays(array, kind, _convert_child)
+    return array.cast(kind)
+
+
+def _convert_child(array: Any, field: Field) -> Any:
+    array = _convert(array, field.type)
+    if field.nullable or not array.null_count or field.type.num_fields:
+        return array
+    if pa.types.is_dictionary(field.type):
+        return array
+    # These nulls are below null parents, but Arrow's Parquet writer rejects them.
+    buffers = [None, *array.buffers()[1:]]
+    return pa.Array.from_buffers(field.type, len(array), buffers, 0, array.offset)

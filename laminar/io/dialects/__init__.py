@@ -1,0 +1,1 @@
+"""Types and metadata that other tools store in Parquet and Arrow files."""

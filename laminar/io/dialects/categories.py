@@ -1,0 +1,109 @@
+"""Dictionary columns whose type depends on their values: narrow indices, and ordered categories."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping, Sequence
+from graphlib import CycleError, TopologicalSorter
+from itertools import pairwise
+from typing import Any, Final, TypeAlias
+
+import pyarrow as pa
+
+from laminar.errors import InputError
+from laminar.io.nested import Field, FieldPath, child_arrays, children, tag, walk
+
+Categories: TypeAlias = Mapping[FieldPath, Any]
+"""The distinct dictionary values of a file's leaves, each an Arrow array in dictionary order."""
+
+POLARS_ENUM: Final = b"_PL_ENUM_VALUES2"
+
+
+def is_open(field: Field) -> bool:
+    """Whether the type of a leaf may not hold the categories of another file."""
+    kind = field.type
+    if not pa.types.is_dictionary(kind) or tag(field, POLARS_ENUM) is not None:
+        return False
+    return bool(kind.ordered or kind.index_type.bit_width < 32)
+
+
+def open_columns(schema: pa.Schema) -> list[str]:
+    """The top-level columns that contain such a leaf."""
+    return list(dict.fromkeys(path[0] for path, field in walk(schema) if is_open(field)))
+
+
+def widened(field: Field) -> Field:
+    """A leaf with indices of at least 32 bits, unless its categories are fixed."""
+    if not is_open(field) or field.type.index_type.bit_width >= 32:
+        return field
+    return field.with_type(pa.dictionary(pa.int32(), field.type.value_type, field.type.ordered))
+
+
+def declared(field: Field) -> tuple[str, ...]:
+    """The categories of a polars Enum, stored as ``LENGTH;TEXT`` each; empty for other fields."""
+    found, rest = [], tag(field, POLARS_ENUM)
+    while rest:
+        length, _, rest = rest.partition(b";")
+        found.append(rest[: int(length)].decode())
+        rest = rest[int(length) :]
+    return tuple(found)
+
+
+def collect(batches: Iterable[pa.RecordBatch]) -> Categories:
+    """The categories in ``batches``; of a leaf that overflows, only enough to show that."""
+    found: dict[FieldPath, Any] = {}
+
+    def visit(path: FieldPath, field: Field, array: Any) -> None:
+        if is_open(field):
+            found[path] = _union([found.get(path, array.dictionary), array.dictionary], field.type)
+        for (name, child), values in zip(
+            children(field.type).items(), child_arrays(array), strict=False
+        ):
+            visit((*path, name), child, values)
+
+    for batch in batches:
+        for field, column in zip(batch.schema, batch.columns, strict=True):
+            visit((field.name,), field, column)
+    return found
+
+
+def common_type(name: str, kinds: Sequence[Any], files: Mapping[str, Any]) -> Any:
+    """The dictionary type for the categories of all ``files``, whose own types are ``kinds``.
+
+    Raises :class:`~laminar.errors.InputError` if they order the same categories differently.
+    """
+    kind = max(kinds, key=_capacity)
+    arrays = {file: one.cast(kind.value_type) for file, one in files.items() if len(one)}
+    ordered = all(one.ordered for one in kinds)
+    if not arrays:
+        return kind
+    first = next(iter(arrays))
+    other = next((file for file, one in arrays.items() if not one.equals(arrays[first])), None)
+    if ordered and other is not None:
+        order: TopologicalSorter[Any] = TopologicalSorter()
+        for array in arrays.values():
+            for lower, higher in pairwise(array.to_pylist()):
+                order.add(higher, lower)
+        try:
+            order.prepare()
+        except CycleError as error:
+            raise InputError(
+                f"column {name!r} has other categories in {other} than in {first}, and the inputs "
+                f"disagree on the order of {error.args[1][0]!r} and {error.args[1][1]!r}: give all "
+                "files the same categories, or omit the column with --select"
+            ) from None
+    fits = len(_union(list(arrays.values()), kind)) <= _capacity(kind)
+    index = kind.index_type if fits else pa.int32()
+    return pa.dictionary(index, kind.value_type, ordered and other is None)
+
+
+def _union(arrays: Sequence[Any], kind: Any) -> Any:
+    merged = arrays[0]
+    for array in arrays[1:]:
+        if len(merged) <= _capacity(kind) and not array.equals(merged):
+            merged = pa.concat_arrays([merged, array]).unique()
+    return pa.concat_arrays([merged])  # a copy, which does not keep the batch in memory
+
+
+def _capacity(kind: Any) -> int:
+    index = kind.index_type
+    return int(2 ** (index.bit_width - pa.types.is_signed_integer(index)) - 1)

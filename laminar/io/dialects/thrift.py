@@ -1,0 +1,101 @@
+"""The schema elements of a Parquet footer, in Thrift's compact protocol.
+
+Arrow neither exposes nor writes some logical types. Fields are kept as encoded, so their parameters
+need not be understood. The input is always a footer that Arrow has serialised.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from io import BytesIO
+from typing import Final, TypeAlias
+
+Struct: TypeAlias = dict[int, tuple[int, bytes]]
+"""The wire type and the encoded value of each field, by field id."""
+
+TRUE: Final = 1
+_BINARY, _LIST, _SET, _STRUCT = 8, 9, 10, 12
+_VARINTS: Final = (4, 5, 6)
+_FIXED_BYTES: Final = {1: 0, 2: 0, 3: 1, 7: 8, 13: 16}
+_SCHEMA_FIELD: Final = 2
+
+
+def split_footer(footer: bytes) -> tuple[bytes, list[Struct], bytes]:
+    """The bytes before the schema elements of a ``FileMetaData``, those, and the bytes after."""
+    data = BytesIO(footer)
+    number, kind = _field_header(data, 0)
+    while number != _SCHEMA_FIELD:
+        _skip(data, kind)
+        number, kind = _field_header(data, number)
+    size, _ = _list_header(data)
+    before = footer[: data.tell()]
+    return before, [_struct(data) for _ in range(size)], data.read()
+
+
+def decode(encoded: bytes) -> Struct:
+    """The fields of one struct."""
+    return _struct(BytesIO(encoded))
+
+
+def encode(structs: Sequence[Struct]) -> bytes:
+    """Structs, one after the other. Field ids are below 64."""
+    encoded = bytearray()
+    for fields in structs:
+        previous = 0
+        for number, (kind, value) in sorted(fields.items()):
+            step = number - previous
+            encoded += bytes([step << 4 | kind] if step < 16 else [kind, number << 1]) + value
+            previous = number
+        encoded.append(0)
+    return bytes(encoded)
+
+
+def integer(fields: Struct, number: int) -> int | None:
+    """The value of a non-negative integer field, if it is set."""
+    return _varint(BytesIO(fields[number][1])) >> 1 if number in fields else None
+
+
+def _struct(data: BytesIO) -> Struct:
+    fields: Struct = {}
+    number, kind = _field_header(data, 0)
+    while kind:
+        start = data.tell()
+        _skip(data, kind)
+        fields[number] = kind, data.getvalue()[start : data.tell()]
+        number, kind = _field_header(data, number)
+    return fields
+
+
+def _field_header(data: BytesIO, previous: int) -> tuple[int, int]:
+    step, kind = divmod(data.read(1)[0], 16)
+    return (previous + step if step or not kind else _varint(data) >> 1), kind
+
+
+def _list_header(data: BytesIO) -> tuple[int, int]:
+    size, kind = divmod(data.read(1)[0], 16)
+    return (_varint(data) if size == 15 else size), kind
+
+
+def _skip(data: BytesIO, kind: int) -> None:
+    if kind in _FIXED_BYTES:
+        data.read(_FIXED_BYTES[kind])
+    elif kind in _VARINTS:
+        _varint(data)
+    elif kind == _BINARY:
+        data.read(_varint(data))
+    elif kind in (_LIST, _SET):
+        size, element = _list_header(data)
+        for _ in range(size):
+            _skip(data, max(element, 3))  # in a list, a boolean takes a byte
+    elif kind == _STRUCT:
+        _struct(data)
+    else:
+        raise ValueError(f"unsupported Thrift type {kind} in the schema")
+
+
+def _varint(data: BytesIO) -> int:
+    number = shift = 0
+    while (byte := data.read(1)[0]) & 0x80:
+        number |= (byte & 0x7F) << shift
+        shift += 7
+    return number | byte << shift

@@ -1,0 +1,142 @@
+"""A Parquet file with the types and values that its writer meant, where Arrow's defaults differ."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterator, Sequence
+from functools import cached_property, partial
+from itertools import accumulate, islice
+from typing import Any, Final
+
+import pyarrow as pa
+import pyarrow.parquet as pq
+
+from laminar.errors import ColumnTypeError, InputError
+from laminar.io.dialects import categories, int96, logical_types, spark
+from laminar.io.dialects.pandas import range_index
+from laminar.io.nested import leaf_arrays, leaves
+from laminar.io.schema import STORED_SCHEMA_KEY, unpack_schema
+
+INSPECTED_ROWS: Final = 16_384
+"""The batch size for columns whose type depends on their values."""
+
+
+class ParquetInput:
+    """One open file. Not thread-safe."""
+
+    def __init__(self, name: str, raw: pa.NativeFile, metadata: Any = None, **options: Any) -> None:
+        """Read from ``raw``; ``options`` are those of ``pyarrow.parquet.ParquetFile``."""
+        self._name = name
+        self._open = partial(pq.ParquetFile, raw, **options)
+        self._file = self._open(metadata=metadata, coerce_int96_timestamp_unit="us")
+        self.metadata: Any = self._file.metadata
+        entries = dict(self.metadata.metadata or {})
+        self._stored_schema = entries.pop(STORED_SCHEMA_KEY, None)
+        schema = self._file.schema_arrow
+        self.schema_arrow = schema.with_metadata({**(schema.metadata or {}), **entries})
+        self._int96 = int96.leaf_numbers(self.metadata)
+        self._calendars = spark.calendars(self.schema_arrow, self._int96)
+        is_spark = spark.SCHEMA in entries and self.metadata.created_by.startswith("parquet-mr")
+        self._precise = [] if is_spark else int96.columns_with(schema, self._int96)
+        """The columns that may have nanoseconds."""
+        index = range_index(self.schema_arrow)
+        self._index = index if index and len(index.values) == self.metadata.num_rows else None
+
+    def close(self) -> None:
+        """Close the underlying file."""
+        self._file.close(force=True)
+
+    def schema(self, wanted: Collection[str], *, sample: bool) -> pa.Schema:
+        """The logical schema. The INT96 columns ``wanted`` are read, or only a ``sample``."""
+        schema = self.schema_arrow
+        for name in self._precise:
+            if name in wanted and self._has_nanoseconds(name, 1 if sample else None):
+                position = schema.names.index(name)
+                schema = schema.set(position, self._nanos.schema_arrow.field(position))
+        if self._int96:
+            stored = unpack_schema(self._stored_schema) if self._stored_schema else None
+            schema = int96.as_instants(schema, self._int96, stored)
+        schema = logical_types.annotated(schema, self.metadata)
+        schema = spark.with_calendar(schema, julian=set(self._calendars.values()) == {True})
+        return self._index.in_schema(schema) if self._index else schema
+
+    def legacy_schema(self) -> pa.Schema:
+        """The schema that release 0.1 inferred."""
+        return self._nanos.schema_arrow
+
+    def categories(self, wanted: Collection[str]) -> categories.Categories:
+        """Read the dictionaries of the columns ``wanted`` whose type depends on them."""
+        names = [name for name in categories.open_columns(self.schema_arrow) if name in wanted]
+        return categories.collect(self._scan(self._file, names) if names else ())
+
+    def batches(
+        self, group: int, rows: int, columns: Sequence[str] | None, target: pa.Schema
+    ) -> Iterator[pa.RecordBatch]:
+        """One row group in batches of ``rows``, for a checked cast to the schema ``target``."""
+        names = self.schema_arrow.names if columns is None else columns
+        used = set(target.names).intersection(names)
+        precise = [name for name in self._precise if name in used]
+        nanos = _read(self._nanos, group, rows, precise) if precise else None
+        is_rebased = any(self._calendars.values()) and not spark.is_julian(target.metadata or {})
+        for batch in _read(self._file, group, rows, columns):
+            if is_rebased:
+                self._check_calendar(batch, used)
+            yield batch if nanos is None else self._exact(batch, next(nanos), precise, target)
+
+    def indexed(self, batches: Iterator[pa.RecordBatch], group: int) -> Iterator[pa.RecordBatch]:
+        """The ``batches`` of a row group with pandas' named range index, if the file has one."""
+        if self._index is None:
+            return batches
+        return self._index.in_batches(batches, self._first_rows[group])
+
+    @cached_property
+    def _first_rows(self) -> list[int]:
+        groups = map(self.metadata.row_group, range(self.metadata.num_row_groups))
+        return list(accumulate((group.num_rows for group in groups), initial=0))
+
+    @cached_property
+    def _nanos(self) -> pq.ParquetFile:
+        return self._open(metadata=self.metadata, coerce_int96_timestamp_unit="ns")
+
+    def _scan(self, file: pq.ParquetFile, names: Sequence[str]) -> Iterator[pa.RecordBatch]:
+        for group in range(self.metadata.num_row_groups):
+            yield from _read(file, group, INSPECTED_ROWS, names)
+
+    def _has_nanoseconds(self, name: str, batches: int | None) -> bool:
+        pairs = zip(self._scan(self._file, [name]), self._scan(self._nanos, [name]), strict=True)
+        return any(int96.has_nanoseconds(a[name], b[name]) for a, b in islice(pairs, batches))
+
+    def _exact(
+        self, batch: pa.RecordBatch, nanos: pa.RecordBatch, names: Sequence[str], target: pa.Schema
+    ) -> pa.RecordBatch:
+        for name in names:
+            if not int96.has_nanoseconds(batch[name], nanos[name]):
+                continue
+            problem = f"{self._name}: INT96 column {name!r} has nanoseconds"
+            try:
+                batch[name].cast(nanos[name].type)
+            except pa.ArrowInvalid as error:
+                raise InputError(
+                    f"{problem} and values outside the years 1677 to 2262; no 64-bit timestamp "
+                    "holds both: round it to microseconds, or omit it with --select"
+                ) from error
+            if all(getattr(it.type, "unit", None) != "ns" for it in leaves([target.field(name)])):
+                raise ColumnTypeError(f"{problem}, which {target.field(name).type} cannot hold")
+            batch = batch.set_column(batch.schema.names.index(name), name, nanos[name])
+        return batch
+
+    def _check_calendar(self, batch: pa.RecordBatch, used: Collection[str]) -> None:
+        first = 0
+        for field in self.schema_arrow:
+            arrays = leaf_arrays([batch[field.name]] if field.name in used else [])
+            for number, array in enumerate(arrays, first):
+                if self._calendars.get(number) and spark.is_ancient(array):
+                    raise InputError(
+                        f"{self._name}: column {field.name!r} has values before 1900 in Spark's "
+                        "legacy calendar, which other columns, inputs or the table do not use: "
+                        "rewrite the file in Spark with the rebase modes set to CORRECTED"
+                    )
+            first += len(list(leaves([field])))
+
+
+def _read(file: Any, group: int, rows: int, columns: Any) -> Iterator[pa.RecordBatch]:
+    yield from file.iter_batches(rows, row_groups=[group], columns=columns, use_threads=False)

@@ -1,0 +1,100 @@
+"""The common schema of input files, including the types that each writer chose for one file."""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Collection, Mapping, Sequence
+from typing import Any
+
+import pyarrow as pa
+
+from laminar.errors import InputError
+from laminar.io.dialects import categories, int96, metadata, variant
+from laminar.io.dialects.logical_types import is_variant
+from laminar.io.nested import Field, FieldPath, map_fields, tag, walk
+from laminar.io.read.file_facts import FileFacts
+from laminar.io.schema import without
+from laminar.io.schema_union import common_schema, differences, wider
+
+
+def reconcile(
+    facts: Sequence[FileFacts],
+    columns: Collection[str] | None = None,
+    *,
+    union_by_name: bool = False,
+    sort_by: Collection[str] = (),
+) -> tuple[pa.Schema, tuple[str, ...]]:
+    """The schema that holds ``columns`` (None for all) of all files, and notes on what changes.
+
+    Raises :class:`~laminar.errors.InputError` if files contradict each other.
+    """
+    keys = [fact.schema.remove_metadata().serialize().to_pybytes() for fact in facts]
+    distinct = {key: fact.schema for key, fact in zip(keys, facts, strict=True)}
+    if columns is not None:
+        distinct = {key: without(it, {*it.names} - {*columns}) for key, it in distinct.items()}
+    by_path: dict[FieldPath, list[Field]] = defaultdict(list)
+    for schema in distinct.values():
+        for path, field in walk(schema):
+            if not pa.types.is_null(field.type):
+                by_path[path].append(field)
+    notes: list[str] = []
+    kinds = {path: _agree(path, fields, facts, notes) for path, fields in by_path.items()}
+    _check_sortable(sort_by, by_path, kinds)
+
+    def align(path: FieldPath, field: Field) -> Field:
+        kind = kinds.get(path)
+        if kind is None or pa.types.is_null(field.type):
+            return field
+        if pa.types.is_timestamp(kind):
+            return int96.in_zone_of(field, kind)
+        return field.with_type(kind)
+
+    aligned = {key: map_fields(schema, align) for key, schema in distinct.items()}
+    schemas = [
+        (fact.source.name, aligned[key].with_metadata(fact.schema.metadata))
+        for key, fact in zip(keys, facts, strict=True)
+    ]
+    schema, dropped = metadata.merged(common_schema(schemas, union_by_name=union_by_name), schemas)
+    return schema, (*notes, *differences(schemas, schema), *dropped)
+
+
+def _agree(
+    path: FieldPath, fields: Sequence[Field], facts: Sequence[FileFacts], notes: list[str]
+) -> Any:
+    """The type that all files adopt for a field; None if each keeps its own."""
+    name, kinds = ".".join(path), [field.type for field in fields]
+    if all(map(is_variant, kinds)) and any(kind != kinds[0] for kind in kinds):
+        notes.append(
+            f"column {name!r}: the inputs shred this VARIANT differently; it is unshredded"
+        )
+        return variant.plain_type(kinds[0])
+    if assumed := [field for field in fields if tag(field, int96.KEY)]:
+        if any(field.type.unit == "ns" for field in assumed):
+            notes.append(f"column {name!r}: INT96 keeps its nanoseconds, which Spark cannot read")
+        stated = (it.type for it in fields if not tag(it, int96.KEY))
+        return next(filter(pa.types.is_timestamp, stated), assumed[0].type)
+    if not all(map(categories.is_open, fields)):
+        return None
+    if any(wider(kind.value_type, kinds[0].value_type) != kind.value_type for kind in kinds):
+        return None
+    found = {fact.source.name: fact.categories[path] for fact in facts if path in fact.categories}
+    if not found:
+        return None
+    kind = categories.common_type(name, kinds, found)
+    if kind not in kinds:
+        notes.append(f"column {name!r}: the inputs have different categories; it becomes {kind}")
+    return kind
+
+
+def _check_sortable(
+    sort_by: Collection[str],
+    fields: Mapping[FieldPath, Sequence[Field]],
+    kinds: Mapping[FieldPath, Any],
+) -> None:
+    for name in sort_by:
+        was_ordered = any(getattr(it.type, "ordered", False) for it in fields.get((name,), ()))
+        if was_ordered and not getattr(kinds[name,], "ordered", True):
+            raise InputError(
+                f"cannot sort by column {name!r}: it has other categories in some files than in "
+                "others: give all files the same categories"
+            )

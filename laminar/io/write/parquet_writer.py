@@ -1,0 +1,82 @@
+"""Arrow's Parquet writer, with a footer that describes the logical schema."""
+
+from __future__ import annotations
+
+import json
+from collections import Counter
+from collections.abc import Iterator
+from typing import Any
+
+import pyarrow as pa
+import pyarrow.compute as pc
+import pyarrow.parquet as pq
+
+from laminar.io.dialects import logical_types
+from laminar.io.dialects.metadata import NAN_COUNTS, for_file
+from laminar.io.nested import Field, children, is_list, leaf_arrays, leaves, storage
+from laminar.io.schema import stored_metadata
+
+
+class ParquetWriter:
+    """Writes rows of a physical schema to ``sink``, which the caller closes."""
+
+    def __init__(
+        self, sink: Any, logical: pa.Schema, physical: pa.Schema, count_nans: bool, **options: Any
+    ) -> None:
+        """``options`` are those of ``pyarrow.parquet.ParquetWriter``."""
+        self._sink = sink
+        self._logical = for_file(logical)
+        self._nans: Counter[int] | None = Counter() if count_nans else None
+        self._relay: Any = None
+        if any(map(logical_types.name_of, leaves(logical))):
+            self._relay = _Relay(sink)
+        self._writer = pq.ParquetWriter(
+            self._relay or sink, physical, store_schema=False, **options
+        )
+
+    def write(self, rows: pa.Table) -> None:
+        """Append one row group."""
+        self._writer.write_table(rows, row_group_size=max(1, rows.num_rows))
+        if self._nans is not None:
+            for batch in rows.to_batches():
+                for number, array in enumerate(leaf_arrays(batch.columns)):
+                    if pa.types.is_floating(array.type):
+                        self._nans[number] += pc.is_nan(array).true_count
+
+    def close(self) -> None:
+        """Write the footer."""
+        metadata: Any = stored_metadata(self._logical)
+        if self._nans:
+            metadata[NAN_COUNTS] = json.dumps(self._nans)
+        self._writer.add_key_value_metadata(metadata)
+        if self._relay is None:
+            self._writer.close()
+            return
+        tail = self._relay.sink = pa.BufferOutputStream()
+        self._writer.close()
+        self._sink.write(logical_types.restored(tail.getvalue().to_pybytes(), self._logical))
+
+
+class _Relay:
+    """A file whose destination can be switched, to capture the footer."""
+
+    closed = False
+
+    def __init__(self, sink: Any) -> None:
+        self.sink = sink
+
+    def write(self, data: bytes) -> None:
+        self.sink.write(data)
+
+    def close(self) -> None:
+        """The destination is closed by its owner."""
+
+
+def column_paths(field: Field, path: str | None = None) -> Iterator[tuple[str, Field]]:
+    """Each leaf with the dotted path by which the writer's options refer to it."""
+    kind, path = storage(field.type), field.name if path is None else path
+    if not kind.num_fields:
+        yield path, field
+    for name, child in children(kind).items():
+        step = f"key_value.{name}" if pa.types.is_map(kind) else name
+        yield from column_paths(child, f"{path}.{f'list.{child.name}' if is_list(kind) else step}")
