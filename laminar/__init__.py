@@ -26,6 +26,7 @@ Where things are, from the top; an import only ever points down::
                           halves of a session in outbound and inbound; arrow
     laminar.partition     which node gets a row: hash contract, placement, partitioners
     laminar.cluster       who is there: the KV protocol, in memory and on etcd; gossip
+    laminar.compat        deprecated features with code of their own: online key rotation
     laminar.wire          frames, control codec, handshake, authentication, keepalive, acceptor
     laminar.storage       objects that are created once, in a folder or a bucket; an append log
                           and a superblock, which survive any crash

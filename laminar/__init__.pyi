@@ -15,6 +15,8 @@ from laminar.cluster.gossip.agent import GossipAgent as GossipAgent
 from laminar.cluster.gossip.kv import GossipKv as GossipKv
 from laminar.cluster.gossip.member import Member as Member
 from laminar.cluster.gossip.member import MemberState as MemberState
+from laminar.compat.key_messages import KeyChange as KeyChange
+from laminar.compat.key_messages import KeyReport as KeyReport
 from laminar.config import AdminConfig as AdminConfig
 from laminar.config import BusConfig as BusConfig
 from laminar.config import ConsensusConfig as ConsensusConfig
@@ -42,6 +44,7 @@ from laminar.errors import HandshakeRefusedError as HandshakeRefusedError
 from laminar.errors import InputError as InputError
 from laminar.errors import JobError as JobError
 from laminar.errors import JobTakenError as JobTakenError
+from laminar.errors import KeyRotationError as KeyRotationError
 from laminar.errors import KvRefusedError as KvRefusedError
 from laminar.errors import KvUnavailableError as KvUnavailableError
 from laminar.errors import LaminarError as LaminarError

@@ -30,6 +30,7 @@
     │   ├── LeaseLostError         a lease has ended, and the keys that hung on it are gone
     │   ├── MetadataUnavailableError  the metadata store did not answer in time
     │   ├── AdminRefusedError      a node's admin server said no, and why
+    │   ├── KeyRotationError       not all members applied a key rotation
     │   └── FanOutError            some peers of a fan-out failed; it names each
     ├── StreamError                the seam in ``laminar.net``; drivers turn it into the above
     │   ├── StreamBrokenError      reset, unreachable, timed out
@@ -260,6 +261,22 @@ class FanOutError(RemoteError):
         super().__init__(f"{what} failed for {len(failures)} peer(s): {named}")
         self.failures: dict[str, LaminarError] = dict(failures)  # type: ignore[arg-type]
         self.what = what
+
+
+class KeyRotationError(RemoteError):
+    """Not all members applied a key rotation. They still have a key in common."""
+
+    def __init__(self, what: str, lacking: Mapping[Peer, str]) -> None:
+        named = [f"{node}: {why}" for node, why in list(lacking.items())[:NAMED_MAX]]
+        if len(lacking) > NAMED_MAX:
+            named.append(f"and {len(lacking) - NAMED_MAX} more")
+        super().__init__(f"{what}: {'; '.join(named)}" if named else what)
+        self.what = what
+        self.lacking = {str(node): why for node, why in lacking.items()}
+        """The reason for each member that did not apply it."""
+
+    def __reduce__(self) -> tuple[type[KeyRotationError], tuple[str, dict[str, str]]]:
+        return KeyRotationError, (self.what, self.lacking)
 
 
 class StreamError(LaminarError):

@@ -86,9 +86,11 @@ class AdminClient:
             return _decode(await self._body(response))
 
     @asynccontextmanager
-    async def watch(self, path: str, **parameters: str) -> AsyncIterator[AsyncIterator[Any]]:
+    async def watch(
+        self, path: str, method: str = "GET", /, **parameters: str
+    ) -> AsyncIterator[AsyncIterator[Any]]:
         """The lines that the node answers with as they come, or its events, each from JSON."""
-        async with self._asking(path, parameters) as response:
+        async with self._asking(path, parameters, method) as response:
             yield self._lines(response)
 
     @asynccontextmanager

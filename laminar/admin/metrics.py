@@ -78,12 +78,18 @@ def _received(node: NodeStatistics) -> Iterator[tuple[Labels, object]]:
             yield (peer, name), channel
 
 
+def _certificates(node: NodeStatistics) -> Mapping[str, object]:
+    ends = {"sender": node.sender.certificates, "receiver": node.receiver.certificates}
+    return {end: found for end, found in ends.items() if found is not None}
+
+
 METRICS: Final[tuple[Metric, ...]] = (
     *_each(
         ("node", "cluster", "version"),
         lambda node: [((node.node, node.cluster, node.version), 1)],
         ("laminar_node_info", "", "Always 1: which node this is."),
     ),
+    *_each((), _one(lambda node: node.uptime_s), ("laminar_node_uptime_seconds", "", "Uptime.")),
     *_each(
         ("state",), _members, ("laminar_members", "", "Nodes in that state, this one included.")
     ),
@@ -155,6 +161,16 @@ METRICS: Final[tuple[Metric, ...]] = (
         ),
     ),
     *_each(
+        ("end",),
+        _by_name(_certificates),
+        ("laminar_tls_reloads_total", "reloads", "Reloads of changed certificate files."),
+    ),
+    *_each(
+        ("call",),
+        _by_name(lambda node: node.discovery.network_errors if node.discovery else {}),
+        ("laminar_gossip_network_errors_total", "", "Failed send, receive and resolve calls."),
+    ),
+    *_each(
         (),
         _one(lambda node: node.keys),
         (
@@ -166,6 +182,17 @@ METRICS: Final[tuple[Metric, ...]] = (
     *_each(
         (),
         _one(lambda node: node.discovery),
+        ("laminar_gossip_rounds_total", "gossip.rounds", "Gossip rounds started."),
+        ("laminar_gossip_sent_datagrams_total", "gossip.datagrams_sent", "Datagrams sent."),
+        (
+            "laminar_gossip_received_datagrams_total",
+            "gossip.datagrams_received",
+            "Datagrams received, including rejected ones.",
+        ),
+        ("laminar_gossip_unanswered_total", "gossip.unanswered", "Pings that timed out."),
+        ("laminar_gossip_refutations_total", "gossip.refutations", "Suspicions refuted."),
+        ("laminar_gossip_renewals_total", "gossip.renewals", "Increases of the own incarnation."),
+        ("laminar_gossip_health_score", "gossip.health_score", "0 unless this process runs late."),
         ("laminar_gossip_sent_bytes_total", "gossip.bytes_sent", "Bytes of datagrams sent."),
         (
             "laminar_gossip_received_bytes_total",

@@ -21,12 +21,6 @@ from laminar.errors import ClosedError, ConfigError
 from laminar.net.address import format_addr, parse_addr, reaches_beyond_loopback
 from laminar.net.tcp import listening_socket
 
-IDLE_TIMEOUT_S: Final = 60.0
-"""How long a connection is kept for another request."""
-
-CLOSE_TIMEOUT_S: Final = 1.0
-"""Longest time that closing waits for answers under way."""
-
 _BUSY_BODY: Final = b'{"error":"there are too many connections already"}\n'
 _BUSY: Final = (
     b"HTTP/1.1 503 Service Unavailable\r\nConnection: close\r\n"
@@ -105,7 +99,7 @@ class HttpServer:
             self._server.close()
         self._watchers.close()
         if self._runner is not None:
-            with anyio.CancelScope(shield=True):  # it takes CLOSE_TIMEOUT_S at most
+            with anyio.CancelScope(shield=True):  # it takes close_timeout_s at most
                 await self._runner.cleanup()
 
     @property
@@ -116,15 +110,18 @@ class HttpServer:
         return self._local_addr
 
     def _make_runner(self, local: bool) -> web.AppRunner:
-        app = web.Application(middlewares=[guard(local=local, token_file=self._config.token_file)])
+        app = web.Application(
+            client_max_size=self._config.request_bytes_max,
+            middlewares=[guard(local=local, token_file=self._config.token_file)],
+        )
         app.add_routes(self._table(self._watchers))
         return web.AppRunner(
             app,
             access_log=None,
             logger=_log,
             handler_cancellation=True,  # a watcher that goes away is noticed at once
-            keepalive_timeout=IDLE_TIMEOUT_S,
-            shutdown_timeout=CLOSE_TIMEOUT_S,
+            keepalive_timeout=self._config.idle_timeout_s,
+            shutdown_timeout=self._config.close_timeout_s,
         )
 
     def _accept(self) -> asyncio.Protocol:

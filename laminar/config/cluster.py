@@ -4,8 +4,10 @@ from __future__ import annotations
 
 from dataclasses import dataclass, field
 
-from laminar.config.checks import MIB, check_order, check_positive
+from laminar.config.checks import MIB, check_order, check_positive, warn_if_set
 from laminar.errors import ConfigError
+
+_FORGOTTEN_MAX = 16384
 
 
 @dataclass(frozen=True, slots=True)
@@ -24,8 +26,22 @@ class DatagramConfig:
     sender_idle_s: float = 600.0
     """A sender silent for longer than this makes room for a new one when there is none."""
 
+    # Deprecated, without effect.
+    amplification_max: int = 3
+    addresses_max: int = 16384
+    proof_lifetime_s: float = 600.0
+    cookie_lifetime_s: float = 60.0
+
     def __post_init__(self) -> None:
         check_positive(self)
+        warn_if_set(
+            self,
+            "remove it; a reply to an unknown address is never larger than the request",
+            "amplification_max",
+            "addresses_max",
+            "proof_lifetime_s",
+            "cookie_lifetime_s",
+        )
         if not 512 <= self.datagram_bytes_max <= 65507:
             raise ConfigError(
                 "datagram_bytes_max must be between 512 and 65507, the most that UDP carries, "
@@ -146,7 +162,7 @@ class GossipConfig:
     nodes_max: int = 8192
     """Most nodes known at once, the dead ones included; further ones are ignored."""
 
-    forgotten_max: int = 16384
+    forgotten_max: int = _FORGOTTEN_MAX
     """Most forgotten nodes remembered, so that they do not come back by rumour."""
 
     keys_max: int = 4096
@@ -173,7 +189,20 @@ class GossipConfig:
     leave_timeout_s: float = 2.0
     """Longest time that leaving waits until somebody has heard of it."""
 
+    priority_prefixes: tuple[str, ...] = ("gossip:", "shuffle:addr")
+    """Deprecated, without effect."""
+
+    graves_max: int = _FORGOTTEN_MAX
+    """Deprecated name of ``forgotten_max``."""
+
+    key_step_timeout_s: float = 30.0
+    """Timeout of each step of the deprecated ``laminar keys rotate``."""
+
     def __post_init__(self) -> None:
         check_positive(self)
+        warn_if_set(self, "remove it; keys spread in the order of writing", "priority_prefixes")
+        warn_if_set(self, "use forgotten_max", "graves_max")
+        if self.forgotten_max == _FORGOTTEN_MAX:
+            object.__setattr__(self, "forgotten_max", self.graves_max)
         if self.phi_threshold > 100:
             raise ConfigError(f"phi_threshold must be at most 100, got {self.phi_threshold!r}")

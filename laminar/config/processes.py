@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from laminar.config.checks import check_positive
+from laminar.config.checks import MIB, check_positive
 
 
 @dataclass(frozen=True, slots=True)
@@ -30,6 +30,15 @@ class AdminConfig:
     token_file: str | None = None
     """A file with the bearer token that every write request must present. It is read for each
     write, so it can be rotated. Without it, any local user can write."""
+
+    request_bytes_max: int = MIB
+    """Largest request body."""
+
+    idle_timeout_s: float = 60.0
+    """How long an idle connection stays open."""
+
+    close_timeout_s: float = 1.0
+    """How long closing the server waits for responses in progress."""
 
     def __post_init__(self) -> None:
         check_positive(self)

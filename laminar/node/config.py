@@ -53,7 +53,7 @@ class NodeConfig:
     keys_file: str | None = None
     """A file of the keys that the nodes share, for data and gossip, which only its owner may read.
 
-    It is read again when it changes, and never written; see :mod:`laminar.security.keyring_file`.
+    It is reloaded when it changes; see :mod:`laminar.security.keyring_file`.
     """
 
     state_file: str | None = None

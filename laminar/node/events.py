@@ -27,6 +27,7 @@ DATAGRAMS: Final[Mapping[str, str]] = {
     "unsealed": "without a key, where this node asks for one: their sender needs --keys",
     "key": "sealed with a key that this node has not: all nodes need the same --keys",
     "version": "of another version of the gossip: run the same Laminar everywhere",
+    "too_old": "from release 5d7eed5, which is too old to join: upgrade that node",
     "forged": "changed on the way, or made without the key that they name",
     "malformed": "that are no gossip of Laminar's",
     "short": "that are no gossip of Laminar's",

@@ -19,6 +19,7 @@ from laminar.cluster.gossip.member import Member, MemberState
 from laminar.cluster.kv import SHUFFLE_ADDR_KEY, ClusterKv
 from laminar.errors import (
     ClosedError,
+    ConfigError,
     LaminarError,
     StreamBrokenError,
 )
@@ -245,6 +246,14 @@ class Node:
         return self._require(self._membership).kv
 
     @property
+    def gossip(self) -> GossipAgent:
+        """The gossip agent. Raises :class:`~laminar.errors.ConfigError` with other discovery."""
+        self._require(self._membership)
+        if self._agent is None:
+            raise ConfigError(f"{self.id} does not gossip; replace keys in each node's key file")
+        return self._agent
+
+    @property
     def sender(self) -> ShuffleSender:
         """The sending end; it finds every peer by its id."""
         return self._require(self._sender)
@@ -411,7 +420,9 @@ class Node:
         """Note who is gone, and have sender and state file follow this node's own incarnation."""
         async with self.watch_members() as members:
             async for member in members:
-                self._dead_members.note(member, time.time())
+                # The gossip does not list a guest that is gone, so it raises no alert.
+                if not (member.state.gone and self._agent) or member.node in self._agent.members():
+                    self._dead_members.note(member, time.time())
                 if member.node == self.id:
                     self.sender.incarnation = member.incarnation
                     if self._state_file is not None:

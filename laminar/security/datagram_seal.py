@@ -22,7 +22,8 @@ import hashlib
 import hmac
 import struct
 from collections import Counter
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager
 from dataclasses import dataclass
 from types import MappingProxyType
 from typing import Final, NamedTuple
@@ -44,6 +45,9 @@ UNSEALED: Final = bytes(KEY_ID_BYTES)
 """In place of the key id: sealed with no key at all."""
 
 _HEADER: Final = struct.Struct(f"<B4s{KEY_ID_BYTES}s{LIFE_BYTES}sQ")
+_KEY_ID_AT: Final = 5
+_OLD_KEY_ID_BYTES: Final = 4
+"""Release 5d7eed5 used the same version number with shorter key ids."""
 
 
 class Opened(NamedTuple):
@@ -87,6 +91,7 @@ REASONS: Final[Mapping[str, str]] = MappingProxyType(
         "short": "too short for what it must hold",
         "version": "of another version of the protocol",
         "cluster": "of another cluster",
+        "too_old": "from release 5d7eed5, which is too old: upgrade that node",
         "unsealed": "sealed with no key, where keys are asked for",
         "key": "sealed with a key that is not in the keyring",
         "forged": "changed on the way, or made without the key that it names",
@@ -133,6 +138,7 @@ class DatagramSealer:
             self._config.senders_max, self._config.sender_idle_s
         )
         self._opened = 0
+        self._reply_key: tuple[bytes, bytes] | None = None
         self._refusals = Refusals()
 
     @property
@@ -151,6 +157,17 @@ class DatagramSealer:
             refused_from=MappingProxyType(dict(self._refusals.sources)),
         )
 
+    @contextmanager
+    def replying_to(self, datagram: bytes) -> Iterator[None]:
+        """Within the block, encrypt with the key of ``datagram`` if the keyring has it."""
+        identity = datagram[_KEY_ID_AT : _KEY_ID_AT + KEY_ID_BYTES]
+        key = None if self._keyring is None else self._keyring.key(identity)
+        self._reply_key = None if key is None else (identity, key)
+        try:
+            yield
+        finally:
+            self._reply_key = None
+
     def seal(self, payload: bytes) -> bytes:
         """Return a datagram that holds ``payload``, sealed with the primary key."""
         if len(payload) > self.payload_bytes_max:
@@ -159,7 +176,8 @@ class DatagramSealer:
                 f"{self.payload_bytes_max} do"
             )
         number, self._number = self._number, self._number + 1
-        identity, key = (UNSEALED, None) if self._keyring is None else self._keyring.primary
+        primary = (UNSEALED, None) if self._keyring is None else self._keyring.primary
+        identity, key = self._reply_key or primary
         header = _HEADER.pack(VERSION, self._cluster_id, identity, self._life, number)
         inside = self._preamble + payload
         if key is None:
@@ -210,7 +228,7 @@ class DatagramSealer:
             raise _refusal("unsealed", source)
         key = None if self._keyring is None else self._keyring.key(identity)
         if key is None:
-            raise _refusal("key", source)
+            raise self._unknown_key(identity, header + body, source)
         cipher, nonce = _cipher(key, life, number)
         try:
             return cipher.decrypt(nonce, body, header + self._cluster)
@@ -219,11 +237,23 @@ class DatagramSealer:
 
     def _verify(self, identity: bytes, header: bytes, body: bytes, source: str) -> bytes:
         if identity != UNSEALED:
-            raise _refusal("key", source)
+            raise self._unknown_key(identity, header + body, source)
         inside, checksum = body[:-TAG_BYTES], body[-TAG_BYTES:]
         if checksum != self._checksum(header, inside):
             raise _refusal("forged", source)
         return inside
+
+    def _unknown_key(self, identity: bytes, datagram: bytes, source: str) -> ProtocolError:
+        """Distinguish a wrong key from the datagram layout of release 5d7eed5."""
+        short = identity[:_OLD_KEY_ID_BYTES]
+        if any(short):
+            keys = () if self._keyring is None else self._keyring.keys
+            ids = (hmac.digest(key, b"laminar gossip key id", "sha256") for key in keys)
+            old = any(each.startswith(short) for each in ids)
+        else:
+            size = _HEADER.size - KEY_ID_BYTES + _OLD_KEY_ID_BYTES
+            old = datagram.endswith(self._checksum(datagram[:size], datagram[size:-TAG_BYTES]))
+        return _refusal("too_old" if old else "key", source)
 
     def _checksum(self, header: bytes, inside: bytes) -> bytes:
         return hashlib.sha256(header + self._cluster + inside).digest()[:TAG_BYTES]

@@ -12,6 +12,7 @@ from collections.abc import Sequence
 from typing import Final
 
 from laminar.config import check_keys
+from laminar.deprecation import deprecated
 from laminar.errors import ConfigError
 
 KEY_ID_BYTES: Final = 8
@@ -67,3 +68,33 @@ class Keyring:
     def key(self, identity: bytes) -> bytes | None:
         """Return the key with this id, ``None`` when the ring does not have it."""
         return self._keys.get(identity)
+
+    @property
+    def primary_key(self) -> bytes:
+        """Deprecated. The key that encrypts."""
+        deprecated("Keyring.primary_key", "use Keyring.keys[0]")
+        return self.keys[0]
+
+    def install(self, key: bytes) -> bytes:
+        """Deprecated. Accept ``key`` too, and return its id."""
+        deprecated("Keyring.install", "use Keyring.replace")
+        self.replace(self.keys if key in self.keys else (*self.keys, key))
+        return key_id(key)
+
+    def use(self, identity: bytes) -> None:
+        """Deprecated. Make an installed key the primary."""
+        deprecated("Keyring.use", "use Keyring.replace")
+        others = self._without(identity)
+        self.replace([self._keys[identity], *others])
+
+    def remove(self, identity: bytes) -> None:
+        """Deprecated. Remove an installed key other than the primary."""
+        deprecated("Keyring.remove", "use Keyring.replace")
+        if identity == self.ids[0]:
+            raise ConfigError(f"key {identity.hex()} is in use; use another one before removing it")
+        self.replace(self._without(identity))
+
+    def _without(self, identity: bytes) -> list[bytes]:
+        if identity not in self._keys:
+            raise ConfigError(f"no key {identity.hex()} in the keyring; install it first")
+        return [key for other, key in self._keys.items() if other != identity]

@@ -7,8 +7,8 @@
     3q2+796tvu/erb7v3q2+796tvu/erb7v3q2+796tvu8=
 
 Keys are in base64, as ``head -c 32 /dev/urandom | base64`` makes one. Empty lines and what
-follows a ``#`` at the start of a line do not count. No message ever shows a key. Nodes only
-read the file; ``laminar keys`` writes it.
+follows a ``#`` at the start of a line do not count. No message ever shows a key. Nodes write
+the file only during ``laminar keys rotate``.
 """
 
 from __future__ import annotations

@@ -29,6 +29,17 @@ B, C = (("peer", "b"),), (("peer", "c"),)
 
 
 VALUES = [
+    ("node_uptime_seconds", (), 60.5),
+    ("tls_reloads_total", (("end", "sender"),), 61),
+    ("tls_reloads_total", (("end", "receiver"),), 73),
+    ("gossip_network_errors_total", (("call", "send"),), 84),
+    ("gossip_rounds_total", (), 41),
+    ("gossip_sent_datagrams_total", (), 42),
+    ("gossip_received_datagrams_total", (), 44),
+    ("gossip_unanswered_total", (), 52),
+    ("gossip_refutations_total", (), 53),
+    ("gossip_renewals_total", (), 48),
+    ("gossip_health_score", (), 50),
     ("node_info", (("cluster", "prod"), ("node", "a"), ("version", "1.2.3")), 1),
     ("members", (("state", "alive"),), 2),
     ("members", (("state", "dead"),), 1),
@@ -103,6 +114,7 @@ def test_of_what_there_is_nothing_nothing_is_said():
     found = samples(EMPTY)
     assert {name for name, *_ in found} == {
         "laminar_node_info",
+        "laminar_node_uptime_seconds",
         "laminar_members",
         "laminar_shuffle_accept_failures_total",
     }

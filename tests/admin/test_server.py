@@ -12,7 +12,7 @@ import anyio
 import pytest
 from prometheus_client.parser import text_string_to_metric_families
 
-from laminar.admin.server import CLOSE_TIMEOUT_S, Admin
+from laminar.admin.server import Admin
 from laminar.cluster.gossip.member import MemberState
 from laminar.cluster.kv import SHUFFLE_ADDR_KEY
 from laminar.cluster.memory import InMemoryKv
@@ -398,7 +398,7 @@ async def test_closing_ends_the_answers_to_watchers():
             answer = await client.get(f"http://{addr}/members?watch")
             assert (await line(answer))["node"] == "a"
             began = anyio.current_time()
-        assert anyio.current_time() - began < CLOSE_TIMEOUT_S
+        assert anyio.current_time() - began < AdminConfig().close_timeout_s
         assert await answer.content.readline() == b""
         with pytest.raises(aiohttp.ClientConnectionError):
             await client.get(f"http://{addr}/healthz")

@@ -8,16 +8,21 @@ import os
 import platform
 import re
 from collections.abc import Sequence
+from dataclasses import replace
 from functools import partial
 from typing import Any, Final
 
 import anyio
 
+import laminar
+from laminar.admin.client import AdminClient
 from laminar.cli.admin_request import exit_code
 from laminar.cli.options.common import node_settings
 from laminar.cli.text import plural, printable
+from laminar.deprecation import deprecated
 from laminar.errors import ConfigError
 from laminar.model import NODE_ID_LENGTH_MAX
+from laminar.node.config import NodeConfig
 from laminar.node.diagnosis import Findings, Level, Verdict, diagnose
 from laminar.node.doctor import Doctor
 from laminar.node.settings import read_config
@@ -34,27 +39,58 @@ def run(arguments: argparse.Namespace) -> int:
     """
     if not arguments.timeout > 0:
         raise ConfigError(f"--timeout is greater than 0, got {arguments.timeout:g}")
-    overrides = node_settings(arguments)
-    host = re.sub(r"[^0-9A-Za-z.-]", "-", platform.node())[: NODE_ID_LENGTH_MAX // 2]
-    overrides.setdefault("node", f"doctor-{host}")
-    config = read_config(arguments.config, environ=os.environ, overrides=overrides)
-    if not (config.seeds or config.peers or config.etcd):
-        raise ConfigError("whom to examine? Give --seed HOST:PORT, or --config FILE of a node")
-    doctor = Doctor(config, timeout_s=arguments.timeout)
+    for name in ("listen", "advertise", "allow_unauthenticated"):
+        if getattr(arguments, name):
+            flag = f"`laminar doctor --{name.replace('_', '-')}`"
+            deprecated(flag, "remove it; the doctor no longer joins the cluster")
+    if arguments.admin:
+        deprecated("`laminar doctor --admin`", "use --seed or --config")
     wrong = 0
 
     async def work() -> None:
         nonlocal wrong
-        findings = await doctor.examine()
+        config, started = await _settings(arguments), anyio.current_time()
+        findings = await Doctor(config, timeout_s=arguments.timeout).examine()
         verdicts = diagnose(findings, arguments.expect)
         wrong = sum(verdict.level is Level.WRONG for verdict in verdicts)
         if arguments.json:
-            print(json.dumps(json_object(findings, verdicts)), flush=True)
+            about = _run_details(config, anyio.current_time() - started)
+            print(json.dumps(about | json_object(findings, verdicts)), flush=True)
         else:
             print("\n".join(lines(verdicts)), flush=True)
 
     code = anyio.run(partial(exit_code, work), backend="asyncio")
     return code or (EXIT_WRONG if wrong else code)
+
+
+async def _settings(arguments: argparse.Namespace) -> NodeConfig:
+    overrides = node_settings(arguments)
+    host = re.sub(r"[^0-9A-Za-z.-]", "-", platform.node())[: NODE_ID_LENGTH_MAX // 2]
+    overrides.setdefault("node", f"doctor-{host}")
+    asked = None
+    if arguments.admin:
+        async with AdminClient(arguments.admin.removeprefix("http://").rstrip("/")) as client:
+            asked = await client.get("/statistics")
+        overrides.setdefault("shuffle.cluster", asked["cluster"])
+    config = read_config(arguments.config, environ=os.environ, overrides=overrides)
+    if asked and not (arguments.seed or config.peers or config.etcd):
+        if asked["discovery"] is None:
+            return replace(config, seeds=(), peers={asked["node"]: asked["addr"]})
+        return replace(config, seeds=(asked["addr"],))
+    if not (config.seeds or config.peers or config.etcd):
+        raise ConfigError("whom to examine? Give --seed HOST:PORT, or --config FILE of a node")
+    return config
+
+
+def _run_details(config: NodeConfig, seconds: float) -> dict[str, Any]:
+    return {
+        "node": config.node,
+        "member": config.node,
+        "addr": config.advertise or config.listen,
+        "cluster": config.shuffle.cluster,
+        "version": laminar.__version__,
+        "seconds": round(seconds, 3),
+    }
 
 
 def lines(verdicts: Sequence[Verdict]) -> list[str]:
@@ -83,6 +119,7 @@ def json_object(findings: Findings, verdicts: Sequence[Verdict]) -> dict[str, An
             {
                 "level": verdict.level.value,
                 "about": verdict.about,
+                "what": verdict.about.partition(" ")[0],
                 "text": verdict.text,
                 "advice": verdict.advice,
             }

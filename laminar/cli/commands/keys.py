@@ -5,11 +5,17 @@ from __future__ import annotations
 import argparse
 import json
 import secrets
-from typing import Final
+from functools import partial
+from typing import Any, Final
 
-from laminar.cli.admin_request import EXIT_OK
+from laminar.admin.client import AdminClient
+from laminar.cli.admin_request import EXIT_OK, ask
+from laminar.cli.streams import complain
+from laminar.cli.text import plural, printable
+from laminar.compat.key_methods import ADVICE
 from laminar.config import KEY_BYTES_TYPICAL
-from laminar.errors import ConfigError
+from laminar.deprecation import deprecated
+from laminar.errors import NAMED_MAX, ConfigError, KeyRotationError
 from laminar.security import keyring_file
 from laminar.security.keyring import Keyring, key_id
 
@@ -21,6 +27,9 @@ def run(arguments: argparse.Namespace) -> int:
 
     Raises :class:`~laminar.errors.ConfigError` when a file is no keyring, or cannot be made.
     """
+    if arguments.action == "rotate":
+        deprecated("`laminar keys rotate`", ADVICE)
+        return ask(arguments.admin, partial(_rotate, arguments), arguments.token_file)
     file, action = arguments.file, arguments.action
     if action == "new":
         identity = keyring_file.create(file).ids[0].hex()
@@ -56,3 +65,29 @@ def _shown(keyring: Keyring, *, as_json: bool) -> str:
     if as_json:
         return json.dumps({"primary": primary, "ids": [primary, *others]})
     return "\n".join([f"{primary}  seals", *(f"{each}  opens" for each in others)])
+
+
+async def _rotate(arguments: argparse.Namespace, client: AdminClient) -> None:
+    step: dict[str, Any] = {}
+    async with client.watch("/keys/rotate", "POST", skip_dead=str(arguments.skip_dead)) as steps:
+        async for step in steps:
+            if arguments.json:
+                print(json.dumps(step), flush=True)
+            elif "installed" in step:
+                complain(_progress(step))
+    if "key" not in step:
+        lacking = {node: printable(why) for node, why in step.get("lacking", {}).items()}
+        raise KeyRotationError(step.get("failed", "interrupted; run the command again"), lacking)
+    if not arguments.json:
+        members, skipped = plural(len(step["members"]), "member"), ", ".join(step["skipped"])
+        advice = f"; copy the keyring file to {skipped}" if skipped else ""
+        print(f"key {step['key']} is the only one of {members} now{advice}", flush=True)
+
+
+def _progress(step: dict[str, Any]) -> str:
+    waiting = [f"{node}: {printable(why)}" for node, why in step["lacking"].items()]
+    return (
+        f"of {plural(step['members'], 'member')} {step['installed']} have the new key, "
+        f"{step['using']} use it, {step['removed']} have removed the old ones"
+        + (f"; waiting for {', '.join(waiting[:NAMED_MAX])}" if waiting else "")
+    )

@@ -51,6 +51,11 @@ def register(add: Adder) -> None:
         help="longest time to wait for each answer (default 3)",
     )
     doctor.add_argument("--json", action="store_true", help="print JSON")
+    old = doctor.add_argument_group("deprecated")
+    old.add_argument("--admin", metavar="HOST:PORT", help="take seed and cluster from this node")
+    old.add_argument("--listen", metavar="HOST:PORT", help="ignored")
+    old.add_argument("--advertise", metavar="HOST:PORT", help="ignored")
+    old.add_argument("--allow-unauthenticated", action="store_true", help="ignored")
 
 
 def _expected(text: str) -> int | frozenset[str]:

@@ -6,7 +6,9 @@ from typing import Final
 
 from laminar.cli.options.common import (
     Adder,
+    add_asking,
     add_command,
+    add_token,
 )
 
 EXAMPLES: Final = """\
@@ -41,3 +43,12 @@ def register(add: Adder) -> None:
             action.add_argument("id", metavar="ID")
         if name == "show":
             action.add_argument("--json", action="store_true", help="print JSON")
+    title = "deprecated: replace the key of a running cluster through gossip"
+    rotate = actions.add_parser("rotate", help=title, description=f"{title.capitalize()}.")
+    add_asking(rotate)
+    add_token(rotate)
+    rotate.add_argument(
+        "--skip-dead",
+        action="store_true",
+        help="do not wait for dead members; they need the new key file before they restart",
+    )

@@ -9,23 +9,23 @@ from dataclasses import dataclass
 class EtcdStatistics:
     """A snapshot of one :class:`~laminar.cluster.etcd.EtcdKv`."""
 
-    up: bool
+    up: bool = True
     """Whether the lease was renewed, or replaced, when that was last due."""
-    keys: int
+    keys: int = 0
     """Keys of the own slot."""
-    watches: int
+    watches: int = 0
     """Watches that are open."""
-    attempts_failed: int
+    attempts_failed: int = 0
     """Requests that a member of etcd did not answer, or could not carry out then."""
-    renewals_failed: int
+    renewals_failed: int = 0
     """How often the lease could neither be renewed nor replaced in time."""
-    leases_lost: int
+    leases_lost: int = 0
     """How often the lease ended, so that all keys of the own slot were to be written again."""
-    watch_restarts: int
+    watch_restarts: int = 0
     """How often a watch was interrupted and went on."""
-    rereads: int
+    rereads: int = 0
     """How often a watch read everything, the first time included."""
-    strange_keys: int
+    strange_keys: int = 0
     """Keys below the prefix that watches and scans passed over: no node writes such."""
 
 

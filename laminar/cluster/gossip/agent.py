@@ -7,7 +7,9 @@ import secrets
 import time
 from collections import Counter
 from collections.abc import AsyncIterator, Sequence
-from contextlib import AsyncExitStack, asynccontextmanager, suppress
+from contextlib import AsyncExitStack, asynccontextmanager, nullcontext, suppress
+from dataclasses import replace
+from pathlib import Path
 from typing import Self
 
 import anyio
@@ -17,9 +19,13 @@ from laminar.cluster.gossip.core import GossipCore
 from laminar.cluster.gossip.kv import GossipKv
 from laminar.cluster.gossip.member import Member
 from laminar.cluster.gossip.message_builder import Outgoing
+from laminar.cluster.gossip.slot import GUEST_KEY
 from laminar.cluster.gossip.statistics import GossipStatistics
 from laminar.cluster.kv import KvEvent
+from laminar.compat.key_driver import KeyDriver
+from laminar.compat.key_methods import KeyMethods
 from laminar.config import DatagramConfig, GossipConfig
+from laminar.deprecation import deprecated
 from laminar.errors import (
     ClosedError,
     ConfigError,
@@ -41,7 +47,7 @@ LOOKUPS_MAX = 4
 """DNS names that are looked up at a time."""
 
 
-class GossipAgent:
+class GossipAgent(KeyMethods):
     """One node's part in the gossip, over UDP.
 
     ::
@@ -68,6 +74,9 @@ class GossipAgent:
         config: GossipConfig | None = None,
         datagrams: DatagramConfig | None = None,
         network: DatagramNetwork | None = None,
+        keys_file: str | Path | None = None,
+        last_incarnation: int = 0,
+        guest: bool = False,
     ) -> None:
         """Prepare ``node`` to gossip at ``listen`` (``host:port``; port 0: any).
 
@@ -76,9 +85,18 @@ class GossipAgent:
         that may be a DNS name as well.
         ``keyring`` protects the datagrams; without one anybody can take part.
         ``incarnation`` is that of this life, higher than all before; by default the time of day.
+        A ``guest`` is not listed as a member once it is gone. A key rotation saves the keyring to
+        ``keys_file``. ``last_incarnation`` is deprecated.
 
         Raises :class:`~laminar.errors.ConfigError` when ``node`` or an address is not valid.
         """
+        if keys_file is not None and keyring is None:
+            raise ConfigError(f"a keyring is needed with keys_file: load it from {keys_file}")
+        if last_incarnation:
+            deprecated("GossipAgent(last_incarnation=)", "pass a higher value as `incarnation`")
+            incarnation = max(incarnation or time.time_ns(), last_incarnation + 1)
+        self._keys_file = keys_file
+        self._guest = guest
         self._node = node_id(node)
         self._listen = listen
         self._advertise = advertise
@@ -121,6 +139,8 @@ class GossipAgent:
             self._kv = GossipKv(shared, self._hand_out)
             with shared as core:
                 core.set_seeds(self._seeds, clock())
+                if self._guest:
+                    core.announce(GUEST_KEY, "1", clock())
             self._wake, self._unresolved = anyio.Event(), anyio.Event()
             tasks = await self._stack.enter_async_context(anyio.create_task_group())
         except BaseException:
@@ -132,6 +152,11 @@ class GossipAgent:
         self._tasks = tasks
         self._stopped = anyio.Event()
         self._said_goodbye = anyio.Event()
+        if self._keyring is not None:
+            self.key_driver = KeyDriver(
+                shared, self._keyring, self._keys_file, self._config, self._hand_out
+            )
+            tasks.start_soon(self.key_driver.run)
         self._hand_out()
         tasks.start_soon(self._receive_loop, sock)
         tasks.start_soon(self._tick_loop)
@@ -201,6 +226,13 @@ class GossipAgent:
             core.unreachable(node, self._now(), incarnation)
         self._hand_out()
 
+    async def greet(self, addr: str) -> None:
+        """Deprecated. Start an exchange with the node at the numeric address ``addr``."""
+        deprecated("GossipAgent.greet", "list the address in `seeds`")
+        with self._require_core() as core:
+            outgoing = [] if core.error else [core.greet(addr, self._now(), self._rng)]
+        await self._send(outgoing)
+
     @property
     def error(self) -> NodeIdTakenError | None:
         """Why the gossip of this node has stopped, if it has."""
@@ -218,7 +250,9 @@ class GossipAgent:
     def statistics(self) -> GossipStatistics:
         """A snapshot."""
         with self._require_core() as core:
-            return core.statistics()
+            found = core.statistics()
+        invalid = self.key_driver.rotation.drops if self.key_driver else 0
+        return replace(found, drops={**found.drops, "keys": invalid}) if invalid else found
 
     def seal_statistics(self) -> SealStatistics:
         """A snapshot of what protects the datagrams."""
@@ -243,7 +277,9 @@ class GossipAgent:
                 self._errors["receive"] += 1
                 await anyio.sleep(self._config.interval_s / 10)  # an error that stays must not spin
                 continue
-            with shared as core:
+            # A node that joins during a rotation can decrypt only the key that it uses itself.
+            sealer = self._sealer if self.key_driver and self.key_driver.rotation.orders else None
+            with shared as core, sealer.replying_to(datagram) if sealer else nullcontext():
                 outgoing = core.on_datagram(source, datagram, shared.now(), self._rng)
             self._hand_out()
             await self._send(outgoing)
@@ -358,6 +394,8 @@ class GossipAgent:
         for event in events:
             if isinstance(event, KvEvent):
                 self.kv.changed(event)
+                if self.key_driver is not None:
+                    self.key_driver.rotation.on_event(event)
             else:
                 self._watchers.changed(event.node, event)
 

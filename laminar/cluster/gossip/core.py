@@ -146,6 +146,11 @@ class GossipCore:
             self._view.write(key, None, now, None)
             keys.collect(now - self._config.tombstone_s, self._config.tombstones_max)
 
+    def announce(self, key: str, value: str | None, now: float) -> None:
+        """Set or delete a reserved key in the own slot."""
+        if self._own.keys.read(key, now) != value:
+            self._view.write(key, value, now, None)
+
     def leave(self, now: float) -> None:
         """Say goodbye. Go on ticking until it :attr:`is_goodbye_known`."""
         if self._own.state is not MemberState.LEFT:
@@ -340,6 +345,10 @@ class GossipCore:
             self._builder.push(addr, news, silent, now, listened)
             for addr in self._peers.sample(self._detector.pings, now, rng)
         ]
+
+    def greet(self, addr: str, now: float, rng: Random) -> Outgoing:
+        """Start an exchange with the numeric address ``addr`` outside the regular rounds."""
+        return self._builder.syn(addr, None, True, self.health.listened(now), rng)
 
     def on_datagram(self, source: str, datagram: bytes, now: float, rng: Random) -> list[Outgoing]:
         """Take in a datagram from the address ``source``; return the answer, if it gets one.

@@ -19,6 +19,9 @@ ADDR_KEY: Final = "gossip:addr"
 LEFT_KEY: Final = "gossip:left"
 """There once a node has said goodbye."""
 
+GUEST_KEY: Final = "gossip:guest"
+"""Marks a node that is not listed as a member once it is gone."""
+
 
 class Slot:
     """One life of a node: its keys, its heartbeat, and how it seems to be."""

@@ -19,7 +19,7 @@ from laminar.cluster.gossip.heartbeat_digest import HeartbeatDigest
 from laminar.cluster.gossip.member import Member, MemberState
 from laminar.cluster.gossip.messages import NUMBER_MAX, Delta, Digest, Forgotten
 from laminar.cluster.gossip.phi_accrual import Liveness
-from laminar.cluster.gossip.slot import ADDR_KEY, RESERVED_PREFIX, Slot
+from laminar.cluster.gossip.slot import ADDR_KEY, GUEST_KEY, RESERVED_PREFIX, Slot
 from laminar.cluster.gossip.versioned_map import NEVER, Change
 from laminar.cluster.kv import KvEvent
 from laminar.config import GossipConfig
@@ -90,8 +90,12 @@ class View:
         return news
 
     def members(self) -> dict[NodeId, Member]:
-        """All nodes that are known, the own one included."""
-        return {node: slot.member for node, slot in self.slots.items()}
+        """All known nodes including this one, except guests that are gone."""
+        return {
+            node: slot.member
+            for node, slot in self.slots.items()
+            if slot is self.own or not (slot.state.gone and slot.keys.entry(GUEST_KEY))
+        }
 
     def others(self) -> Iterator[Slot]:
         """Every slot but the own one."""

@@ -1,0 +1,1 @@
+"""Deprecated features that need code of their own; see ``docs/upgrading.md``."""

@@ -1,0 +1,8 @@
+"""Deprecated location of :class:`laminar.testing.network.SimulatedHost`."""
+
+from laminar.deprecation import deprecated
+from laminar.testing.network import SimulatedHost
+
+__all__ = ["SimulatedHost"]
+
+deprecated(__name__, "import SimulatedHost from laminar.testing.network")
