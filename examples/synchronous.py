@@ -23,9 +23,9 @@ def read_receipts(day: int) -> polars.DataFrame:
 
 def send(receipts: BlockingExchange, days: range) -> None:
     """Send each receipt to where its shop belongs."""
-    for day in days:
-        receipts.send(read_receipts(day))
-    receipts.end()
+    with receipts.sending():  # ends the stream, or fails the exchange if this block raises
+        for day in days:
+            receipts.send(read_receipts(day))
 
 
 def add_up(node: BlockingNode, days: range) -> Counter[str]:

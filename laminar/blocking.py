@@ -17,27 +17,32 @@ not asked for yet waits in the iterator for whoever goes on.
 
 from __future__ import annotations
 
+import logging
 from collections import deque
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Iterator
 from concurrent.futures import CancelledError
-from contextlib import AbstractAsyncContextManager, ExitStack, contextmanager
+from contextlib import AbstractAsyncContextManager, ExitStack, contextmanager, suppress
 from functools import partial, wraps
 from importlib.util import find_spec
 from typing import Any, Concatenate, Generic, ParamSpec, Self, TypeVar, overload
 
 import anyio
+import pyarrow as pa
 from anyio.from_thread import BlockingPortal, start_blocking_portal
 
 from laminar.cluster.gossip.member import Member
 from laminar.cluster.kv import ClusterKv, KvEvent
-from laminar.errors import ClosedError
-from laminar.model import NodeId, node_id
+from laminar.errors import ChannelEndedError, ClosedError, RemoteError, UnknownPeerError
+from laminar.model import CheckpointBarrier, NodeId, node_id
 from laminar.node.config import NodeConfig
 from laminar.node.node import Node
 from laminar.partition.partitioner import Partitioner
 from laminar.shuffle.aligner import Aligned
+from laminar.shuffle.arrow.codec import ArrowData, batches_of
 from laminar.shuffle.exchange import Exchange
 from laminar.wire.messages import Data
+
+_log = logging.getLogger(__name__)
 
 _T = TypeVar("_T")
 _P = ParamSpec("_P")
@@ -148,6 +153,11 @@ class BlockingIterator(Generic[_T]):
             ahead.append(error)
 
 
+def _listed(nodes: Iterable[str] | None) -> Iterable[str] | None:
+    """Run the user's iterator in the calling thread."""
+    return nodes if nodes is None or isinstance(nodes, str) else list(nodes)
+
+
 def _size_of(taken: object) -> int:
     """Bytes of a message, if it has many."""
     message = taken[1] if isinstance(taken, tuple) else None
@@ -183,9 +193,70 @@ class BlockingExchange(BlockingIterator[Aligned]):
         """That of its channel."""
         return self._exchange.name
 
-    send = _blocking(Exchange.send)
-    watermark = _blocking(Exchange.watermark)
-    barrier = _blocking(Exchange.barrier)
+    def send(self, data: ArrowData) -> None:
+        """Partition ``data`` and send each part to its node; see :meth:`Exchange.send`.
+
+        A stream is read in the calling thread. Bad input, such as a missing key column or a reader
+        that raises, also fails the exchange, so that no consumer waits for the missing rows.
+        """
+        call, exchange = self._thread.call, self._exchange
+        with self._failing():
+            if isinstance(data, pa.RecordBatch | pa.Table):
+                call(exchange.send, data)
+                return
+            unsent = call(exchange._begin_send)
+            for batch in self._read(data):
+                call(exchange._send_batch, batch, unsent)
+            if unsent.failures:
+                call(exchange._finish_send, unsent)
+
+    def _read(self, data: ArrowData) -> Iterator[pa.RecordBatch]:
+        try:
+            yield from batches_of(data)
+        except Exception as error:  # even a RemoteError: it is of another exchange
+            self.fail(error)
+            raise
+
+    def watermark(self, timestamp: int) -> None:
+        """See :meth:`Exchange.watermark`; an invalid one fails the exchange."""
+        with self._failing():
+            self._thread.call(self._exchange.watermark, timestamp)
+
+    def barrier(self, barrier: CheckpointBarrier) -> None:
+        """See :meth:`Exchange.barrier`; an invalid one fails the exchange."""
+        with self._failing():
+            self._thread.call(self._exchange.barrier, barrier)
+
+    @contextmanager
+    def sending(self) -> Iterator[Self]:
+        """Wrap the sending thread's work: calls :meth:`end`, or :meth:`fail` if it raises."""
+        try:
+            yield self
+            self.end()
+        except BaseException as error:
+            self.fail(error)
+            raise
+
+    def fail(self, error: BaseException) -> None:
+        """See :meth:`Exchange.fail`."""
+        with suppress(ClosedError):  # the node is closed, and the exchange with it
+            self._thread.call(self._exchange.fail, error)
+
+    @contextmanager
+    def _failing(self) -> Iterator[None]:
+        """No task group links the sending thread to the consumer, so the exchange has to."""
+        try:
+            yield
+        except ChannelEndedError:
+            raise
+        except (RemoteError, UnknownPeerError) as error:  # the caller can recover from these
+            advice = "consumers wait until this node ends, fails or closes the exchange"
+            _log.warning("a send on %r failed (%s): %s", self.name, error, advice)
+            raise
+        except Exception as error:
+            self.fail(error)
+            raise
+
     end = _blocking(Exchange.end)
     abort = _blocking(Exchange.abort)
     readmit = _blocking(Exchange.readmit)
@@ -283,6 +354,7 @@ class BlockingNode:
     ) -> BlockingExchange:
         """One operator's exchange over ``partitioner.nodes``; see :meth:`Node.exchange`."""
         make = self._require_node().exchange
+        inputs = _listed(inputs)
         exchange = self._thread.call(make, name, partitioner, inputs=inputs, epoch=epoch)
         return BlockingExchange(self._thread, exchange)
 

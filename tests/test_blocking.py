@@ -6,6 +6,8 @@ import threading
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 
+import duckdb
+import pyarrow as pa
 import pytest
 
 import laminar
@@ -164,3 +166,62 @@ def test_an_exchange_is_closed_with_its_block_and_goes_on_in_the_next_epoch():
                 assert rows_of(next(exchange)[1].batch) == [epoch]
             with pytest.raises(ClosedError):
                 exchange.send(numbered(epoch, 1))
+
+
+def test_a_reader_is_pulled_in_the_calling_thread():
+    def batches():
+        assert threading.current_thread() is caller
+        yield numbered(0, len(a.members()))
+
+    caller = threading.current_thread()
+    with pair() as (a, _, there, here):
+        there.send(pa.RecordBatchReader.from_batches(numbered(0, 0).schema, batches()))
+        assert rows_of(next(here)[1].batch) == [0, 1]
+
+
+def test_one_exchange_feeds_the_next_through_duckdb():
+    with pair() as (_, b, there, here), duckdb.connect() as db:
+        with there.sending():
+            there.send(numbered(0, 100))
+        batches = (message.batch for _, message in here if isinstance(message, Data))
+        db.register("t", pa.RecordBatchReader.from_batches(numbered(0, 0).schema, batches))
+        with b.exchange("y", SinglePartitioner("b")) as second:
+            second.send(db.sql("select max(row) as row from t"))
+            assert rows_of(next(second)[1].batch) == [99]
+
+
+def raise_between_sends(exchange):
+    with exchange.sending():
+        raise OSError("no such input")
+
+
+def raise_in_the_reader(exchange):
+    batches = (numbered(0, 1 // n) for n in (1, 0))
+    exchange.send(pa.RecordBatchReader.from_batches(numbered(0, 0).schema, batches))
+
+
+@pytest.mark.parametrize(
+    ("mistake", "error"),
+    [
+        (lambda exchange: exchange.send(pa.table({"rwo": [1]})), laminar.UnsupportedKeyError),
+        (lambda exchange: exchange.send([1]), TypeError),
+        (lambda exchange: exchange.barrier(1), TypeError),
+        (raise_in_the_reader, ZeroDivisionError),
+        (raise_between_sends, OSError),
+    ],
+)
+def test_an_error_in_the_sending_thread_fails_every_consumer(mistake, error):
+    by = laminar.HashPartitioner(["row"], ["a", "b"])
+    with (
+        ThreadPoolExecutor() as threads,
+        pair() as (a, b, _, _),
+        a.exchange("y", by) as at_a,
+        b.exchange("y", by) as at_b,
+    ):
+        consumers = [threads.submit(list, exchange) for exchange in (at_a, at_b)]
+        with pytest.raises(error):
+            mistake(at_a)
+        with pytest.raises(error):
+            consumers[0].result(20)
+        with pytest.raises(laminar.ChannelClosedError, match=error.__name__):
+            consumers[1].result(20)

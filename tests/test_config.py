@@ -21,6 +21,7 @@ LIMITS = [
         "allow_unauthenticated",
         "compression",
         "validate",
+        "schema_change",
     }
 ]
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from dataclasses import dataclass, field
+from typing import Literal
 
 from laminar.config.checks import (
     CHANNELS_MAX,
@@ -15,6 +16,7 @@ from laminar.config.checks import (
     check_order,
     check_positive,
 )
+from laminar.deprecation import deprecated
 from laminar.errors import ConfigError
 
 
@@ -142,7 +144,20 @@ class ShuffleConfig:
     """Longest time that a graceful close waits for a peer that is not there; one that is merely
     busy has ``busy_timeout_s``."""
 
+    stall_warning_s: float = 30.0
+    """A send, barrier alignment or checkpoint that waits this long logs what it waits for."""
+
+    schema_change: Literal["announce", "refuse"] | None = None
+    """Deprecated. When the schema of a channel changes, ``"announce"`` delivers ``SchemaChanged``
+    before the batch, and ``"refuse"`` raises ``SchemaError`` at the sender."""
+
     def __post_init__(self) -> None:
+        if self.schema_change not in (None, "announce", "refuse"):
+            raise ConfigError(
+                f"schema_change is 'announce' or 'refuse', got {self.schema_change!r}"
+            )
+        if self.schema_change is not None:
+            deprecated("ShuffleConfig.schema_change", "compare batch.schema in the consumer")
         if not 1 <= len(self.cluster) <= 128:
             raise ConfigError(f"cluster has 1 to 128 characters, got {len(self.cluster)}")
         check_positive(self)

@@ -22,6 +22,7 @@ from laminar.wire.messages import (
     ChannelMessage,
     Data,
     End,
+    SchemaChanged,
     Watermark,
 )
 
@@ -36,7 +37,7 @@ class Superseded:
     by: CheckpointId
 
 
-AlignedMessage: TypeAlias = ChannelMessage | Superseded
+AlignedMessage: TypeAlias = ChannelMessage | SchemaChanged | Superseded
 """What comes out."""
 
 Aligned: TypeAlias = tuple[NodeId | None, AlignedMessage]
@@ -312,6 +313,11 @@ class BarrierAligner(Generic[Item]):
                 source.overtaken = barrier.barrier.checkpoint_id
         self._blocked = len(self._live)
         return self._complete(now)
+
+    @property
+    def aligning_since(self) -> float | None:
+        """When the first barrier of the checkpoint that is being aligned was delivered."""
+        return None if self._current is None else self._since
 
     def statistics(self, now: float | None = None) -> AlignmentStatistics:
         """A snapshot; with ``now`` the longest wait includes the one that still lasts."""

@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
-from collections import deque
-from collections.abc import Iterable, Sequence
+import logging
+from collections import defaultdict, deque
+from collections.abc import Iterable
 from contextlib import suppress
 from functools import partial
+from math import inf
 from types import TracebackType
 from typing import Self
 
@@ -13,40 +15,38 @@ import anyio
 import pyarrow as pa
 
 from laminar.errors import (
-    Backpressure,
     ChannelClosedError,
     ClosedError,
     ConfigError,
-    LaminarError,
+    PartitionerMismatchError,
     PeerLostError,
     RemoteError,
-    UnknownPeerError,
 )
 from laminar.model import CheckpointBarrier, CheckpointId, NodeId, node_id
+from laminar.partition.fingerprint import Agreement, Fingerprint
 from laminar.partition.partitioner import Partitioner
 from laminar.shuffle.aligner import Aligned, BarrierAligner
 from laminar.shuffle.arrow.codec import ArrowData, batches_of
-from laminar.shuffle.arrow.compaction import unpin
-from laminar.shuffle.arrow.ipc_limits import check_carried
-from laminar.shuffle.fan_out import collect, raise_failures
-from laminar.shuffle.inbound.inbox import Item, label
+from laminar.shuffle.arrow.known_schema import SchemaWatch
+from laminar.shuffle.exchange_output import ExchangeOutput
+from laminar.shuffle.inbound.inbox import Item, fingerprint_of, label
 from laminar.shuffle.loopback import LocalLane
-from laminar.shuffle.outbound.broadcast import Sendable, SharedData, SharedStream
+from laminar.shuffle.outbound.unsent_parts import UnsentParts
 from laminar.shuffle.overtaking import overtake
 from laminar.shuffle.receiver import ShuffleReceiver
 from laminar.shuffle.sender import ShuffleSender
 from laminar.shuffle.statistics import AlignmentStatistics
-from laminar.shuffle.unsent_parts import Parts, UnsentParts
-from laminar.time_slice import TimeSlice
 from laminar.wire.channel_name import channel_of
 from laminar.wire.messages import (
     Barrier,
-    ChannelMessage,
     Close,
     Data,
     End,
+    SchemaChanged,
     Watermark,
 )
+
+_log = logging.getLogger(__name__)
 
 
 class Exchange:
@@ -64,7 +64,8 @@ class Exchange:
     the exchange is open here already, or its epoch is over.
 
     Send in one task and iterate in another: the windows are bounded, so a node that does not
-    take what it is sent holds up those who send.
+    take what it is sent holds up those who send. If the partitioners or key types of two inputs
+    differ, the exchange fails with :class:`~laminar.errors.PartitionerMismatchError`.
     """
 
     def __init__(
@@ -90,21 +91,23 @@ class Exchange:
         self._inbox = receiver.open_exchange(name, epoch, remote)
         sender.closed_by_peer[channel] = self._closed_by_peer
         self._partitioner = partitioner
-        self._local = LocalLane(sender.local_id, self._inbox, sender.config)
-        self._shared = SharedStream(channel, sender.config)
+        local = sender.local_id
+        self._agreement = Agreement(name, local, partitioner, sends=local in self._aligner.inputs)
+        self._local = LocalLane(local, self._inbox, sender.config)
+        self._output = ExchangeOutput(channel, sender, self._local, partitioner, self._agreement)
         self._events: deque[Aligned] = deque()
         """What has come out and was not delivered yet."""
-        self._dismissed: set[NodeId] = set()
-        """Nodes to which nothing is sent."""
         self._stranger_told = False
-        self._slice = TimeSlice()
-        """Of those who send, who may never have to wait."""
-        self._unopened = dict.fromkeys(n for n in partitioner.nodes if n != sender.local_id)
-        """Nodes that have yet to hear of the channel, in a fixed order."""
+        self._stall_logged: float | None = None
+        """The start of the last alignment that was logged as stalled."""
+        self._announces = receiver.config.schema_change == "announce"
+        self._schemas: dict[NodeId, SchemaWatch] = defaultdict(
+            partial(SchemaWatch, channel, "announce")
+        )
 
     async def __aenter__(self) -> Self:
         try:
-            await self._open({})  # nodes in an earlier epoch hear of it, before anything is sent
+            await self._output.open({})  # nodes in an earlier epoch hear of it at once
         except BaseException:
             await self.aclose()  # nobody else would
             raise
@@ -128,26 +131,45 @@ class Exchange:
         :class:`~laminar.errors.ChannelClosedError`. Calls under way here get
         :class:`~laminar.errors.ClosedError`. Closing again does nothing.
         """
-        if self.closed:
-            return
-        self.closed = True
-        self._receiver.close_exchange(self.channel)
-        del self._sender.closed_by_peer[self.channel]
-        self._local.close()
-        self._release()
+        self._close(None)
 
-    def _release(self) -> None:
-        for node in self._partitioner.nodes:
-            self._sender.close_channel(node, self.channel, drop=not self._aligner.done)
+    def fail(self, error: BaseException) -> None:
+        """Close the exchange because of ``error``; does nothing if it is closed.
+
+        Pending and later calls on this node raise ``error``. Other nodes get a
+        :class:`~laminar.errors.ChannelClosedError` that quotes it.
+        """
+        # These would end an iteration as if it were complete, or stop the event loop.
+        if isinstance(error, StopIteration | StopAsyncIteration) or not isinstance(
+            error, Exception
+        ):
+            error = ClosedError(f"exchange {self.channel!r} was interrupted by {error!r}")
+        self._close(error)
+
+    def _close(self, failure: BaseException | None) -> None:
+        if not self.closed:
+            self.closed = True
+            del self._sender.closed_by_peer[self.channel]
+            self._output.close(failure, drop=failure is not None or not self._aligner.done)
+            self._receiver.close_exchange(self.channel, self._output.reason)
 
     def _closed_by_peer(self, error: ChannelClosedError) -> None:
         self._receiver.closed_by_peer(self.channel, error)
-        if error.peer not in self._dismissed:
-            self._local.refuse(error)
+        self._output.closed_by_peer(error)
 
     def _check_open(self) -> None:
+        """Raise if the exchange is closed, or a new fingerprint of a peer fails it."""
         if self.closed:
-            raise ClosedError(f"exchange {self.channel!r} is closed")
+            self._output.check_open()
+        while self._inbox.fingerprints:
+            self._check_fingerprint(*self._inbox.fingerprints.popitem())
+
+    def _check_fingerprint(self, peer: NodeId, fingerprint: Fingerprint) -> None:
+        try:
+            self._agreement.check(peer, fingerprint)
+        except PartitionerMismatchError as error:
+            self.fail(error)
+            raise
 
     # -- sending -------------------------------------------------------------------------
 
@@ -157,147 +179,47 @@ class Exchange:
         Parts for which there is room go at once; the call then waits for the others, all at
         the same time. Raises what :meth:`ShuffleSender.send_to` raises, and
         :class:`~laminar.errors.UnsupportedKeyError`. When the schema is to blame, no node gets
-        anything of the batch.
+        anything of the batch. An empty batch delivers its schema to each node that has got no
+        batch from this one yet.
 
         When some nodes fail the others get all of ``data``, and then the error is raised. Its
         ``unsent`` has for each node that failed what it has not consumed of ``data``, as far as
         is known: sending just that again, there or elsewhere, completes the call. Of earlier
         calls it has nothing.
         """
-        self._check_open()
-        unsent = UnsentParts(partial(self._sender.progress, channel=self.channel))
-        parts: Parts = []
+        unsent = self._begin_send()
         for batch in batches_of(data):
-            unsent.add(parts)
-            parts = self._split(batch)
-            messages = self._messages(batch.schema, parts)
-            remaining = [to for to in messages if to[0] not in unsent.failures]
-            unsent.failures |= await self._send_all(remaining)
-        if unsent.failures:
-            unsent.add(parts)
-            unsent.raise_failures(f"exchange {self.channel!r}")
+            await self._send_batch(batch, unsent)
+        self._finish_send(unsent)
 
-    def _split(self, batch: pa.RecordBatch) -> Parts:
-        nodes = self._partitioner.nodes
-        return [(nodes[index], part) for index, part in self._partitioner.split(batch)]
+    # The steps of send(). The blocking API reads its input between them, off the event loop.
 
-    def _messages(self, schema: pa.Schema, parts: Parts) -> list[tuple[NodeId, Sendable]]:
-        """The parts of a batch, each as a message for its node."""
-        local = self._sender.local_id
-        remote = [part for node, part in parts if node != local]
-        if remote:
-            check_carried(schema)
-        # What all get is encoded once for all.
-        shared = len(remote) > 1 and all(part is remote[0] for part in remote)
-        same = self._shared.encode(remote[0]) if shared else None
-        return [
-            (
-                node,
-                Data(unpin(part), self.channel)
-                if node == local
-                else same or Data(part, self.channel),
-            )
-            for node, part in parts
-        ]
+    def _begin_send(self) -> UnsentParts:
+        self._check_open()
+        return UnsentParts(partial(self._sender.progress, channel=self.channel))
+
+    async def _send_batch(self, batch: pa.RecordBatch, unsent: UnsentParts) -> None:
+        self._check_open()
+        try:
+            await self._output.send(batch, unsent)
+        except PartitionerMismatchError as error:
+            self.fail(error)
+            raise
+
+    def _finish_send(self, unsent: UnsentParts) -> None:
+        unsent.raise_failures(f"exchange {self.channel!r}")
 
     async def watermark(self, timestamp: int) -> None:
         """Tell every node that no row below ``timestamp`` follows from here."""
-        await self._broadcast(Watermark(timestamp, self.channel))
+        await self._output.broadcast(Watermark(timestamp, self.channel))
 
     async def barrier(self, barrier: CheckpointBarrier) -> None:
         """Send ``barrier`` to every node, behind the rows sent before."""
-        await self._broadcast(Barrier(barrier, self.channel))
+        await self._output.broadcast(Barrier(barrier, self.channel))
 
     async def end(self) -> None:
         """Tell every node that nothing follows from here."""
-        await self._broadcast(End(self.channel))
-
-    async def _broadcast(self, message: ChannelMessage) -> None:
-        failures = await self._send_all([(node, message) for node in self._partitioner.nodes])
-        raise_failures(f"exchange {self.channel!r}", failures)
-
-    async def _send_all(
-        self, messages: Sequence[tuple[NodeId, Sendable]]
-    ) -> dict[NodeId, LaminarError]:
-        """Send each message to its node. All are tried; return why some failed.
-
-        Nothing is sent to nodes that were dismissed, nor is it a failure.
-        """
-        if self._slice.over():
-            await self._slice.renew()
-        self._check_open()
-        try:
-            failures = await self._try_all(messages)
-        finally:
-            if self.closed:  # meanwhile
-                self._release()
-        self._check_open()
-        for node in self._dismissed:
-            failures.pop(node, None)
-        for node, failure in failures.items():
-            if isinstance(failure, RemoteError):
-                self._open_again(node)
-        return failures
-
-    async def _try_all(
-        self, messages: Sequence[tuple[NodeId, Sendable]]
-    ) -> dict[NodeId, LaminarError]:
-        failures: dict[NodeId, LaminarError] = {}
-        if self._unopened:
-            await self._open(failures)
-        waiting: list[tuple[NodeId, Sendable]] = []
-        for node, message in messages:
-            if node in failures or node in self._dismissed:
-                continue
-            try:
-                if not self._offer(node, message):
-                    waiting.append((node, message))
-            except LaminarError as error:
-                failures[node] = error
-        if waiting:
-            async with anyio.create_task_group() as tasks:
-                for node, message in waiting:
-                    tasks.start_soon(collect, failures, node, partial(self._send_to, node, message))
-        return failures
-
-    def _offer(self, node: NodeId, message: Sendable) -> bool:
-        if not isinstance(message, SharedData) and node == self._sender.local_id:
-            return self._local.offer(message)
-        try:
-            self._sender.try_send(node, message)
-        except (Backpressure, UnknownPeerError):
-            return False  # wait for room, or for the KV to find it
-        return True
-
-    async def _send_to(self, node: NodeId, message: Sendable) -> None:
-        if not isinstance(message, SharedData) and node == self._sender.local_id:
-            await self._local.send(message)
-            return
-        try:
-            await self._sender.send_to(node, message)
-        except ClosedError:
-            if self.closed or self._sender.closed:
-                raise
-            # The node was dismissed meanwhile; by now it may have been readmitted.
-
-    async def _open(self, failures: dict[NodeId, LaminarError]) -> None:
-        """Open the channel to every node, so that all of them wait for its end.
-
-        Others may be doing the same: opening it twice does no harm.
-        """
-        unopened = list(self._unopened)
-        async with anyio.create_task_group() as tasks:
-            for node in unopened:
-                opening = partial(self._sender.open_channel, node, self.channel)
-                tasks.start_soon(collect, failures, node, opening)
-        for node in unopened:
-            if node not in failures:
-                self._unopened.pop(node, None)
-
-    def _open_again(self, node: NodeId) -> None:
-        """The next life of ``node`` has to know of the channel before anything is sent on it."""
-        if node in self._partitioner.nodes:
-            self._unopened[node] = None
+        await self._output.broadcast(End(self.channel))
 
     # -- receiving -----------------------------------------------------------------------
 
@@ -356,9 +278,7 @@ class Exchange:
         """
         node = self._check_remote(peer)
         self._sender.peer_restarted(node, incarnation)
-        self._dismissed.discard(node)
-        self._local.refusals.pop(node, None)
-        self._open_again(node)
+        self._output.readmit(node)
         if self._only_receives(node):
             return
         self._aligner.readmit(node)
@@ -374,11 +294,7 @@ class Exchange:
         :class:`~laminar.errors.ConfigError` as :meth:`readmit` does.
         """
         node = self._check_remote(peer)
-        if node in self._partitioner.nodes:
-            self._dismissed.add(node)
-            self._local.refusals.pop(node, None)
-            self._unopened.pop(node, None)
-            self._sender.close_channel(node, self.channel)
+        self._output.dismiss(node)
         if self._only_receives(node):
             return
         events, refused = self._aligner.dismiss(node, anyio.current_time())
@@ -422,12 +338,38 @@ class Exchange:
         """
         if self._inbox.slice.over():
             await self._inbox.slice.renew()
+            self._watch_alignment()
         self._check_open()
         while (event := self.next_here()) is None:
             if self._aligner.done:
                 raise StopAsyncIteration
-            await self._inbox.wait()
+            if (deadline := self._watch_alignment()) == inf:
+                await self._inbox.wait()
+            else:
+                with anyio.CancelScope(deadline=deadline):
+                    await self._inbox.wait()
+            self._check_open()
         return event
+
+    def _watch_alignment(self) -> float:
+        """Log an alignment that has stalled, once; return when to look again."""
+        since, after_s = self._aligner.aligning_since, self._sender.config.stall_warning_s
+        if since is None or since == self._stall_logged:
+            return inf
+        if anyio.current_time() < since + after_s:
+            return since + after_s
+        self._stall_logged, state = since, self.statistics()
+        _log.warning(
+            "exchange %r on %s has waited %g s for barrier %s from %s: that input has not sent "
+            "it, or it is queued behind rows for a slow consumer. Every input must send every "
+            "barrier; abort() gives the checkpoint up",
+            self.channel,
+            self._sender.local_id,
+            after_s,
+            state.aligning,
+            ", ".join(sorted(state.missing)),
+        )
+        return inf
 
     def next_here(self) -> Aligned | None:
         """What iterating would return, or raise, at once; ``None`` when it had to wait."""
@@ -468,6 +410,8 @@ class Exchange:
 
     def _consume(self, peer: NodeId, item: Item) -> Aligned | None:
         """What comes out now that ``item`` is consumed; more may be left in ``_events``."""
+        if fingerprint := fingerprint_of(item):  # also of a peer that left before this opened
+            self._check_fingerprint(peer, fingerprint)
         try:
             envelope = self._inbox.open(item)
             if envelope is None:
@@ -483,7 +427,14 @@ class Exchange:
             self._events += self._aligner.leave(peer, anyio.current_time())
             self._wake_when_done()
             raise
-        if isinstance(message, Data):
+        if (
+            self._announces
+            and isinstance(message, Data)
+            and self._schemas[peer].changed(message.batch.schema)
+        ):
+            self._events.append((peer, message))
+            return peer, SchemaChanged(message.batch.schema, self.channel)
+        if isinstance(message, (Data, SchemaChanged)):
             return peer, message
         self._events += self._aligner.process(peer, message, anyio.current_time())
         if isinstance(message, End):

@@ -10,6 +10,7 @@ from laminar.config import ShuffleConfig
 from laminar.errors import ChannelClosedError, ChannelEndedError, ClosedError
 from laminar.model import NodeId
 from laminar.shuffle.arrow.codec import size_of
+from laminar.shuffle.outbound.waiting import SendStall
 from laminar.wire.messages import ChannelMessage, Data, End
 
 
@@ -34,6 +35,7 @@ class LocalLane:
         self._inbox = inbox
         self._window_bytes = config.window_bytes
         self._control_frames = config.control_frames_max
+        self._stall_s = config.stall_warning_s
         self._held_bytes = 0
         self._held_control = 0
         self._waiting = 0
@@ -59,11 +61,12 @@ class LocalLane:
         self._waiting += 1
         try:
             async with self._turn:
+                stall = SendStall(message.channel, f"{self.node} (this node)", self._stall_s)
                 while not self._hand_over(message):
                     for refusal in self.refusals.values():
                         raise refusal
                     self._room = anyio.Event()
-                    await self._room.wait()
+                    await stall.wait(self._room)
         finally:
             self._waiting -= 1
 

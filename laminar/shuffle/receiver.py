@@ -17,6 +17,7 @@ from anyio.abc import TaskGroup
 
 from laminar.cluster.kv import SHUFFLE_ADDR_KEY, ClusterKv
 from laminar.config import ShuffleConfig
+from laminar.deprecation import deprecated
 from laminar.errors import (
     ChannelClosedError,
     ClosedError,
@@ -253,9 +254,9 @@ class ShuffleReceiver:
         if session is None or channel not in session.channels:
             self._inboxes.tell_closed(peer, channel, error)
 
-    def close_exchange(self, channel: str) -> None:
+    def close_exchange(self, channel: str, failure: str = "") -> None:
         """Drop what is here of the exchange of ``channel``, and let the peers know."""
-        self._inboxes.close_exchange(channel, self._peers.sessions.values())
+        self._inboxes.close_exchange(channel, self._peers.sessions.values(), failure)
 
     def _mailbox_of(self, peer: NodeId, channel: str) -> Inbox:
         return self._inboxes.opened(self._peers.sessions[peer], channel)
@@ -321,6 +322,24 @@ class ShuffleReceiver:
             certificates=self.acceptor.certificates,
         )
 
+    def consumed(self, session: InboundSession) -> None:
+        """Deprecated: send the credit that ``session`` owes now."""
+        deprecated("ShuffleReceiver.consumed", "recv() returns credit by itself")
+        session.wake()
+
+    def broken(self, session: InboundSession, error: ProtocolError, teller: Inbox) -> RemoteError:
+        """Deprecated: cut ``session`` off, and return the error for the consumer of ``teller``."""
+        deprecated("ShuffleReceiver.broken", "use peer_died(); recv() closes unreadable channels")
+        self._drops[error.reason] += 1
+        for channel in session.channels.values():
+            if channel.mailbox is teller:
+                channel.mailbox = None  # its consumer gets the returned error instead
+        self._lose(session, f"was cut off: {error}")
+        connection = self._connections.get(session.peer)
+        if connection is not None and connection.session is session:
+            connection.cut()
+        return PeerLostError(f"peer {session.peer} was cut off: {error}", peer=session.peer)
+
     # -- connections ---------------------------------------------------------------------
 
     def _take(self, accepted: Accepted) -> None:
@@ -332,7 +351,17 @@ class ShuffleReceiver:
             raise ProtocolError("closed", f"{self.local_id} receives nothing")
         hello = accepted.hello
         session, ended = self._peers.greet(hello)
-        welcome = accepted.prefaced(session.attach(hello, self.local_id, self._incarnation))
+        welcome = accepted.prefaced(
+            session.attach(hello, self.local_id, self._incarnation, accepted.version)
+        )
+        if accepted.version == 1 and session.connections == 3 and not session.spoke:
+            # Its HELLO is that of 964ac68, so only its behaviour tells; too weak for a refusal.
+            self._drops["release"] += 1
+            _log.warning(
+                "peer %s disconnects after every handshake; it probably %s",
+                hello.node,
+                control.TOO_OLD,
+            )
         superseded = self._connections.pop(hello.node, None)
         if superseded is not None:
             superseded.supersede()

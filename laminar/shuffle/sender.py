@@ -18,6 +18,7 @@ from anyio.abc import TaskGroup
 
 from laminar.cluster.kv import SHUFFLE_ADDR_KEY, ClusterKv
 from laminar.config import ShuffleConfig
+from laminar.deprecation import deprecated
 from laminar.errors import (
     Backpressure,
     ChannelClosedError,
@@ -163,6 +164,11 @@ class ShuffleSender:
         if link is not None:
             link.peer_restarted(incarnation)
 
+    def outlive(self, incarnation: int) -> None:
+        """Deprecated: begin new sessions with at least ``incarnation``."""
+        deprecated("ShuffleSender.outlive", "set ShuffleSender.incarnation")
+        self.incarnation = Incarnation(max(self.incarnation, incarnation))
+
     async def send_to(self, peer: str, message: Sendable) -> None:
         """Send ``message`` to ``peer`` in order on its channel.
 
@@ -178,7 +184,7 @@ class ShuffleSender:
         """
         link = self._links.get(peer)
         if link is not None and type(message) is Data and self._joined < JOINED_MAX:
-            channel = link.session.channels.get(message.channel)
+            channel = link.session.channels.get(message.channel) if message.vnode is None else None
             if channel is not None and not channel.waiting and channel.join(message.batch):
                 self._joined += 1  # the writer has been told of the one that it joined
                 return
@@ -207,7 +213,7 @@ class ShuffleSender:
                 raise UnknownPeerError(_unknown(peer))
             link = self._start_link(peer)
         if isinstance(message, Data) and _is_foreign(message):
-            message = Data(single_batch(message.batch), message.channel)
+            message = Data(single_batch(message.batch), message.channel, message.vnode)
         if not link.offer(message):
             raise Backpressure(f"no credit for {peer} on {message.channel!r} now")
 
@@ -226,16 +232,24 @@ class ShuffleSender:
         link.session.channel(channel).kept = True
         link.wake_writer()
 
-    def close_channel(self, peer: str, channel: str, *, drop: bool = False) -> None:
+    def _set_fingerprint(self, peer: str, channel: str, fingerprint: Mapping[str, str]) -> None:
+        """For exchanges: describe the partitioner behind ``channel`` to ``peer``."""
+        if fingerprint and (link := self._links.get(peer)) is not None:
+            link.session.set_fingerprint(channel, fingerprint)
+            link.wake_writer()
+
+    def close_channel(
+        self, peer: str, channel: str, *, drop: bool = False, failure: str = ""
+    ) -> None:
         """Nobody sends on ``channel`` to ``peer`` any more, nor wants to hear of its losses.
 
         After its end, what was sent still gets there, unless it is to ``drop``. Otherwise what
         ``peer`` has not consumed is dropped, on both sides, and its consumer gets
-        :class:`~laminar.errors.ChannelClosedError`. Waits for nobody.
+        :class:`~laminar.errors.ChannelClosedError`, which quotes ``failure``. Does not wait.
         """
         link = self._links.get(node_id(peer))
         if link is not None:
-            link.release(channel, drop=drop)
+            link.release(channel, drop=drop, failure=failure)
 
     async def fan_out_barrier(self, peers: Iterable[str], barrier: CheckpointBarrier) -> None:
         """Send ``barrier`` on every open channel to each of ``peers``, behind their data.

@@ -59,7 +59,9 @@ class Accepted:
         decoder: FrameDecoder,
         prefaced: Callable[[bytes], bytes],
         admission: Admission,
+        version: int,
     ) -> None:
+        self.version = version
         self.hello = hello
         self.stream = stream
         self.decoder = decoder
@@ -213,7 +215,9 @@ class Acceptor:
             handler = self.handlers.get(hello.purpose)
             if handler is None:
                 raise ProtocolError("purpose", f"{self._local} has no {hello.purpose.name.lower()}")
-            handler(Accepted(hello, stream, decoder, greeting.prefaced, admission))
+            handler(
+                Accepted(hello, stream, decoder, greeting.prefaced, admission, greeting.version)
+            )
             return True
         except ProtocolError as error:
             self.drops[error.reason] += 1

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import operator
 import struct
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from typing import Annotated, Final, TypeVar
 
 import msgpack
@@ -23,6 +23,12 @@ from laminar.wire.messages import Challenge, Close, Hello, Proof, Unsigned, Welc
 CHANNEL_NAME_BYTES_MAX = 128
 CLOSE_REASON_LENGTH_MAX = 512
 U64_MAX = 2**64 - 1
+VNODE_MAX = 2**31 - 1
+
+VNODE = struct.Struct("<q")
+"""Prefix of a DATA body with the VNODE flag; eight bytes keep Arrow aligned."""
+
+TOO_OLD: Final = "runs Laminar release 5d7eed5, which is too old: upgrade it"
 
 TIMESTAMP = struct.Struct("<q")
 """Body of a WATERMARK frame."""
@@ -33,13 +39,30 @@ _BARRIER_FLAGS_MAX: Final = int(BarrierFlags.SAVEPOINT | BarrierFlags.STOP)
 T = TypeVar("T")
 
 
-class _Channel(msgspec.Struct):
+class _Channel(msgspec.Struct, omit_defaults=True):
     """The body of an OPEN and of a RESET frame."""
 
     name: Annotated[str, Meta(min_length=1)]
+    failure: Annotated[str, Meta(max_length=CLOSE_REASON_LENGTH_MAX)] = ""
+    """RESET only: why the sender's exchange failed."""
 
     def __post_init__(self) -> None:
         check_channel_name(self.name)
+
+
+_Short = Annotated[str, Meta(max_length=128)]
+
+
+class _Fingerprint(msgspec.Struct):
+    """The body of a FINGERPRINT frame."""
+
+    values: Annotated[dict[_Short, _Short], Meta(max_length=128)]
+
+
+class _Welcome(msgspec.Struct):
+    """The field by which the WELCOME of release 5d7eed5 is recognised: there it is a boolean."""
+
+    resumed: bool | str = ""
 
 
 class _Barrier(msgspec.Struct):
@@ -80,10 +103,51 @@ def encode(message: object) -> bytes:
 decode_hello: Final = _decoder(Hello)
 decode_challenge: Final = _decoder(Challenge)
 decode_proof: Final = _decoder(Proof)
-decode_welcome: Final = _decoder(Welcome)
+_decode_welcome: Final = _decoder(Welcome)
+_decode_welcome_layout: Final = _decoder(_Welcome)
+_decode_fingerprint: Final = _decoder(_Fingerprint)
 _decode_channel: Final = _decoder(_Channel)
 _decode_barrier: Final = _decoder(_Barrier)
 _decode_close: Final = _decoder(_Close)
+
+
+def encode_welcome(welcome: Welcome, version: int) -> bytes:
+    """The body of a WELCOME frame for a peer that speaks ``version``."""
+    if version > 1:
+        return encode(welcome)
+    # Both earlier releases send the same HELLO. 964ac68 ignores this field; 5d7eed5 needs a
+    # boolean there, and quotes what it finds in its error.
+    return encode(msgspec.to_builtins(welcome) | {"resumed": f"this node {TOO_OLD}"})
+
+
+def decode_welcome(body: bytes) -> Welcome:
+    """The inverse of :func:`encode_welcome`."""
+    if isinstance(_decode_welcome_layout(body).resumed, bool):
+        raise ProtocolError("release", f"the peer {TOO_OLD}")
+    return _decode_welcome(body)
+
+
+def encode_fingerprint(values: Mapping[str, str]) -> bytes:
+    """The body of a FINGERPRINT frame."""
+    return encode(_Fingerprint(dict(values)))
+
+
+def decode_fingerprint(body: bytes) -> dict[str, str]:
+    """The inverse of :func:`encode_fingerprint`."""
+    return _decode_fingerprint(body).values
+
+
+def encode_vnode(vnode: int | None) -> bytes:
+    """The prefix of a DATA body; raises :class:`~laminar.errors.ConfigError` out of range."""
+    return b"" if vnode is None else VNODE.pack(_index("a vnode", vnode, VNODE_MAX))
+
+
+def decode_vnode(prefix: bytes) -> int:
+    """The inverse of :func:`encode_vnode`."""
+    vnode = int.from_bytes(prefix, "little")
+    if len(prefix) != VNODE.size or vnode > VNODE_MAX:
+        raise ProtocolError("arrow", f"invalid vnode {prefix!r}")
+    return vnode
 
 
 def check_channel_name(name: str) -> None:
@@ -108,6 +172,17 @@ def encode_channel_name(name: str) -> bytes:
 def decode_channel_name(body: bytes) -> str:
     """The inverse of :func:`encode_channel_name`."""
     return _decode_channel(body).name
+
+
+def encode_reset(name: str, failure: str) -> bytes:
+    """The body of a RESET frame; a long ``failure`` is truncated."""
+    return encode(_Channel(name, failure[:CLOSE_REASON_LENGTH_MAX]))
+
+
+def decode_reset(body: bytes) -> tuple[str, str]:
+    """The inverse of :func:`encode_reset`."""
+    found = _decode_channel(body)
+    return found.name, found.failure
 
 
 def encode_close(close: Close) -> bytes:
@@ -162,12 +237,12 @@ def decode_timestamp(body: bytes) -> int:
         raise ProtocolError("control", f"Watermark of {len(body)} bytes") from error
 
 
-def _index(what: str, value: int) -> int:
+def _index(what: str, value: int, maximum: int = U64_MAX) -> int:
     """A number of the caller's, of any integer type, as a plain one."""
     try:
         number = operator.index(value)
     except TypeError as error:
         raise ConfigError(f"{what} is an integer, got {value!r}") from error
-    if not 0 <= number <= U64_MAX:
-        raise ConfigError(f"{what} is an integer from 0 to {U64_MAX}, got {value!r}")
+    if not 0 <= number <= maximum:
+        raise ConfigError(f"{what} is an integer from 0 to {maximum}, got {value!r}")
     return number

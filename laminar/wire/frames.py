@@ -25,7 +25,8 @@ MAGIC = b"LMNR"
 _TLS = (b"\x15\x03", b"\x16\x03")
 """How an alert and a handshake of TLS begin."""
 VERSION_MIN = 1
-VERSION_MAX = 1
+VERSION_MAX = 2
+"""Version 2 adds the FINGERPRINT frame and the VNODE flag."""
 
 HEADER = struct.Struct("<IBBHQ")
 HEADER_BYTES = HEADER.size
@@ -70,6 +71,7 @@ class Kind:
     STATUS: Final = 26
     MESSAGE: Final = 27
     STOP: Final = 28
+    FINGERPRINT: Final = 29
 
 
 KIND_NAMES: Final = {value: name for name, value in vars(Kind).items() if isinstance(value, int)}
@@ -79,6 +81,8 @@ SEQUENCED_MAX: Final = 15
 class Flag:
     """Bits of a DATA frame's header."""
 
+    VNODE: Final = 1
+    """The body starts with the deprecated ``Data.vnode``."""
     STREAM_START: Final = 2
     """The body starts a new Arrow IPC stream: it begins with the schema."""
 

@@ -75,6 +75,8 @@ class ServerHandshake:
     ) -> None:
         self.certified: Collection[str] | None = None
         """The URIs in the peer's certificate; None when it has shown none."""
+        self.version = 0
+        """The negotiated protocol version."""
         self._local = local
         self._config = config
         self._keys = keys
@@ -89,7 +91,7 @@ class ServerHandshake:
 
         Raises :class:`~laminar.errors.ProtocolError` when they are not of this protocol.
         """
-        negotiate(preface)
+        self.version = negotiate(preface)
         if self._keys:
             self._challenger = Challenger(self._keys, self._nonce, self._local, preface)
 

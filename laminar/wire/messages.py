@@ -12,7 +12,7 @@ handshake come from strangers, so their types say all that :mod:`.control` check
 from __future__ import annotations
 
 from collections.abc import Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from enum import IntEnum
 from typing import Annotated, Final, TypeAlias
 
@@ -20,6 +20,7 @@ import pyarrow as pa
 from msgspec import Meta, Struct
 
 from laminar.config import KEYS_MAX
+from laminar.deprecation import deprecated
 from laminar.model import NODE_ID_LENGTH_MAX, CheckpointBarrier, Incarnation, NodeId
 from laminar.security.keyring import KEY_ID_BYTES
 
@@ -30,11 +31,30 @@ NONCE_BYTES: Final = 32
 PROOF_BYTES: Final = 32
 
 
-@dataclass(slots=True, unsafe_hash=True)
+@dataclass(slots=True, unsafe_hash=True, init=False)
 class Data:
     """A batch of rows on a channel."""
 
     batch: pa.RecordBatch
+    channel: str = DEFAULT_CHANNEL
+    vnode: int | None = field(default=None, repr=False)
+    """Deprecated: a routing tag, 0 to 2**31 - 1, that is delivered with the batch."""
+
+    def __init__(
+        self, batch: pa.RecordBatch, channel: str = DEFAULT_CHANNEL, vnode: int | None = None
+    ) -> None:
+        self.batch = batch
+        self.channel = channel
+        self.vnode = vnode
+        if vnode is not None:
+            deprecated("Data.vnode", "use HashPartitioner.vnodes(batch), or send it as a column")
+
+
+@dataclass(frozen=True, slots=True)
+class SchemaChanged:
+    """Deprecated: precedes a batch with a new schema, under ``schema_change="announce"``."""
+
+    schema: pa.Schema
     channel: str = DEFAULT_CHANNEL
 
 
@@ -151,5 +171,5 @@ class Welcome(Struct, frozen=True, rename={"window_bytes": "window", "control_fr
 ChannelMessage: TypeAlias = Data | Barrier | Watermark | End
 """What a user sends."""
 
-Message: TypeAlias = ChannelMessage | Close
+Message: TypeAlias = ChannelMessage | SchemaChanged | Close
 """What a user receives."""

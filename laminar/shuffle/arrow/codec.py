@@ -76,6 +76,8 @@ def batches_of(data: ArrowData) -> Iterator[pa.RecordBatch]:
 
 
 def _reader_of(data: pa.Table | SupportsArrowStream) -> pa.RecordBatchReader:
+    if isinstance(data, pa.RecordBatchReader):
+        return data  # the C interface would turn its exceptions into ArrowInvalid
     return (
         data.to_reader() if isinstance(data, pa.Table) else pa.RecordBatchReader.from_stream(data)
     )

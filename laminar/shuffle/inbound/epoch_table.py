@@ -18,8 +18,8 @@ class EpochTable:
 
     def __init__(self) -> None:
         self._open: dict[str, int] = {}
-        self._closed: dict[str, int] = {}
-        """The last epoch of each exchange that was closed, in the order in which they were."""
+        self._closed: dict[str, tuple[int, str]] = {}
+        """The last epoch of each closed exchange and its failure, if any; oldest first."""
 
     def enter(self, name: str, epoch: int) -> None:
         """The exchange is open here, in ``epoch``.
@@ -31,17 +31,17 @@ class EpochTable:
                 f"exchange {name!r} is open here already, in epoch {self._open[name]}: close it "
                 "before the next epoch, or give another exchange another name"
             )
-        over = self._closed.get(name, -1)
+        over, _ = self._closed.get(name, (-1, ""))
         if epoch <= over:
             raise ConfigError(
                 f"epoch {epoch} of exchange {name!r} is over: the next one begins at {over + 1}"
             )
         self._open[name] = epoch
 
-    def leave(self, name: str) -> None:
+    def leave(self, name: str, failure: str = "") -> None:
         """The exchange, which is open, is closed, and its epoch over."""
         self._closed.pop(name, None)
-        self._closed[name] = self._open.pop(name)
+        self._closed[name] = self._open.pop(name), failure
         if len(self._closed) > CLOSED_MAX:
             del self._closed[next(iter(self._closed))]
 
@@ -54,6 +54,8 @@ class EpochTable:
         name, epoch = split_epoch(channel)
         current = self._open.get(name)
         if current is None:
-            last = self._closed.get(name, -1)
+            last, failure = self._closed.get(name, (-1, ""))
+            if failure and epoch == last:
+                return failure
             return f"epoch {last} of exchange {name!r} is over there" if epoch <= last else ""
         return f"it is in epoch {current} of exchange {name!r}" if epoch < current else ""

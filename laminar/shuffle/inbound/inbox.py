@@ -4,18 +4,19 @@ from __future__ import annotations
 
 import logging
 from collections import Counter, deque
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Mapping
 from typing import NamedTuple, Self, TypeAlias, cast
 
 import anyio
 
+from laminar.config import CHANNELS_MAX
 from laminar.errors import ChannelClosedError, ClosedError, ProtocolError, RemoteError
 from laminar.model import NodeId
 from laminar.shuffle.inbound.session import InboundChannel
 from laminar.shuffle.loopback import LocalLane
 from laminar.time_slice import TimeSlice
 from laminar.wire.frames import Frame, Kind
-from laminar.wire.messages import Barrier, ChannelMessage, Close, End, Message
+from laminar.wire.messages import Barrier, ChannelMessage, Close, End, Message, SchemaChanged
 
 logger = logging.getLogger(__name__)
 
@@ -84,6 +85,11 @@ def label(item: Item) -> Label:
     return Label(item.peer, 0, last=True)
 
 
+def fingerprint_of(item: Item) -> Mapping[str, str] | None:
+    """The fingerprint of the channel on which ``item`` arrived, if it has one."""
+    return item.channel.fingerprint if isinstance(item, _Arrived) else None
+
+
 _new_arrival = tuple.__new__
 """Makes a named tuple at half the price of calling it."""
 
@@ -109,6 +115,8 @@ class Inbox:
         self.expected: dict[NodeId, int] = {}
         """Peers that the consumer waits for, also if they never open its channel, and the earliest
         life of each that it means."""
+        self.fingerprints: dict[NodeId, Mapping[str, str]] = {}
+        """Of expected peers, until the consumer has checked them."""
 
     # -- the receiver's side -------------------------------------------------------------
 
@@ -118,6 +126,12 @@ class Inbox:
         if self._arrival is not None:
             self.wake()
 
+    def put_fingerprint(self, channel: InboundChannel) -> None:
+        """Have the consumer check the fingerprint of ``channel``, if it waits for that peer."""
+        if channel.fingerprint and channel.session.peer in self.expected:
+            self.fingerprints[channel.session.peer] = channel.fingerprint
+            self.wake()
+
     def reset(self, channel: InboundChannel) -> None:
         """The peer has closed ``channel`` before its end: drop what is here of it.
 
@@ -125,8 +139,11 @@ class Inbox:
         """
         peer, before = channel.session.peer, len(self._queue)
         self._queue = deque(item for item in self._queue if item[0] is not channel)
-        if channel.frames > before - len(self._queue) or peer in self.expected:
+        # A failure is kept for an exchange that is opened later. No window bounds those.
+        keep = channel.failure and sum(type(item) is _Gone for item in self._queue) < CHANNELS_MAX
+        if keep or channel.frames > before - len(self._queue) or peer in self.expected:
             why = f"peer {peer} closed {channel.name!r} before its end"
+            why += f": {channel.failure}" if channel.failure else ""
             error = ChannelClosedError(why, peer=peer)
             self.put_gone([channel.name], peer, error, channel.session.incarnation)
 
@@ -215,7 +232,7 @@ class Inbox:
             await self.slice.renew()
         while True:
             while self._queue:  # nothing is awaited from here on
-                envelope = self.open(self._queue.popleft())
+                envelope = self.open(self._queue.popleft(), announce=True)
                 if envelope is not None:
                     return envelope
             await self.wait()
@@ -229,7 +246,7 @@ class Inbox:
         while self._queue:
             try:
                 item = self._queue.popleft()
-                envelope = self.open(item)
+                envelope = self.open(item, announce=True)
             except RemoteError as error:
                 if not envelopes:
                     raise
@@ -279,7 +296,7 @@ class Inbox:
             self._arrival.set()
             self._arrival = None
 
-    def open(self, item: Item) -> Envelope | None:
+    def open(self, item: Item, *, announce: bool = False) -> Envelope | None:
         """The message in ``item``, or ``None`` when it is one that must not be delivered.
 
         Raises what :meth:`recv` raises.
@@ -292,12 +309,14 @@ class Inbox:
         if channel.mailbox is None:
             return None  # what follows a frame that is lost must not look complete
         try:
-            message = channel.take(frame)
+            message = channel.take(frame, announce=announce)
         except ProtocolError as error:
             raise self._broken(channel, error) from error
         except Exception as error:
             logger.exception("a frame of peer %s cannot be taken", channel.session.peer)
             raise self._broken(channel, ProtocolError("internal", repr(error))) from error
+        if type(message) is SchemaChanged:
+            self._queue.appendleft(item)
         if channel is not self._last_touched:
             self._last_touched = channel
             self._touched.add(channel)

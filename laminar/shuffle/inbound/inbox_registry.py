@@ -87,13 +87,17 @@ class Inboxes:
         for peer in inputs:  # who is here is meant, and no life before this one
             inbox.expected.setdefault(peer, here.get(peer, 0))
         for session in sessions:
+            if channel in session.channels:
+                inbox.put_fingerprint(session.channels[channel])
             for other in session.channels:
                 self._tell_ahead(session, other)
         return inbox
 
-    def close_exchange(self, channel: str, sessions: Collection[InboundSession]) -> None:
+    def close_exchange(
+        self, channel: str, sessions: Collection[InboundSession], failure: str = ""
+    ) -> None:
         """The exchange of ``channel``, which is open, is over: drop what is here of it."""
-        self._epochs.leave(split_epoch(channel)[0])
+        self._epochs.leave(split_epoch(channel)[0], failure)
         inbox = self._claimed.pop(channel)
         self._drops += inbox.drops
         inbox.close(f"exchange {channel!r} is closed")

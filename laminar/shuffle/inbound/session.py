@@ -6,17 +6,26 @@ Pure: frames go in, messages and replies come out. Who accepts, reads and waits 
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Mapping
 from typing import Protocol
 
 from laminar.config import ShuffleConfig
-from laminar.errors import ChannelClosedError, ProtocolError
+from laminar.errors import ChannelClosedError, ProtocolError, SchemaError
 from laminar.model import Incarnation, NodeId
 from laminar.shuffle.arrow.codec import BatchDecoder
+from laminar.shuffle.arrow.known_schema import SchemaWatch
 from laminar.shuffle.statistics import ChannelStatistics
 from laminar.shuffle.window import ReceiveWindow
 from laminar.wire import control
-from laminar.wire.frames import KIND_NAMES, SEQUENCED_MAX, Flag, Frame, Kind, encode_frame
+from laminar.wire.frames import (
+    KIND_NAMES,
+    SEQUENCED_MAX,
+    VERSION_MAX,
+    Flag,
+    Frame,
+    Kind,
+    encode_frame,
+)
 from laminar.wire.messages import (
     Barrier,
     ChannelMessage,
@@ -24,6 +33,7 @@ from laminar.wire.messages import (
     Data,
     End,
     Hello,
+    SchemaChanged,
     Watermark,
     Welcome,
 )
@@ -41,6 +51,9 @@ class Mailbox(Protocol):
     def reset(self, channel: InboundChannel) -> None:
         """Drop what is here of ``channel``: the peer has closed it before its end."""
 
+    def put_fingerprint(self, channel: InboundChannel) -> None:
+        """``channel`` has a new fingerprint."""
+
 
 class InboundChannel:
     """One named lane from the peer: decodes what the user takes, and counts it."""
@@ -55,6 +68,10 @@ class InboundChannel:
         self.ended = False
         self.closed = ""
         """Why nothing more of it is wanted: what still comes is dropped, and the peer told so."""
+        self.fingerprint: Mapping[str, str] | None = None
+        """Of the partitioner that feeds it, if the peer has sent one."""
+        self.failure = ""
+        """Why the peer's exchange failed."""
         self.stop_sent = False
         """Whether the peer was told so on this connection."""
         config = session.config
@@ -62,17 +79,26 @@ class InboundChannel:
         self.batches = 0
         self.bytes = 0
         self._skipped = consumed
+        self._schemas = SchemaWatch(name, config.schema_change)
+        self._schema_changed = False
+        self._announced: Data | None = None
         self._decoder = BatchDecoder(
             session.config.max_frame_bytes, validate_full=session.config.validates_values
         )
 
-    def take(self, frame: Frame) -> ChannelMessage:
+    def take(self, frame: Frame, *, announce: bool = False) -> ChannelMessage | SchemaChanged:
         """The message in the oldest frame of this channel, which is thereby consumed.
 
+        With ``announce``, a frame may yield ``SchemaChanged`` first, and is then taken again.
         Raises :class:`~laminar.errors.ProtocolError` when it cannot be decoded; the channel
         is then closed, and no other.
         """
         try:
+            if frame.flags & Flag.STREAM_START and announce and frame.kind == Kind.DATA:
+                self._announced = data = self._decode(frame)
+                if self._schema_changed:
+                    self._schema_changed = False
+                    return SchemaChanged(data.batch.schema, self.name)
             return self.read(frame)
         except Exception as error:
             self.close(f"it could not read what came: {error}")
@@ -102,8 +128,9 @@ class InboundChannel:
             self.session.owe_credit(self)
         if kind == Kind.DATA:
             self.batches += 1
-            starts_stream = flags & Flag.STREAM_START != 0
-            return Data(self._decoder.decode(body, starts_stream), self.name)
+            if flags:
+                return self._decode(frame)
+            return Data(self._decoder.decode(body, False), self.name)
         if kind == Kind.WATERMARK:
             return Watermark(control.decode_timestamp(frame.body_bytes()), self.name)
         if kind == Kind.BARRIER:
@@ -114,6 +141,22 @@ class InboundChannel:
                 )
             return Barrier(barrier, self.name)
         return End(self.name)
+
+    def _decode(self, frame: Frame) -> Data:
+        """Decode a DATA frame that has flags, unless :meth:`take` already has."""
+        data, self._announced = self._announced, None
+        if data is not None:
+            return data
+        start = control.VNODE.size if frame.flags & Flag.VNODE else 0
+        starts_stream = frame.flags & Flag.STREAM_START != 0
+        data = Data(self._decoder.decode(frame.body[start:], starts_stream), self.name)
+        if start:
+            data.vnode = control.decode_vnode(bytes(frame.body[:start]))
+        try:
+            self._schema_changed = self._schemas.changed(data.batch.schema)
+        except SchemaError as error:
+            raise ProtocolError("schema", str(error)) from error
+        return data
 
     def statistics(self) -> ChannelStatistics:
         return ChannelStatistics(
@@ -146,6 +189,8 @@ class InboundSession:
         """The round of the first connection, by which the peer knows this session from another."""
         self.channels: dict[str, InboundChannel] = {}
         self.connections = 0
+        self.spoke = False
+        """Whether the peer has sent any frame after a handshake."""
         self.begun = False
         """Whether the peer has opened any channel."""
         self.awaiting: frozenset[str] | None = None
@@ -168,7 +213,9 @@ class InboundSession:
 
     # -- the connection ------------------------------------------------------------------
 
-    def attach(self, hello: Hello, local: NodeId, incarnation: Incarnation) -> bytes:
+    def attach(
+        self, hello: Hello, local: NodeId, incarnation: Incarnation, version: int = VERSION_MAX
+    ) -> bytes:
         """Begin a connection, superseding the one before; the frame that answers ``hello``.
 
         Raises :class:`~laminar.errors.ProtocolError` when ``hello`` is of an older round
@@ -198,7 +245,7 @@ class InboundSession:
                 for name, channel in self.channels.items()
             },
         )
-        return encode_frame(Kind.WELCOME, control.encode(welcome))
+        return encode_frame(Kind.WELCOME, control.encode_welcome(welcome, version))
 
     def admit(self, number: int, length: int) -> None:
         """Refuse a large DATA body before memory is taken for it.
@@ -227,7 +274,7 @@ class InboundSession:
                 charge = len(body)
                 if charge == 0:
                     raise ProtocolError("arrow", "a DATA frame without body")
-                if flags & ~Flag.STREAM_START:
+                if flags & ~(Flag.STREAM_START | Flag.VNODE):
                     raise ProtocolError("flags", f"unknown flags {flags:#x}")
             elif len(body) > CONTROL_MESSAGE_BYTES_MAX:
                 raise ProtocolError("size", f"a {KIND_NAMES[kind]} of {len(body)} bytes")
@@ -245,11 +292,17 @@ class InboundSession:
         return None
 
     def _on_connection_frame(self, frame: Frame) -> Close | None:
+        self.spoke = True
         body = frame.body_bytes()
         if frame.kind == Kind.OPEN:
             self._open(frame.channel, control.decode_channel_name(body), frame.sequence)
         elif frame.kind == Kind.RESET:
-            self._reset(control.decode_channel_name(body))
+            self._reset(*control.decode_reset(body))
+        elif frame.kind == Kind.FINGERPRINT:
+            channel = self._channel(frame.channel)
+            channel.fingerprint = control.decode_fingerprint(body)
+            if channel.mailbox is not None:
+                channel.mailbox.put_fingerprint(channel)
         elif frame.kind == Kind.PING:
             self._pong = max(frame.sequence, self._pong or 0)
         elif frame.kind == Kind.CLOSE:
@@ -282,14 +335,18 @@ class InboundSession:
             channel.close(str(error))
         return channel
 
-    def _reset(self, name: str) -> None:
+    def _reset(self, name: str, failure: str) -> None:
         """The peer has closed a channel, after its end was consumed or before.
 
-        Nothing happens when it is not known here: it may have been closed twice.
+        An unknown channel is ignored, as it may have been closed twice; but a ``failure`` may
+        precede the opening.
         """
         channel = self.channels.pop(name, None)
         if channel is None:
-            return
+            if not failure:
+                return
+            channel = self._new_channel(name, 0)
+        channel.failure = failure
         for number in [n for n, known in self._by_number.items() if known is channel]:
             del self._by_number[number]
             if not channel.stop_sent:

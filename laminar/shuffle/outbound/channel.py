@@ -5,6 +5,8 @@ Pure; see :mod:`laminar.shuffle.outbound.session`.
 
 from __future__ import annotations
 
+from collections.abc import Mapping
+
 import pyarrow as pa
 
 from laminar.config import ShuffleConfig
@@ -19,7 +21,7 @@ from laminar.shuffle.arrow.codec import (
     size_of,
 )
 from laminar.shuffle.arrow.ipc_limits import check_carried
-from laminar.shuffle.arrow.known_schema import KnownSchema
+from laminar.shuffle.arrow.known_schema import KnownSchema, SchemaWatch
 from laminar.shuffle.outbound.broadcast import Position, SharedPiece
 from laminar.shuffle.outbound.wait_time import Blocked
 from laminar.shuffle.statistics import OutboundChannelStatistics
@@ -52,6 +54,10 @@ class OutboundChannel:
         """Whether it has no users any more: only what was queued before its end is to get there."""
         self.announced = False
         """Whether the current connection knows this channel's number."""
+        self.fingerprint: Mapping[str, str] = {}
+        """Of the partitioner that feeds this channel, if any."""
+        self.fingerprint_due = False
+        """Whether the current connection has yet to carry it."""
         self.known = False
         """Whether any connection has carried its name: the peer may have it."""
         self.scheduled = False
@@ -64,6 +70,7 @@ class OutboundChannel:
         """No frame up to this number was ever one of this channel."""
         self._config = config
         self._encoder = BatchEncoder(config.max_frame_bytes, config.compression)
+        self._schemas = SchemaWatch(name, config.schema_change)
         self._sealed_batches = 0
         self._data_bytes = 0
         self._flush_mark = 1
@@ -123,14 +130,16 @@ class OutboundChannel:
         known = self._known.matches(schema)
         if not known:
             check_carried(schema)
+            self._schemas.changed(schema)
         return known
 
-    def push_batch(self, batch: pa.RecordBatch, size: int) -> None:
+    def push_batch(self, batch: pa.RecordBatch, size: int, vnode: int | None = None) -> None:
         """Queue a batch that fits a frame and for which there is room.
 
         ``size`` is its :func:`~laminar.shuffle.arrow.codec.size_of`.
         """
         self._check_open()
+        prefix = control.encode_vnode(vnode)
         schema = batch.schema
         known = self.check_schema(schema)
         self.seal()
@@ -140,8 +149,8 @@ class OutboundChannel:
             self._row_bits = fixed_row_bits(schema)
             self._company_bytes_max = self._limit_company(batch)
             self._join_bytes_max = min(self._config.coalesce_bytes, self._company_bytes_max)
-        if size > self._join_bytes_max:
-            self._push_body(self._encoder.encode(batch), 1)
+        if size > self._join_bytes_max or prefix:
+            self._push_body(self._encoder.encode(batch), 1, prefix=prefix)
             return
         window = self.window
         self._pending.append(batch)
@@ -207,10 +216,16 @@ class OutboundChannel:
             raise ChannelEndedError(f"channel {self.name!r} was ended; nothing follows an End")
 
     def _push_body(
-        self, body: EncodedBatch, batches: int, position: Position | None = None
+        self,
+        body: EncodedBatch,
+        batches: int,
+        position: Position | None = None,
+        prefix: bytes = b"",
     ) -> None:
         starts, buffers, size = body
         flags = Flag.STREAM_START if starts else 0
+        if prefix:
+            flags, buffers, size = flags | Flag.VNODE, [prefix, *buffers], size + len(prefix)
         header = HEADER.pack(size, Kind.DATA, flags, self.number, self.window.next_sequence)
         self.window.push(size, HEADER_BYTES + size, (header, *buffers))
         self._sealed_batches += batches

@@ -23,6 +23,8 @@ class ChannelScheduler:
     def __init__(self) -> None:
         self.frames_sent = 0
         self.bytes_sent = 0
+        self.version = 1
+        """The protocol version of the current connection."""
         self._ready: deque[OutboundChannel] = deque()
 
     def __bool__(self) -> bool:
@@ -51,6 +53,10 @@ class ChannelScheduler:
                 continue  # it is over
             if not channel.announced:
                 buffers.append(_announce(channel))
+            if channel.fingerprint_due and self.version >= 2:
+                channel.fingerprint_due = False
+                body = control.encode_fingerprint(channel.fingerprint)
+                buffers.append(encode_frame(Kind.FINGERPRINT, body, channel=channel.number))
             turn_bytes = min(room, TURN_BYTES) if self._ready else room
             taken, more = self._take_turn(channel, turn_bytes, buffers)
             room -= taken
@@ -80,6 +86,7 @@ class ChannelScheduler:
 def _announce(channel: OutboundChannel) -> bytes:
     """What tells the peer the channel's name, and the number that its frames carry."""
     channel.announced = channel.known = True
+    channel.fingerprint_due = bool(channel.fingerprint)
     body = control.encode_channel_name(channel.name)
     # A new life of the peer is not to wait for what an older one has consumed.
     return encode_frame(Kind.OPEN, body, channel=channel.number, sequence=channel.window.consumed)

@@ -40,6 +40,10 @@ class ChannelTable:
         self.losses = LossReports()
         self.to_reset: list[str] = []
         """Names of channels that the peer does not know to be over."""
+        self.failures: dict[str, str] = {}
+        """Channels whose exchange failed, and why; sent even if the peer never heard of them."""
+        self.fingerprints: dict[str, Mapping[str, str]] = {}
+        """By name, so that a channel that is reopened after a loss has its fingerprint too."""
         self.resetting: set[int] = set()
         """Numbers of channels that the peer has yet to confirm to be over."""
         self.stopped: list[tuple[str, ChannelClosedError]] = []
@@ -79,6 +83,7 @@ class ChannelTable:
         )
         window = SendWindow(self.window_bytes, self.control_frames, self._sequence)
         channel = OutboundChannel(name, number, self._config, window)
+        channel.fingerprint = self.fingerprints.get(name, {})
         self.by_name[name] = self.by_number[number] = channel
         return channel
 
@@ -97,13 +102,16 @@ class ChannelTable:
             self._reset(channel)
             self._note_over(channel.name, "")
 
-    def release(self, name: str, *, drop: bool = False) -> None:
+    def release(self, name: str, *, drop: bool = False, failure: str = "") -> None:
         """The channel has no users any more, who need not hear of losses either.
 
         What was queued on one that has ended still gets to the peer, unless it is to ``drop``; any
         other is over at once.
         """
         self.losses.drop(name)
+        self.fingerprints.pop(name, None)
+        if failure and len(self.failures) < self._config.channels_max:
+            self.failures[name] = failure
         self._over.pop(name, None)
         channel = self.by_name.get(name)
         if channel is None:
@@ -167,6 +175,13 @@ class ChannelTable:
         }
         self.to_reset = [name for name in known if name not in open_here]
         return open_here
+
+    def take_resets(self) -> dict[str, str]:
+        """The channels to reset now, each with its failure, if any."""
+        resets = dict.fromkeys(self.to_reset, "") | self.failures
+        self.to_reset.clear()
+        self.failures.clear()
+        return resets
 
     def _reset(self, channel: OutboundChannel) -> None:
         self._remove(channel)

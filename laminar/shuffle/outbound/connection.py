@@ -8,8 +8,8 @@ from __future__ import annotations
 
 import logging
 import random
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Iterator
-from contextlib import asynccontextmanager, closing, contextmanager, nullcontext
+from collections.abc import Awaitable, Callable, Iterable
+from contextlib import closing
 from functools import partial
 from weakref import WeakKeyDictionary
 
@@ -39,7 +39,9 @@ from laminar.shuffle.arrow.codec import batches_of
 from laminar.shuffle.outbound.broadcast import Sendable, SharedData
 from laminar.shuffle.outbound.channel import OutboundChannel
 from laminar.shuffle.outbound.session import OutboundSession, State
+from laminar.shuffle.outbound.waiting import SendStall, blocked, turn
 from laminar.shuffle.peer_events import PeerState
+from laminar.wire.control import TOO_OLD
 from laminar.wire.dial_budget import DialBudget
 from laminar.wire.dialler import attempt, trouble
 from laminar.wire.frames import (
@@ -132,7 +134,7 @@ class Link:
         lock = self._locks.setdefault(channel, anyio.Lock(fast_acquire=True))
         channel.waiting += 1
         try:
-            async with _turn(channel, lock):
+            async with turn(channel, lock):
                 if isinstance(message, Data):
                     await self._send_batch(channel, message)
                 elif isinstance(message, SharedData):
@@ -148,9 +150,10 @@ class Link:
         """Wait until ``offer`` has found room on ``channel``; raises the channel's loss."""
         self._check_open(channel)
         if not offer():
-            with _blocked(channel):
+            stall = SendStall(channel.name, self.session.peer, self._config.stall_warning_s)
+            with blocked(channel):
                 while not offer():
-                    await self._progress.wait()
+                    await stall.wait(self._progress, lambda: "" if self.alive else self.trouble)
                     self._check_open(channel)
         self.wake_writer()
 
@@ -168,12 +171,12 @@ class Link:
         for batch in batches_of(message.batch):
             channel.check_schema(batch.schema)  # at once, not when there is room
             for piece in list(self.session.pieces(batch)):  # too large a row: nothing is sent
-                offer = partial(self.session.offer_piece, channel, piece)
+                offer = partial(self.session.offer_piece, channel, piece, message.vnode)
                 await self._queue(channel, offer)
 
-    def release(self, channel: str, *, drop: bool) -> None:
+    def release(self, channel: str, *, drop: bool, failure: str = "") -> None:
         """``channel`` has no users any more; whoever waits for room on it gets an error."""
-        self.session.release(channel, drop=drop)
+        self.session.release(channel, drop=drop, failure=failure)
         self.wake_writer()
         self._made_progress()
 
@@ -319,7 +322,9 @@ class Link:
                 return await self._dial(budget)
         except (HandshakeRefusedError, PeerLostError):
             raise
-        except Exception as error:  # noqa: BLE001 - of the KV or the resolver, say: told later
+        except Exception as error:
+            if isinstance(error, ProtocolError) and error.reason == "release":
+                raise HandshakeRefusedError(f"peer {self.session.peer} {TOO_OLD}") from error
             self._note_trouble(error, budget)
         pause = self._pause_s(vain)
         budget.spend(pause)
@@ -471,27 +476,6 @@ class Link:
 
 class _Unused(Exception):
     """A link has come to its end by itself."""
-
-
-@asynccontextmanager
-async def _turn(channel: OutboundChannel, lock: anyio.Lock) -> AsyncIterator[None]:
-    """Hold the lock of ``channel``, behind those who came before."""
-    with _blocked(channel) if lock.locked() else nullcontext():
-        await lock.acquire()
-    try:
-        yield
-    finally:
-        lock.release()
-
-
-@contextmanager
-def _blocked(channel: OutboundChannel) -> Iterator[None]:
-    """Whoever wants to send waits."""
-    channel.blocked.begin(anyio.current_time())
-    try:
-        yield
-    finally:
-        channel.blocked.end(anyio.current_time())
 
 
 def _no_data(channel: int, length: int) -> None:

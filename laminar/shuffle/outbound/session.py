@@ -16,7 +16,7 @@ and their users are told (:mod:`laminar.shuffle.outbound.loss_reports`).
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Iterator
+from collections.abc import Collection, Iterable, Iterator, Mapping
 from enum import Enum
 from itertools import groupby
 
@@ -119,9 +119,16 @@ class OutboundSession:
             self.scheduler.add(channel)
         return channel
 
-    def release(self, name: str, *, drop: bool = False) -> None:
+    def set_fingerprint(self, name: str, fingerprint: Mapping[str, str]) -> None:
+        """Send ``fingerprint`` ahead of whatever is queued on the channel from now on."""
+        self._table.fingerprints[name] = fingerprint
+        if (channel := self.channels.get(name)) is not None:
+            channel.fingerprint, channel.fingerprint_due = fingerprint, True
+            self.scheduler.add(channel)
+
+    def release(self, name: str, *, drop: bool = False, failure: str = "") -> None:
         """The channel has no users any more: see :meth:`ChannelTable.release`."""
-        self._table.release(name, drop=drop)
+        self._table.release(name, drop=drop, failure=failure)
         self._confirm_consumed()
 
     def offer(self, message: Sendable, *, in_turn: bool = False) -> bool:
@@ -142,7 +149,8 @@ class OutboundSession:
         if channel.waiting and not in_turn:
             return False
         if isinstance(message, Data):
-            queued = channel.join(message.batch) or self._offer_batch(channel, message)
+            joined = message.vnode is None and channel.join(message.batch)
+            queued = joined or self._offer_batch(channel, message)
         elif isinstance(message, SharedData):
             queued = self._offer_shared(channel, message)
         else:
@@ -160,12 +168,12 @@ class OutboundSession:
         if size <= self._piece_bytes:
             if not channel.has_room(size):
                 return False
-            channel.push_batch(message.batch, size)
+            channel.push_batch(message.batch, size, message.vnode)
             return True
         if channel.used_bytes + size > channel.window.window_bytes:
             return False
         for piece in list(self.pieces(message.batch)):
-            channel.push_batch(*piece)
+            channel.push_batch(*piece, message.vnode)
         return True
 
     def _offer_shared(self, channel: OutboundChannel, message: SharedData) -> bool:
@@ -183,11 +191,11 @@ class OutboundSession:
         """``batch`` cut by rows into slices that fit a frame each."""
         return split_rows(batch, self._piece_bytes, self._config.max_frame_bytes)
 
-    def offer_piece(self, channel: OutboundChannel, piece: Piece) -> bool:
+    def offer_piece(self, channel: OutboundChannel, piece: Piece, vnode: int | None = None) -> bool:
         """Queue one of the :meth:`pieces` of a batch, if there is room."""
         if not channel.has_room(piece.size):
             return False
-        channel.push_batch(*piece)
+        channel.push_batch(*piece, vnode)
         self.scheduler.add(channel)
         return True
 
@@ -276,7 +284,7 @@ class OutboundSession:
 
         Raises :class:`~laminar.errors.ProtocolError` when they are not of this protocol.
         """
-        negotiate(preface)
+        self.scheduler.version = negotiate(preface)
         if self._introduction is not None:
             self._introduction.peer_preface = preface
 
@@ -423,6 +431,7 @@ class OutboundSession:
         return bool(
             self.scheduler
             or self._table.to_reset
+            or self._table.failures
             or self._ping
             or self._pong is not None
             or self._flush_sent < self._flush_wanted
@@ -432,9 +441,8 @@ class OutboundSession:
     def take(self, bytes_max: int) -> list[SendBuffer]:
         """The next buffers to send, about ``bytes_max`` in all; empty when there is nothing."""
         buffers: list[SendBuffer] = self._take_signs_of_life()
-        for name in self._table.to_reset:
-            buffers.append(encode_frame(Kind.RESET, control.encode_channel_name(name)))
-        self._table.to_reset.clear()
+        for name, failure in self._table.take_resets().items():
+            buffers.append(encode_frame(Kind.RESET, control.encode_reset(name, failure)))
         self.scheduler.take(bytes_max, self.channels, buffers)
         self._take_requests(buffers)
         return join_small(buffers)

@@ -31,10 +31,12 @@ class UnsentParts:
         self.failures: dict[NodeId, LaminarError] = {}
         """Nodes that failed, and get nothing more in this call."""
         self._progress = progress
+        self._current: Parts = []
         self._kept: dict[NodeId, deque[tuple[int, pa.RecordBatch]]] = {}
 
-    def add(self, parts: Parts) -> None:
-        """The call has tried to send ``parts``, and goes on or ends."""
+    def advance(self, following: Parts) -> None:
+        """The call has tried to send the previous batch, and continues with ``following``."""
+        parts, self._current = self._current, following
         for node, part in parts:
             kept = self._kept.setdefault(node, deque())
             if node in self.failures:
@@ -47,6 +49,9 @@ class UnsentParts:
 
     def raise_failures(self, what: str) -> None:
         """Raise the only failure, or :class:`~laminar.errors.FanOutError`, with what is unsent."""
+        if not self.failures:
+            return
+        self.advance([])
         error = copy(combined(what, self.failures))  # others may be told of the same one
         error.unsent = {
             node: [part for _, part in self._kept.get(node, ())] for node in self.failures

@@ -1,0 +1,190 @@
+"""Partitioner fingerprints: everything that decides which node gets a key, as named values.
+
+Pure. Names and values cross the wire, so they never change. Only names that both sides have are
+compared: a node learns its key types from its first rows, and a later release may add names.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+from hashlib import blake2b
+from itertools import islice
+from typing import Any, Final, TypeAlias
+
+import numpy as np
+import pyarrow as pa
+import pyarrow.types as pat
+
+from laminar.errors import PartitionerMismatchError
+from laminar.partition.hash_partitioner import HashPartitioner
+from laminar.partition.hashing import HASH_VERSION
+from laminar.partition.keyless_partitioners import (
+    BroadcastPartitioner,
+    CustomPartitioner,
+    RoundRobinPartitioner,
+    SinglePartitioner,
+)
+from laminar.partition.partitioner import Partitioner
+from laminar.partition.placement import PLACEMENT_VERSION
+from laminar.partition.range_partitioner import RangePartitioner
+
+Fingerprint: TypeAlias = Mapping[str, str]
+
+_VALUE_LENGTH_MAX: Final = 100
+_NAMES_MAX: Final = 128
+"""Keeps the fingerprint of a key with very many fields within a frame."""
+
+_KINDS: Final = {
+    HashPartitioner: "hash",
+    RangePartitioner: "range",
+    RoundRobinPartitioner: "round robin",
+    BroadcastPartitioner: "broadcast",
+    SinglePartitioner: "single",
+    CustomPartitioner: "custom",
+}
+
+_CLASSES: Final = (
+    (pat.is_integer, "integer"),
+    (pat.is_floating, "float"),
+    (pat.is_boolean, "boolean"),
+    (pat.is_decimal, "decimal"),
+    (pat.is_date, "instant"),
+    (pat.is_timestamp, "instant"),
+    (pat.is_time, "time"),
+    (pat.is_duration, "duration"),
+)
+
+
+class Agreement:
+    """Checks that all senders of one exchange place keys alike."""
+
+    def __init__(self, exchange: str, node: str, partitioner: Partitioner, *, sends: bool) -> None:
+        self.own: Fingerprint = fingerprint(partitioner) if sends else {}
+        """This node's fingerprint. It is replaced, never modified."""
+        self._exchange, self._node = exchange, node
+        self._seen: dict[str, tuple[str, str]] = {}
+        """The first value of each name, and the node that had it."""
+        self._checked: dict[str, Fingerprint] = {}
+        self._hash = self.own.get("hash function", "")
+        self._key_types: dict[str, pa.DataType | None] = {}
+        if sends and isinstance(partitioner, HashPartitioner) and len(partitioner.nodes) > 1:
+            self._key_types = dict.fromkeys(partitioner.columns)
+        self.check(node, self.own)
+
+    def check(self, node: str, theirs: Fingerprint) -> None:
+        """Raise :class:`PartitionerMismatchError` if ``theirs`` contradicts an earlier one."""
+        if self._checked.get(node) is theirs:
+            return
+        for name, value in theirs.items():
+            expected, first = self._seen.get(name, (value, node))
+            if value != expected:
+                raise PartitionerMismatchError(
+                    f"the partitioners of exchange {self._exchange!r} differ in {name}: {expected} "
+                    f"on {first}, {'then ' * (first == node)}{value} on {node}; "
+                    "use the same partitioner and key types on every node"
+                )
+            if len(self._seen) < 4 * _NAMES_MAX:  # peers choose the names
+                self._seen[name] = expected, first
+        self._checked[node] = theirs
+
+    def learn(self, batch: pa.RecordBatch) -> bool:
+        """Add the key types of ``batch`` to :attr:`own`; return whether that changed it."""
+        before = self.own
+        for number, (name, known) in enumerate(self._key_types.items(), 1):
+            column = batch.column(name)
+            # Without values the type is often a reader's guess, and nulls hash alike in all types.
+            if (known is not None and column.type == known) or column.null_count == len(column):
+                continue
+            classes = hash_classes(column.type, self._hash).items()
+            found = {_short(f"the type of key {number}{path}"): kind for path, kind in classes}
+            self.check(self._node, found)
+            self.own = dict(islice({**self.own, **found}.items(), _NAMES_MAX))
+            self._key_types[name] = column.type
+        return self.own is not before
+
+
+def fingerprint(partitioner: Partitioner) -> Fingerprint:
+    """What is known of ``partitioner`` before it has seen rows."""
+    return {name: _short(str(value)) for name, value in _describe(partitioner)}
+
+
+def _describe(partitioner: Partitioner) -> Iterator[tuple[str, object]]:
+    nodes = partitioner.nodes
+    yield from (("kind", name) for kind, name in _KINDS.items() if isinstance(partitioner, kind))
+    yield "nodes", f"[{', '.join(sorted(nodes))}]"
+    if isinstance(partitioner, RangePartitioner | CustomPartitioner):
+        yield "node order", f"[{', '.join(nodes)}]"
+    if isinstance(partitioner, HashPartitioner):
+        yield from _describe_key(partitioner.columns)
+        yield "hash function", partitioner.hash
+        yield "hash version", HASH_VERSION
+        yield "placement version", PLACEMENT_VERSION
+        yield "vnodes", partitioner.vnode_count
+        ranks = np.argsort(np.argsort(nodes))  # the order in which nodes are listed is irrelevant
+        yield "placement", _digest(ranks[partitioner.placement].astype("<u4").tobytes())
+    elif isinstance(partitioner, RangePartitioner):
+        yield from _describe_key(tuple(partitioner.by))
+        yield "sort order", ", ".join([*partitioner.by.values(), f"nulls {partitioner.nulls}"])
+        yield "boundaries", "; ".join(map(_boundaries, partitioner.boundaries.columns))
+
+
+def _describe_key(columns: tuple[str, ...]) -> Iterator[tuple[str, object]]:
+    yield "the number of key columns", len(columns)
+    # The sides of a join may name their keys differently; the same names must be in one order.
+    yield _short(f"the order of the keys {', '.join(sorted(columns))}"), f"({', '.join(columns)})"
+
+
+def _boundaries(column: Any) -> str:
+    kind = column.type
+    if pat.is_temporal(kind):  # as Python objects they depend on whether pandas is installed
+        ticks = column.cast(pa.int32() if kind.bit_width == 32 else pa.int64())
+        return f"{ticks.to_pylist()} {getattr(kind, 'unit', kind)}"
+    return ascii(column.to_pylist())
+
+
+def hash_classes(kind: Any, hash: str = "laminar") -> dict[str, str]:  # noqa: A002
+    """The hash class of a key type under ``""``, and those of nested fields under ``".1"``, ….
+
+    Equal values of one class have equal hashes. The null type fits every class and has no entry.
+    """
+    if isinstance(kind, pa.BaseExtensionType):
+        return hash_classes(kind.storage_type, hash)
+    if pat.is_dictionary(kind) or pat.is_run_end_encoded(kind):
+        return hash_classes(kind.value_type, hash)
+    if pat.is_null(kind):
+        return {}
+    classes = {"": _class_of(kind, hash)}
+    for index in range(kind.num_fields):
+        inner = hash_classes(kind.field(index).type, hash)
+        classes |= {f".{index + 1}{path}": name for path, name in inner.items()}
+    return classes
+
+
+def _class_of(kind: Any, function: str) -> str:
+    if pat.is_struct(kind):
+        return f"struct of {kind.num_fields}"
+    if kind.num_fields:
+        return "list"
+    name = next((name for matches, name in _CLASSES if matches(kind)), "bytes")
+    if function not in ("spark", "iceberg"):
+        return name
+    # These two hash the stored representation, not the value.
+    if name == "decimal":
+        name = f"decimal of scale {kind.scale}"
+        name += " above 18 digits" * (function == "spark" and kind.precision > 18)
+    elif pat.is_date(kind):
+        name = "date"
+    elif function == "spark" and name in ("integer", "float"):
+        bits = kind.bit_width * (2 if pat.is_unsigned_integer(kind) else 1)
+        name = f"{max(32, bits)}-bit {name}"
+    return name
+
+
+def _short(text: str) -> str:
+    if len(text) <= _VALUE_LENGTH_MAX:
+        return text
+    return f"{text[: _VALUE_LENGTH_MAX - 20]}... {_digest(text.encode())}"
+
+
+def _digest(data: bytes) -> str:
+    return blake2b(data, digest_size=8).hexdigest()

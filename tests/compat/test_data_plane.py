@@ -1,0 +1,197 @@
+"""The data plane against real processes of both releases, and its deprecated API."""
+
+import subprocess
+from contextlib import AsyncExitStack, asynccontextmanager
+from dataclasses import replace
+
+import anyio
+import pyarrow as pa
+import pytest
+
+import laminar
+from laminar import Data, End, ShuffleReceiver, ShuffleSender
+from laminar.net.tcp import TcpNetwork
+from laminar.wire.messages import SchemaChanged
+from laminar.wire.probe import Prober
+from tests.compat.releases import release
+from tests.shuffle.test_exchange import SMALL, cluster
+from tests.wiring import eventually, limited, numbered, rows_of
+
+KEY = b"k" * 32
+PEER = """
+import sys, anyio, pyarrow as pa
+from laminar import *
+
+async def main():
+    config = ShuffleConfig(keys=(b"k" * 32,), backoff_initial_s=0.002, backoff_max_s=0.01)
+    async with (
+        ShuffleReceiver.bind("old", config=config) as receiver,
+        ShuffleSender("old", config=config) as sender,
+    ):
+        sender.register_peer("new", sys.argv[1])
+        print(receiver.local_addr)
+        await play(sender, receiver)
+        await anyio.sleep_forever()
+{}
+anyio.run(main)
+"""
+EXCHANGES = """
+async def play(sender, receiver):
+    by = HashPartitioner(["row"], ["new", "old"])
+    for name in ("rows", "fails"):
+        async with Exchange(name, sender=sender, receiver=receiver, partitioner=by) as exchange:
+            await exchange.send(pa.table({"row": range(100)}))
+            await exchange.end()
+            try:
+                batches = [m.batch async for _, m in exchange if isinstance(m, Data)]
+                print(*pa.Table.from_batches(batches)["row"])
+            except ChannelClosedError as error:
+                print(error)
+"""
+DIALS = """
+async def play(sender, receiver):
+    await sender.send_to("new", End())
+    while not (trouble := sender.statistics().peers["new"].trouble):
+        await anyio.sleep(0.01)
+    print(trouble)
+"""
+
+
+@asynccontextmanager
+async def beside(commit, play):
+    """A node of today, and a function that returns the next line printed by one of ``commit``."""
+    old = release(commit)
+    async with AsyncExitStack() as stack:
+        (node,) = (await cluster(stack, ["new"], replace(SMALL, keys=(KEY,)))).values()
+        command = [*old.python, "-uc", PEER.format(play), node.receiver.local_addr]
+        with subprocess.Popen(  # noqa: ASYNC220
+            command, env=old.environment, stdout=subprocess.PIPE, text=True
+        ) as peer:
+
+            async def line():
+                return await anyio.to_thread.run_sync(peer.stdout.readline, abandon_on_cancel=True)
+
+            try:
+                address = (await line()).strip()
+                node.sender.register_peer("old", address)
+                yield node, address, line
+            finally:
+                peer.kill()
+
+
+@limited
+async def test_964ac68_exchanges_rows_in_both_directions():
+    async with beside("964ac68", EXCHANGES) as (node, _, line):
+        async with node.exchange(["new", "old"], "rows") as exchange:
+            await exchange.send(numbered(0, 100))
+            await exchange.end()
+            here = [n async for _, m in exchange if isinstance(m, Data) for n in rows_of(m.batch)]
+        there = list(map(int, (await line()).split()))
+        assert sorted(here + there) == sorted([*range(100)] * 2)
+        assert not set(here) & set(there)
+        async with node.exchange(["new", "old"], "fails") as exchange:
+            while not isinstance((await anext(exchange))[1], End):
+                await node.sender.flush()
+            exchange.fail(ValueError())
+        assert "peer new closed 'fails'" in await line()
+        assert node.receiver.drops == {}
+
+
+@limited
+async def test_5d7eed5_is_reported_as_too_old_in_both_directions(caplog):
+    too_old = "runs Laminar release 5d7eed5, which is too old"
+    async with beside("5d7eed5", DIALS) as (node, address, line):
+        assert f"this node {too_old}" in await line()
+        await eventually(lambda: too_old in caplog.text)
+        await node.sender.send_to("old", End())
+        with pytest.raises(laminar.HandshakeRefusedError, match=f"peer old {too_old}"):
+            await node.sender.flush()
+        for name in ("new", "doctor", "doctor"):
+            with pytest.raises(laminar.ProtocolError, match=too_old):
+                await Prober(name, "laminar", [KEY], TcpNetwork(), 20).probe(address)
+
+
+@limited
+async def test_vnodes_survive_coalescing_and_splitting():
+    tags = [(1, None), (1, 0), (1, 7), (1, None), (3000, 8), (30_000, 2**31 - 1)]
+    with pytest.warns(DeprecationWarning, match="Data.vnode"):
+        *messages, invalid = [Data(numbered(0, n), "c", vnode) for n, vnode in [*tags, (1, -1)]]
+
+    async def send():
+        for message in (*messages, End("c")):
+            await a.sender.send_to("b", message)
+
+    async with AsyncExitStack() as stack:
+        a, b = (await cluster(stack, "ab", replace(SMALL, coalesce_bytes=4096))).values()
+        with pytest.raises(laminar.ConfigError, match="a vnode"):
+            await a.sender.send_to("b", invalid)
+        got = []
+        async with anyio.create_task_group() as tasks:
+            tasks.start_soon(send)
+            while isinstance(data := (await b.receiver.recv())[1], Data):
+                got += [(row, data.vnode) for row in rows_of(data.batch)]
+    assert got == [(row, vnode) for rows, vnode in tags for row in range(rows)]
+
+
+def with_policy(policy):
+    with pytest.warns(DeprecationWarning, match="schema_change"):
+        return replace(SMALL, schema_change=policy)
+
+
+FIRST, OTHER = numbered(0, 1), pa.record_batch({"text": ["x"]})
+
+
+@limited
+async def test_a_schema_change_is_announced():
+    def announced(on):
+        return [Data(FIRST, on), SchemaChanged(OTHER.schema, on), Data(OTHER, on), Data(OTHER, on)]
+
+    async with AsyncExitStack() as stack:
+        a, b = (await cluster(stack, "ab", with_policy("announce"))).values()
+        by = laminar.BroadcastPartitioner(["a", "b"])
+        both = [node.exchange(partitioner=by, inputs=["a"]) for node in (a, b)]
+        for batch in (FIRST, OTHER, OTHER):
+            await a.sender.send_to("b", Data(batch, "plain"))
+            await both[0].send(batch)
+        assert [(await b.receiver.recv())[1] for _ in range(4)] == announced("plain")
+        for exchange in both:
+            assert [(await anext(exchange))[1] for _ in range(4)] == announced("orders")
+
+
+@limited
+async def test_a_schema_change_is_refused_by_sender_exchange_and_receiver():
+    async with AsyncExitStack() as stack:
+        a, b = (await cluster(stack, "ab", with_policy("refuse"))).values()
+        local = a.exchange(partitioner=laminar.SinglePartitioner("a"))
+        for send in (local.send, lambda batch: a.sender.send_to("b", Data(batch))):
+            await send(FIRST)
+            with pytest.raises(laminar.SchemaError, match="may not change"):
+                await send(OTHER)
+        async with ShuffleSender("lax") as lax:
+            lax.register_peer("b", b.receiver.local_addr)
+            for batch in (FIRST, OTHER):
+                await lax.send_to("b", Data(batch, "c"))
+        assert await b.receiver.channel("c").recv() == ("lax", Data(FIRST, "c"))
+        with pytest.raises(laminar.ProtocolError, match="may not change"):
+            await b.receiver.channel("c").recv()
+        assert b.receiver.drops == {"schema": 1}
+
+
+@limited
+async def test_outlive_consumed_and_broken():
+    async with ShuffleReceiver.bind("b") as receiver, ShuffleSender("a", incarnation=1) as sender:
+        for incarnation in (9, 5):
+            with pytest.warns(DeprecationWarning, match="outlive"):
+                sender.outlive(incarnation)
+        sender.register_peer("b", receiver.local_addr)
+        await sender.send_to("b", Data(FIRST))
+        await receiver.recv()
+        session = receiver._peers.sessions["a"]
+        assert session.incarnation == 9
+        with pytest.warns(DeprecationWarning, match="consumed"):
+            receiver.consumed(session)
+        await eventually(lambda: sender.progress("b", "default") == (1, 1))
+        with pytest.warns(DeprecationWarning, match="broken"):
+            loss = receiver.broken(session, laminar.ProtocolError("x", "y"), receiver.channel("c"))
+        with pytest.raises(laminar.PeerLostError, match=str(loss)):
+            await receiver.recv()
