@@ -4,9 +4,9 @@ from functools import partial
 from random import Random
 
 from laminar.config import DatagramConfig, GossipConfig
-from tests.datagram_faults import FAULTS, DatagramFaults
+from laminar.testing.datagrams import FAULTS, DatagramFaults
+from laminar.testing.gossip import GossipWorld
 from tests.gossip_simulation.ledger import Ledger
-from tests.gossip_simulation.world import GossipWorld
 
 CONFIG = GossipConfig(
     interval_s=1.0,

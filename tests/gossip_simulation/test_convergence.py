@@ -10,8 +10,8 @@ from laminar.cluster.gossip.phi_accrual import Liveness
 from laminar.cluster.gossip.slot import Slot
 from laminar.cluster.gossip.versioned_map import VersionedMap
 from laminar.config import GossipConfig
-from tests.datagram_faults import DatagramFaults
-from tests.gossip_simulation.world import GossipWorld
+from laminar.testing.datagrams import DatagramFaults
+from laminar.testing.gossip import GossipWorld
 
 
 def acquainted(world, size):

@@ -11,9 +11,9 @@ from laminar.cluster.gossip.member import Member, MemberState
 from laminar.cluster.gossip.message_builder import MessageBuilder
 from laminar.cluster.gossip.messages import Hint, Kind
 from laminar.config import GossipConfig
-from tests.datagram_faults import DatagramFaults
+from laminar.testing.datagrams import DatagramFaults
+from laminar.testing.gossip import GossipWorld
 from tests.gossip_simulation.test_convergence import acquainted
-from tests.gossip_simulation.world import GossipWorld
 
 CONFIG = GossipConfig(interval_s=1.0)
 QUICK = DatagramFaults(delay_s=(0.0002, 0.002))

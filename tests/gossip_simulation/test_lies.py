@@ -5,7 +5,7 @@ import pytest
 from laminar.cluster.gossip.member import MemberState
 from laminar.cluster.gossip.messages import NUMBER_MAX, Delta, Forgotten, Item, Kind
 from laminar.config import GossipConfig
-from tests.gossip_simulation.world import GossipWorld
+from laminar.testing.gossip import GossipWorld
 
 CONFIG = GossipConfig(interval_s=1.0)
 SEED = "10.0.0.9:1"

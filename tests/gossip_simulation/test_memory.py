@@ -7,8 +7,8 @@ from laminar.cluster.gossip.message_builder import MessageBuilder
 from laminar.cluster.gossip.versioned_map import VersionedMap
 from laminar.cluster.gossip.view import View
 from laminar.config import DatagramConfig, GossipConfig
-from tests.datagram_faults import DatagramFaults
-from tests.gossip_simulation.world import GossipWorld
+from laminar.testing.datagrams import DatagramFaults
+from laminar.testing.gossip import GossipWorld
 
 pytestmark = pytest.mark.nightly
 

@@ -3,8 +3,8 @@
 import pytest
 
 from laminar.cluster.gossip.member import MemberState
-from tests.datagram_faults import DatagramFaults
-from tests.gossip_simulation.world import GossipWorld
+from laminar.testing.datagrams import DatagramFaults
+from laminar.testing.gossip import GossipWorld
 
 ALIVE = MemberState.ALIVE
 

@@ -14,10 +14,10 @@ from laminar.cluster.gossip.member import MemberState
 from laminar.config import EtcdConfig, GossipConfig
 from laminar.net.tcp import TcpNetwork
 from laminar.net.udp import UdpNetwork
+from laminar.testing.datagram_network import SimulatedDatagrams
+from laminar.testing.datagrams import DatagramWeather
 from laminar.testing.simulation import simulate
 from tests import etcd_server
-from tests.datagram_faults import DatagramWeather
-from tests.datagram_network import SimulatedDatagrams
 from tests.node.lives import Cluster
 from tests.wiring import free_addr
 

@@ -16,10 +16,10 @@ from laminar.node.config import NodeConfig
 from laminar.node.events import ALONE_S
 from laminar.node.node import Node
 from laminar.partition.keyless_partitioners import SinglePartitioner
+from laminar.testing.datagram_network import SimulatedDatagrams
+from laminar.testing.datagrams import DatagramFaults, DatagramWeather
 from laminar.testing.simulation import simulate
 from laminar.wire.messages import Data
-from tests.datagram_faults import DatagramFaults, DatagramWeather
-from tests.datagram_network import SimulatedDatagrams
 from tests.wiring import numbered
 
 A, B, ELSEWHERE = "a:7946", "b:7946", "elsewhere:7946"

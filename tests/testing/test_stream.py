@@ -10,7 +10,7 @@ from anyio.lowlevel import checkpoint
 from laminar.net.tcp import TcpNetwork
 from laminar.testing.faults import Faults
 from laminar.testing.network import SimulatedNetwork
-from tests.testing.stream_contract import STREAM_CHECKS, check_stream, run_check
+from laminar.testing.stream import STREAM_CHECKS, check_stream, run_check
 
 
 @asynccontextmanager

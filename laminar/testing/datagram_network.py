@@ -15,7 +15,7 @@ from anyio.lowlevel import checkpoint
 
 from laminar.errors import StreamBrokenError, StreamClosedError
 from laminar.net.address import format_addr, parse_addr
-from tests.datagram_faults import DatagramWeather
+from laminar.testing.datagrams import DatagramWeather
 
 RECEIVE_BUFFER_DATAGRAMS = 1024
 """Datagrams that one socket holds; further ones are lost, as in a kernel's buffer."""

@@ -8,9 +8,9 @@ import pytest
 from laminar.cluster.gossip.agent import GossipAgent
 from laminar.cluster.gossip.member import MemberState
 from laminar.errors import StreamBrokenError, StreamClosedError
+from laminar.testing.datagram_network import SimulatedDatagrams
+from laminar.testing.datagrams import FAULTS, DatagramFaults, DatagramWeather
 from laminar.testing.simulation import simulate
-from tests.datagram_faults import FAULTS, DatagramFaults, DatagramWeather
-from tests.datagram_network import SimulatedDatagrams
 
 A, B = "10.0.0.1:1", "10.0.0.2:1"
 

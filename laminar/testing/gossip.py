@@ -23,7 +23,7 @@ from laminar.cluster.gossip.message_builder import Outgoing
 from laminar.config import DatagramConfig, GossipConfig
 from laminar.model import Incarnation, NodeId, node_id
 from laminar.security.datagram_seal import LIFE_BYTES, DatagramSealer
-from tests.datagram_faults import DatagramFaults, DatagramWeather
+from laminar.testing.datagrams import DatagramFaults, DatagramWeather
 
 EPOCH_NS = 1_700_000_000 * 10**9
 """The time of day when a world begins."""
@@ -42,7 +42,12 @@ class GossipNode:
     """One life of a node in a world."""
 
     def __init__(
-        self, world: GossipWorld, core: GossipCore, addr: str, clock_s: float, wall_offset_s: float
+        self,
+        world: GossipWorld,
+        core: GossipCore,
+        addr: str,
+        clock_s: float,
+        wall_offset_s: float = 0.0,
     ) -> None:
         self.core = core
         self.addr = addr
