@@ -18,8 +18,9 @@ not asked for yet waits in the iterator for whoever goes on.
 from __future__ import annotations
 
 import logging
+import os
 from collections import deque
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Iterator
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Iterator, Sequence
 from concurrent.futures import CancelledError
 from contextlib import AbstractAsyncContextManager, ExitStack, contextmanager, suppress
 from functools import partial, wraps
@@ -36,10 +37,13 @@ from laminar.errors import ChannelEndedError, ClosedError, RemoteError, UnknownP
 from laminar.model import CheckpointBarrier, NodeId, node_id
 from laminar.node.config import NodeConfig
 from laminar.node.node import Node
+from laminar.partition.hash_names import HashName
 from laminar.partition.partitioner import Partitioner
 from laminar.shuffle.aligner import Aligned
 from laminar.shuffle.arrow.codec import ArrowData, batches_of
+from laminar.shuffle.buffer.partition_buffer import BufferPool
 from laminar.shuffle.exchange import Exchange
+from laminar.shuffle.partitioned import PartitionedShuffle, Rows, steps_of
 from laminar.wire.messages import Data
 
 _log = logging.getLogger(__name__)
@@ -153,9 +157,9 @@ class BlockingIterator(Generic[_T]):
             ahead.append(error)
 
 
-def _listed(nodes: Iterable[str] | None) -> Iterable[str] | None:
+def _listed(names: Iterable[str]) -> Sequence[str]:
     """Run the user's iterator in the calling thread."""
-    return nodes if nodes is None or isinstance(nodes, str) else list(nodes)
+    return names if isinstance(names, str) else list(names)
 
 
 def _size_of(taken: object) -> int:
@@ -264,6 +268,52 @@ class BlockingExchange(BlockingIterator[Aligned]):
     statistics = _blocking(Exchange.statistics)
 
 
+class BlockingShuffle:
+    """A :class:`~laminar.PartitionedShuffle` for synchronous code; one thread is enough."""
+
+    def __init__(self, thread: _Thread, shuffle: PartitionedShuffle) -> None:
+        self.name, self.pool, self.partitions = shuffle.name, shuffle.pool, shuffle.partitions
+        self._thread = thread
+        self._source = shuffle
+        self._stack = ExitStack()
+
+    def __enter__(self) -> Self:
+        portal = self._thread.require_portal()
+        self._stack.enter_context(portal.wrap_async_context_manager(self._source))
+        return self
+
+    def __exit__(self, *error: Any) -> None:
+        if self._thread.portal is not None:  # otherwise closing the node has closed it
+            self._stack.__exit__(*error)
+
+    def insert(self, data: Rows) -> None:
+        """See :meth:`PartitionedShuffle.insert`; a stream is read in the calling thread."""
+        try:
+            for batch in steps_of(data):
+                self._thread.call(self._source.insert, batch)
+        except BaseException as error:
+            self._thread.call(self._source._fail, error)
+            raise
+
+    finish = _blocking(PartitionedShuffle.finish)
+
+    def reader(self, partition: int) -> pa.RecordBatchReader:
+        """See :meth:`PartitionedShuffle.reader`."""
+        return self._source.reader(partition)
+
+    def __iter__(self) -> Iterator[tuple[int, pa.RecordBatchReader]]:
+        return iter(self._source)
+
+    def zip(self, *others: BlockingShuffle) -> Iterator[tuple[int, list[pa.RecordBatchReader]]]:
+        """See :meth:`PartitionedShuffle.zip`."""
+        return self._source.zip(*(other._source for other in others))
+
+    @property
+    def spilled_bytes(self) -> int:
+        """Bytes that this node has written to disk."""
+        return self._source.spilled_bytes
+
+
 class BlockingKv:
     """The keys of all nodes for synchronous code; see :class:`~laminar.ClusterKv`."""
 
@@ -354,9 +404,35 @@ class BlockingNode:
     ) -> BlockingExchange:
         """One operator's exchange over ``partitioner.nodes``; see :meth:`Node.exchange`."""
         make = self._require_node().exchange
-        inputs = _listed(inputs)
+        inputs = None if inputs is None else _listed(inputs)
         exchange = self._thread.call(make, name, partitioner, inputs=inputs, epoch=epoch)
         return BlockingExchange(self._thread, exchange)
+
+    def shuffle(
+        self,
+        name: str,
+        *,
+        by: str | Sequence[str],
+        nodes: Sequence[str],
+        partitions: int = 64,
+        memory_limit: int | str | BufferPool = "1GiB",
+        spill_dir: str | os.PathLike[str] | None = None,
+        hash: HashName = "laminar",  # noqa: A002
+        epoch: int = 0,
+    ) -> BlockingShuffle:
+        """A partitioned shuffle that spills; see :meth:`Node.shuffle`."""
+        shuffle = self._thread.call(
+            self._require_node().shuffle,
+            name,
+            by=_listed(by),
+            nodes=_listed(nodes),
+            partitions=partitions,
+            memory_limit=memory_limit,
+            spill_dir=spill_dir,
+            hash=hash,
+            epoch=epoch,
+        )
+        return BlockingShuffle(self._thread, shuffle)
 
     def flush(self) -> None:
         """Wait until the peers have received what was sent; see :meth:`ShuffleSender.flush`."""

@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
+import os
 import secrets
 import time
-from collections.abc import AsyncIterator, Callable, Iterable
+from collections.abc import AsyncIterator, Callable, Iterable, Sequence
 from contextlib import AbstractAsyncContextManager, AsyncExitStack
 from functools import partial
 from typing import TYPE_CHECKING, Any, Self, TypeVar
@@ -42,8 +43,11 @@ from laminar.node.kv_membership import KvMembership
 from laminar.node.membership import Membership
 from laminar.node.peer_tracker import PeerTracker
 from laminar.node.status import Status, encode
+from laminar.partition.hash_names import HashName
 from laminar.partition.partitioner import Partitioner
+from laminar.shuffle.buffer.partition_buffer import BufferPool
 from laminar.shuffle.exchange import Exchange
+from laminar.shuffle.partitioned import PartitionedShuffle
 from laminar.shuffle.receiver import ShuffleReceiver
 from laminar.shuffle.sender import ShuffleSender
 from laminar.wire.acceptor import Acceptor
@@ -361,6 +365,35 @@ class Node:
             partitioner=partitioner,
             inputs=inputs,
             epoch=epoch,
+        )
+
+    def shuffle(
+        self,
+        name: str,
+        *,
+        by: str | Sequence[str],
+        nodes: Sequence[str],
+        partitions: int = 64,
+        memory_limit: int | str | BufferPool = "1GiB",
+        spill_dir: str | os.PathLike[str] | None = None,
+        hash: HashName = "laminar",  # noqa: A002
+        epoch: int = 0,
+    ) -> PartitionedShuffle:
+        """Hash rows ``by`` key into ``partitions``, which are spread evenly over ``nodes``.
+
+        Every node calls this with the same ``name``; reuse a name with a higher ``epoch``. Rows
+        beyond this node's ``memory_limit`` spill to ``spill_dir``, by default the temporary one.
+        """
+        return PartitionedShuffle(
+            self.id,
+            partial(self.exchange, name, epoch=epoch),
+            self.sender.config.stall_warning_s,
+            by=by,
+            nodes=nodes,
+            partitions=partitions,
+            memory_limit=memory_limit,
+            spill_dir=spill_dir,
+            hash=hash,
         )
 
     def lead(self, name: str) -> AbstractAsyncContextManager[int]:

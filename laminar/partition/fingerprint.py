@@ -95,8 +95,7 @@ class Agreement:
             # Without values the type is often a reader's guess, and nulls hash alike in all types.
             if (known is not None and column.type == known) or column.null_count == len(column):
                 continue
-            classes = hash_classes(column.type, self._hash).items()
-            found = {_short(f"the type of key {number}{path}"): kind for path, kind in classes}
+            found = key_classes(number, column.type, self._hash)
             self.check(self._node, found)
             self.own = dict(islice({**self.own, **found}.items(), _NAMES_MAX))
             self._key_types[name] = column.type
@@ -140,6 +139,12 @@ def _boundaries(column: Any) -> str:
         ticks = column.cast(pa.int32() if kind.bit_width == 32 else pa.int64())
         return f"{ticks.to_pylist()} {getattr(kind, 'unit', kind)}"
     return ascii(column.to_pylist())
+
+
+def key_classes(number: int, kind: pa.DataType, function: str) -> Fingerprint:
+    """The part of a fingerprint that describes the type of key column ``number``."""
+    classes = hash_classes(kind, function).items()
+    return {_short(f"the type of key {number}{path}"): name for path, name in classes}
 
 
 def hash_classes(kind: Any, hash: str = "laminar") -> dict[str, str]:  # noqa: A002

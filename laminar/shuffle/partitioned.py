@@ -1,0 +1,284 @@
+"""A bounded shuffle into partitions that stay in memory while they fit, and spill beyond that.
+
+Invariant: a partition can be read only when it is complete. Any failure frees what was buffered.
+"""
+
+from __future__ import annotations
+
+import logging
+import os
+import sys
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import AsyncExitStack, contextmanager
+from types import TracebackType
+from typing import Final, Self, TypeAlias, cast
+
+import anyio
+import numpy as np
+import pyarrow as pa
+
+from laminar.config.sizes import parse_size
+from laminar.errors import ClosedError, ConfigError, SchemaError
+from laminar.model import NodeId
+from laminar.net.tasks import leave
+from laminar.partition.fingerprint import Agreement, fingerprint, key_classes
+from laminar.partition.gather import gather_rows
+from laminar.partition.hash_names import HashName
+from laminar.partition.hash_partitioner import HashPartitioner, runs
+from laminar.partition.hashing import VNODES_MAX
+from laminar.partition.partitioner import checked_nodes
+from laminar.shuffle.aligner import Aligned
+from laminar.shuffle.arrow.codec import (
+    ArrowData,
+    SupportsArrowArray,
+    SupportsArrowStream,
+    batches_of,
+    size_of,
+    split_rows,
+)
+from laminar.shuffle.buffer.partition_buffer import BufferPool, PartitionBuffer
+from laminar.shuffle.exchange import Exchange
+from laminar.wire.messages import Data, End
+
+_log = logging.getLogger(__name__)
+
+STEP_BYTES: Final = 4 << 20
+"""Rows are partitioned, and handed to the buffer's thread, in steps of about this size."""
+
+Rows: TypeAlias = ArrowData | Iterable[ArrowData]
+
+
+class PartitionedShuffle:
+    """This node's part of a partitioned shuffle; created by :meth:`laminar.Node.shuffle`.
+
+    In its ``async with`` block: :meth:`insert` rows, :meth:`finish`, then iterate over
+    ``(partition, RecordBatchReader)``. It receives in the background, so inserting cannot deadlock.
+    An error before the end of :meth:`finish` fails every node that still needs this one.
+    """
+
+    def __init__(
+        self,
+        node: NodeId,
+        exchange: Callable[[HashPartitioner], Exchange],
+        stall_warning_s: float,
+        *,
+        by: str | Sequence[str],
+        nodes: Sequence[str],
+        partitions: int,
+        memory_limit: int | str | BufferPool,
+        spill_dir: str | os.PathLike[str] | None,
+        hash: HashName,  # noqa: A002
+    ) -> None:
+        ids = sorted(checked_nodes(nodes))
+        if node not in ids:
+            raise ConfigError(f"nodes must include this node, {node}; got {', '.join(ids)}")
+        if not isinstance(partitions, int) or not 1 <= partitions <= VNODES_MAX:
+            raise ConfigError(f"partitions must be 1 to {VNODES_MAX}, got {partitions!r}")
+        if not isinstance(memory_limit, BufferPool):
+            memory_limit = BufferPool(parse_size(memory_limit), spill_dir)
+        elif spill_dir is not None:
+            raise ConfigError("memory_limit is a BufferPool: pass spill_dir to the pool instead")
+        self.pool = memory_limit
+        """The memory budget. Pass it as ``memory_limit`` of another shuffle to share it."""
+        self.partitions = range(ids.index(node), partitions, len(ids))
+        """The partitions of this node."""
+        key, placement = [by] if isinstance(by, str) else by, np.arange(partitions) % len(ids)
+        self._partitioner = HashPartitioner(key, ids, partitions, placement=placement, hash=hash)
+        self._exchange = exchange(self._partitioner)
+        self.name = self._exchange.name
+        self._stall_s = stall_warning_s
+        self._unfinished = set(ids)
+        self._buffer: PartitionBuffer | None = None
+        self._failure: Exception | None = None
+        self._open = self._schema_sent = self._finished = False
+        self._received = anyio.Event()
+        self._thread = anyio.CapacityLimiter(1)  # the user's threads must not starve the receiver
+        self._stack = AsyncExitStack()
+
+    async def __aenter__(self) -> Self:
+        if self._open or self._exchange.closed:
+            raise ClosedError(f"shuffle {self.name!r} can be entered only once")
+        await self._exchange.__aenter__()
+        tasks = await self._stack.enter_async_context(anyio.create_task_group())
+        tasks.start_soon(self._receive)
+        self._open = True
+        return self
+
+    async def __aexit__(
+        self,
+        exc_type: type[BaseException] | None,
+        exc: BaseException | None,
+        traceback: TracebackType | None,
+    ) -> None:
+        self._open = False
+        self._fail(exc or ClosedError(f"shuffle {self.name!r} was closed before finish()"))
+        try:
+            await leave(self._stack, exc)
+        finally:
+            await self._free()
+
+    async def insert(self, data: Rows) -> None:
+        """Send any Arrow data, or an iterable of it. Streams are read in a worker thread.
+
+        All nodes insert the same schema. Raises as :meth:`finish` does, and what ``data`` raises.
+        """
+        steps = steps_of(data)
+        with self._failing():
+            if isinstance(data, pa.RecordBatch | pa.Table):
+                for step in steps:
+                    await self._send(step)
+            else:
+                while (batch := await anyio.to_thread.run_sync(next, steps, None)) is not None:
+                    await self._send(batch)
+
+    async def _send(self, batch: pa.RecordBatch) -> None:
+        if not self._schema_sent:  # a node that gets no rows needs it too
+            self._schema_sent = True
+            await self._exchange.send(batch.slice(0, 0))
+        await self._exchange.send(batch)
+
+    async def finish(self) -> None:
+        """End this node's input, and wait until all nodes have ended theirs.
+
+        Raises :class:`~laminar.errors.SpillError` if the disk is full,
+        :class:`~laminar.errors.PartitionerMismatchError` or :class:`~laminar.errors.SchemaError`
+        if nodes disagree, and a :class:`~laminar.errors.RemoteError` if a peer fails or is lost.
+        """
+        if self._finished:
+            return
+        with self._failing():
+            await self._exchange.end()
+            with anyio.move_on_after(self._stall_s):
+                await self._received.wait()
+            if self._unfinished and self._failure is None:
+                _log.warning(
+                    "shuffle %r has waited %g s for %s: still inserting, or finish() was not "
+                    "called there; all nodes must finish their shuffles in the same order",
+                    self.name,
+                    self._stall_s,
+                    ", ".join(sorted(self._unfinished)),
+                )
+            await self._received.wait()
+            self._check_open()
+        await self._exchange.aclose()
+        self._finished = True
+
+    # -- reading: from any thread ----------------------------------------------------------
+
+    def reader(self, partition: int) -> pa.RecordBatchReader:
+        """Stream a local partition, any number of times, between :meth:`finish` and the exit."""
+        if partition not in self.partitions:
+            raise ConfigError(
+                f"partition {partition} is not local; this node has {self.partitions}"
+            )
+        return self._result().reader(partition)
+
+    def __iter__(self) -> Iterator[tuple[int, pa.RecordBatchReader]]:
+        """Each local partition with its reader, ascending. Empty ones have the schema."""
+        buffer = self._result()
+        return ((partition, buffer.reader(partition)) for partition in self.partitions)
+
+    def zip(self, *others: PartitionedShuffle) -> Iterator[tuple[int, list[pa.RecordBatchReader]]]:
+        """Each local partition with one reader per shuffle, as a join needs them.
+
+        Raises :class:`~laminar.errors.PartitionerMismatchError` unless equal keys meet.
+        """
+        inputs = (self, *others)
+        agreement = Agreement(self.name, self.name, self._partitioner, sends=False)
+        for each in inputs:
+            agreement.check(each.name, fingerprint(each._partitioner))
+            for number, column in enumerate(each._partitioner.columns, 1):
+                kind = each._result().schema.field(column).type
+                agreement.check(each.name, key_classes(number, kind, each._partitioner.hash))
+        return ((p, [each.reader(p) for each in inputs]) for p in self.partitions)
+
+    @property
+    def spilled_bytes(self) -> int:
+        """Bytes that this node has written to disk."""
+        return 0 if self._buffer is None else self._buffer.spilled_bytes
+
+    def _result(self) -> PartitionBuffer:
+        self._check_open()
+        if not self._finished:
+            raise ConfigError(f"shuffle {self.name!r} is incomplete: call finish() before reading")
+        if self._buffer is None:
+            raise SchemaError(
+                f"shuffle {self.name!r} has no schema because no node inserted anything; "
+                "insert schema.empty_table() for an empty input"
+            )
+        return self._buffer
+
+    # -- receiving -------------------------------------------------------------------------
+
+    async def _receive(self) -> None:
+        try:
+            async for event in self._exchange:
+                if batches := self._available(event):
+                    await anyio.to_thread.run_sync(self._store, batches, limiter=self._thread)
+        except Exception as error:  # noqa: BLE001 - raised by insert() and finish()
+            self._fail(error)
+            await self._free()
+        finally:
+            self._received.set()
+
+    def _available(self, event: Aligned | None) -> list[pa.RecordBatch]:
+        """The rows of ``event`` and of those that wait behind it, up to one step."""
+        batches, size = [], 0
+        while event is not None:
+            peer, message = event
+            if isinstance(message, Data):
+                batches.append(message.batch)
+                size += size_of(message.batch)
+            elif isinstance(message, End) and peer is not None:
+                self._unfinished.remove(peer)
+            event = self._exchange.next_here() if size < STEP_BYTES else None
+        return batches
+
+    def _store(self, batches: list[pa.RecordBatch]) -> None:
+        buffer = self._buffer = self._buffer or self.pool.buffer(batches[0].schema)
+        for batch in batches:
+            # A local part is a slice, which would keep the other nodes' rows in memory.
+            pins = batch.num_rows and batch.get_total_buffer_size() > size_of(batch)
+            own = gather_rows(batch, np.arange(batch.num_rows)) if pins else batch
+            buffer.add(own, runs(self._partitioner.vnodes(own)))
+
+    # -- failure ---------------------------------------------------------------------------
+
+    def _check_open(self) -> None:
+        if not self._open:
+            raise ClosedError(f"shuffle {self.name!r} is not open: use it inside its with block")
+        if self._failure is not None:
+            raise self._failure
+
+    @contextmanager
+    def _failing(self) -> Iterator[None]:
+        """An interrupted call has sent an unknown part of its rows, so it cannot be repeated."""
+        self._check_open()
+        if self._finished:
+            raise ClosedError(f"shuffle {self.name!r} is finished: insert before finish()")
+        try:
+            yield
+        except BaseException as error:
+            self._fail(error)
+            raise
+
+    def _fail(self, error: BaseException) -> None:
+        if not self._finished:
+            self._exchange.fail(error)
+            if self._failure is None and isinstance(error, Exception):
+                self._failure = error
+
+    async def _free(self) -> None:
+        if self._buffer is not None:
+            with anyio.CancelScope(shield=True):  # in a thread: the pool may be busy spilling
+                await anyio.to_thread.run_sync(self._buffer.close, limiter=self._thread)
+
+
+def steps_of(data: Rows) -> Iterator[pa.RecordBatch]:
+    """The batches of ``data``, sliced so that partitioning one copies little at a time."""
+    many = isinstance(data, Iterable) and not isinstance(
+        data, SupportsArrowStream | SupportsArrowArray
+    )
+    for each in cast("Iterable[ArrowData]", data if many else [data]):
+        for batch in batches_of(each):
+            yield from (piece.rows for piece in split_rows(batch, STEP_BYTES, sys.maxsize))
