@@ -51,7 +51,7 @@ class ControlChannel:
         *,
         coordinator: NodeId | None,
         nodes: Iterable[NodeId],
-        nodes_min: int,
+        nodes_min: int | None,
         clean: Callable[[], None],
     ) -> None:
         self.orders = Orders(epoch=Epoch(0))
@@ -60,7 +60,10 @@ class ControlChannel:
         """The coordinator, while it is here."""
         self._nodes = tuple(nodes)
         self._node, self._name, self._log, self._config = node, name, log, config
-        self._fixed, self._nodes_min, self._clean = coordinator, nodes_min, clean
+        self._fixed, self._nodes_min_given, self._clean = coordinator, nodes_min, clean
+        self._nodes_min = self._minimum()
+        self._removed: set[NodeId] = set()
+        """Nodes that :meth:`set_nodes` has taken out: only it can add them again."""
         self._topic = f"job {name}"
         self._life = secrets.token_hex(8)
         self._status: Report | None = None
@@ -106,9 +109,18 @@ class ControlChannel:
 
     def set_nodes(self, nodes: Iterable[NodeId]) -> None:
         """From now on ``nodes`` are to take part."""
-        self._nodes = tuple(nodes)
+        before, self._nodes = self._nodes, tuple(nodes)
+        self._removed = self._removed.union(before).difference(self._nodes)
+        self._nodes_min = self._minimum()
+        self._nodes_changed()
+
+    def _minimum(self) -> int:
+        return self._nodes_min_given or (1 if self._fixed else len(self._nodes) // 2 + 1)
+
+    def _nodes_changed(self) -> None:
         if self.coordinator_driver is not None:
-            self.coordinator_driver.core.set_nodes(self._nodes, anyio.current_time())
+            now = anyio.current_time()
+            self.coordinator_driver.core.set_nodes(self._nodes, now, self._nodes_min)
             self.coordinator_driver.wake()
 
     # -- telling -------------------------------------------------------------------------------
@@ -145,6 +157,7 @@ class ControlChannel:
                     life=self._life,
                     number=before.number,
                     follows=leader,
+                    joins=self._node.id in self._nodes,
                     newest=self._election.epoch,
                     owner=self._election.owner,
                 )
@@ -154,7 +167,7 @@ class ControlChannel:
                     self._send(leader, self._told)
                 if self._fixed is None and (again or report.follows != before.follows):
                     brief = msgspec.structs.replace(self._told, saved={})
-                    for peer in self._nodes:
+                    for peer in dict.fromkeys((*self._nodes, *self._reports)):
                         if peer != leader:
                             self._send(peer, brief)
                 if again:
@@ -202,6 +215,9 @@ class ControlChannel:
         else:
             self._reports[peer] = report
             self._election.heard(peer)
+            if report.joins and peer not in self._nodes and peer not in self._removed:
+                self._nodes += (peer,)
+                self._nodes_changed()
             if report.owner is not None:
                 self._election.ordered(report.owner, report.newest)
         if self.coordinator_driver is not None:

@@ -133,19 +133,46 @@ class Coordinator:
         return self._running is None and self.append is None and self.over is None
 
     @property
+    def waiting_for(self) -> tuple[str, str] | None:
+        """The step that is pending, and what it waits for with the likely cause."""
+        if self.over is not None:
+            return None
+        if self.append is not None:
+            return f"record {self.append[0]}", "the job's log: its store is slow or has no quorum"
+        epoch = self._running
+        if epoch is None:
+            missing = ", ".join(sorted(self._nodes - self._here.keys())) or "more nodes"
+            return f"epoch {self.newest + 1}", (
+                f"{missing} (nodes_min is {self._nodes_min}): not running the job, or unreachable"
+            )
+        reports = {node: self._here[node] for node in epoch.lives}
+        if late := [n for n, r in reports.items() if not r.ready or r.epoch != epoch.number]:
+            return f"the first checkpoint of epoch {epoch.number}", (
+                f"{', '.join(late)}: still restoring state, or source() was not opened on every "
+                "exchange that needs one"
+            )
+        if not epoch.begun:
+            return None
+        oldest = min(epoch.begun)
+        return f"checkpoint {oldest}", (
+            f"{', '.join(n for n, r in reports.items() if oldest not in r.saved)}: an exchange is "
+            "not being consumed, a barrier was not forwarded, or the store or a sink is slow"
+        )
+
+    @property
     def _running(self) -> _Running | None:
         """The epoch, if it can go on."""
         return None if self._epoch is None or self._epoch.broken else self._epoch
 
     # -- what happens --------------------------------------------------------------------------
 
-    def set_nodes(self, nodes: Iterable[NodeId], now: float) -> None:
+    def set_nodes(self, nodes: Iterable[NodeId], now: float, nodes_min: int | None = None) -> None:
         """From now on ``nodes`` are to take part; those that are left out are gone."""
         nodes = frozenset(nodes)
         for node in self._nodes - nodes:
             self._leave(node, "it was taken out")
         self._awaited |= nodes - self._nodes
-        self._nodes = nodes
+        self._nodes, self._nodes_min = nodes, nodes_min or self._nodes_min
         self._decide(now)
 
     def disconnected(self, peer: NodeId, now: float) -> None:
@@ -376,7 +403,7 @@ class Coordinator:
         # Output is only seen at a checkpoint, and after a recovery people wait for it.
         self._next_trigger = now + self._config.checkpoint_every_s / 4
         for node in record.nodes:
-            if node not in lives:  # meanwhile
+            if node not in lives or node not in self._nodes:  # meanwhile
                 self._break(f"{node} is gone")
 
     def _decision(self, epoch: _Running, id_: CheckpointId, now: float) -> Checkpoint:

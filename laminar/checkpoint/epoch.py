@@ -17,7 +17,7 @@ from laminar.checkpoint.retention import chunk_prefix
 from laminar.model import CheckpointId
 from laminar.partition.hash_partitioner import HashPartitioner
 from laminar.partition.partitioner import Partitioner
-from laminar.state.snapshot import Capturable, Captured, Json, StateParts
+from laminar.state.snapshot import AssignedParts, Capturable, Captured, Json, StateParts
 from laminar.storage.store import Store
 from laminar.wire.messages import Barrier
 
@@ -38,7 +38,9 @@ class JobEpoch:
         generation: Generation,
         checkpoint: Checkpoint | None,
         participant: ParticipantDriver,
+        hold: Callable[[Capturable], None] = lambda _: None,
     ) -> None:
+        self._hold = hold
         self.number = participant.epoch
         """Grows with each recovery."""
         self.job = generation.job
@@ -66,7 +68,10 @@ class JobEpoch:
 
     def state(self, operator: str) -> StateParts:
         """The chunks with the state of ``operator`` for :attr:`vnodes`, as it was saved."""
-        return () if self._checkpoint is None else self._checkpoint.parts_of(operator, self.vnodes)
+        saved = () if self._checkpoint is None else self._checkpoint.parts_of(operator, self.vnodes)
+        parts = AssignedParts(saved)
+        parts.held_by = self._hold
+        return parts
 
     def exchange(
         self,
@@ -118,6 +123,7 @@ class JobEpoch:
 
         Returns at once; what was captured is stored in a thread, meanwhile.
         """
+        self._hold(state)
         self._store(operator, operator, message.barrier.checkpoint_id, state.capture())
 
     def _store(

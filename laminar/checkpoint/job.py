@@ -7,9 +7,10 @@ it is called in the next.
 from __future__ import annotations
 
 import logging
-from collections.abc import Awaitable, Callable, Iterable
+from collections.abc import Awaitable, Callable, Iterable, Sequence
 from functools import partial
 from math import inf
+from weakref import WeakValueDictionary
 
 import anyio
 import msgspec
@@ -22,7 +23,7 @@ from laminar.checkpoint.history import is_finished
 from laminar.checkpoint.log import JobLog, StoreLog
 from laminar.checkpoint.messages import Failure, Report
 from laminar.checkpoint.participant_driver import ParticipantDriver
-from laminar.checkpoint.records import Checkpoint, Generation
+from laminar.checkpoint.records import Checkpoint, Finished, Generation
 from laminar.checkpoint.retention import clean
 from laminar.cluster.kv import SHUFFLE_ADDR_KEY
 from laminar.config import JobConfig
@@ -36,10 +37,14 @@ from laminar.errors import (
 )
 from laminar.model import Epoch, NodeId, node_id
 from laminar.node.node import Node
-from laminar.state.snapshot import Json
+from laminar.state.keyed_state import KeyedState
+from laminar.state.snapshot import Capturable, Json
 from laminar.storage.store import Store
 
 _log = logging.getLogger(__name__)
+
+_LOOKS = 30
+"""How often a job looks for a stall within ``stall_warning_s``."""
 
 Work = Callable[[JobEpoch], Awaitable[None]]
 """What a node does in an epoch."""
@@ -55,7 +60,8 @@ class Job:
     ``nodes`` are all that take part at the start. Without ``coordinator`` they coordinate among
     themselves, and go on while more than half of them live. Otherwise that node does it
     alone, whether it takes part or not; the others need not know ``nodes``, and one that lives is
-    enough. ``nodes_min`` says otherwise.
+    enough. ``nodes_min`` says otherwise. A node that starts later joins the running job if its
+    own ``nodes`` name it and the others.
 
     Decisions are in ``store``, or in another ``log``, the same for all nodes, such as a
     :class:`~laminar.checkpoint.metadata_log.MetadataLog`.
@@ -89,7 +95,7 @@ class Job:
             self._config,
             coordinator=fixed,
             nodes=ids,
-            nodes_min=nodes_min or (1 if fixed is not None else len(ids) // 2 + 1),
+            nodes_min=nodes_min,
             clean=partial(clean, store, self._log, name),
         )
         self._epoch = Epoch(0)
@@ -99,13 +105,19 @@ class Job:
         """That of the function in this epoch."""
         self._failure: Failure | None = None
         self._run = False
+        self.vnodes: Sequence[int] = ()
+        """The vnodes that this node owns; none once the job has continued without it."""
+        self._states: WeakValueDictionary[int, KeyedState] = WeakValueDictionary()
+        self._custom_state = False
 
     # -- what users want -----------------------------------------------------------------------
 
     def set_nodes(self, nodes: Iterable[str]) -> None:
-        """Go on with ``nodes``: at once without those left out, soon with those that are new.
+        """Rescale to ``nodes``: removals take effect at once, additions after a checkpoint.
 
-        For whoever knows who lives, such as a supervisor, where the job is coordinated.
+        Call it on the fixed coordinator, or else on every node. On a removed node every
+        ``KeyedState`` of the job is cleared, and :meth:`run` waits until the job ends or the node
+        is added again. Discard other state there when :attr:`vnodes` is empty.
         """
         self._channel.set_nodes(map(node_id, nodes))
 
@@ -145,6 +157,7 @@ class Job:
 
                 self._channel.start(tasks, fail)
                 tasks.start_soon(self._obey)
+                tasks.start_soon(self._log_stalls)
                 try:
                     await self._go_through_epochs(work)
                 except Exception as error:  # noqa: BLE001 - raised below, not within a group
@@ -168,6 +181,8 @@ class Job:
         while not channel.orders.over:
             epoch = channel.orders.epoch
             if work is None or epoch == self._epoch or self._node.id not in channel.orders.nodes:
+                if epoch > self._epoch:
+                    self._release()
                 await channel.wait()
                 continue
             error = await self._take_part(epoch, work)
@@ -178,6 +193,57 @@ class Job:
                 raise error
         if channel.orders.failure:
             raise WorkerError(f"the job {self.name!r} failed: {channel.orders.failure}")
+        if self.vnodes and await self._final_epoch() != self._epoch:
+            self._release()
+
+    async def _final_epoch(self) -> int:
+        """The epoch in which the job finished."""
+        orders = self._channel.orders
+        if orders.nodes:
+            return orders.epoch
+        # A coordinator that found the job finished names the last record instead.
+        record = await anyio.to_thread.run_sync(self._log.read, orders.epoch)
+        return record.epoch if isinstance(record, Finished) else orders.epoch
+
+    def _hold(self, state: Capturable) -> None:
+        if isinstance(state, KeyedState):
+            self._states[id(state)] = state
+        else:
+            self._custom_state = True
+
+    def _release(self) -> None:
+        """Other nodes own this one's keys now: its copies would be counted twice."""
+        if self._custom_state:
+            _log.warning(
+                "job %s continues without %s: discard the state there, other nodes own it now",
+                self.name,
+                self._node.id,
+            )
+        for state in self._states.values():
+            state.restore((), self._store)
+        self._states.clear()
+        self.vnodes, self._custom_state = (), False
+
+    async def _log_stalls(self) -> None:
+        """Log each step that is pending for ``stall_warning_s``, once."""
+        after_s = self._node.sender.config.stall_warning_s
+        pending, looks = "", 0
+        while True:
+            await anyio.sleep(after_s / _LOOKS)
+            step, cause = self._waiting_for() or ("", "")
+            pending, looks = step, looks + 1 if step == pending else 0
+            if step and looks == _LOOKS:
+                _log.warning("job %s: %s has waited %g s for %s", self.name, step, after_s, cause)
+
+    def _waiting_for(self) -> tuple[str, str] | None:
+        if (driver := self._channel.coordinator_driver) is not None:
+            return driver.core.waiting_for
+        if self._node.id in self._channel.orders.nodes:
+            return None
+        return f"node {self._node.id}", (
+            "work: the coordinator is unreachable, waits for other nodes, or does not list this "
+            "one; add it with set_nodes()"
+        )
 
     async def _take_part(self, epoch: Epoch, work: Work) -> Exception | None:
         """Call ``work`` in ``epoch``; the exception that ends the job, if there is one."""
@@ -185,6 +251,7 @@ class Job:
         self._report()
         try:
             generation, checkpoint = await anyio.to_thread.run_sync(self._read, epoch)
+            self.vnodes = generation.vnodes_of(self._node.id)
             async with anyio.create_task_group() as tasks:
                 left = _share(generation, checkpoint, self._node.id)
                 participant = ParticipantDriver(
@@ -194,7 +261,11 @@ class Job:
                 self._report()
                 await self._find(generation.nodes)
                 tasks.start_soon(participant.commit)
-                await work(JobEpoch(self._node, self._store, generation, checkpoint, participant))
+                await work(
+                    JobEpoch(
+                        self._node, self._store, generation, checkpoint, participant, self._hold
+                    )
+                )
                 await participant.finish()
                 await anyio.sleep_forever()  # until the epoch ends
         except Exception as error:  # noqa: BLE001 - whatever it is, the others have to know

@@ -53,6 +53,8 @@ class Report(msgspec.Struct, frozen=True, tag="report", kw_only=True):
     done: bool = False
     """Whether it has taken part until the end."""
     failure: Failure | None = None
+    joins: bool = False
+    """Whether its own node list includes it, which is a request to take part."""
 
 
 class Orders(msgspec.Struct, frozen=True, tag="orders", kw_only=True):

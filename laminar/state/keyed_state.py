@@ -27,7 +27,7 @@ from laminar.shuffle.arrow.ipc_limits import check_carried
 from laminar.state.chunks import Delta, read_chunks
 from laminar.state.index import Hashes, HashIndex, Same, Slots
 from laminar.state.slots import SlotTable
-from laminar.state.snapshot import ChunkRef, StateParts
+from laminar.state.snapshot import AssignedParts, ChunkRef, StateParts
 from laminar.storage.store import Store
 
 DELTAS_MAX: Final = 64
@@ -205,6 +205,8 @@ class KeyedState:
         :class:`~laminar.errors.CorruptObjectError` for chunks that are not what was written, and
         :class:`~laminar.errors.SchemaError` for those of another state.
         """
+        if isinstance(parts, AssignedParts):
+            parts.held_by(self)
         try:
             others = [part for part in parts if not self._go_back(*part)]
             if len(others) == len(parts):

@@ -5,7 +5,7 @@ Invariant: everything a snapshot refers to is durable before the snapshot is tol
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any, Final, Protocol, TypeAlias
 
@@ -58,6 +58,12 @@ class NodeSnapshot:
 
 StateParts: TypeAlias = Sequence[tuple[Sequence[ChunkRef], Sequence[int], int]]
 """Lists of chunks, each with the only vnodes for which it counts, and how many vnodes there are."""
+
+
+class AssignedParts(tuple[tuple[Sequence[ChunkRef], Sequence[int], int], ...]):  # noqa: SLOT001
+    """``StateParts`` of a running job, which clears their holder when the node leaves the job."""
+
+    held_by: Callable[[Capturable], None]
 
 
 class Captured(Protocol):
