@@ -40,6 +40,7 @@ from laminar.errors import ConfigError as ConfigError
 from laminar.errors import ConflictError as ConflictError
 from laminar.errors import CorruptObjectError as CorruptObjectError
 from laminar.errors import FanOutError as FanOutError
+from laminar.errors import FunctionError as FunctionError
 from laminar.errors import HandshakeRefusedError as HandshakeRefusedError
 from laminar.errors import InputError as InputError
 from laminar.errors import JobError as JobError
@@ -57,6 +58,7 @@ from laminar.errors import NotDurableError as NotDurableError
 from laminar.errors import NotFoundError as NotFoundError
 from laminar.errors import NotLeaderError as NotLeaderError
 from laminar.errors import OutputError as OutputError
+from laminar.errors import PartitioningError as PartitioningError
 from laminar.errors import PeerLostError as PeerLostError
 from laminar.errors import PeerRestartedError as PeerRestartedError
 from laminar.errors import PeerUnreachableError as PeerUnreachableError
@@ -90,6 +92,7 @@ from laminar.partition.keyless_partitioners import RoundRobinPartitioner as Roun
 from laminar.partition.keyless_partitioners import SinglePartitioner as SinglePartitioner
 from laminar.partition.partitioner import Partitioner as Partitioner
 from laminar.partition.range_partitioner import RangePartitioner as RangePartitioner
+from laminar.repartition.map_partitions import map_partitions as map_partitions
 from laminar.repartition.run_shuffle import run_shuffle as run_shuffle
 from laminar.security.keyring import Keyring as Keyring
 from laminar.sharding.run_shards import run_shards as run_shards

@@ -43,9 +43,11 @@
     │   └── NotDurableError        a disk may have lost what it took: nothing there is safe
     └── JobError                   a job: a ``laminar shuffle`` run, or one with checkpoints
         ├── InputError             an input file is missing, corrupt or does not fit
+        │   ├── PartitioningError  an input is not partitioned as its file names say
         │   └── ColumnTypeError    a CSV column has values that its type would change
         ├── OutputError            the output cannot be written or is in the way
         │   └── ResumeError        what an earlier run has finished does not fit this one
+        ├── FunctionError          the function of ``map_partitions`` failed
         ├── WorkerError            a worker process died or reported a failure
         └── JobTakenError          another process coordinates the job instead of this one
 
@@ -333,6 +335,14 @@ class InputError(JobError):
 
 class ColumnTypeError(InputError):
     """A CSV column has values that the type of its first ones would change."""
+
+
+class PartitioningError(InputError):
+    """An input is not partitioned as its file names say. The job restarts and shuffles it."""
+
+
+class FunctionError(JobError):
+    """The function of ``map_partitions`` raised an exception or returned an invalid result."""
 
 
 class OutputError(JobError):

@@ -166,6 +166,13 @@ def line(snapshot: Snapshot) -> str:
         f"{snapshot.phase}: {percent}{count(snapshot.rows_read)} rows read "
         f"({size(snapshot.bytes_read)} of {size(snapshot.bytes_total)}), "
         f"{count(snapshot.rows_written)} written, {duration(snapshot.seconds)}{silent}"
+        f"{_computed(snapshot)}"
+    )
+
+
+def _computed(snapshot: Snapshot) -> str:
+    return (
+        ", {:,} of {:,} partitions computed".format(*snapshot.computed) if snapshot.computed else ""
     )
 
 
@@ -176,7 +183,7 @@ def render(snapshot: Snapshot, width: int) -> list[str]:
     speed = snapshot.rows_read / snapshot.seconds if snapshot.seconds > 0 else 0.0
     head = (
         f"{percent} {bar(done)} {count(snapshot.rows_read)} rows  {size(snapshot.bytes_read)}  "
-        f"{rate(speed)}  {duration(snapshot.seconds)}"
+        f"{rate(speed)}  {duration(snapshot.seconds)}{_computed(snapshot)}"
     )
     if snapshot.phase != "shuffling":
         head += f"  {snapshot.phase}"

@@ -22,6 +22,7 @@ from laminar.cli.options import (
     shuffle,
     top,
 )
+from laminar.cli.options import map as map_options
 from laminar.cli.streams import complain, open_closed, settle
 from laminar.errors import ConfigError
 
@@ -30,6 +31,7 @@ EXIT_INTERRUPTED: Final = 130
 
 _OPTIONS: Final = (
     shuffle,
+    map_options,
     run,
     manifest,
     checkpoints,

@@ -7,6 +7,10 @@
     worker  → job      Ready; Planned; Progress, now and then; Done and Received, for each
                        Work; Finished; Failure, which is its last word
 
+with a function, between Finish and Finished::
+
+    worker  → job      Computing and Computed, for each partition
+
 in a long run, now and then::
 
     job     → worker   Save
@@ -39,23 +43,37 @@ import msgspec
 from laminar.errors import (
     ColumnTypeError,
     ConfigError,
+    FunctionError,
     InputError,
     LaminarError,
     OutputError,
+    PartitioningError,
     RemoteError,
     ResumeError,
+    SpillError,
     UnsupportedKeyError,
     WorkerError,
 )
 from laminar.io.location import location
 from laminar.io.memory_budget import OUT_OF_MEMORY
-from laminar.io.read.plan import Layout, Plan, Split
+from laminar.io.read.plan import Layout, Plan, Split, pack
 from laminar.io.target import File
+from laminar.partition.hash_names import HashName
 from laminar.repartition.scheduler import Counts, Finish, Forget, Read, Readmit, Recall, Save
 from laminar.repartition.spec import JobSpec, Location
 
 FailureKind: TypeAlias = Literal[
-    "column type", "input", "resume", "output", "key", "config", "peer", "other"
+    "column type",
+    "input",
+    "resume",
+    "output",
+    "key",
+    "config",
+    "peer",
+    "partitioning",
+    "function",
+    "spill",
+    "other",
 ]
 
 
@@ -83,10 +101,45 @@ class PlanRequest:
 
 
 @dataclass(frozen=True, slots=True)
+class InputPlan:
+    """One input of a function."""
+
+    layout: Layout
+    splits: tuple[Split, ...]
+    schema: str
+    """The packed schema that the function receives."""
+    shuffled: bool
+    """If not, it is broadcast or already partitioned, and each worker reads what it needs."""
+
+
+@dataclass(frozen=True, slots=True)
+class ComputePlan:
+    """How the inputs of a function are partitioned."""
+
+    hash: HashName
+    partitions: int
+    inputs: tuple[InputPlan, ...]
+
+    def for_workers(self) -> ComputePlan:
+        """Without the splits that the scheduler hands out."""
+        inputs = (dataclasses.replace(it, splits=()) if it.shuffled else it for it in self.inputs)
+        return dataclasses.replace(self, inputs=tuple(inputs))
+
+
+@dataclass(frozen=True, slots=True)
 class Planned:
     """The answer to :class:`PlanRequest`."""
 
     plan: Plan
+    """With a function, only the totals of the shuffled inputs."""
+    compute: ComputePlan | None = None
+
+    def packs(self, workers: int) -> list[tuple[int, tuple[Split, ...]]]:
+        """The units that the scheduler hands out, each with the index of its input."""
+        inputs = [self.plan.splits]
+        if self.compute is not None:
+            inputs = [one.splits if one.shuffled else () for one in self.compute.inputs]
+        return [(i, one) for i, splits in enumerate(inputs) for one in pack(splits, workers)]
 
 
 @dataclass(frozen=True, slots=True)
@@ -105,6 +158,7 @@ class Assignment:
     """Reads before this one were for the process that was in this place before."""
     begun: Counts = dataclasses.field(default_factory=dict)
     """Of the worker's partitions, those that have a file already, and their rows there."""
+    compute: ComputePlan | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -113,6 +167,8 @@ class Work:
 
     read: Read
     splits: tuple[Split, ...]
+    source: int = 0
+    """The index of their input."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -206,6 +262,29 @@ class Saved:
 
 
 @dataclass(frozen=True, slots=True)
+class Computing:
+    """The function is about to run on this partition."""
+
+    partition: int
+
+
+@dataclass(frozen=True, slots=True)
+class Computed:
+    """The function has run on this partition, and its result is written."""
+
+    partition: int
+    rows_shuffled: int
+    spilled_bytes: int = 0
+    """By this worker, for all its partitions."""
+    rows: int = 0
+    schema: str = ""
+    """The packed schema of the result; empty if the function returned None."""
+    columns: tuple[str, ...] = ()
+    """The name and type of each column, which the coordinator can compare without Arrow."""
+    notes: tuple[str, ...] = ()
+
+
+@dataclass(frozen=True, slots=True)
 class Finished:
     """All partitions of this worker are written and on disk."""
 
@@ -231,6 +310,8 @@ FromWorker: TypeAlias = (
     | Unreachable
     | Saving
     | Saved
+    | Computing
+    | Computed
     | Finished
 )
 AnyMessage: TypeAlias = ToWorker | FromWorker
@@ -239,10 +320,13 @@ _KINDS: Final[dict[str, type[Any]]] = {kind.__name__: kind for kind in get_args(
 
 _FAILURES: Final[list[tuple[type[LaminarError], FailureKind]]] = [
     (ColumnTypeError, "column type"),  # before what it is a kind of
+    (PartitioningError, "partitioning"),
     (InputError, "input"),
     (ResumeError, "resume"),  # likewise
     (OutputError, "output"),
     (UnsupportedKeyError, "key"),
+    (FunctionError, "function"),
+    (SpillError, "spill"),
     (ConfigError, "config"),
     (RemoteError, "peer"),
 ]

@@ -150,19 +150,19 @@ def run_shuffle(  # type: ignore[misc] # a dry run takes the same options, and n
     if host is not None:
         workers = host.workers
     spec = JobSpec(
-        inputs=_inputs(data),
-        by=_names(by),
+        inputs=input_names(data),
+        by=column_names(by),
         out=os.fspath(out),
         reading=InputOptions(
-            select=None if select is None else _names(select),
+            select=None if select is None else column_names(select),
             where=where,
             union_by_name=union_by_name,
             format=input_format,
             csv=csv,
         ),
         writing=OutputOptions(
-            sort_by=_names(sort_by),
-            partition_by=_names(partition_by),
+            sort_by=column_names(sort_by),
+            partition_by=column_names(partition_by),
             row_group_rows=row_group_rows,
             file_bytes=file_bytes,
             split_hot_keys=split_hot_keys,
@@ -182,9 +182,9 @@ def run_shuffle(  # type: ignore[misc] # a dry run takes the same options, and n
     )
     with ExitStack() as stack:
         if isinstance(data, ArrowStream):
-            folder = stack.enter_context(_kept(data, spec))
+            folder = stack.enter_context(staged(data, spec))
             spec = replace(spec, inputs=(str(folder),))
-        return _preview(spec) if dry_run else _run(spec, on_progress, host)
+        return _preview(spec) if dry_run else run_blocking(spec, on_progress, host)
 
 
 def open_cluster(
@@ -211,7 +211,8 @@ def open_cluster(
     )
 
 
-def _run(spec: JobSpec, on_progress: OnProgress | None, host: Host | None) -> Summary:
+def run_blocking(spec: JobSpec, on_progress: OnProgress | None, host: Host | None) -> Summary:
+    """Run a job to its end; an interrupt cancels it."""
     # In a thread of its own: a notebook has an event loop in this one.
     with start_blocking_portal() as portal:
         running = portal.start_task_soon(run_job, spec, on_progress, host)
@@ -230,7 +231,7 @@ def _preview(spec: JobSpec) -> Preview:
     return preview(spec)
 
 
-def _kept(stream: ArrowStream, spec: JobSpec) -> AbstractContextManager[Path]:
+def staged(stream: ArrowStream, spec: JobSpec) -> AbstractContextManager[Path]:
     """The folder with a stream's rows, if it has the columns for ``spec``."""
     from laminar.io.read.row_filter import RowFilter
     from laminar.io.schema import check_columns
@@ -245,7 +246,8 @@ def _kept(stream: ArrowStream, spec: JobSpec) -> AbstractContextManager[Path]:
     return stream_files(reader)
 
 
-def _inputs(data: Name | Iterable[Name] | ArrowStream) -> tuple[str, ...]:
+def input_names(data: Name | Iterable[Name] | ArrowStream) -> tuple[str, ...]:
+    """The paths and URIs of ``data``, or a placeholder for a stream."""
     if isinstance(data, ArrowStream):
         return (STREAM,)
     names = [data] if isinstance(data, str | os.PathLike) else data
@@ -257,5 +259,6 @@ def _inputs(data: Name | Iterable[Name] | ArrowStream) -> tuple[str, ...]:
     return tuple(os.fspath(name) for name in names)
 
 
-def _names(given: str | Sequence[str]) -> tuple[str, ...]:
+def column_names(given: str | Sequence[str]) -> tuple[str, ...]:
+    """One column or several, as a tuple."""
     return (given,) if isinstance(given, str) else tuple(given)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import re
 from abc import ABC
 from dataclasses import dataclass, field, replace
@@ -16,6 +17,7 @@ from laminar.io.output_options import OutputFormat, OutputOptions
 from laminar.io.sort_key import SortKey
 from laminar.io.target import Target
 from laminar.partition.hash_names import HashName, check_hash
+from laminar.repartition.function import PackedFunction
 
 if TYPE_CHECKING:
     Location = Path | str
@@ -61,6 +63,27 @@ _OUT: Final = re.compile(
 )
 
 
+@dataclass(frozen=True, slots=True)
+class NamedInput:
+    """One argument of a function."""
+
+    name: str
+    sources: tuple[str, ...]
+    by: tuple[str, ...]
+    """Its key; empty if it is broadcast."""
+    reading: InputOptions
+
+
+@dataclass(frozen=True, slots=True)
+class Compute:
+    """A function to run on each partition of several inputs."""
+
+    function: PackedFunction
+    inputs: tuple[NamedInput, ...]
+    choose_partitions: bool
+    """Whether the planner replaces ``JobSpec.partitions``."""
+
+
 @dataclass(frozen=True, slots=True, kw_only=True)
 class JobSpec:
     """One repartition job.
@@ -90,6 +113,8 @@ class JobSpec:
     """How long a run goes on, at least, before it finishes files to resume from, and others."""
     hash: HashName = "laminar"
     """The function that assigns a key to its partition."""
+    compute: Compute | None = None
+    """With it, the output is the function's results, and keys and filters are per input."""
 
     def __post_init__(self) -> None:
         if not self.inputs or not all(self.inputs):
@@ -101,7 +126,8 @@ class JobSpec:
             names = (*self.reading.select, *(column.name for column in self.writing.derived))
             reading = replace(self.reading, select=tuple(dict.fromkeys(names)))
             object.__setattr__(self, "reading", reading)
-        self._check_keys()
+        if self.by or self.compute is None:
+            self._check_keys()
         check_hash(self.hash, self.by)
         if self.hash == "spark":
             self._follow_spark()
@@ -130,6 +156,26 @@ class JobSpec:
             overwrite=self.overwrite,
             resume=self.resume,
         )
+
+    @property
+    def input_specs(self) -> dict[str, JobSpec]:
+        """Each input of the function as a job of its own, which only reads."""
+        specs = {}
+        for one in self.compute.inputs if self.compute else ():
+            try:
+                specs[one.name] = replace(
+                    self,
+                    inputs=one.sources,
+                    by=one.by,
+                    reading=one.reading,
+                    out=os.devnull,
+                    writing=OutputOptions(),
+                    output_format="arrow",
+                    compression=None,
+                )
+            except ConfigError as error:
+                raise ConfigError(f"input {one.name!r}: {error}") from error
+        return specs
 
     @property
     def has_saves(self) -> bool:
@@ -181,7 +227,8 @@ class JobSpec:
     @property
     def least_memory_bytes(self) -> int:
         """The smallest limit for so many workers and partitions, if the input asks for no more."""
-        owned = -(-self.partitions // self.workers)
+        # A function writes one partition at a time.
+        owned = 1 if self.compute else -(-self.partitions // self.workers)
         return max(
             MEMORY_LIMIT_BYTES_MIN,
             (MEMORY_LIMIT_BYTES_MIN >> 1) + owned * PARTITION_BYTES_MIN,

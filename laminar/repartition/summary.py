@@ -31,6 +31,8 @@ class Snapshot:
     """What became of them, a line each."""
     rows_saved: int = 0
     """So many are in finished files, from which a later run can go on."""
+    computed: tuple[int, int] | None = None
+    """With a function: how many partitions are computed, and how many there are."""
 
     @property
     def rows_read(self) -> int:
@@ -89,3 +91,5 @@ class Summary:
     notes: tuple[str, ...]
     create_table: str | None = None
     """With ``hash="spark"``: the statement that registers the output as a bucketed table."""
+    bytes_spilled: int = 0
+    """Input of a function that did not fit in memory and waited on disk."""

@@ -45,7 +45,7 @@ def test_every_option_and_file_field_has_an_identifier():
             else:
                 yield prefix + field.name
 
-    may_change = {"out", "memory_limit_bytes", "overwrite", "resume", "save_every_s"}
+    may_change = {"out", "memory_limit_bytes", "overwrite", "resume", "save_every_s", "compute"}
     assert (
         set(attributes(SPEC, "")) - {*OPTIONS.values(), "compression", "writing.derived"}
         == may_change

@@ -9,6 +9,7 @@ import gc
 import json
 import os
 import sys
+from collections.abc import Callable
 from contextlib import redirect_stdout
 from functools import partial
 from typing import Any, Final
@@ -40,10 +41,17 @@ def run(arguments: argparse.Namespace) -> int:
 
     Raises :class:`~laminar.errors.ConfigError` for arguments that make no sense.
     """
+    return run_batch_job(arguments, job_spec)
+
+
+def run_batch_job(
+    arguments: argparse.Namespace, spec_of: Callable[[argparse.Namespace], JobSpec]
+) -> int:
+    """Run and display the job that ``spec_of`` makes of the arguments; returns the exit code."""
     atexit.register(gc.freeze)  # or Python searches all it has loaded for garbage, before it ends
     os.environ.setdefault("OPENBLAS_NUM_THREADS", "1")  # saves the start of threads we never use
     if arguments.dry_run:
-        return _dry_run(job_spec(arguments), arguments.json)
+        return _dry_run(spec_of(arguments), arguments.json)
     try:
         host = open_cluster(
             arguments.on,
@@ -57,7 +65,7 @@ def run(arguments: argparse.Namespace) -> int:
         return EXIT_FAILURE
     if host is not None:
         arguments.workers = host.workers
-    spec = job_spec(arguments)
+    spec = spec_of(arguments)
     display = BestEffort(open_display(sys.stderr, quiet=arguments.quiet), sys.stderr)
     code = anyio.run(_start, arguments, spec, host, display)
     if code > EXIT_SIGNAL:  # a thread may still wait for a slow disk: do not wait with it

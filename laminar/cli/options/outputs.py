@@ -36,17 +36,6 @@ def add_output_options(parser: argparse.ArgumentParser, size: Callable[[str], in
         help="begin another file when one has grown to this size",
     )
     add(
-        "--split-hot-keys",
-        action="store_true",
-        help="let all workers write partitions that are much larger than others, because of a key "
-        "with very many rows: several files part-00007-…, instead of one that takes long",
-    )
-    add(
-        "--dry-run",
-        action="store_true",
-        help="only say what would be read and written, and what memory it takes",
-    )
-    add(
         "--append",
         action="store_true",
         help="add files to an earlier output with the same columns, key and partitions",

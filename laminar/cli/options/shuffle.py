@@ -60,14 +60,8 @@ def register(add_parser: Adder) -> None:
         help="the key: one or more columns, also as several --by; quote a name with commas or "
         "outer spaces like in CSV: --by '\"a, b\",c'",
     )
-    add(
-        "--out",
-        required=True,
-        type=folder,
-        metavar="DIR",
-        help="output folder, also in a bucket (s3://, gs://, az://); must be empty or not exist",
-    )
-    add("--partitions", type=int, default=16, metavar="N", help="how many files (default 16)")
+    add_job_options(shuffle)
+    add("--partitions", type=int, default=16, metavar="N", help="number of partitions (default 16)")
     add(
         "--hash",
         default="laminar",
@@ -75,13 +69,51 @@ def register(add_parser: Adder) -> None:
         help="hash function (default laminar); with spark or iceberg, the partitions are that "
         "engine's buckets, and spark also prints the CREATE TABLE statement",
     )
+    add(
+        "--resume",
+        action="store_true",
+        help="resume an interrupted run of the same command",
+    )
+    add(
+        "--save-every",
+        type=float,
+        default=120.0,
+        metavar="SECONDS",
+        help="minimum interval between resume checkpoints; a shorter run writes one file per "
+        "partition (default 120)",
+    )
+    add(
+        "--split-hot-keys",
+        action="store_true",
+        help="let all workers write partitions that are much larger than others, because of a key "
+        "with very many rows: several files part-00007-…, instead of one that takes long",
+    )
+    add(
+        "--dry-run",
+        action="store_true",
+        help="show the inputs, outputs and memory needs without writing anything",
+    )
+    add_input_options(shuffle)
+    add_output_options(shuffle, size)
+
+
+def add_job_options(parser: argparse.ArgumentParser) -> None:
+    """Add the options that ``laminar shuffle`` and ``laminar map`` share."""
+    add = parser.add_argument
+    add(
+        "--out",
+        required=True,
+        type=folder,
+        metavar="DIR",
+        help="output folder, also in a bucket (s3://, gs://, az://); must be empty or not exist",
+    )
     add("--workers", type=int, metavar="N", help="worker processes (default: one per core)")
     add(
         "--memory-limit",
         type=size,
         default=1 << 30,
         metavar="SIZE",
-        help="what one worker may hold of rows (default 1GiB)",
+        help="memory for rows, per worker (default 1GiB)",
     )
     add(
         "--compression",
@@ -89,22 +121,9 @@ def register(add_parser: Adder) -> None:
         help="parquet: snappy (default), zstd, lz4, gzip, brotli, none; "
         "arrow: none (default), lz4, zstd",
     )
-    add("--format", default="parquet", choices=["parquet", "arrow"], help="of the output")
+    add("--format", default="parquet", choices=["parquet", "arrow"], help="output format")
     add("--overwrite", action="store_true", help="replace an earlier output of this command")
-    add(
-        "--resume",
-        action="store_true",
-        help="go on with what a run of the same command had finished when it was stopped",
-    )
-    add(
-        "--save-every",
-        type=float,
-        default=120.0,
-        metavar="SECONDS",
-        help="finish files at least so far apart, to resume from; a shorter run has one a "
-        "partition (default 120)",
-    )
-    add_hosting(shuffle)
+    add_hosting(parser)
     add(
         "--dashboard",
         action="store_const",
@@ -115,9 +134,7 @@ def register(add_parser: Adder) -> None:
         "--dashboard-listen",
         dest="dashboard",
         metavar="HOST:PORT",
-        help="the same at this address; beyond this machine, whoever can connect there may look",
+        help="serve the dashboard at this address, without authentication",
     )
     add("--json", action="store_true", help="print one JSON object instead of a summary")
     add("--quiet", action="store_true", help="no progress and no summary")
-    add_input_options(shuffle)
-    add_output_options(shuffle, size)

@@ -38,6 +38,11 @@ def open_stream(data: Any) -> pa.RecordBatchReader:
     )
 
 
+def temporary_place() -> str | None:
+    """The directory for large temporary files; None for the system's default."""
+    return os.environ.get("TMPDIR") or (PLACE if os.path.isdir(PLACE) else None)
+
+
 @contextmanager
 def stream_files(reader: pa.RecordBatchReader) -> Iterator[Path]:
     """A folder with all rows of a stream, while the block lasts.
@@ -45,7 +50,7 @@ def stream_files(reader: pa.RecordBatchReader) -> Iterator[Path]:
     It is in ``TMPDIR`` or ``/var/tmp``. No more than a few megabytes are in memory at a time, but
     for what the stream itself holds. Text that is a view becomes plain text.
     """
-    place = os.environ.get("TMPDIR") or (PLACE if os.path.isdir(PLACE) else None)
+    place = temporary_place()
     with ExitStack() as stack:
         try:
             folder = stack.enter_context(TemporaryDirectory(prefix="laminar-", dir=place))

@@ -12,6 +12,7 @@ from laminar.repartition.summary import Snapshot
 def run_activity(spec: JobSpec, snapshot: Snapshot, outcome: str = "") -> Activity:
     """What goes on in a run, or its ``outcome`` when it has ended."""
     rows = snapshot.partition_rows
+    partitions = snapshot.computed[1] if snapshot.computed else spec.partitions
     return Activity(
         headline=_headline(spec, snapshot, outcome),
         totals=(
@@ -29,7 +30,7 @@ def run_activity(spec: JobSpec, snapshot: Snapshot, outcome: str = "") -> Activi
         waited_s={
             (_name(who), _name(whom)): seconds for (who, whom), seconds in snapshot.waited_s.items()
         },
-        partition_rows=[rows.get(partition, 0) for partition in range(spec.partitions)],
+        partition_rows=[rows.get(partition, 0) for partition in range(partitions)],
         notes=snapshot.losses,
     )
 
@@ -41,6 +42,8 @@ def _headline(spec: JobSpec, snapshot: Snapshot, outcome: str) -> Headline:
         written = min(1.0, snapshot.rows_written / snapshot.rows_total)
     elif snapshot.bytes_total:
         read = min(1.0, snapshot.bytes_read / snapshot.bytes_total)
+    if snapshot.computed:
+        read, written = 1.0 if read is None else read, snapshot.computed[0] / snapshot.computed[1]
     # Rows are read, and written: either is half of the work.
     done = read if written is None or read is None else (read + written) / 2
     if done and not outcome:

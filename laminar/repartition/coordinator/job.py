@@ -18,15 +18,16 @@ import anyio
 import anyio.to_thread
 
 from laminar.error_groups import leaves_of
-from laminar.errors import ColumnTypeError, JobError, LaminarError, WorkerError
+from laminar.errors import ColumnTypeError, JobError, LaminarError, PartitioningError, WorkerError
 from laminar.hosting.host import Host
 from laminar.hosting.local import LocalHost
 from laminar.hosting.pool import PooledWorker
 from laminar.io.commit.output import Output, open_output
 from laminar.io.commit.tables import add_output, open_table
 from laminar.io.location import shown
-from laminar.io.read.plan import Plan, Split, pack
+from laminar.io.read.plan import Plan, Split
 from laminar.repartition.coordinator.loss_summary import Losses
+from laminar.repartition.coordinator.results import Results
 from laminar.repartition.coordinator.saves import Saves
 from laminar.repartition.coordinator.stragglers import Stragglers
 from laminar.repartition.coordinator.worker_pool import Crew, Ended, Member, Overdue, hire
@@ -34,6 +35,9 @@ from laminar.repartition.manifest import Manifest
 from laminar.repartition.placement import owned
 from laminar.repartition.protocol import (
     Assignment,
+    Computed,
+    ComputePlan,
+    Computing,
     Done,
     Failure,
     Finished,
@@ -89,7 +93,7 @@ async def run_job(
         async with host or LocalHost(spec.workers) as host:
             try:
                 return await _attempt(spec, on_progress, host, started, whole_csv=False)
-            except ColumnTypeError as misled:  # by the sample: half an output is of no use
+            except (ColumnTypeError, PartitioningError) as misled:  # by a sample
                 summary = await _attempt(spec, on_progress, host, started, whole_csv=True)
                 return replace(summary, notes=(*summary.notes, f"read twice: {misled}"))
     except BaseExceptionGroup as group:
@@ -120,7 +124,7 @@ async def _attempt(
             raise _explanation(group) from group
         run.show("publishing")
         notes = await anyio.to_thread.run_sync(output.publish, run.files.values())
-    if table is not None:
+    if table is not None and run.schema:
         await anyio.to_thread.run_sync(
             add_output, table, spec.target, run.files.values(), run.schema
         )
@@ -164,8 +168,10 @@ class _Run:
         self._on_progress = on_progress
         self._plan: Plan | None = None
         """As it is shown: what an earlier run has read does not count."""
-        self._packs: list[tuple[Split, ...]] = []
-        """What the scheduler calls a split."""
+        self._packs: list[tuple[int, tuple[Split, ...]]] = []
+        """What the scheduler calls a split, and the index of its input."""
+        self._compute: ComputePlan | None = None
+        self._results = Results()
         self._stragglers = Stragglers(())
         self._progress: list[Progress | None] = [None] * request.spec.workers
         self._losses = Losses()
@@ -176,9 +182,13 @@ class _Run:
     async def through(self) -> None:
         """From the planning to the last worker's files."""
         self.show("starting")
-        self._plan = plan = await self._prepare()
-        self._packs = list(pack(plan.splits, self._spec.workers))
-        self._stragglers = Stragglers([sum(one.size_bytes for one in of) for of in self._packs])
+        planned = await self._prepare()
+        self._plan = plan = planned.plan
+        if planned.compute is not None:
+            self._compute = planned.compute.for_workers()
+            self._spec = replace(self._spec, partitions=self._compute.partitions)
+        self._packs = planned.packs(self._spec.workers)
+        self._stragglers = Stragglers([sum(one.size_bytes for one in of) for _, of in self._packs])
         absent = [member.number for member in self._crew.members if not member.address]
         scheduler = Scheduler(len(self._packs), self._spec.workers, absent=absent)
         if self._before is not None:
@@ -191,7 +201,7 @@ class _Run:
                 self._before.rows,
                 absent,
             )
-            due = [one for i, of in enumerate(self._packs) if scheduler.owes(i) for one in of]
+            due = [one for i, (_, of) in enumerate(self._packs) if scheduler.owes(i) for one in of]
             self._plan = replace(
                 plan,
                 rows=None if plan.rows is None else sum(split.rows or 0 for split in due),
@@ -211,7 +221,11 @@ class _Run:
             await self._carry_out(self._take(scheduler, member, message))
             await self._carry_out(self._relieve(scheduler, member, done=isinstance(message, Done)))
             await self._carry_out(await self._saves.next(plan, scheduler, self.files))
-        if self._losses.count:  # spread partitions are left, and who was given up may have gone on
+        if self._compute:
+            kept = [file for file in self.files.values() if self._results.keeps(file.partition)]
+            self.files = {file.name: file for file in kept}
+        # After a loss, spread partitions are left, and a worker that was given up may have gone on.
+        if self._losses.count or self._compute:
             await self._delete_begun(range(self._spec.partitions))
         self._check_counts(plan, scheduler)
 
@@ -234,6 +248,7 @@ class _Run:
             tuple(member.life for member in members),
             since,
             {partition: begun[partition] for partition in partitions if partition in begun},
+            self._compute,
         )
 
     def _take(
@@ -245,6 +260,8 @@ class _Run:
             case Progress():
                 self._progress[by] = message
                 self.show("shuffling")
+            case Computing() | Computed():
+                self._results.add(by, message)
             case Saved(files):
                 self.files |= {file.name: file for file in files}
                 scheduler.saved(by)
@@ -261,7 +278,7 @@ class _Run:
                 if other.life == life:
                     other.process.kill(f"was out of reach of {member.name}: {reason}")
             case Ended(how):
-                self._losses.add(how, self._progress[by])
+                self._losses.add(self._results.lost(by, how), self._progress[by])
                 self._progress[by] = None
                 return scheduler.lost(by)
             case Ready(address):
@@ -285,9 +302,9 @@ class _Run:
     async def _carry_out(self, orders: Iterable[Order]) -> None:
         for number, order in orders:
             if isinstance(order, Read):
-                splits = self._packs[order.split]
+                source, splits = self._packs[order.split]
                 self._losses.reads(order.split, splits)
-                await self._crew.members[number].tell(Work(order, splits))
+                await self._crew.members[number].tell(Work(order, splits, source))
             elif isinstance(order, Replace):
                 self._losses.replaced(order.again)
                 spread = self._plan.layout.spread if self._plan else ()
@@ -297,7 +314,7 @@ class _Run:
                 await self._crew.start(number)
             elif isinstance(order, GiveUp):
                 raise self._losses.last_straw(
-                    () if order.split is None else self._packs[order.split]
+                    () if order.split is None else self._packs[order.split][1]
                 )
             else:
                 await self._crew.members[number].tell(order)
@@ -305,9 +322,9 @@ class _Run:
     async def _delete_begun(self, partitions: Container[int]) -> None:
         await anyio.to_thread.run_sync(self._output.delete_begun, partitions, frozenset(self.files))
 
-    async def _prepare(self) -> Plan:
+    async def _prepare(self) -> Planned:
         """Let a worker plan, while the others come; some may be late."""
-        plan: Plan | None = None
+        plan: Planned | None = None
         overdue = False
         planner: Member | None = None
         while plan is None or not (overdue or all(one.address for one in self._crew.members)):
@@ -316,7 +333,7 @@ class _Run:
                 case Failure():
                     raise error_of(message, member.name)
                 case Planned():
-                    plan = message.plan
+                    plan = message
                 case Ready():
                     self._crew.introduce(member, message.address)
                 case Overdue():
@@ -352,6 +369,12 @@ class _Run:
         """Every row once, or no output."""
         read = sum(scheduler.rows.values())
         written = sum(file.rows for file in self.files.values())
+        if self._compute:
+            written = sum(result.rows_shuffled for result in self._results.by_partition.values())
+            if self._spec.writing.replace_rows and not self.schema:
+                raise JobError(
+                    "the function returned only None: return empty data to clear a table"
+                )
         if written != read or (plan.rows is not None and read != plan.rows):
             raise JobError(
                 f"the rows do not add up: {plan.rows or read:,} in the files, {read:,} read, "
@@ -378,13 +401,16 @@ class _Run:
                 lost=tuple(self._losses.progress),
                 losses=tuple(self._losses.told),
                 rows_saved=self._saves.rows,
+                computed=self._compute and (len(self._results.by_partition), self._spec.partitions),
             )
         )
 
     @property
     def schema(self) -> str:
-        """What is read, as text; see ``schema.pack_schema``."""
-        return self._plan.layout.schema if self._plan else ""
+        """The schema of the rows that are written; see ``schema.pack_schema``."""
+        return (
+            self._plan.layout.schema if self._plan and not self._compute else self._results.schema
+        )
 
     def summary(self, notes: tuple[str, ...]) -> Summary:
         """The figures of a published job."""
@@ -403,9 +429,11 @@ class _Run:
             peak_rss_bytes=max(report.peak_rss_bytes for report in progress),
             output=shown(self._spec.out),
             create_table=self._plan.create_table if self._plan else None,
+            bytes_spilled=sum(self._results.spilled_bytes.values()),
             notes=(
                 *(self._plan.notes if self._plan else ()),
                 *skew_notes(self._samples, self._spec),
+                *self._results.notes,
                 *notes,
                 *(self._before.notes() if self._before else ()),
                 *self._losses.notes(),

@@ -47,9 +47,10 @@ def check_appendable(spec: JobSpec, schema: pa.Schema) -> None:
         if tuple(key for key, _ in keys_of(name)) != folders:
             raise _unlike(spec, name, "is in other folders than --partition-by makes")
     there = {partition_of(name) for name in names}
-    if not (there <= set(range(spec.partitions)) and (folders or len(there) == spec.partitions)):
+    fits = there <= set(range(spec.partitions)) and (folders or len(there) == spec.partitions)
+    if spec.by and not fits:  # the result of a function has no key
         raise OutputError(f"cannot append to {out}: it has {len(there):,} --partitions")
-    hashing = HashPartitioner(spec.by, ["all"], vnodes=spec.partitions, hash=spec.hash)
+    hashing = spec.by and HashPartitioner(spec.by, ["all"], vnodes=spec.partitions, hash=spec.hash)
     for name in names[:: -(-len(names) // SAMPLED_FILES)]:
         try:
             found, rows = _first_rows(out / name)
@@ -63,7 +64,7 @@ def check_appendable(spec: JobSpec, schema: pa.Schema) -> None:
             )
         for key, value in keys_of(name):
             rows = rows.append_column(key, column(value, schema.field(key).type, rows.num_rows))
-        if set(hashing.vnodes(rows).tolist()) - {partition_of(name)}:
+        if hashing and set(hashing.vnodes(rows).tolist()) - {partition_of(name)}:
             raise _unlike(spec, name, "has rows that --by and --partitions put elsewhere")
 
 

@@ -171,7 +171,8 @@ def read_schema(spec: JobSpec, facts: Sequence[FileFacts]) -> tuple[pa.Schema, t
         notes += tuple(f"column {name!r}: {change} for Spark" for name, change in changes.items())
     schema = with_derived(schema, spec.writing.derived, first.source.name)
     check_columns(schema, spec.by, first.source.name)
-    HashPartitioner(spec.by, ["all"], 1, hash=spec.hash).check(schema)
+    if spec.by:  # a broadcast input has no key
+        HashPartitioner(spec.by, ["all"], 1, hash=spec.hash).check(schema)
     return schema, notes
 
 

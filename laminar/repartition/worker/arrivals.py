@@ -34,6 +34,10 @@ class Arrivals:
         if read >= self._since[sender]:
             self._under_way[sender] = read, {}
 
+    def expects(self, sender: int) -> bool:
+        """Whether a read of ``sender`` is under way."""
+        return sender in self._under_way
+
     def add(self, sender: int, stretches: Iterable[tuple[int, int, int]]) -> bool:
         """Count rows given as ``(partition, start, stop)``; False for those nobody wants."""
         if sender not in self._under_way:

@@ -35,6 +35,8 @@ CHANNEL: Final = "rows"
 
 BEGINS: Final = b"begins"
 ENDS: Final = b"ends"
+SOURCE: Final = b"source"
+"""Follows ``BEGINS`` if the read is not of the first input."""
 
 TURN_ROWS: Final = 4096
 """Of a partition that is shared out, so many rows go to one worker, and then to the next."""
@@ -66,7 +68,7 @@ class Router:
 
     def __init__(self, partitioner: HashPartitioner, spread: Sequence[int] = ()) -> None:
         self.nodes = partitioner.nodes
-        self._partitioner = partitioner
+        self.partitioner = partitioner
         workers = len(self.nodes)
         everybody = np.tile(np.arange(workers), len(spread))
         self._owners = np.concatenate([partitioner.placement, everybody])
@@ -92,13 +94,13 @@ class Router:
 
     def check(self, schema: pa.Schema) -> None:
         """See :class:`~laminar.partition.partitioner.Partitioner`."""
-        self._partitioner.check(schema)
+        self.partitioner.check(schema)
 
     def split(self, batch: pa.RecordBatch) -> Parts:
         """The part of every owner that gets rows, in order of partition."""
         if not batch.num_columns:
             return [(owner, batch) for owner in sorted(self.to)]
-        partitions = self._partitioner.vnodes(batch)
+        partitions = self.partitioner.vnodes(batch)
         for partition in self._shares:
             self._share_out(partition, partitions)
         order = np.argsort(self._ranks[partitions], kind="stable")
@@ -140,7 +142,8 @@ class Fabric:
     ``peers`` has for each worker where it listens, or nothing if it is being replaced, and its
     life: which process of its place it is. That is its incarnation, too, so nothing of one life is
     taken for that of another. ``unreachable`` is told of a worker and its life when something sent
-    to it, or by it, is lost though nobody has said that its process ended.
+    to it, or by it, is lost though nobody has said that its process ended. ``keys`` has the key
+    columns of each input, or none for an input that is broadcast.
     """
 
     def __init__(
@@ -148,7 +151,7 @@ class Fabric:
         sender: ShuffleSender,
         receiver: ShuffleReceiver,
         peers: Sequence[tuple[str, int]],
-        by: Sequence[str],
+        keys: Sequence[Sequence[str]],
         partitions: int,
         unreachable: Callable[[int, int, str], None],
         spread: Sequence[int] = (),
@@ -159,10 +162,14 @@ class Fabric:
         placement = owners(partitions, len(peers))
         self._sender = sender
         self._unreachable = unreachable
-        self._partitioner = HashPartitioner(
-            by, self._nodes, vnodes=partitions, placement=placement, hash=hash_name
-        )
-        self._router = Router(self._partitioner, spread)
+        self._partitioners = {
+            source: HashPartitioner(
+                by, self._nodes, partitions, placement=placement, hash=hash_name
+            )
+            for source, by in enumerate(keys)
+            if by
+        }
+        self._router = Router(next(iter(self._partitioners.values())), spread)
         self._shares = shares(self._nodes.index(sender.local_id), partitions, len(peers), spread)
         self._exchange = Exchange(
             CHANNEL, sender=sender, receiver=receiver, partitioner=self._router
@@ -194,12 +201,15 @@ class Fabric:
         self._sender.register_peer(self._nodes[worker], address)
         self._exchange.readmit(self._nodes[worker], life)
 
-    async def begin(self, read: Read) -> None:
+    async def begin(self, read: Read, source: int = 0) -> None:
         """What is sent from now on is of this read, and for those whom it names."""
         self._read = read.number
         self._router.to = {to for to in read.to if read.number >= self._forgotten.get(to, 0)}
         self._router.begin(read.split, read.skip)
+        self._router.partitioner = self._partitioners[source]
         await self.send(mark(BEGINS, read.number))
+        if source:
+            await self.send(mark(SOURCE, source))
 
     async def send(self, batch: pa.RecordBatch) -> None:
         """Ship every row to the worker that owns its partition; waits for room."""
@@ -240,9 +250,9 @@ class Fabric:
                 worker = self._nodes.index(NodeId(error.peer))
                 self._unreachable(worker, self._lives[worker], str(error))
 
-    def runs(self, batch: pa.RecordBatch) -> list[tuple[int, int, int]]:
+    def runs(self, batch: pa.RecordBatch, source: int = 0) -> list[tuple[int, int, int]]:
         """The stretches of one partition in an arrived batch: ``(partition, start, stop)``."""
-        found = runs(self._partitioner.vnodes(batch))
+        found = runs(self._partitioners[source].vnodes(batch))
         if self._shares:
             return [(self._shares.get(one, one), start, stop) for one, start, stop in found]
         return found

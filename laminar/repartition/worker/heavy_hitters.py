@@ -25,7 +25,8 @@ TEXT_MAX: Final = 60
 class HeavyHitters:
     """The most frequent keys of the batches that one worker reads."""
 
-    def __init__(self, columns: Sequence[str]) -> None:
+    def __init__(self, columns: Sequence[str], every: int = SAMPLED_EVERY) -> None:
+        self._every = every
         self._columns = columns
         self._next = 0
         """The next row of the sample, from the beginning of the next batch."""
@@ -35,9 +36,9 @@ class HeavyHitters:
 
     def add(self, batch: pa.RecordBatch) -> None:
         """Take the next rows into account."""
-        places = np.arange(self._next, batch.num_rows, SAMPLED_EVERY)
-        self._next += len(places) * SAMPLED_EVERY - batch.num_rows
-        if len(places):
+        places = np.arange(self._next, batch.num_rows, self._every)
+        self._next += len(places) * self._every - batch.num_rows
+        if len(places) and self._columns:
             chosen = gather_rows(batch.select(self._columns), places)
             self.rows += len(places)
             self._counts.update(zip(*map(_hashable, chosen.columns), strict=True))

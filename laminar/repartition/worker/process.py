@@ -27,6 +27,7 @@ from laminar.errors import LaminarError, OutputError, WorkerError
 from laminar.hosting.host import WorkerNetwork, raise_file_limit
 from laminar.io.memory_budget import Budget, divide
 from laminar.io.write.part_files import part_files
+from laminar.repartition.planner.compute_plan import plan_compute
 from laminar.repartition.planner.planning import make_plan
 from laminar.repartition.protocol import (
     AnyMessage,
@@ -128,7 +129,10 @@ async def work(
 ) -> None:
     """Do what the job's process asks for."""
     async for message in messages:
-        if isinstance(message, PlanRequest):
+        if isinstance(message, PlanRequest) and (compute := message.spec.compute):
+            plan = partial(plan_compute, message.spec, compute, cautious=message.whole_csv)
+            say(out, await anyio.to_thread.run_sync(plan))
+        elif isinstance(message, PlanRequest):
             if message.files:
                 await anyio.to_thread.run_sync(part_files(message.place).check, message.files)
             planning = partial(make_plan, message.spec, whole_csv=message.whole_csv)

@@ -2,7 +2,7 @@
 
 Four tasks, connected by queues that hold one thing each::
 
-    files ──read──▶ send ──▶ (fabric: all workers) ──▶ collect ──▶ write ──▶ files
+    files ──read──▶ send ──▶ (fabric: all workers) ──▶ collect ──▶ sink ──▶ files
 
 Whatever is slowest holds the others up, through the fabric's window across processes too. What to
 read and when to finish, the job's process says.
@@ -10,9 +10,8 @@ read and when to finish, the job's process says.
 
 from __future__ import annotations
 
-import dataclasses
 import math
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from itertools import count
 from typing import TypeAlias
 
@@ -23,21 +22,10 @@ from anyio import CapacityLimiter
 from anyio.abc import TaskGroup
 from anyio.streams.memory import MemoryObjectReceiveStream, MemoryObjectSendStream
 
-from laminar.hosting.cores import default_workers
-from laminar.io.memory_budget import Budget, divide
-from laminar.io.naming import part_name
+from laminar.io.memory_budget import divide
 from laminar.io.read.plan import Split
-from laminar.io.schema import physical_schema, selected, unpack_schema, without
-from laminar.io.target import File
+from laminar.io.schema import unpack_schema
 from laminar.io.write.part_files import part_files
-from laminar.io.write.partition_output import PartitionOutput
-from laminar.io.write.write_queue import Flusher, Outputs
-from laminar.io.write.writers import (
-    SAMPLE_ROWS,
-    Encoding,
-    Room,
-    dictionary_columns,
-)
 from laminar.repartition.placement import owned, shares
 from laminar.repartition.planner.split_reader import SplitReader
 from laminar.repartition.protocol import (
@@ -56,13 +44,15 @@ from laminar.repartition.protocol import (
     Work,
     packed,
 )
-from laminar.repartition.scheduler import Finish, Forget, Read, Readmit, Recall, Save
+from laminar.repartition.scheduler import Finish, Forget, Readmit, Recall, Save
 from laminar.repartition.worker.arrivals import Arrivals
-from laminar.repartition.worker.fabric import BEGINS, Fabric, marked
+from laminar.repartition.worker.fabric import BEGINS, SOURCE, Fabric, marked
+from laminar.repartition.worker.file_sink import FileSink
+from laminar.repartition.worker.function_input import FunctionInput
+from laminar.repartition.worker.function_sink import FunctionSink
 from laminar.repartition.worker.heavy_hitters import HeavyHitters
 from laminar.repartition.worker.process_memory import peak_rss_bytes, rss_bytes
 from laminar.shuffle.arrow.codec import size_of
-from laminar.shuffle.buffer.row_buffer import Holding, Run, sample
 from laminar.shuffle.receiver import ShuffleReceiver
 from laminar.shuffle.sender import ShuffleSender
 
@@ -72,9 +62,8 @@ REPORTS_PER_S_MAX = 500
 
 REPORTS_WITH_OLD_ROWS = 5
 """Of so many reports one counts the rows by partition anew: there may be very many of them."""
-ENCODE_THREADS_MAX = 4
 
-Piece: TypeAlias = Read | pa.RecordBatch | int
+Piece: TypeAlias = Work | pa.RecordBatch | int
 """What goes from the file to the fabric: what is read, its rows, and how many those were."""
 
 
@@ -86,52 +75,38 @@ class Worker:
         self._job = job
         self._tell = say
         spec, layout = job.spec, job.layout
-        read = unpack_schema(layout.schema)
-        logical = selected(read, spec.reading.select)
-        self._budget: Budget = divide(
-            spec.memory_limit_bytes, spec.workers, layout.unit_bytes, len(read)
-        )
-        spread = layout.spread
-        self._partitions = set(owned(number, spec.partitions, spec.workers)).difference(spread)
-        """Those that have files even if they have no rows."""
-        own = shares(number, spec.partitions, spec.workers, spread)
+        columns = len(unpack_schema(layout.schema))
+        budget = divide(spec.memory_limit_bytes, spec.workers, layout.unit_bytes, columns)
+        own = shares(number, spec.partitions, spec.workers, layout.spread)
         self._shared = {share: partition for partition, share in own.items()}
         """By the number of this worker's share, the partition that it is of."""
+        files = part_files(job.place)
+        self._sink: FileSink | FunctionSink
+        self._readers: Sequence[SplitReader | FunctionInput]
+        if spec.compute and job.compute:
+            self._sink = FunctionSink(
+                number, job, spec.compute.function, job.compute, budget, files, self._say
+            )
+            self._readers = self._sink.inputs
+            self._keys = [one.by for one in spec.compute.inputs]
+        else:
+            self._sink = FileSink(number, job, budget, files, self._shared)
+            self._readers = [SplitReader(spec, layout, scratch=files.scratch)]
+            self._keys = [spec.by]
         self._sample = HeavyHitters(spec.by)
-        self._files = part_files(job.place)
-        self._reader = SplitReader(spec, layout, scratch=self._files.scratch)
-        before = {partition: job.begun.get(partition, 0) for partition in self._partitions}
+        partitions = set(owned(number, spec.partitions, spec.workers)).difference(layout.spread)
+        before = {partition: job.begun.get(partition, 0) for partition in partitions}
         self._arrivals = Arrivals(job.since, before)
+        self._sources: dict[int, int] = {}
+        """By sender: the index of the input that it is reading."""
         self._partition_rows = ""
-        self._holding = Holding(self._budget.holding_bytes)
-        kept = without(logical, spec.writing.partition_by)
-        self._encoding = Encoding(
-            kept,
-            physical_schema(kept, layout.dictionary_columns),
-            spec.output_format,
-            spec.codec,
-            order=tuple(
-                key._replace(categories=tuple(layout.categories.get(key.column, ())))
-                for key in spec.writing.order
-                if key.column in kept.names
-            ),
-        )
-        self._threads = max(1, min(ENCODE_THREADS_MAX, default_workers() // spec.workers))
-        self._flusher = Flusher(self._open_output, self._threads)
-        self._room = self._new_room()
         self._read_limiter = CapacityLimiter(1)
         self._read_scope = anyio.CancelScope()
         self._rows_read = 0
         self._bytes_read = 0.0
         self._bytes_held = 0
         self._reading = self._finishing = self._finished = False
-        self._begun = set(job.begun)
-        """Partitions that have a finished file."""
-        self._generation = 0
-        """Of files: it grows whenever all are finished."""
         self._save_asked = False
-        self._closing = anyio.Semaphore(1)
-        """Held while the files of a generation are being finished."""
 
     async def run(
         self,
@@ -145,8 +120,9 @@ class Worker:
         """
         spec, spread = self._job.spec, self._job.layout.spread
         peers = list(zip(self._job.addresses, self._job.lives, strict=True))
+        hash_name = (self._job.compute or spec).hash
         fabric = Fabric(
-            sender, receiver, peers, spec.by, spec.partitions, self._miss, spread, spec.hash
+            sender, receiver, peers, self._keys, spec.partitions, self._miss, spread, hash_name
         )
         works = anyio.create_memory_object_stream[Work](math.inf)
         batches = anyio.create_memory_object_stream[Piece](0)
@@ -154,7 +130,7 @@ class Worker:
             tasks.start_soon(self._report, fabric)
             tasks.start_soon(self._read, works[1], batches[0])
             tasks.start_soon(self._ship, batches[1], fabric)
-            self._flusher.start(tasks)
+            self._sink.start(tasks)
             tasks.start_soon(self._collect, fabric, tasks)
             async for message in messages:
                 if isinstance(message, Work):
@@ -194,14 +170,17 @@ class Worker:
         with self._read_scope:
             async for work in works:
                 self._reading = True
-                await pieces.send(work.read)
-                await pieces.send(sum([await self._read_split(one, pieces) for one in work.splits]))
+                await pieces.send(work)
+                rows = [await self._read_split(work.source, one, pieces) for one in work.splits]
+                await pieces.send(sum(rows))
                 self._reading = works.statistics().current_buffer_used > 0
         self._reading = False
 
-    async def _read_split(self, split: Split, pieces: MemoryObjectSendStream[Piece]) -> int:
+    async def _read_split(
+        self, source: int, split: Split, pieces: MemoryObjectSendStream[Piece]
+    ) -> int:
         """Pass on the rows of a split, and return how many they were."""
-        batches = self._reader.batches(split)
+        batches = self._readers[source].batches(split)
         counted, rows = 0.0, 0
         while (batch := await self._next(batches)) is not None:
             rows += batch.num_rows
@@ -225,9 +204,9 @@ class Worker:
     async def _ship(self, pieces: MemoryObjectReceiveStream[Piece], fabric: Fabric) -> None:
         read = -1
         async for piece in pieces:
-            if isinstance(piece, Read):
-                read = piece.number
-                await fabric.begin(piece)
+            if isinstance(piece, Work):
+                read = piece.read.number
+                await fabric.begin(piece.read, piece.source)
             elif isinstance(piece, int):
                 await fabric.end(piece)
                 self._say(Done(read))
@@ -240,86 +219,36 @@ class Worker:
             # Taken before anything is waited for: the sender may be forgotten meanwhile.
             if (found := marked(batch)) is not None:
                 self._take_mark(sender, *found)
-            elif self._arrivals.add(sender, runs := fabric.runs(batch)):
-                self._holding.add(batch, runs)
+            elif self._arrivals.expects(sender):
+                source = self._sources[sender]
+                self._arrivals.add(sender, runs := fabric.runs(batch, source))
+                self._sink.hold(source, batch, runs)
                 del batch
-                await self._write(self._holding.due(), last=False)
-            if self._save_asked:
-                await self._save(tasks)
+                await self._sink.drain()
+            if self._save_asked and isinstance(self._sink, FileSink):
+                await self._sink.save(tasks, self._saving, lambda files: self._say(Saved(files)))
 
     def _take_mark(self, sender: int, kind: bytes, number: int) -> None:
         if kind == BEGINS:
             self._arrivals.begin(sender, number)
+            self._sources[sender] = 0
+        elif kind == SOURCE:
+            self._sources[sender] = number
         elif self._arrivals.end(sender, rows=number):
             self._say()  # else with what is said next: of a thousand workers these are very many
 
-    async def _save(self, tasks: TaskGroup) -> None:
-        """Finish the files of all that has come, beside what goes on."""
-        await self._closing.acquire()
+    def _saving(self) -> None:
         self._save_asked = False
         self._say(Saving(tuple(self._arrivals)))
-        await self._write(self._holding.rest(), last=True)
-        outputs = await self._flusher.take_outputs()
-        self._begun |= outputs.keys()
-        self._generation += 1
-        self._room = self._new_room()
-
-        async def close() -> None:
-            self._say(Saved(await self._close(outputs)))
-            self._closing.release()
-
-        tasks.start_soon(close)
 
     async def _finish(self, fabric: Fabric) -> None:
         """Write what is left; there is nothing more to come."""
         self._save_asked, self._finishing = False, True
-        async with self._closing:
-            await self._write(self._holding.rest(), last=True)
-            outputs = await self._flusher.take_outputs()
-            for partition in self._partitions:
-                if partition not in outputs and partition not in self._begun:
-                    outputs[partition] = self._open_output(partition)
-            files = await self._close(outputs)
-            finished = Finished(files, self._sample.rows, self._sample.top())
+        finished = Finished(await self._sink.finish(), self._sample.rows, self._sample.top())
         self._finished = True
         self._count_rows()
         self._say(self._progress(fabric))
         self._say(finished)
-
-    async def _close(self, outputs: Outputs) -> tuple[File, ...]:
-        """Finish files, and wait until they are safe."""
-        written = await self._flusher.close(outputs)
-        names = [file.name for files in written.values() for file in files]
-        receipts = await anyio.to_thread.run_sync(self._files.receipts, names)
-        return tuple(
-            File(name, partition, rows, size, receipts[name])
-            for partition, files in written.items()
-            for name, rows, size in files
-        )
-
-    async def _write(self, row_groups: dict[int, list[Run]], *, last: bool) -> None:
-        if not row_groups:
-            return
-        if self._encoding.dictionaries is None:
-            chosen = await anyio.to_thread.run_sync(_dictionaries, row_groups)
-            self._encoding = dataclasses.replace(self._encoding, dictionaries=chosen)
-        await self._flusher.write(row_groups, last=last, close=self._finishing)
-
-    def _name(self, partition: int) -> str:
-        """Of the file that is written now; no other process and no later file has the same."""
-        job, life = self._job, self._job.lives[self._number]
-        later = f"{life:02x}{self._generation:04x}" if life > 1 or self._generation else ""
-        if partition in self._shared:
-            partition = self._shared[partition]
-            later = f"{life:02x}{self._generation:04x}{self._number:02x}"
-        return part_name(partition, job.run_id + later, job.spec.output_format, job.spec.hash)
-
-    def _new_room(self) -> Room:
-        return Room(self._budget.footers_bytes, self._budget.holding_bytes // self._threads)
-
-    def _open_output(self, partition: int) -> PartitionOutput:
-        name, options = self._name(partition), self._job.spec.writing
-        return PartitionOutput(self._files, name, self._encoding, self._room, options)
 
     async def _report(self, fabric: Fabric) -> None:
         for number in count():
@@ -334,10 +263,12 @@ class Worker:
 
     def _state(self) -> str:
         if self._reading:
-            return "reading and writing" if self._flusher.busy else "reading"
+            return "reading and writing" if self._sink.busy else "reading"
         if self._finished:
             return "done"
-        return "writing" if self._finishing else "receiving"
+        if self._finishing:
+            return "computing" if self._job.compute else "writing"
+        return "receiving"
 
     def _progress(self, fabric: Fabric) -> Progress:
         return Progress(
@@ -345,17 +276,10 @@ class Worker:
             rows_read=self._rows_read,
             bytes_read=round(self._bytes_read),
             bytes_held=self._bytes_held,
-            rows_written=self._flusher.rows_written,
+            rows_written=self._sink.rows_written,
             bytes_sent=fabric.bytes_sent,
             rss_bytes=rss_bytes(),
             peak_rss_bytes=peak_rss_bytes(),
             partition_rows=self._partition_rows,
             waited_s=packed(fabric.waited_s),
         )
-
-
-def _dictionaries(row_groups: dict[int, list[Run]]) -> tuple[str, ...]:
-    """The columns that get a dictionary in all files, judged by as many rows as one group has."""
-    rows = sum(run.stop - run.start for runs in row_groups.values() for run in runs)
-    rows_of_one = min(SAMPLE_ROWS, rows // len(row_groups))
-    return dictionary_columns(sample(row_groups.values(), rows_of_one))

@@ -101,7 +101,7 @@ async def test_a_worker_comes_back_and_gets_what_begins_later():
     complaints = []
 
     def fabric(own, *peers):
-        return Fabric(*own, peers, ["k"], 2, lambda *complaint: complaints.append(complaint))
+        return Fabric(*own, peers, [["k"]], 2, lambda *complaint: complaints.append(complaint))
 
     async with worker(0) as node:
         here = node[1].local_addr
@@ -111,7 +111,7 @@ async def test_a_worker_comes_back_and_gets_what_begins_later():
             arrivals = aiter(stays)
             await stays.begin(Read(0, 0, (0, 1)))
             await stays.send(BATCH)
-            mine = int((stays._partitioner.vnodes(BATCH) == 0).sum())
+            mine = int((stays._partitioners[0].vnodes(BATCH) == 0).sum())
             assert await _next_rows(arrivals, 1, mine) == [(BEGINS, 0)]
             assert await _next_rows(aiter(goes), 1, len(BATCH) - mine) == [(BEGINS, 0)]
         stays.forget(1, reads=2)
@@ -135,10 +135,10 @@ async def test_a_worker_comes_back_and_gets_what_begins_later():
 async def test_a_worker_that_is_being_replaced_is_not_waited_for():
     async with worker(0) as node:
         peers = (node[1].local_addr, 1), ("", 1)
-        fabric = Fabric(*node, peers, ["k"], 2, lambda *complaint: None)
+        fabric = Fabric(*node, peers, [["k"]], 2, lambda *complaint: None)
         await fabric.begin(Read(0, 0, (0, 1)))
         await fabric.send(BATCH)
-        mine = int((fabric._partitioner.vnodes(BATCH) == 0).sum())
+        mine = int((fabric._partitioners[0].vnodes(BATCH) == 0).sum())
         assert await _next_rows(aiter(fabric), 1, mine) == [(BEGINS, 0)]
 
 
@@ -153,9 +153,9 @@ async def test_a_worker_that_leaves_unasked_is_complained_of():
     async with worker(0) as node, anyio.create_task_group() as tasks:
         async with worker(1, life=3) as leaving:
             peers = (node[1].local_addr, 1), (leaving[1].local_addr, 3)
-            stays = Fabric(*node, peers, ["k"], 2, complain)
+            stays = Fabric(*node, peers, [["k"]], 2, complain)
             tasks.start_soon(_next_rows, aiter(stays), 9, 9)
-            goes = Fabric(*leaving, peers, ["k"], 2, complain)
+            goes = Fabric(*leaving, peers, [["k"]], 2, complain)
             await goes.begin(Read(0, 0, (0,)))
         with anyio.fail_after(TEST_LIMIT_S):
             await complaints.wait()

@@ -1,0 +1,68 @@
+"""``laminar map``: the job of ``laminar shuffle`` with a SQL query as its function."""
+
+from __future__ import annotations
+
+import argparse
+from collections.abc import Sequence
+from importlib.util import find_spec
+
+from laminar.cli.arguments import columns, utf8
+from laminar.cli.commands import shuffle
+from laminar.cli.options.inputs import input_options
+from laminar.cli.options.outputs import output_options
+from laminar.errors import ConfigError
+from laminar.repartition.function import Query
+from laminar.repartition.map_partitions import compute_spec, named_inputs
+from laminar.repartition.spec import JobSpec
+
+
+def run(arguments: argparse.Namespace) -> int:
+    """Run the job; returns the exit code. Raises :class:`~laminar.errors.ConfigError`."""
+    if find_spec("duckdb") is None:
+        raise ConfigError("laminar map requires DuckDB: pip install 'laminar-fabric[duckdb]'")
+    return shuffle.run_batch_job(arguments, job_spec)
+
+
+def job_spec(arguments: argparse.Namespace) -> JobSpec:
+    """The job that the arguments describe."""
+    utf8(arguments.out, "--out")
+    sources = _by_name(arguments.named_input, "--input")
+    if len({name.lower() for name in sources}) < len(sources):
+        raise ConfigError("--input names must differ in more than case, which SQL ignores")
+    conditions = _by_name(arguments.named_where, "--where")
+    inputs = named_inputs(
+        sources,
+        _columns(arguments.named_by, "--by"),
+        [utf8(name, "--broadcast") for name in arguments.named_broadcast],
+        input_options(arguments),
+        select=_columns(arguments.named_select, "--select"),
+        where={name: " and ".join(map("({})".format, parts)) for name, parts in conditions.items()},
+    )
+    return compute_spec(
+        Query(utf8(arguments.sql, "--sql")),
+        inputs,
+        arguments.partitions,
+        arguments.workers,
+        out=arguments.out,
+        writing=output_options(arguments),
+        memory_limit_bytes=arguments.memory_limit,
+        output_format=arguments.format,
+        compression=arguments.compression,
+        overwrite=arguments.overwrite,
+    )
+
+
+def _by_name(given: Sequence[str], option: str) -> dict[str, tuple[str, ...]]:
+    values: dict[str, tuple[str, ...]] = {}
+    for text in given:
+        name, _, value = utf8(text, option).partition("=")
+        if not (name and value):
+            raise ConfigError(f"{option} takes NAME=VALUE with the name of an input, got {text!r}")
+        values[name] = (*values.get(name, ()), value)
+    return values
+
+
+def _columns(given: Sequence[str], option: str) -> dict[str, list[str]]:
+    return {
+        name: columns(",".join(texts), option) for name, texts in _by_name(given, option).items()
+    }

@@ -1,0 +1,69 @@
+"""Options of ``laminar map``."""
+
+from __future__ import annotations
+
+import argparse
+from typing import Final
+
+from laminar.cli.options.common import Adder, size
+from laminar.cli.options.inputs import add_input_options
+from laminar.cli.options.outputs import add_output_options
+from laminar.cli.options.shuffle import add_job_options
+
+DESCRIPTION: Final = """\
+Partition the inputs by key, run a DuckDB query ONCE PER PARTITION, and concatenate the results.
+
+The output equals that of one query over all rows if rows with different keys never interact:
+filters, projections, joins on the key, and GROUP BY, DISTINCT or window PARTITION BY clauses that
+include the whole key. Anything else, such as a global count(*), ORDER BY or LIMIT, applies to each
+partition separately. Laminar does not check this.
+"""
+
+EXAMPLES: Final = """\
+example:
+  laminar map --input orders=orders/ --by orders=o_orderkey \\
+      --input items=lineitem/ --by items=l_orderkey --out joined/ \\
+      --sql 'select o_custkey, l_partkey from orders join items on o_orderkey = l_orderkey'
+
+Requires the duckdb extra. Exit codes are those of laminar shuffle.
+"""
+
+
+def register(add_parser: Adder) -> None:
+    """Add the command and its options."""
+    parser = add_parser(
+        "map",
+        help="run a SQL query on each partition of one or more inputs",
+        description=DESCRIPTION,
+        epilog=EXAMPLES,
+        formatter_class=argparse.RawDescriptionHelpFormatter,
+        conflict_handler="resolve",  # --select and --where are per input here
+    )
+    add_input_options(parser)
+    parser.set_defaults(select=None, where=None, dry_run=False, split_hot_keys=False)
+    add = parser.add_argument
+    add("--sql", required=True, metavar="QUERY", help="the query; each input is a table")
+    for option, metavar, text in (
+        ("input", "NAME=PATH", "a file, folder, glob, table or URI; a NAME may have several"),
+        ("by", "NAME=COL[,COL]", "the key of an input"),
+        ("broadcast", "NAME", "a small input without a key, which every partition sees whole"),
+        ("select", "NAME=COL[,COL]", "read and shuffle only these columns of an input"),
+        ("where", "NAME=SQL", "filter an input before the shuffle"),
+    ):
+        add(
+            f"--{option}",
+            dest=f"named_{option}",
+            action="append",
+            default=[],
+            required=option in ("input", "by"),
+            metavar=metavar,
+            help=text,
+        )
+    add(
+        "--partitions",
+        type=int,
+        metavar="N",
+        help="number of partitions (default: from the input size and --memory-limit)",
+    )
+    add_job_options(parser)
+    add_output_options(parser, size)

@@ -1,0 +1,86 @@
+"""The function of ``map_partitions``: its way to the workers, and SQL queries as functions."""
+
+from __future__ import annotations
+
+import inspect
+import pickle
+import sys
+import traceback
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import contextmanager
+from dataclasses import dataclass
+from typing import TYPE_CHECKING, Any
+
+from laminar.errors import ConfigError, FunctionError, LaminarError
+
+if TYPE_CHECKING:
+    import pyarrow as pa
+
+
+@dataclass(frozen=True, slots=True)
+class PackedFunction:
+    """A pickled function, and the module search path of the process that defined it."""
+
+    pickled: bytes
+    path: tuple[str, ...]
+
+    @classmethod
+    def of(cls, function: Callable[..., object], inputs: Iterable[str]) -> PackedFunction:
+        """Raises :class:`~laminar.errors.ConfigError` if workers could not call ``function``."""
+        import cloudpickle
+
+        names = dict.fromkeys(inputs)
+        try:
+            inspect.signature(function).bind(**names)
+        except (TypeError, ValueError) as error:
+            raise ConfigError(
+                f"the function must take one argument per input ({', '.join(names)}): {error}"
+            ) from error
+        try:
+            return cls(cloudpickle.dumps(function), tuple(map(str, sys.path)))
+        except (TypeError, pickle.PicklingError) as error:
+            raise ConfigError(
+                f"cannot send the function to the workers: {error}; "
+                "create connections, locks and files inside it"
+            ) from error
+
+    def load(self) -> Callable[..., object]:
+        """Unpickle it in a worker. Raises :class:`~laminar.errors.FunctionError`."""
+        sys.path[:] = dict.fromkeys([*self.path, *sys.path])
+        with user_code("cannot load the function on a worker"):
+            function: Callable[..., object] = pickle.loads(self.pickled)
+        return function
+
+
+@contextmanager
+def user_code(failure: str) -> Iterator[None]:
+    """Report an error of the user's code with its traceback, instead of losing the worker."""
+    try:
+        yield
+    except GeneratorExit:
+        raise
+    except BaseException as error:  # sys.exit and Rust panics too
+        trace = error.__traceback__
+        while trace and trace.tb_frame.f_globals.get("__name__", "").startswith("laminar."):
+            trace = trace.tb_next
+        if trace is None and isinstance(error, LaminarError):
+            raise
+        text = "".join(traceback.format_exception(type(error), error, trace))
+        raise FunctionError(f"{failure}:\n{text.rstrip()}") from error
+
+
+@dataclass(frozen=True, slots=True)
+class Query:
+    """A DuckDB query in which each input is a table."""
+
+    sql: str
+
+    def __call__(self, /, **inputs: pa.RecordBatchReader) -> Any:
+        """Bind the query to one partition; it runs when the result is read."""
+        import duckdb
+
+        settings: Any = {"threads": 1, "python_enable_replacements": False}
+        connection = duckdb.connect(config=settings)
+        for name, reader in inputs.items():
+            connection.register(name, reader.read_all())  # a query may scan an input twice
+        return connection.sql(self.sql)

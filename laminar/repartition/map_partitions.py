@@ -1,0 +1,254 @@
+"""``map_partitions``: shuffle several inputs by key and run a function on each partition."""
+
+from __future__ import annotations
+
+import math
+import os
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
+from contextlib import ExitStack
+from dataclasses import replace
+from pathlib import Path
+from tempfile import TemporaryDirectory
+from typing import TYPE_CHECKING, Any, TypeAlias, TypeVar, overload
+
+from laminar.errors import ConfigError
+from laminar.hosting.cores import default_workers
+from laminar.io.input_options import CsvOptions, InputOptions
+from laminar.io.output_options import OutputFormat, OutputOptions
+from laminar.io.read.plan import SourceFormat
+from laminar.repartition.function import PackedFunction
+from laminar.repartition.run_shuffle import (
+    ArrowStream,
+    Data,
+    Name,
+    column_names,
+    input_names,
+    open_cluster,
+    run_blocking,
+    staged,
+)
+from laminar.repartition.spec import Compute, JobSpec, NamedInput
+from laminar.repartition.summary import OnProgress, Summary
+
+if TYPE_CHECKING:
+    import pyarrow as pa
+
+T = TypeVar("T")
+Columns: TypeAlias = str | Sequence[str]
+PerInput: TypeAlias = T | Mapping[str, T]
+"""One value for all inputs, or values by input name."""
+
+
+@overload
+def map_partitions(
+    function: Callable[..., object], inputs: Mapping[str, Data], *, out: Name, **options: Any
+) -> Summary: ...
+@overload
+def map_partitions(
+    function: Callable[..., object], inputs: Mapping[str, Data], *, out: None = None, **options: Any
+) -> pa.RecordBatchReader: ...
+def map_partitions(  # type: ignore[misc] # the overloads take these options and no others
+    function: Callable[..., object],
+    inputs: Mapping[str, Data],
+    *,
+    by: PerInput[Columns],
+    out: Name | None = None,
+    broadcast: Columns | Mapping[str, Data] = (),
+    partitions: int | None = None,
+    select: PerInput[Columns | None] = None,
+    where: PerInput[str | None] = None,
+    union_by_name: PerInput[bool] = False,
+    input_format: PerInput[SourceFormat | None] = None,
+    csv: PerInput[CsvOptions] = CsvOptions(),  # noqa: B008 - immutable
+    sort_by: Columns = (),
+    partition_by: Columns = (),
+    row_group_rows: int | None = None,
+    file_bytes: int | None = None,
+    append: bool = False,
+    table: str | None = None,
+    replace_rows: bool = False,
+    output_format: OutputFormat = "parquet",
+    compression: str | None = None,
+    overwrite: bool = False,
+    workers: int | None = None,
+    memory_limit_bytes: int = 1 << 30,
+    on: str | None = None,
+    scheduler: str | None = None,
+    advertise: str | None = None,
+    on_progress: OnProgress | None = None,
+) -> Summary | pa.RecordBatchReader:
+    """Partition ``inputs`` by key and call ``function`` once per partition, in worker processes.
+
+    ::
+
+        def join(orders, items):
+            return duckdb.connect().sql("from orders join items on o_orderkey = l_orderkey")
+
+        laminar.map_partitions(join, inputs={"orders": "orders/", "items": "lineitem/"},
+                               by={"orders": "o_orderkey", "items": "l_orderkey"}, out="joined/")
+
+    The function receives one ``pyarrow.RecordBatchReader`` per input, by name; each can be read
+    once. Rows with equal keys are in the same call, in no particular order. It returns Arrow data,
+    an iterator of such data, or None. After a worker is lost, its partitions are computed again.
+
+    ``broadcast`` names inputs that every call receives whole, or maps further names to data.
+    ``by``, ``select``, ``where`` and the format options take one value, or a mapping by input name.
+    ``partitions`` defaults to a count that fits the inputs and ``memory_limit_bytes``. The other
+    options are those of :func:`~laminar.run_shuffle`.
+
+    Returns a summary once ``out`` is published, or without ``out`` a reader of all results. Raises
+    a :class:`~laminar.errors.LaminarError` and publishes nothing on failure; a
+    :class:`~laminar.errors.FunctionError` has the partition and the function's traceback.
+    """
+    data = _all_inputs(inputs, broadcast)
+    streams = {name: one for name, one in data.items() if isinstance(one, ArrowStream)}
+    if on is not None and streams:
+        raise ConfigError(f"input {min(streams)!r} is in memory, but a cluster reads shared files")
+    if out is None and (table or partition_by or append):
+        raise ConfigError("table, partition_by and append require out")
+    named = named_inputs(
+        {name: input_names(one) for name, one in data.items()},
+        by,
+        [broadcast] if isinstance(broadcast, str) else broadcast,
+        InputOptions(),
+        select=select,
+        where=where,
+        union_by_name=union_by_name,
+        format=input_format,
+        csv=csv,
+    )
+    writing = OutputOptions(
+        sort_by=column_names(sort_by),
+        partition_by=column_names(partition_by),
+        row_group_rows=row_group_rows,
+        file_bytes=file_bytes,
+        append=append,
+        table=table,
+        replace_rows=replace_rows,
+    )
+    host = open_cluster(
+        on, workers, memory_limit_bytes=memory_limit_bytes, scheduler=scheduler, advertise=advertise
+    )
+    with ExitStack() as inputs_kept, ExitStack() as result_kept:
+        spec = compute_spec(
+            function,
+            named,
+            partitions,
+            host.workers if host else workers,
+            out=_temporary(result_kept) if out is None else os.fspath(out),
+            writing=writing,
+            memory_limit_bytes=memory_limit_bytes,
+            output_format="arrow" if out is None else output_format,
+            compression=compression,
+            overwrite=overwrite,
+        )
+        summary = run_blocking(_with_streams(spec, streams, inputs_kept), on_progress, host)
+        return _result(Path(spec.out), result_kept) if out is None else summary
+
+
+def named_inputs(
+    sources: Mapping[str, tuple[str, ...]],
+    by: PerInput[Columns],
+    broadcast: Collection[str],
+    reading: InputOptions,
+    **options: Any,
+) -> tuple[NamedInput, ...]:
+    """Give each input its key, and ``reading`` with its values of ``options``.
+
+    Raises :class:`~laminar.errors.ConfigError`.
+    """
+    for option, value in {"by": by, "broadcast": dict.fromkeys(broadcast), **options}.items():
+        if isinstance(value, Mapping) and (unknown := value.keys() - sources.keys()):
+            raise ConfigError(
+                f"{option} names {min(unknown)!r}, but the inputs are {', '.join(sources)}"
+            )
+    keys = by if isinstance(by, Mapping) else dict.fromkeys(sources.keys() - set(broadcast), by)
+    inputs = []
+    for name, files in sources.items():
+        key = column_names(keys.get(name) or ())
+        if bool(key) == (name in broadcast):
+            raise ConfigError(f"input {name!r} must either have a key (by) or be broadcast")
+        own = {
+            option: value[name] if isinstance(value, Mapping) else value
+            for option, value in options.items()
+            if not isinstance(value, Mapping) or name in value
+        }
+        if own.get("select") is not None:
+            own["select"] = column_names(own["select"])
+        inputs.append(NamedInput(name, files, key, replace(reading, **own)))
+    keyed = [one for one in inputs if one.by]
+    if not keyed:
+        raise ConfigError("at least one input must have a key (by)")
+    if len({len(one.by) for one in keyed}) > 1:
+        found = "; ".join(f"{one.name}: {', '.join(one.by)}" for one in keyed)
+        raise ConfigError(f"all keys must have the same number of columns, got {found}")
+    return tuple(inputs)
+
+
+def compute_spec(
+    function: Callable[..., object],
+    inputs: tuple[NamedInput, ...],
+    partitions: int | None,
+    workers: int | None,
+    **options: Any,
+) -> JobSpec:
+    """The job that runs ``function``; ``options`` are further fields of it."""
+    packed = PackedFunction.of(function, [one.name for one in inputs])
+    return JobSpec(
+        inputs=tuple(source for one in inputs for source in one.sources),
+        compute=Compute(packed, inputs, choose_partitions=partitions is None),
+        partitions=1 if partitions is None else partitions,
+        workers=default_workers() if workers is None else workers,
+        save_every_s=math.inf,  # a later run could not tell whether the function has changed
+        **options,
+    )
+
+
+def _all_inputs(inputs: object, broadcast: object) -> dict[str, Data]:
+    if not isinstance(inputs, Mapping) or not all(isinstance(name, str) for name in inputs):
+        raise ConfigError("inputs must map argument names to data, like {'orders': 'orders/'}")
+    more = broadcast if isinstance(broadcast, Mapping) else {}
+    if twice := inputs.keys() & more.keys():
+        raise ConfigError(f"both inputs and broadcast have data for {min(twice)!r}")
+    return {**inputs, **more}
+
+
+def _with_streams(spec: JobSpec, streams: Mapping[str, ArrowStream], kept: ExitStack) -> JobSpec:
+    """Write the in-memory inputs to files; a reader that is given twice is read once."""
+    if spec.compute is None or not streams:
+        return spec
+    specs, inputs = spec.input_specs, []
+    folders: dict[int, tuple[str]] = {}
+    for one in spec.compute.inputs:
+        stream = streams.get(one.name)
+        if stream is not None and id(stream) not in folders:
+            folders[id(stream)] = (str(kept.enter_context(staged(stream, specs[one.name]))),)
+        inputs.append(replace(one, sources=folders.get(id(stream), one.sources)))
+    return replace(spec, compute=replace(spec.compute, inputs=tuple(inputs)))
+
+
+def _temporary(kept: ExitStack) -> Path:
+    from laminar.io.write.stream_files import temporary_place
+
+    folder = kept.enter_context(TemporaryDirectory(prefix="laminar-", dir=temporary_place()))
+    return Path(folder, "result")
+
+
+def _result(folder: Path, kept: ExitStack) -> pa.RecordBatchReader:
+    """Stream the files of ``folder``; ``kept`` is closed when the reader ends or is dropped."""
+    import pyarrow as pa
+
+    paths = sorted(map(str, folder.glob("*.arrow")))
+    if not paths:
+        return pa.RecordBatchReader.from_batches(pa.schema([]), [])
+
+    def schema_then_batches() -> Iterator[Any]:
+        with kept.pop_all():
+            for path in paths:
+                with pa.OSFile(path) as file, pa.ipc.open_file(file) as reader:
+                    if path == paths[0]:
+                        yield reader.schema
+                    yield from map(reader.get_batch, range(reader.num_record_batches))
+
+    items = schema_then_batches()
+    return pa.RecordBatchReader.from_batches(next(items), items)

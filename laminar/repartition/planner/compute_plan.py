@@ -1,0 +1,161 @@
+"""Planning of ``map_partitions``: the partition count, and how each input gets to the workers."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Iterable
+from contextlib import closing
+from typing import Final
+
+import pyarrow as pa
+
+from laminar.errors import ConfigError, InputError, UnsupportedKeyError
+from laminar.io.memory_budget import MIB
+from laminar.io.naming import hash_of, partition_of
+from laminar.io.read.plan import Layout, Plan, Split
+from laminar.io.read.sources import Kinds, find_sources
+from laminar.io.schema import pack_schema, physical_schema, selected, unpack_schema
+from laminar.partition.hash_names import HashName
+from laminar.partition.hash_partitioner import HashPartitioner
+from laminar.repartition.function import Query, user_code
+from laminar.repartition.planner.key_types import aligned
+from laminar.repartition.planner.planning import check_apart, make_plan
+from laminar.repartition.planner.split_reader import SplitReader
+from laminar.repartition.protocol import ComputePlan, InputPlan, Planned
+from laminar.repartition.spec import PARTITIONS_MAX, Compute, JobSpec
+
+PARTITIONS_IN_MEMORY: Final = 8
+"""So many partitions fit the memory limit: an engine needs a multiple of its input."""
+
+PARTITION_BYTES_MAX: Final = 64 * MIB
+EXPANSION: Final = 4
+"""Assumed ratio of memory to file size, for files without a row count."""
+
+SAMPLED_SPLITS: Final = 8
+
+Partitioning = tuple[HashName, int]
+
+
+def plan_compute(spec: JobSpec, compute: Compute, *, cautious: bool = False) -> Planned:
+    """Plan every input; if ``cautious``, conclude nothing from samples.
+
+    Raises what :func:`~laminar.repartition.planner.planning.make_plan` raises.
+    """
+    specs = spec.input_specs
+    plans = {name: _plan_input(name, one, cautious) for name, one in specs.items()}
+    # Not from the splits: files that are empty or filtered out have none.
+    files = {
+        name: [source.name for source in find_sources(one.inputs, Kinds(one.reading.format))]
+        for name, one in specs.items()
+    }
+    check_apart(spec, [file for names in files.values() for file in names])
+    stored = {
+        name: physical_schema(
+            selected(unpack_schema(plan.layout.schema), specs[name].reading.select), ()
+        )
+        for name, plan in plans.items()
+    }
+    keys = {name: one.by for name, one in specs.items() if one.by}
+    schemas = aligned(stored, keys)
+    _check_function(compute, schemas)
+
+    sizes = {name: estimated_bytes(plans[name].splits, plans[name].layout) for name in keys}
+    existing = {
+        name: found
+        for name in sorted(keys, key=lambda name: -sizes[name])
+        if not cautious and schemas[name] == stored[name]
+        if (found := _partitioning(specs[name], plans[name], files[name]))
+    }
+    key_types = {tuple(selected(schemas[name], by).types) for name, by in keys.items()}
+    usable = [found for found in existing.values() if found[0] == "laminar" or len(key_types) == 1]
+    chosen = _choose(spec, compute, sum(sizes.values()), usable)
+
+    inputs, notes = [], []
+    for name, plan in plans.items():
+        in_place = existing.get(name) == chosen
+        shuffled = name in keys and not in_place
+        inputs.append(InputPlan(plan.layout, plan.splits, pack_schema(schemas[name]), shuffled))
+        notes += [f"input {name!r}: {note}" for note in plan.notes]
+        if in_place:
+            notes.append(f"input {name!r} is already partitioned by its key and is not shuffled")
+        notes += [
+            f"input {name!r}: key {old.name!r} is cast from {old.type} to {new.type}"
+            for old, new in zip(stored[name], schemas[name], strict=True)
+            if old != new
+        ]
+    moved = [plan for plan, one in zip(plans.values(), inputs, strict=True) if one.shuffled]
+    rows = [plan.rows for plan in moved if plan.rows is not None]
+    totals = Plan(
+        layout=max((one.layout for one in inputs), key=lambda layout: layout.unit_bytes),
+        splits=(),
+        files=sum(plan.files for plan in plans.values()),
+        rows=sum(rows) if len(rows) == len(moved) else None,
+        size_bytes=sum(plan.size_bytes for plan in moved),
+        notes=tuple(notes),
+    )
+    return Planned(totals, ComputePlan(*chosen, tuple(inputs)))
+
+
+def estimated_bytes(splits: Iterable[Split], layout: Layout) -> float:
+    """The size of these splits in memory, before any filter."""
+    return sum(
+        split.size_bytes * EXPANSION if split.rows is None else split.rows * layout.row_bytes
+        for split in splits
+    )
+
+
+def default_partitions(size_bytes: float, workers: int, memory_limit_bytes: int) -> int:
+    """A multiple of ``workers`` for which a partition is a small share of the memory limit."""
+    target = min(PARTITION_BYTES_MAX, memory_limit_bytes // PARTITIONS_IN_MEMORY)
+    return min(PARTITIONS_MAX, workers * max(1, math.ceil(size_bytes / target / workers)))
+
+
+def _plan_input(name: str, spec: JobSpec, cautious: bool) -> Plan:
+    try:
+        return make_plan(spec, whole_csv=cautious)
+    except (InputError, ConfigError, UnsupportedKeyError) as error:
+        raise type(error)(f"input {name!r}: {error}") from error
+
+
+def _check_function(compute: Compute, schemas: dict[str, pa.Schema]) -> None:
+    """Fail before the shuffle if the function does not load or a query does not bind."""
+    function = compute.function.load()
+    if isinstance(function, Query):
+        empty = {name: pa.RecordBatchReader.from_batches(one, []) for name, one in schemas.items()}
+        with user_code("the query is invalid"):
+            if function(**empty) is None:
+                raise ConfigError("--sql must end with a query that returns rows")
+
+
+def _choose(
+    spec: JobSpec, compute: Compute, size_bytes: float, existing: Iterable[Partitioning]
+) -> Partitioning:
+    """The first existing partitioning that suits the job, or a new one."""
+    if not compute.choose_partitions:
+        suited = (one for one in existing if one[1] == spec.partitions)
+        return next(suited, ("laminar", spec.partitions))
+    suited = (one for one in existing if one[1] > max(1, size_bytes / spec.memory_limit_bytes))
+    count = default_partitions(size_bytes, spec.workers, spec.memory_limit_bytes)
+    return next(suited, ("laminar", count))
+
+
+def _partitioning(spec: JobSpec, plan: Plan, files: list[str]) -> Partitioning | None:
+    """How the input is partitioned by its key, judging by file names and a sample of rows.
+
+    Workers verify every row before they rely on it.
+    """
+    if not plan.splits or any(partition_of(split.source) is None for split in plan.splits):
+        return None
+    count = 1 + max(partition_of(file) or 0 for file in files)
+    name = hash_of(plan.splits[0].source)
+    with closing(SplitReader(spec, plan.layout, spec.by)) as reader:
+        try:
+            partitioner = HashPartitioner(spec.by, ["all"], count, hash=name)
+            partitioner.check(reader.schema)
+        except (ConfigError, UnsupportedKeyError):
+            return None  # that hash cannot have been applied to this key
+        for split in plan.splits[:: math.ceil(len(plan.splits) / SAMPLED_SPLITS)]:
+            batch = next(reader.batches(split), None)
+            if batch and (partitioner.vnodes(batch) != partition_of(split.source)).any():
+                return None
+    return name, count

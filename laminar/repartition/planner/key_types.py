@@ -1,0 +1,74 @@
+"""Key types of several inputs: equal keys must hash equally, or they would never meet."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from typing import Any, Final
+
+import numpy as np
+import pyarrow as pa
+import pyarrow.types as pat
+
+from laminar.errors import UnsupportedKeyError
+from laminar.partition.buckets import DECIMAL_DIGITS_MAX
+from laminar.partition.fingerprint import hash_classes
+
+_EXACT_IN_FLOAT64_BITS: Final = 53
+
+
+def aligned(
+    schemas: Mapping[str, pa.Schema], keys: Mapping[str, Sequence[str]]
+) -> dict[str, pa.Schema]:
+    """The schemas, with key columns that hash differently widened to a common type.
+
+    Raises :class:`~laminar.errors.UnsupportedKeyError` if no type holds all values exactly.
+    """
+    result = dict(schemas)
+    for columns in zip(*keys.values(), strict=True):
+        fields = {name: schemas[name].field(one) for name, one in zip(keys, columns, strict=True)}
+        kinds = [field.type for field in fields.values()]
+        if _hash_alike(kinds):
+            continue
+        common = _common([kind for kind in kinds if not pat.is_null(kind)])
+        if common is None:
+            found = ", ".join(f"{name}.{it.name} is {it.type}" for name, it in fields.items())
+            raise UnsupportedKeyError(
+                f"the keys have no common type that holds all values exactly ({found}): "
+                "cast them to one type first"
+            )
+        for name, field in fields.items():
+            index = result[name].get_field_index(field.name)
+            result[name] = result[name].set(index, field.with_type(common))
+    return result
+
+
+def _hash_alike(kinds: Sequence[Any]) -> bool:
+    classes = [(hash_classes(kind, "laminar"), _meaning(kind)) for kind in kinds]
+    return all(other == classes[0] for other in classes)
+
+
+def _meaning(kind: Any) -> object:
+    """What engines compare by and the hash ignores: a time zone, and names in a struct."""
+    if pat.is_struct(kind):
+        return [(field.name, _meaning(field.type)) for field in kind]
+    if hasattr(kind, "value_type"):
+        return _meaning(kind.value_type)
+    return bool(getattr(kind, "tz", None))
+
+
+def _common(kinds: Sequence[Any]) -> Any:
+    kinds = [kind.value_type if pat.is_dictionary(kind) else kind for kind in kinds]
+    if len(set(kinds)) == 1:
+        return kinds[0]
+    integers = [kind for kind in kinds if pat.is_integer(kind)]
+    others = [kind for kind in kinds if kind not in integers]
+    if others and all(map(pat.is_floating, others)):
+        exact = all(kind.bit_width <= _EXACT_IN_FLOAT64_BITS for kind in integers)
+        return pa.float64() if exact else None
+    if all(map(pat.is_decimal, others)):
+        scale = max([0, *(kind.scale for kind in others)])
+        digits = [kind.precision - kind.scale for kind in others]
+        digits += [len(str(np.iinfo(str(kind)).max)) for kind in integers]
+        if max(digits) + scale <= DECIMAL_DIGITS_MAX:
+            return pa.decimal128(max(digits) + scale, scale)
+    return None

@@ -1,0 +1,175 @@
+"""The sink of ``laminar shuffle``: writes arriving rows into the files of their partition."""
+
+from __future__ import annotations
+
+import dataclasses
+from collections.abc import Callable, Mapping, Sequence
+from typing import Final
+
+import anyio
+import anyio.to_thread
+import pyarrow as pa
+from anyio.abc import TaskGroup
+
+from laminar.hosting.cores import default_workers
+from laminar.io.memory_budget import Budget
+from laminar.io.naming import part_name
+from laminar.io.read.plan import Layout
+from laminar.io.schema import physical_schema, selected, unpack_schema, without
+from laminar.io.target import File
+from laminar.io.write.part_files import PartFiles
+from laminar.io.write.partition_output import PartitionOutput, Written
+from laminar.io.write.write_queue import Flusher, Outputs
+from laminar.io.write.writers import SAMPLE_ROWS, Encoding, Room, dictionary_columns
+from laminar.repartition.placement import owned
+from laminar.repartition.protocol import Assignment
+from laminar.repartition.spec import JobSpec
+from laminar.shuffle.buffer.row_buffer import Holding, Run, sample
+
+ENCODE_THREADS_MAX: Final = 4
+
+
+class FileSink:
+    """The files of one worker; ``shared`` maps its shares of hot partitions to those partitions."""
+
+    def __init__(
+        self,
+        number: int,
+        job: Assignment,
+        budget: Budget,
+        files: PartFiles,
+        shared: Mapping[int, int],
+    ) -> None:
+        self._number = number
+        self._job = job
+        self._budget = budget
+        self._files = files
+        self._shared = shared
+        self._holding = Holding(budget.holding_bytes)
+        self._encoding = encoding_of(job.spec, job.layout)
+        self._threads = max(1, min(ENCODE_THREADS_MAX, default_workers() // job.spec.workers))
+        self._flusher = Flusher(self._open_output, self._threads)
+        self._room = self._new_room()
+        self._finishing = False
+        self._begun = set(job.begun)
+        """Partitions that have a finished file."""
+        self._generation = 0
+        """Of the files; incremented by every save."""
+        self._closing = anyio.Semaphore(1)
+        """Held while the files of a generation are being finished."""
+
+    @property
+    def busy(self) -> bool:
+        """Whether row groups are being encoded."""
+        return self._flusher.busy
+
+    @property
+    def rows_written(self) -> int:
+        """Rows in files, finished or not."""
+        return self._flusher.rows_written
+
+    def start(self, tasks: TaskGroup) -> None:
+        """Write in the background until ``tasks`` is cancelled."""
+        self._flusher.start(tasks)
+
+    def hold(
+        self, _source: int, batch: pa.RecordBatch, runs: Sequence[tuple[int, int, int]]
+    ) -> None:
+        """Accept rows; :meth:`drain` must follow."""
+        self._holding.add(batch, runs)
+
+    async def drain(self) -> None:
+        """Write row groups until the held rows fit the budget."""
+        await self._write(self._holding.due(), last=False)
+
+    async def save(
+        self, tasks: TaskGroup, begun: Callable[[], None], done: Callable[[tuple[File, ...]], None]
+    ) -> None:
+        """Finish the current files in the background; later rows go to new ones."""
+        await self._closing.acquire()
+        begun()
+        await self._write(self._holding.rest(), last=True)
+        outputs = await self._flusher.take_outputs()
+        self._begun |= outputs.keys()
+        self._generation += 1
+        self._room = self._new_room()
+
+        async def close() -> None:
+            done(await self._close(outputs))
+            self._closing.release()
+
+        tasks.start_soon(close)
+
+    async def finish(self) -> tuple[File, ...]:
+        """Write the remaining rows, and an empty file for each partition without any."""
+        self._finishing = True
+        spec = self._job.spec
+        async with self._closing:
+            await self._write(self._holding.rest(), last=True)
+            outputs = await self._flusher.take_outputs()
+            own = set(owned(self._number, spec.partitions, spec.workers))
+            for partition in own.difference(self._job.layout.spread, outputs, self._begun):
+                outputs[partition] = self._open_output(partition)
+            return await self._close(outputs)
+
+    async def _close(self, outputs: Outputs) -> tuple[File, ...]:
+        written = await self._flusher.close(outputs)
+        return await anyio.to_thread.run_sync(durable_files, self._files, written)
+
+    async def _write(self, row_groups: dict[int, list[Run]], *, last: bool) -> None:
+        if not row_groups:
+            return
+        if self._encoding.dictionaries is None:
+            chosen = await anyio.to_thread.run_sync(_dictionaries, row_groups)
+            self._encoding = dataclasses.replace(self._encoding, dictionaries=chosen)
+        await self._flusher.write(row_groups, last=last, close=self._finishing)
+
+    def _name(self, partition: int) -> str:
+        """Of the file that is written now; no other process and no later file has the same."""
+        job, life = self._job, self._job.lives[self._number]
+        later = f"{life:02x}{self._generation:04x}" if life > 1 or self._generation else ""
+        if partition in self._shared:
+            partition = self._shared[partition]
+            later = f"{life:02x}{self._generation:04x}{self._number:02x}"
+        return part_name(partition, job.run_id + later, job.spec.output_format, job.spec.hash)
+
+    def _new_room(self) -> Room:
+        return Room(self._budget.footers_bytes, self._budget.holding_bytes // self._threads)
+
+    def _open_output(self, partition: int) -> PartitionOutput:
+        name, options = self._name(partition), self._job.spec.writing
+        return PartitionOutput(self._files, name, self._encoding, self._room, options)
+
+
+def encoding_of(spec: JobSpec, layout: Layout) -> Encoding:
+    """How a job writes rows of this layout."""
+    logical = selected(unpack_schema(layout.schema), spec.reading.select)
+    kept = without(logical, spec.writing.partition_by)
+    return Encoding(
+        kept,
+        physical_schema(kept, layout.dictionary_columns),
+        spec.output_format,
+        spec.codec,
+        order=tuple(
+            key._replace(categories=tuple(layout.categories.get(key.column, ())))
+            for key in spec.writing.order
+            if key.column in kept.names
+        ),
+    )
+
+
+def durable_files(files: PartFiles, written: Mapping[int, Sequence[Written]]) -> tuple[File, ...]:
+    """Wait until the files that were written, by partition, are durable."""
+    receipts = files.receipts([file.name for group in written.values() for file in group])
+    return tuple(
+        File(name, partition, rows, size, receipts[name])
+        for partition, group in written.items()
+        for name, rows, size in group
+    )
+
+
+def _dictionaries(row_groups: dict[int, list[Run]]) -> tuple[str, ...]:
+    """The columns that get a dictionary in all files, judged by as many rows as one group has."""
+    rows = sum(run.stop - run.start for runs in row_groups.values() for run in runs)
+    rows_of_one = min(SAMPLE_ROWS, rows // len(row_groups))
+    return dictionary_columns(sample(row_groups.values(), rows_of_one))

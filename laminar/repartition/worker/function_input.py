@@ -1,0 +1,130 @@
+"""One input of a function on one worker: shuffled, broadcast or already partitioned."""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Iterable, Iterator, Sequence
+from contextlib import closing
+from typing import Final
+
+import pyarrow as pa
+
+from laminar.errors import InputError, LaminarError, PartitioningError
+from laminar.io.memory_budget import MIB
+from laminar.io.naming import partition_of
+from laminar.io.read.plan import Split
+from laminar.io.schema import conform, physical_schema, unpack_schema
+from laminar.partition.hash_names import HashName
+from laminar.partition.hash_partitioner import HashPartitioner
+from laminar.repartition.planner.split_reader import SplitReader
+from laminar.repartition.protocol import InputPlan
+from laminar.repartition.spec import JobSpec
+from laminar.repartition.worker.heavy_hitters import HeavyHitters
+from laminar.shuffle.buffer.partition_buffer import BufferPool
+
+SAMPLED_ROWS: Final = 50_000
+"""About so many rows of an oversized partition are searched for a hot key."""
+
+
+class FunctionInput:
+    """Serves the partitions of one input. All methods may block on I/O."""
+
+    def __init__(
+        self, name: str, spec: JobSpec, plan: InputPlan, hash_name: HashName, pool: BufferPool
+    ) -> None:
+        self.name = name
+        self.shuffled = plan.shuffled
+        self.error: LaminarError | None = None
+        """Why a read failed; the function may have wrapped or ignored the exception."""
+        self._spec = spec
+        self._plan = plan
+        self._hash = hash_name
+        self._scratch = pool.spill_dir
+        self._schema = unpack_schema(plan.schema)
+        self.buffer = pool.buffer(physical_schema(self._schema, plan.layout.dictionary_columns))
+        self._reader = SplitReader(spec, plan.layout, scratch=self._scratch)
+        self._in_place = bool(spec.by) and not plan.shuffled
+        self._splits: dict[int | None, list[Split]] = defaultdict(list)
+        for split in plan.splits if self._in_place else ():
+            self._splits[partition_of(split.source)].append(split)
+
+    def batches(self, split: Split) -> Iterator[pa.RecordBatch]:
+        """The rows of a split, with their keys cast for the shuffle."""
+        return (conform(batch, self.buffer.schema) for batch in self._reader.batches(split))
+
+    def load_broadcast(self) -> None:
+        """Read the whole input if it is broadcast."""
+        limit = self._spec.memory_limit_bytes
+        for split in () if self._spec.by else self._plan.splits:
+            for batch in self.batches(split):
+                self.buffer.add(batch, [(0, 0, batch.num_rows)])
+                if self.buffer.size_bytes[0] > limit:
+                    raise InputError(
+                        f"broadcast input {self.name!r} exceeds the memory limit of "
+                        f"{limit // MIB:,} MiB: partition it by a key, or raise the limit"
+                    )
+
+    def check(self, partition: int) -> int:
+        """Verify that a partition can be passed to the function; returns its size in bytes."""
+        if not self._spec.by:
+            return self.buffer.size_bytes[0]
+        rows, size = self.buffer.rows[partition], self.buffer.size_bytes[partition]
+        if self._in_place:
+            rows = self._verified_rows(partition)
+            size = round(rows * self._plan.layout.row_bytes)
+        if size > self._spec.memory_limit_bytes:
+            self._refuse_hot_key(partition, rows, size)
+        return size
+
+    def reader(self, partition: int) -> pa.RecordBatchReader:
+        """The function's argument."""
+
+        def batches() -> Iterator[pa.RecordBatch]:
+            try:
+                for batch in self._rows(partition):
+                    yield conform(batch, self._schema)
+            except LaminarError as error:
+                self.error = error
+                raise
+
+        return pa.RecordBatchReader.from_batches(self._schema, batches())
+
+    def _rows(self, partition: int) -> Iterable[pa.RecordBatch]:
+        if self._in_place:
+            return self._from_files(partition)
+        return self.buffer.reader(partition if self.shuffled else 0)
+
+    def _from_files(
+        self, partition: int, columns: Sequence[str] | None = None
+    ) -> Iterator[pa.RecordBatch]:
+        # A reader of its own: an engine may still be reading ahead in the previous partition.
+        with closing(SplitReader(self._spec, self._plan.layout, columns, self._scratch)) as reader:
+            for split in self._splits[partition]:
+                yield from reader.batches(split)
+
+    def _verified_rows(self, partition: int) -> int:
+        spec, rows = self._spec, 0
+        partitioner = HashPartitioner(spec.by, ["all"], spec.partitions, hash=self._hash)
+        for keys in self._from_files(partition, spec.by):
+            rows += keys.num_rows
+            if (partitioner.vnodes(keys) != partition).any():
+                raise PartitioningError(
+                    f"input {self.name!r} has keys of other partitions in the files of partition "
+                    f"{partition}, so it must be shuffled"
+                )
+        return rows
+
+    def _refuse_hot_key(self, partition: int, rows: int, size: int) -> None:
+        limit = self._spec.memory_limit_bytes
+        sample = HeavyHitters(self._spec.by, every=rows // SAMPLED_ROWS | 1)
+        for batch in self._rows(partition):
+            sample.add(batch)
+        for key, count in sample.top().items():
+            share = count / sample.rows
+            if size * share > limit:
+                raise InputError(
+                    f"input {self.name!r} has a hot key, {key}, in partition {partition}: about "
+                    f"{rows * share:,.0f} rows and {size * share / MIB:,.0f} MiB, above the memory "
+                    f"limit of {limit // MIB:,} MiB. Raise the limit, filter the key out, or add a "
+                    "column to the key"
+                )
