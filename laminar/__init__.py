@@ -42,6 +42,7 @@ The names in ``__init__.pyi`` load when first used, so ``import laminar`` costs 
 
 from __future__ import annotations
 
+import sys
 from importlib import import_module
 
 __version__ = "0.2.0"
@@ -56,11 +57,19 @@ def _homes() -> dict[str, str]:
 
 _HOMES = _homes()
 __all__ = list(_HOMES)
+_DEPRECATED = {
+    "NoCreditError": "use Backpressure",
+    "SchemaChanged": "compare batch.schema; it is delivered only with schema_change='announce'",
+    "VNode": "use int",
+}
 
 
 def __getattr__(name: str) -> object:
     if name not in _HOMES:
         raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
+    # importlib resolves the names of `import *` itself, whether or not the program uses them.
+    if name in _DEPRECATED and not sys._getframe(1).f_locals.get("recursive"):
+        import_module("laminar.deprecation").deprecated(f"laminar.{name}", _DEPRECATED[name])
     value: object = getattr(import_module(_HOMES[name]), name)
     globals()[name] = value
     return value

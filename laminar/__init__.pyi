@@ -114,6 +114,12 @@ from laminar.wire.messages import Message as Message
 from laminar.wire.messages import Watermark as Watermark
 
 __version__: str
+from laminar.blocking import BlockingShuffle as BlockingShuffle
+from laminar.errors import NoCreditError as NoCreditError
 from laminar.errors import PartitionerMismatchError as PartitionerMismatchError
 from laminar.errors import SpillError as SpillError
+from laminar.metadata.store import ABSENT as ABSENT
+from laminar.model import VNode as VNode
 from laminar.shuffle.buffer.partition_buffer import BufferPool as BufferPool
+from laminar.shuffle.partitioned import PartitionedShuffle as PartitionedShuffle
+from laminar.wire.messages import SchemaChanged as SchemaChanged

@@ -108,6 +108,10 @@ class Backpressure(LocalError):
     """
 
 
+NoCreditError = Backpressure
+"""Deprecated name of :class:`Backpressure`."""
+
+
 class ChannelEndedError(LocalError):
     """The channel was ended before this message."""
 

@@ -38,6 +38,9 @@ oslo gets words from all
 rome gets words from all
 tokyo gets words from all
 """,
+    "partitioned_join.py": r"""
+400,000 items met their order
+""",
     "shards.py": r"""
 (lima(/[12])? has \d+ rows
 ){3}all shards of lima are done

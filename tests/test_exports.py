@@ -23,6 +23,7 @@ HEAVY = (
 )
 
 
+@pytest.mark.filterwarnings("ignore:laminar.* is deprecated")
 @pytest.mark.parametrize("name", laminar.__all__)
 def test_every_name_is_there_and_says_what_it_is(name):
     value = getattr(laminar, name)
@@ -47,8 +48,8 @@ def test_the_error_tree_in_the_docstring_is_the_tree():
         drawn[name] = above[depth - 1]
         above[depth] = name
     defined = {
-        name: value.__bases__[0].__name__
-        for name, value in vars(errors).items()
+        value.__name__: value.__bases__[0].__name__
+        for value in vars(errors).values()
         if inspect.isclass(value) and issubclass(value, errors.LaminarError)
     }
     assert drawn == defined
@@ -80,3 +81,15 @@ def test_importing_costs_nothing_heavy(statement):
         [sys.executable, "-c", program], capture_output=True, text=True, check=True
     )
     assert done.stdout.strip() == "[]"
+
+
+@pytest.mark.parametrize("name", ["NoCreditError", "SchemaChanged", "VNode"])
+def test_a_deprecated_name_warns_only_when_it_is_named(name):
+    vars(laminar).pop(name, None)
+    everything = {}
+    exec("from laminar import *", everything)
+    delattr(laminar, name)
+    with pytest.warns(DeprecationWarning, match=name):
+        assert getattr(laminar, name) is everything[name]
+    assert everything["NoCreditError"] is laminar.Backpressure
+    assert everything["ABSENT"] == 0

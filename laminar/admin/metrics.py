@@ -96,6 +96,8 @@ METRICS: Final[tuple[Metric, ...]] = (
     *_each(
         ("peer", "channel"),
         _sent,
+        ("laminar_shuffle_sent_frames_total", "frames", "Frames queued for sending."),
+        ("laminar_shuffle_send_queued_frames", "window_used_frames", "Frames not yet consumed."),
         ("laminar_shuffle_sent_bytes_total", "bytes", "Bytes of data queued for sending."),
         ("laminar_shuffle_sent_batches_total", "batches", "Record batches handed in."),
         ("laminar_shuffle_send_credit_bytes", "credit_bytes", "Room in the window now."),
@@ -113,6 +115,9 @@ METRICS: Final[tuple[Metric, ...]] = (
     *_each(
         ("peer",),
         _by_name(lambda node: node.sender.peers),
+        ("laminar_shuffle_send_reconnects_total", "reconnects", "Reconnections to the peer."),
+        ("laminar_shuffle_wire_sent_bytes_total", "bytes_sent", "Bytes written, with resends."),
+        ("laminar_shuffle_wire_sent_frames_total", "frames_sent", "Frames written, with resends."),
         ("laminar_shuffle_send_connected", "alive", "1 while there is a connection to the peer."),
         ("laminar_shuffle_send_connections_total", "connections", "Connections to the peer."),
         (
@@ -124,6 +129,9 @@ METRICS: Final[tuple[Metric, ...]] = (
     *_each(
         ("peer", "channel"),
         _received,
+        ("laminar_shuffle_received_frames_total", "frames", "Frames received."),
+        ("laminar_shuffle_receive_credit_bytes", "credit_bytes", "Bytes the peer may still send."),
+        ("laminar_shuffle_receive_queued_frames", "window_used_frames", "Frames not yet consumed."),
         ("laminar_shuffle_received_bytes_total", "bytes", "Bytes of data received."),
         ("laminar_shuffle_received_batches_total", "batches", "Record batches handed out."),
         (
@@ -135,6 +143,10 @@ METRICS: Final[tuple[Metric, ...]] = (
     *_each(
         ("peer",),
         _by_name(lambda node: node.receiver.peers),
+        ("laminar_shuffle_receive_connected", "alive", "1 while the peer is connected."),
+        ("laminar_shuffle_receive_reconnects_total", "reconnects", "Reconnections from the peer."),
+        ("laminar_shuffle_receive_silence_seconds", "silent_s", "Time since the peer was heard."),
+        ("laminar_shuffle_receive_duplicates_total", "duplicates", "Duplicate frames dropped."),
         ("laminar_shuffle_receive_connections_total", "connections", "Connections from the peer."),
     ),
     *_each(

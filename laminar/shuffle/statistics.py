@@ -55,6 +55,11 @@ class LinkStatistics:
     """Their bytes on the wire."""
     channels: Mapping[str, OutboundChannelStatistics]
 
+    @property
+    def reconnects(self) -> int:
+        """Connections after the first one."""
+        return max(0, self.connections - 1)
+
 
 @dataclass(frozen=True, slots=True)
 class SenderStatistics:
@@ -77,6 +82,11 @@ class PeerStatistics:
     duplicates: int
     """Frames that came again after a reconnect and were dropped."""
     channels: Mapping[str, ChannelStatistics]
+
+    @property
+    def reconnects(self) -> int:
+        """Connections after the first one."""
+        return max(0, self.connections - 1)
 
 
 @dataclass(frozen=True, slots=True)

@@ -4,20 +4,18 @@ from __future__ import annotations
 
 import argparse
 import os
-import re
 from collections.abc import Callable, Mapping
 from typing import Any, Final, TypeAlias
 
 from laminar.config import ADMIN_ADDR
+from laminar.config.sizes import parse_size
+from laminar.errors import ConfigError
 
 Adder: TypeAlias = Callable[..., argparse.ArgumentParser]
 """Adds a command with its name."""
 
 ADMIN_VARIABLE: Final = "LAMINAR_ADMIN"
 TOKEN_VARIABLE: Final = "LAMINAR_ADMIN_SERVER_TOKEN_FILE"
-
-_SIZE = re.compile(r"(\d+(?:\.\d+)?)\s*([kmgt]?)(i?)b?", re.IGNORECASE)
-_POWERS: Final = {"": 0, "k": 1, "m": 2, "g": 3, "t": 4}
 
 
 def add_hosting(parser: argparse.ArgumentParser) -> None:
@@ -118,13 +116,10 @@ def add_command(
 
 def size(text: str) -> int:
     """``512MiB``, ``1GiB``, ``2g`` or plain bytes, as bytes; ``MB`` and ``GB`` are decimal."""
-    match = _SIZE.fullmatch(text.strip())
-    if match is None:
-        raise argparse.ArgumentTypeError(f"not a size: {text!r} (write 512MiB or 1GiB)")
-    number, unit, binary = match.groups()
-    decimal = text.strip().lower().endswith("b") and unit and not binary
-    base = 1000 if decimal else 1024
-    return int(float(number) * base ** _POWERS[unit.lower()])
+    try:
+        return parse_size(text)
+    except ConfigError as error:
+        raise argparse.ArgumentTypeError(str(error)) from None
 
 
 def folder(text: str) -> str:
