@@ -96,3 +96,9 @@ def hidden_pid(name: str, out: str | None, role: str) -> int | None:
     if not name.startswith(hidden_name(out, role, int(match["pid"]), "")):
         return None
     return int(match["pid"])
+
+
+def natural_key(name: str) -> tuple[list[str | int], str]:
+    """A sort key that compares digits as numbers: ``month=2`` precedes ``month=10``."""
+    parts = re.split(r"([0-9]+)", name)
+    return [int(part) if index % 2 else part for index, part in enumerate(parts)], name

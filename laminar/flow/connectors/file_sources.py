@@ -6,18 +6,20 @@ its share of them in that order, so what is sorted by time is read by time.
 
 from __future__ import annotations
 
+import logging
 import os
 import zlib
 from collections.abc import Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from hashlib import file_digest
 from typing import Final
 
 import pyarrow as pa
 
 from laminar.errors import ConfigError, InputError
+from laminar.flow.connectors.folder_watcher import FolderWatcher
 from laminar.flow.connectors.sources import Item, Source
 from laminar.io.location import is_uri
 from laminar.io.memory_budget import Budget, divide
@@ -27,8 +29,10 @@ from laminar.io.read.footers import inspect
 from laminar.io.read.plan import Split
 from laminar.io.read.readers import Reader
 from laminar.io.read.reconcile import reconcile
-from laminar.io.read.sources import Kinds, SourceFile, find_sources, walk
+from laminar.io.read.sources import find_sources
 from laminar.state.snapshot import Json
+
+_log = logging.getLogger(__name__)
 
 LANES: Final = 64
 """Pieces are dealt out to so many splits, so that positions stay few, whatever the input."""
@@ -48,6 +52,7 @@ class Files:
     row_bytes: float = 1.0
     kind: str = "files"
     ordered: bool = True
+    fingerprints: Mapping[str, str] = field(default_factory=dict)
 
     def planned(self) -> tuple[Source, Json]:
         """See :class:`~laminar.flow.connectors.sources.Source`."""
@@ -59,7 +64,21 @@ class Files:
         pieces = tuple(split_of(fact, [piece]) for fact in facts for piece in fact.pieces)
         row_bytes = max(fact.row_bytes for fact in facts)
         planned = replace(self, pieces=pieces, schema=schema, row_bytes=row_bytes)
-        return planned, {os.fspath(fact.source.name): fact.fingerprint for fact in facts}
+        fingerprints = {os.fspath(fact.source.name): fact.fingerprint for fact in facts}
+        return replace(planned, fingerprints=fingerprints), fingerprints
+
+    def resumed(self, facts: Json) -> Source:
+        """See :class:`.ResumableSource`. Positions count pieces in the order of the first run."""
+        now, before = self.fingerprints, facts if isinstance(facts, Mapping) else {}
+        for name in sorted(now.keys() | before.keys()):
+            if now.get(name) != before.get(name):
+                how = "is new" if name not in before else "changed" if name in now else "is gone"
+                raise InputError(
+                    f"the input differs from that of the last checkpoint: {name} {how}. "
+                    "Restore it, or use another job name or store to start over"
+                )
+        order = {name: index for index, name in enumerate(before)}
+        return replace(self, pieces=tuple(sorted(self.pieces, key=lambda it: order[it.source])))
 
     def splits(self) -> Sequence[str]:
         """See :class:`~laminar.flow.connectors.sources.Source`."""
@@ -109,17 +128,21 @@ class Folder:
         """
         done = {lane: dict((at or {}).get("done", {})) for lane, at in positions.items()}
         begun = {at["file"]: at for at in positions.values() if at and "file" in at}
+        files = FolderWatcher(self.path)
         while True:
-            files = self._files()
-            for name in begun.keys() - files.keys():
+            changed = files.poll()
+            for name in (name for name in begun if name not in files):
                 raise InputError(f"{self.path}/{name}: moved away before it was read whole")
             fresh = False
-            for name in dict.fromkeys([*begun, *files]):  # a position has room for one begun file
-                lane = lane_of(name)
-                if lane not in done or _is_read(files[name].name, name, done[lane]):
+            for name in dict.fromkeys([*begun, *changed]):  # a position holds one begun file
+                lane, path = lane_of(name), os.path.join(self.path, name)
+                if lane not in done or _is_read(path, name, done[lane]):
+                    continue
+                if name not in begun and not os.path.exists(path):
+                    _log.warning("%s was moved away before it was read", path)
                     continue
                 fresh = True
-                (fact,) = unify([inspect(files[name])])
+                (fact,) = unify([inspect(files.file(name))])
                 before = {one: of for one, of in done[lane].items() if one in files and one != name}
                 done[lane] = {**before, name: _version(fact.source.name)}
                 for at, batch in self._read(fact, begun.pop(name, None)):
@@ -127,23 +150,6 @@ class Folder:
                     yield lane, rest, batch
             if not fresh:
                 yield None
-
-    def _files(self) -> dict[str, SourceFile]:
-        """The files in the folder by their names in it, oldest first."""
-        while True:
-            try:
-                # A file is read once, and under its own name rather than that of a link to it.
-                root = os.path.realpath(self.path)
-                found = {}
-                for file in walk(self.path, Kinds()):
-                    name, real = os.path.relpath(file.name, self.path), os.path.realpath(file.name)
-                    if real not in found or real == os.path.join(root, name):
-                        found[real] = os.stat(file.name).st_mtime_ns, name, file
-                return {name: file for _, name, file in sorted(found.values())}
-            except (InputError, FileNotFoundError) as error:
-                missed = getattr(error.__cause__ or error, "filename", self.path)
-                if missed == self.path or os.path.lexists(missed):  # else it was moved meanwhile
-                    raise
 
     def _read(self, fact: FileFacts, begun: Json) -> Iterator[tuple[Json, pa.RecordBatch]]:
         """The rows behind a position within the file, with the next ones; None is the end."""

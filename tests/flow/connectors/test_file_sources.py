@@ -1,5 +1,7 @@
 import itertools
 import os
+import shutil
+from unittest.mock import patch
 
 import pyarrow as pa
 import pyarrow.parquet as pq
@@ -7,6 +9,7 @@ import pytest
 
 from laminar import flow
 from laminar.errors import InputError
+from laminar.flow.connectors import folder_watcher
 from laminar.flow.connectors.file_sources import lane_of
 
 
@@ -163,3 +166,51 @@ def test_a_link_to_a_file_of_the_folder_is_not_another_one(folder):
     for name in ("00.parquet", "latest.parquet"):
         (folder / name).symlink_to("1.parquet")
     assert next(reading) is None
+
+
+@pytest.fixture
+def months(tmp_path):
+    for month in range(1, 13):
+        (tmp_path / f"month={month}").mkdir()
+        add(tmp_path / f"month={month}", "data.parquet", [month])
+        os.utime(tmp_path / f"month={month}/data.parquet", (1, 1))
+    return tmp_path
+
+
+@pytest.mark.parametrize("kind", [flow.folder])
+def test_numbered_files_are_read_in_natural_order(months, kind):
+    source, _ = kind(months).planned()
+    assert numbers(itertools.takewhile(bool, source.read(whole(source)))) == list(range(1, 13))
+
+
+def test_a_resumed_job_keeps_the_file_order_of_its_first_run(months):
+    source, facts = flow.files(months).planned()
+    source = source.resumed(dict(sorted(facts.items())))
+    positions = whole(source) | {"0": [0, 1], "1": [1, 1]}
+    assert numbers(source.read(positions)) == [11, 12, *range(2, 10)]
+
+
+def test_subfolders_may_come_and_go(months):
+    watcher = folder_watcher.FolderWatcher(str(months))
+    assert len(watcher.poll()) == 12
+    shutil.rmtree(months / "month=1")
+    (months / "month=2/day=1").mkdir()
+    add(months / "month=2/day=1", "a.parquet", [1])
+    assert watcher.poll() == ["month=2/day=1/a.parquet"]
+    assert "month=1/data.parquet" not in watcher
+    shutil.rmtree(months)
+    with pytest.raises(InputError, match="No such file"):
+        watcher.poll()
+
+
+def test_an_idle_poll_does_not_depend_on_the_number_of_finished_files(tmp_path, monkeypatch):
+    monkeypatch.setattr(folder_watcher, "SETTLE_S", 0)
+    for number in range(640):
+        (tmp_path / f"{number}.csv").touch()
+    watcher = folder_watcher.FolderWatcher(str(tmp_path))
+    assert len(watcher.poll()) == 640
+    with patch("os.stat", wraps=os.stat) as stat, patch("os.scandir") as scandir:
+        assert watcher.poll() == []
+    assert (stat.call_count, scandir.call_count) == (1 + folder_watcher.RECHECKS_PER_POLL, 0)
+    (tmp_path / "7.csv").write_text("overwritten in place")
+    assert [name for _ in range(10) for name in watcher.poll()] == ["7.csv"]

@@ -1,0 +1,142 @@
+"""Finds the new files of a folder tree without examining all old ones.
+
+A poll checks the modification time of each directory, and lists only those that changed. A file
+that was overwritten in place changes no directory, so each poll also checks a few known files in
+turn. Polling, unlike inotify, also works on network file systems.
+"""
+
+from __future__ import annotations
+
+import os
+import time
+from dataclasses import dataclass, field
+from typing import Final
+
+from laminar.errors import InputError
+from laminar.io.naming import DELTA_LOG, natural_key
+from laminar.io.read.sources import Kinds, SourceFile, find_sources, walk
+
+RECHECKS_PER_POLL: Final = 64
+SETTLE_S: Final = 2.0
+"""Timestamps can be this coarse: a directory may change again and keep its modification time."""
+
+
+@dataclass(slots=True)
+class _Directory:
+    stamp: tuple[int, int] = (0, 0)
+    settles_at: float = 0.0
+    settled: bool = False
+    inodes: dict[str, int] = field(default_factory=dict)
+    """Of its files, by path."""
+    children: list[str] = field(default_factory=list)
+
+
+class FolderWatcher:
+    """Names are relative to ``root``. A file is reported under one name, whatever links it has."""
+
+    def __init__(self, root: str) -> None:
+        self._root = os.path.join(root, "")
+        self._kinds = Kinds()
+        self._directories: dict[str, _Directory] = {}
+        self._stamps: dict[str, tuple[int, int, int] | None] = {}
+        """Of all known files, by path."""
+        self._links: dict[str, str] = {}
+        """The targets of those that are reached through a link."""
+        self._table_files: dict[str, SourceFile] = {}
+        self._rechecks: list[str] = []
+
+    def __contains__(self, name: str) -> bool:
+        return self._root + name in self._stamps
+
+    def file(self, name: str) -> SourceFile:
+        """Describe a file that :meth:`poll` has reported."""
+        path = self._root + name
+        return self._table_files.get(path) or find_sources([path])[0]
+
+    def poll(self) -> list[str]:
+        """The files that are new or modified: oldest first, then in natural order."""
+        self._rechecks = self._rechecks or list(self._stamps)
+        suspects = set(self._rechecks[-RECHECKS_PER_POLL:])
+        del self._rechecks[-RECHECKS_PER_POLL:]
+        changed = []
+        try:
+            self._scan(suspects)
+            for path in sorted(filter(self._stamps.__contains__, suspects)):
+                status = _status(path)
+                stamp = status and (status.st_mtime_ns, status.st_size, status.st_ino)
+                if stamp and stamp != self._stamps[path] and not self._is_alias(path):
+                    changed.append((stamp[0], natural_key(path), path.removeprefix(self._root)))
+                self._stamps[path] = stamp or None
+        except OSError as error:
+            raise InputError(f"{error.filename}: {error.strerror}") from error
+        return [name for *_, name in sorted(changed)]
+
+    def _scan(self, suspects: set[str]) -> None:
+        before, self._directories, pending = self._directories, {}, [self._root]
+        while pending:
+            path = pending.pop()
+            directory = before.get(path) or _Directory()
+            try:
+                status, now = os.stat(path), time.monotonic()
+                if directory.stamp != (stamp := (status.st_ctime_ns, status.st_ino)):
+                    directory.stamp, directory.settles_at = stamp, now + SETTLE_S
+                    directory.settled = False
+                if not directory.settled:
+                    directory.settled = now >= directory.settles_at
+                    suspects.update(self._update(directory, self._list(path, directory)))
+            except FileNotFoundError:
+                if path == self._root:
+                    raise
+                continue  # moved away since its parent was listed
+            self._directories[path] = directory
+            pending += directory.children
+        for path in before.keys() - self._directories.keys():
+            self._update(before[path], {})
+
+    def _list(self, path: str, directory: _Directory) -> dict[str, int]:
+        with os.scandir(path) as listing:
+            entries = {entry.name: entry for entry in listing}
+        if DELTA_LOG in entries or os.path.basename(path) == "metadata":
+            # The files of a table follow from its log, which discovery reads or refuses.
+            files = {file.name: file for file in walk(path.rstrip("/"), self._kinds)}
+            self._table_files |= files
+            directory.children, directory.settled = [], False
+            return dict.fromkeys(files, 0)
+        visible = [entry for name, entry in entries.items() if name[0] not in "._"]
+        directory.children = [entry.path for entry in visible if entry.is_dir()]
+        return {
+            entry.path: entry.inode()
+            for entry in visible
+            if not entry.is_dir() and (entry.path in directory.inodes or self._kinds.of(entry.name))
+        }
+
+    def _update(self, directory: _Directory, inodes: dict[str, int]) -> list[str]:
+        """Record a listing, and return the paths that are new or were replaced."""
+        for path in directory.inodes.keys() - inodes.keys():
+            for known in (self._stamps, self._links, self._table_files):
+                known.pop(path, None)
+        new = [path for path, _ in inodes.items() - directory.inodes.items()]
+        self._stamps |= dict.fromkeys(new)
+        directory.inodes = inodes
+        return new
+
+    def _is_alias(self, path: str) -> bool:
+        """Whether ``path`` leads to a file that is known under its own name, or another link's."""
+        own = self._root + os.path.relpath(os.path.realpath(path), os.path.realpath(self._root))
+        self._links.pop(path, None)
+        if own == path:
+            return False
+        if own in self._stamps or own in self._links.values():
+            return True
+        self._links[path] = own
+        return False
+
+
+def _status(path: str) -> os.stat_result | None:
+    """None for a file that was moved away; a broken link is an error."""
+    try:
+        return os.stat(path)
+    except FileNotFoundError:
+        if os.path.islink(path):
+            raise
+        return None
