@@ -83,13 +83,17 @@ class Broker:
         }
         self._properties.write_text("".join(f"{key}={it}\n" for key, it in settings.items()))
         storage = ["kafka.tools.StorageTool", "format", "-t", uuid.uuid4().hex[:21] + "A", "-c"]
-        subprocess.run([*self._java, *storage, self._properties], check=True, capture_output=True)
+        self.java(*storage, self._properties)
         self.start()
         return self
 
     def __exit__(self, *_):
         self.stop(signal.SIGKILL)
         self._resources.close()
+
+    def java(self, *arguments):
+        """Run a program with Kafka's jars and return its output."""
+        return subprocess.run([*self._java, *arguments], check=True, capture_output=True).stdout
 
     def _reserve(self):
         """Bind a port without listening, so that no other test gets it during a restart."""

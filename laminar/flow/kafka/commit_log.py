@@ -1,0 +1,96 @@
+"""The commit topic: a compacted topic with the last commit of each transactional id."""
+
+from __future__ import annotations
+
+import time
+from contextlib import closing
+from typing import Any, Final
+
+import msgspec
+from confluent_kafka import KafkaError, KafkaException, TopicPartition
+from confluent_kafka.admin import ConfigResource, NewTopic
+
+from laminar.errors import OutputError
+from laminar.flow.kafka.clients import REQUEST_TIMEOUT_S, Cluster
+from laminar.flow.kafka.pending import FORMAT
+from laminar.formats import check_version
+
+TOPIC_CONFIG: Final = {
+    "cleanup.policy": "compact",
+    # The active segment is never compacted, and transaction markers stay as long as tombstones.
+    "segment.bytes": str(50 << 20),
+    "delete.retention.ms": "3600000",
+}
+SCAN_OFFSETS: Final = 4096
+
+
+class CommitRecord(msgspec.Struct, frozen=True):
+    """The parts of the transaction ``name`` up to ``part`` are committed."""
+
+    name: str
+    sequence: tuple[int, int]
+    part: int
+    version: int = FORMAT
+
+
+def topic_config(admin: Any, topic: str) -> dict[str, str]:
+    """The effective configuration of ``topic``."""
+    asked = [ConfigResource("topic", topic)]
+    (answer,) = admin.describe_configs(asked, request_timeout=REQUEST_TIMEOUT_S).values()
+    return {name: entry.value for name, entry in answer.result().items()}
+
+
+def ensure_commit_topic(admin: Any, topic: str, replicas: int) -> None:
+    """Create ``topic``, or check that an existing one never expires records."""
+    remedy = "create it with cleanup.policy=compact, or name another one with commit_topic="
+    try:
+        if topic not in admin.list_topics(timeout=REQUEST_TIMEOUT_S).topics:
+            new = NewTopic(topic, 1, replicas, config=TOPIC_CONFIG)
+            admin.create_topics([new], request_timeout=REQUEST_TIMEOUT_S)[topic].result()
+        elif topic_config(admin, topic)["cleanup.policy"] != "compact":
+            raise OutputError(
+                f"records in the commit topic {topic!r} would expire: set cleanup.policy=compact"
+            )
+    except KafkaException as error:
+        if error.args[0].code() != KafkaError.TOPIC_ALREADY_EXISTS:
+            raise OutputError(
+                f"cannot use the commit topic {topic!r} ({error.args[0].str()}): {remedy}"
+            ) from error
+
+
+def last_commit(cluster: Cluster, topic: str, transactional_id: str) -> CommitRecord | None:
+    """Scan backwards for the newest record of an id whose earlier producers are fenced."""
+    # The record may lie beyond the last stable offset, behind another writer's open transaction.
+    with closing(cluster.consumer({"isolation.level": "read_uncommitted"})) as probe:
+        low, end = probe.get_watermark_offsets(TopicPartition(topic, 0), REQUEST_TIMEOUT_S)
+    settings = {
+        "isolation.level": "read_committed",
+        "auto.offset.reset": "earliest",
+        "fetch.wait.max.ms": 10,
+    }
+    span = SCAN_OFFSETS
+    with closing(cluster.consumer(settings)) as consumer:
+        while end > low:
+            start = max(low, end - span)
+            consumer.assign([TopicPartition(topic, 0, start)])
+            if value := _last_value(consumer, transactional_id.encode(), end):
+                record = msgspec.json.decode(value)
+                check_version("Kafka sink", f"topic {topic!r}", record["version"], FORMAT)
+                return msgspec.convert(record, CommitRecord)
+            end, span = start, span * 16
+    return None
+
+
+def _last_value(consumer: Any, key: bytes, end: int) -> bytes | None:
+    found: bytes | None = None
+    deadline = time.monotonic() + REQUEST_TIMEOUT_S
+    while time.monotonic() < deadline:
+        for message in consumer.consume(SCAN_OFFSETS, 0.01):
+            if message.error() and message.error().code() != KafkaError._PARTITION_EOF:
+                raise KafkaException(message.error())
+            if message.offset() >= end:
+                return found
+            if message.key() == key:
+                found = message.value()
+            deadline = time.monotonic() + REQUEST_TIMEOUT_S
+    raise KafkaException(KafkaError(KafkaError._TIMED_OUT, "timed out reading the commit topic"))

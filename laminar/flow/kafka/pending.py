@@ -1,0 +1,115 @@
+"""Messages that wait in a store for their checkpoint.
+
+No librdkafka client can resume the open transaction of a process that died, so nothing is sent to
+Kafka before the checkpoint is decided.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Final
+
+import msgspec
+import pyarrow as pa
+
+from laminar.deprecation import deprecated
+from laminar.flow.kafka.encoding import MessageEncoder
+from laminar.formats import check_version
+from laminar.state.snapshot import Json
+from laminar.storage.local.folder_store import FolderStore
+from laminar.storage.store import Store, checksum
+
+FORMAT: Final = 2
+"""In version 1 a prepared transaction was the name of a file in ``waiting``."""
+
+PART_BYTES: Final = 8 << 20
+"""Bounds memory, and the duration of a Kafka transaction after a long outage."""
+
+
+class Prepared(msgspec.Struct, frozen=True):
+    """One worker's output for one checkpoint. Each part becomes one Kafka transaction."""
+
+    name: str
+    writer: str
+    """The suffix of the transactional id."""
+    sequence: tuple[int, int]
+    """The epoch, and a counter within it."""
+    checksums: tuple[int, ...] = ()
+    """One for each part."""
+    version: int = FORMAT
+
+    @classmethod
+    def of(cls, saved: Json) -> Prepared:
+        """Parse what :meth:`PendingMessages.prepare` returned."""
+        check_version("Kafka sink", "the checkpoint", saved["version"], FORMAT)
+        return msgspec.convert(saved, cls)
+
+    def object_name(self, part: int) -> str:
+        """The name of a part in the store, after the sink's prefix."""
+        return f"{self.name}+{part}.arrow"
+
+    def object_names(self) -> Iterator[str]:
+        """The names of all parts."""
+        return map(self.object_name, range(len(self.checksums)))
+
+
+class PendingMessages:
+    """The sink's :class:`.Transaction`: stores messages as Arrow IPC streams."""
+
+    def __init__(self, store: Store, prefix: str, empty: Prepared, encoder: MessageEncoder) -> None:
+        self._store, self._prefix, self._prepared, self._encoder = store, prefix, empty, encoder
+        self._held: list[pa.RecordBatch] = []
+        self._bytes = 0
+
+    def write(self, batch: pa.RecordBatch) -> None:
+        """See :class:`.Transaction`."""
+        if not batch.num_rows:
+            return
+        messages = self._encoder.messages(batch)
+        step = max(1, messages.num_rows * PART_BYTES // messages.nbytes)
+        for start in range(0, messages.num_rows, step):
+            self._held.append(messages.slice(start, step))
+            self._bytes += self._held[-1].nbytes
+            if self._bytes >= PART_BYTES:
+                self._flush()
+
+    def prepare(self) -> Json:
+        """See :class:`.Transaction`."""
+        if self._held:
+            self._flush()
+        return msgspec.to_builtins(self._prepared) if self._prepared.checksums else None
+
+    def _flush(self) -> None:
+        data, sums = _serialized(self._held), self._prepared.checksums
+        self._store.create(self._prefix + self._prepared.object_name(len(sums)), data)
+        self._prepared = msgspec.structs.replace(self._prepared, checksums=(*sums, checksum(data)))
+        self._held, self._bytes = [], 0
+
+
+class WaitingRows:
+    """Deprecated: a transaction in format version 1."""
+
+    def __init__(self, folder: Path, name: str) -> None:
+        deprecated("kafka.WaitingRows", "use kafka.sink(...).begin()")
+        self._folder, self._name = folder, name
+        self._held: list[pa.RecordBatch] = []
+
+    def write(self, batch: pa.RecordBatch) -> None:
+        """See :class:`.Transaction`."""
+        self._held.append(batch)
+
+    def prepare(self) -> Json:
+        """See :class:`.Transaction`."""
+        if not self._held:
+            return None
+        FolderStore(self._folder).create(f"{self._name}.arrow", _serialized(self._held))
+        return self._name
+
+
+def _serialized(batches: list[pa.RecordBatch]) -> pa.Buffer:
+    out = pa.BufferOutputStream()
+    with pa.ipc.new_stream(out, batches[0].schema) as stream:
+        for batch in batches:
+            stream.write_batch(batch)
+    return out.getvalue()

@@ -1,0 +1,190 @@
+"""Publishes pending messages exactly once.
+
+Invariant: a part and its commit record are one Kafka transaction. A producer first fences its
+predecessors and then reads their last record, so that record is current for as long as the
+producer can commit. A part is deleted from the store only after its commit.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from contextlib import closing
+from functools import partial
+from itertools import repeat
+from pathlib import Path
+from typing import Any, Final
+
+import msgspec
+import pyarrow as pa
+from confluent_kafka import KafkaError, KafkaException, TopicPartition
+
+from laminar.errors import NotFoundError, OutputError
+from laminar.flow.kafka.clients import (
+    REQUEST_TIMEOUT_S,
+    UNKNOWN_TOPIC,
+    Cluster,
+    Outage,
+    is_transient,
+)
+from laminar.flow.kafka.commit_log import CommitRecord, last_commit
+from laminar.flow.kafka.encoding import MessageEncoder, TopicLimits
+from laminar.flow.kafka.pending import Prepared
+from laminar.storage.store import Store, verify
+
+_log = logging.getLogger(__name__)
+
+ATTEMPTS_MAX: Final = 8
+"""For errors other than an outage. A new producer fixes many: an expired id, a lost sequence."""
+_FENCED: Final = (KafkaError._FENCED, KafkaError.PRODUCER_FENCED, KafkaError.INVALID_PRODUCER_EPOCH)
+_LEGACY_COMMITTED: Final = 1
+
+
+class Publisher:
+    """The transactional producers of one worker. Between commits it keeps only its own."""
+
+    def __init__(
+        self,
+        cluster: Cluster,
+        topic: str,
+        commit_topic: str,
+        settings: Mapping[str, Any],
+        outage_timeout_s: float | None,
+    ) -> None:
+        self._cluster, self._topic, self._commit_topic = cluster, topic, commit_topic
+        self._settings, self._outage_timeout_s = settings, outage_timeout_s
+        self._producers: dict[str, Any] = {}
+        self._last: dict[str, CommitRecord | None] = {}
+
+    def publish(self, store: Store, prefix: str, work: Sequence[tuple[str, Prepared]]) -> None:
+        """Commit transactions in order, each under its transactional id."""
+
+        def attempt() -> None:
+            # Fence all first: any transaction left open blocks reading the commit topic.
+            for name, _ in work:
+                self._producer(name)
+            for name, prepared in work:
+                for part in range(len(prepared.checksums)):
+                    self._publish_part(store, prefix, name, prepared, part)
+                    store.delete(prefix + prepared.object_name(part))
+
+        self._retry(attempt)
+
+    def close(self, keep: str | None = None) -> None:
+        """Drop all producers except that of the id ``keep``."""
+        for name in self._producers.keys() - {keep}:
+            self._producers.pop(name).purge(blocking=False)
+            self._last.pop(name, None)
+
+    def _retry(self, attempt: Callable[[], None]) -> None:
+        outage, failures = Outage(self._cluster, self._outage_timeout_s, OutputError), 0
+        while True:
+            try:
+                return attempt()
+            except KafkaException as exception:
+                error = exception.args[0]
+            self.close()  # the outcome is unknown; the next producer reads it
+            failures += not (is_transient(error) or error.code() in _FENCED)
+            if failures >= ATTEMPTS_MAX:
+                missing = error.code() in UNKNOWN_TOPIC
+                raise OutputError(
+                    f"{self._cluster} rejects the commit to topic {self._topic!r}: {error.str()}. "
+                    f"The rows are kept: {'create the topic' if missing else 'fix the cause'} and "
+                    "run the job again"
+                )
+            outage.back_off(error.str())
+
+    def _producer(self, name: str) -> Any:
+        if name not in self._producers:
+            producer = self._cluster.producer({**self._settings, "transactional.id": name})
+            for topic in (self._topic, self._commit_topic):  # else fetched on a one-second timer
+                if error := producer.list_topics(topic, REQUEST_TIMEOUT_S).topics[topic].error:
+                    raise KafkaException(KafkaError(error.code(), f"{topic}: {error.str()}"))
+            producer.init_transactions(REQUEST_TIMEOUT_S)
+            self._producers[name] = producer
+        return self._producers[name]
+
+    def _publish_part(
+        self, store: Store, prefix: str, name: str, prepared: Prepared, part: int
+    ) -> None:
+        if name not in self._last:
+            self._last[name] = last_commit(self._cluster, self._commit_topic, name)
+        last, stored = self._last[name], prefix + prepared.object_name(part)
+        # Not by sequence alone: a store that was restored from a backup repeats sequences.
+        if last is not None and last.name == prepared.name and last.part >= part:
+            return
+        try:
+            data = store.read(stored)
+        except NotFoundError:
+            last = last_commit(self._cluster, self._commit_topic, name)
+            if last is not None and (last.sequence, last.part) >= (prepared.sequence, part):
+                return
+            raise OutputError(
+                f"{store}/{stored} is missing, and topic {self._commit_topic!r} has no record of "
+                "its commit. Restore whichever was deleted, or create that file empty to continue "
+                "without its rows"
+            ) from None
+        producer = self._producers[name]
+        if data.size:
+            verify(stored, data, prepared.checksums[part])
+        else:
+            _log.warning("%s/%s is empty: continuing without its rows", store, stored)
+        record = CommitRecord(prepared.name, prepared.sequence, part)
+        producer.begin_transaction()
+        producer.produce(self._commit_topic, msgspec.json.encode(record), name, 0)
+        self._produce(producer, pa.ipc.open_stream(data) if data.size else ())
+        producer.commit_transaction()  # bounded by transaction.timeout.ms
+        self._last[name] = record
+
+    def _produce(self, producer: Any, batches: Iterable[pa.RecordBatch]) -> None:
+        produce, topic = producer.produce, self._topic
+        for batch in batches:
+            keys, values, *rest = (column.to_pylist() for column in batch.columns)
+            headers: Iterable[Any] = repeat(None)
+            if names := batch.schema.names[2:]:
+                headers = (list(zip(names, it, strict=True)) for it in zip(*rest, strict=True))
+            for key, value, pairs in zip(keys, values, headers, strict=False):
+                while True:
+                    try:
+                        produce(topic, value, key, headers=pairs)
+                        break
+                    except BufferError:  # the local queue is full
+                        producer.poll(0.01)
+
+    # -- format version 1 ----------------------------------------------------------------------
+
+    def publish_legacy(self, folder: Path, name: str, limits: TopicLimits) -> None:
+        """Commit a transaction that 0.1 prepared, whose commit record is a group's offset."""
+        file = folder / f"{name}.arrow"
+        self._retry(partial(self._publish_file, file, f"{folder}-{name}", limits))
+        file.unlink(missing_ok=True)
+
+    def _publish_file(self, file: Path, name: str, limits: TopicLimits) -> None:
+        producer, record = self._producer(name), TopicPartition(self._topic, 0, _LEGACY_COMMITTED)
+        with closing(self._cluster.consumer({"group.id": name})) as group:
+            try:
+                data = pa.memory_map(str(file)).read_buffer()
+            except FileNotFoundError:
+                data = None
+            (found,) = group.committed([record], REQUEST_TIMEOUT_S)
+            if found.error is not None:
+                raise KafkaException(found.error)
+            if found.offset == _LEGACY_COMMITTED:
+                return
+            if data is None:
+                _log.warning(
+                    "%s is gone and its commit record has expired. Assuming that it was committed, "
+                    "since the sink deletes it only then",
+                    file,
+                )
+                return
+            stream = pa.ipc.open_stream(data)
+            key = "key" if "key" in stream.schema.names else None  # 0.1 did not check its type
+            messages = list(
+                map(MessageEncoder(self._topic, None, key, (), limits).messages, stream)
+            )
+            producer.begin_transaction()
+            self._produce(producer, messages)
+            metadata = group.consumer_group_metadata()
+            producer.send_offsets_to_transaction([record], metadata, REQUEST_TIMEOUT_S)
+            producer.commit_transaction()

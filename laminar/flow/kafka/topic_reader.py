@@ -1,0 +1,288 @@
+"""One worker's consumer: reads its partitions and follows changes to their topics.
+
+Invariant: a position only moves past messages that were emitted, or whose loss was reported.
+"""
+
+from __future__ import annotations
+
+import logging
+import time
+from bisect import bisect_right
+from collections import Counter
+from collections.abc import Iterator, Mapping
+from concurrent.futures import Future, ThreadPoolExecutor, wait
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
+
+import pyarrow as pa
+from confluent_kafka import KafkaError, KafkaException, Message, TopicCollection, TopicPartition
+
+from laminar.errors import InputError
+from laminar.flow.connectors.sources import Item
+from laminar.flow.kafka.clients import UNKNOWN_TOPIC, Outage, is_mock, is_transient
+from laminar.state.snapshot import Json
+
+if TYPE_CHECKING:
+    from laminar.flow.kafka.topic_source import Topic
+
+_log = logging.getLogger(__name__)
+
+BATCH_MESSAGES: Final = 20_000
+POLL_S: Final = 0.02
+"""A poll waits this long for a full batch, so it adds to the latency."""
+IDLE_S: Final = 0.2
+"""The runtime pauses a source that reports sooner that it has nothing."""
+REFRESH_S: Final = 2.0
+REFRESH_TIMEOUT_S: Final = 5.0
+MISSES_MAX: Final = 3
+"""A restarting broker may briefly not know a topic."""
+
+
+class Position(NamedTuple):
+    """The next offset to read. The id distinguishes a recreated topic from the original."""
+
+    offset: int
+    topic_id: str | None = None
+
+    @classmethod
+    def of(cls, saved: Json) -> Position:
+        """Parse a checkpointed position of either format version."""
+        return cls(saved) if isinstance(saved, int) else cls(*saved)
+
+
+class TopicInfo(NamedTuple):
+    """The current metadata of a topic."""
+
+    topic_id: str | None
+    partitions: int
+    has_leaders: bool
+
+
+def describe_topic(admin: Any, topic: str, timeout_s: float) -> TopicInfo:
+    """Blocks, and raises ``KafkaException``."""
+    admin.poll(0)  # connection errors would accumulate in its queue
+    metadata = admin.list_topics(topic, timeout_s)
+    if error := metadata.topics[topic].error:
+        raise KafkaException(error)
+    topic_id, partitions = "", metadata.topics[topic].partitions.values()
+    if not is_mock(metadata):
+        answers = admin.describe_topics(TopicCollection([topic]), request_timeout=timeout_s)
+        topic_id = str(answers[topic].result().topic_id)
+    has_leaders = all(each.leader >= 0 for each in partitions)
+    # Brokers before 2.8 send the id zero, which is all "A" in base64.
+    return TopicInfo(topic_id if topic_id.strip("A") else None, len(partitions), has_leaders)
+
+
+class TopicReader:
+    """Reads the splits of ``positions``, and new partitions whose parent is one of them."""
+
+    def __init__(self, source: Topic, consumer: Any, positions: Mapping[str, Json]) -> None:
+        self._source = source
+        self._consumer = consumer
+        self._admin = source.cluster.admin()
+        self._decoder = source.decoder()
+        self._outage = Outage(source.cluster, source.outage_timeout_s, InputError)
+        self._at = {
+            split: Position.of(source.starts.get(split, 0) if saved is None else saved)
+            for split, saved in positions.items()
+            if source.endless or split in source.ends
+        }
+        """The splits that are not finished."""
+        self._unstarted = {split for split, saved in positions.items() if saved is None}
+        self._assigned: set[str] = set()
+        self._out_of_range: set[str] = set()
+        self._misses: Counter[str] = Counter()
+        self._requests = ThreadPoolExecutor(1, "kafka-metadata")
+        self._answers: dict[str, Future[TopicInfo]] = {}
+        self._refresh_at = 0.0
+
+    def items(self) -> Iterator[Item | None]:
+        """See :meth:`.Source.read`."""
+        idle_at = time.monotonic() + IDLE_S
+        while self._at:
+            items = [*self._refresh(), *self._poll()]
+            if items or time.monotonic() >= idle_at:
+                paused_at = time.monotonic()
+                yield from items or [None]
+                if time.monotonic() - paused_at > REFRESH_S:
+                    # The client prefetched during the pause, possibly from a recreated topic.
+                    self._request()
+                    wait(self._answers.values())
+                idle_at = time.monotonic() + IDLE_S
+
+    def close(self) -> None:
+        """Stop requesting metadata."""
+        self._requests.shutdown(cancel_futures=True)
+
+    # -- messages ------------------------------------------------------------------------------
+
+    def _poll(self) -> Iterator[Item]:
+        # Loops over all messages stay in C: map, sort and bisect.
+        messages = self._consumer.consume(BATCH_MESSAGES, POLL_S)
+        events = list(filter(Message.error, messages))
+        if events:
+            messages = [message for message in messages if not message.error()]
+        runs = list(self._runs(messages))
+        if runs:
+            wanted: list[Any] = []
+            for _, run in runs:
+                wanted += run
+            batch = self._decoder.batch(wanted)
+            for split, run in runs:
+                yield self._advance(split, run[-1].offset() + 1, batch[: len(run)])
+                batch = batch[len(run) :]
+        for event in events:
+            yield from self._handle(event)
+
+    def _runs(self, messages: list[Any]) -> Iterator[tuple[str, list[Any]]]:
+        """The messages of each assigned split, up to its end if the source is bounded."""
+        source, start = self._source, 0
+        key: Any = _topic_and_partition if source.more_topics else Message.partition
+        messages.sort(key=key)
+        while start < len(messages):
+            stop = bisect_right(messages, key(messages[start]), start, key=key)
+            run, start = messages[start:stop], stop
+            split = source.split(*_topic_and_partition(run[0]))
+            if split not in self._assigned:
+                continue
+            if not source.endless and run[-1].offset() >= source.ends[split]:
+                run = [message for message in run if message.offset() < source.ends[split]]
+            if run:
+                yield split, run
+            else:
+                self._finish(split)
+
+    def _handle(self, event: Any) -> Iterator[Item]:
+        error = event.error()
+        if error.code() not in (KafkaError._PARTITION_EOF, KafkaError._AUTO_OFFSET_RESET):
+            if is_transient(error) or error.code() in UNKNOWN_TOPIC:
+                return  # the next refresh reports it, if it lasts
+            raise KafkaException(error)
+        split = self._source.split(*_topic_and_partition(event))
+        if split not in self._assigned:
+            return
+        if error.code() == KafkaError._AUTO_OFFSET_RESET:
+            self._unassign(split)
+            self._out_of_range.add(split)
+            self._request()  # only newer metadata shows the cause
+            return
+        # Move past transaction markers, or their deletion would look like data loss.
+        end = event.offset()
+        if not self._source.endless:
+            end = min(end, self._source.ends[split])
+        if end > self._at[split].offset or split in self._unstarted or self._ended(split, end):
+            yield self._advance(split, max(end, self._at[split].offset), self._decoder.empty)
+
+    def _advance(self, split: str, offset: int, batch: pa.RecordBatch) -> Item:
+        position = self._at[split] = Position(offset, self._at[split].topic_id)
+        self._unstarted.discard(split)
+        if self._ended(split, offset):
+            self._finish(split)
+        return split, list(position), batch
+
+    def _ended(self, split: str, offset: int) -> bool:
+        return not self._source.endless and offset >= self._source.ends[split]
+
+    def _finish(self, split: str) -> None:
+        self._unassign(split)
+        del self._at[split]
+
+    def _unassign(self, split: str) -> None:
+        if split in self._assigned:
+            self._assigned.remove(split)
+            self._consumer.incremental_unassign([TopicPartition(*self._source.partition(split))])
+
+    # -- metadata ------------------------------------------------------------------------------
+
+    def _request(self) -> None:
+        for outdated in self._answers.values():
+            outdated.cancel()
+        self._answers = {
+            topic: self._requests.submit(describe_topic, self._admin, topic, REFRESH_TIMEOUT_S)
+            for topic in self._source.topics
+        }
+
+    def _refresh(self) -> Iterator[Item]:
+        """Request the topics' metadata periodically, and apply it once it has arrived."""
+        if not self._answers and time.monotonic() >= self._refresh_at:
+            self._request()
+        if not self._answers or not all(answer.done() for answer in self._answers.values()):
+            return
+        answers, self._answers = self._answers, {}
+        self._refresh_at = time.monotonic() + REFRESH_S
+        failure = None
+        for topic, answer in answers.items():
+            try:
+                yield from self._follow(topic, answer.result())
+                self._misses[topic] = 0
+            except KafkaException as error:
+                if error.args[0].code() in UNKNOWN_TOPIC:
+                    self._missing(topic)
+                elif not is_transient(error.args[0]):
+                    raise
+                failure = f"topic {topic!r}: {error.args[0].str()}"
+        if failure is None:
+            self._outage.reset()
+        else:
+            self._outage.failed(failure)
+
+    def _missing(self, topic: str) -> None:
+        for split in self._splits_of(topic):
+            self._unassign(split)  # the old offsets must not be applied to a new topic
+        self._misses[topic] += 1
+        if self._misses[topic] == MISSES_MAX:
+            self._lost(f"topic {topic!r} was deleted")
+
+    def _splits_of(self, topic: str) -> list[str]:
+        return [split for split in self._at if self._source.partition(split)[0] == topic]
+
+    def _follow(self, topic: str, info: TopicInfo) -> Iterator[Item]:
+        """Assign the partitions of ``topic`` that are new or were interrupted."""
+        source, topic_id = self._source, info.topic_id
+        for partition in range(info.partitions):
+            split = source.split(topic, partition)
+            if source.endless and split not in self._at and source.parent(split) in self._at:
+                self._at[split] = Position(0, topic_id)
+                yield self._advance(split, 0, self._decoder.empty)
+            if split not in self._at:
+                continue
+            offset, known_id = self._at[split]
+            if known_id and topic_id and known_id != topic_id:
+                self._lost(f"topic {topic!r} was deleted and recreated")
+                self._unassign(split)
+                self._unstarted.add(split)
+                offset = 0
+            elif split in self._out_of_range:
+                offset = self._nearest(split, offset)
+                self._unstarted.add(split)
+            self._out_of_range.discard(split)
+            self._at[split] = Position(offset, topic_id)
+            if split not in self._assigned:
+                self._consumer.incremental_assign([TopicPartition(topic, partition, offset)])
+                self._assigned.add(split)
+        if not info.has_leaders:
+            raise KafkaException(KafkaError(KafkaError.LEADER_NOT_AVAILABLE))
+
+    def _nearest(self, split: str, offset: int) -> int:
+        """Report that the broker rejected ``offset``, and return the nearest valid one."""
+        source = self._source
+        partition, where = TopicPartition(*source.partition(split)), source.describe(split)
+        low, high = self._consumer.get_watermark_offsets(partition, REFRESH_TIMEOUT_S)
+        if offset >= low:
+            self._lost(f"{where} was truncated below offset {offset}, and now ends at {high}")
+        elif split in self._unstarted and split in source.starts and source.start == "earliest":
+            _log.warning("%s now starts at offset %d instead of %d", where, low, offset)
+        else:
+            self._lost(f"offsets {offset} to {low - 1} in {where} were deleted before being read")
+        return int(max(low, min(offset, high)))
+
+    def _lost(self, what: str) -> None:
+        if self._source.on_data_loss == "fail":
+            raise InputError(
+                f"{self._source.cluster}: {what}. Pass on_data_loss='warn' to continue with the "
+                "messages that remain, or use another job name or store to start over"
+            )
+        _log.warning("%s: %s; continuing with the messages that remain", self._source.cluster, what)
+
+
+def _topic_and_partition(message: Any) -> tuple[str, int]:
+    return message.topic(), message.partition()

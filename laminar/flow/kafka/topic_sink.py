@@ -1,0 +1,248 @@
+"""The Kafka sink: its options, the checks before a run, and each worker's state."""
+
+from __future__ import annotations
+
+import hashlib
+import itertools
+import logging
+import os
+import re
+import time
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import KW_ONLY, dataclass, field, fields, replace
+from functools import cached_property
+from pathlib import Path
+from typing import Any, Final, Literal
+
+from confluent_kafka import KafkaError, KafkaException
+
+from laminar.errors import ConfigError, OutputError
+from laminar.flow.connectors.sinks import Sink, SinkContext, Transaction
+from laminar.flow.kafka.clients import (
+    REQUEST_TIMEOUT_S,
+    UNKNOWN_TOPIC,
+    Cluster,
+    check_connection,
+    is_mock,
+    is_transient,
+    names,
+)
+from laminar.flow.kafka.commit_log import ensure_commit_topic, topic_config
+from laminar.flow.kafka.encoding import FRAMING_BYTES, MessageEncoder, TopicLimits
+from laminar.flow.kafka.formats import Format, check_format
+from laminar.flow.kafka.pending import PendingMessages, Prepared
+from laminar.flow.kafka.publisher import Publisher
+from laminar.state.snapshot import Json
+from laminar.storage.local.folder_store import FolderStore
+from laminar.storage.store import Store
+
+_log = logging.getLogger(__name__)
+
+PARTITIONERS: Final = {"crc32": "consistent_random", "murmur2": "murmur2_random"}
+CREATION_TIMEOUT_S: Final = 5.0
+
+
+@dataclass(frozen=True)
+class TopicSink:
+    """See :func:`sink`."""
+
+    servers: str
+    topic: str
+    waiting: str | None
+    settings: Mapping[str, Any] = field(repr=False)
+    kind: str = "kafka"
+    _: KW_ONLY
+    format: Format | None = None
+    key: str | None = None
+    headers: tuple[str, ...] = ()
+    commit_topic: str | None = None
+    outage_timeout_s: float | None = None
+    limits: TopicLimits = field(default_factory=TopicLimits)
+    context: SinkContext | None = None
+
+    def __getstate__(self) -> dict[str, Any]:
+        return {it.name: getattr(self, it.name) for it in fields(self)}  # clients are not pickled
+
+    def planned(self, *, resuming: bool) -> Sink:
+        """See :class:`.Sink`."""
+        if self.waiting is not None:
+            try:
+                os.makedirs(self.waiting, exist_ok=True)
+            except OSError as error:
+                raise OutputError(f"cannot write to {self.waiting}: {error.strerror}") from error
+        with self._cluster.failing_as(OutputError):
+            admin = self._cluster.admin(auto_create=True)
+            replicas = self._replicas(admin)
+            if is_mock(admin.list_topics(self.topic, REQUEST_TIMEOUT_S)):
+                admin.list_topics(self._commit_topic, REQUEST_TIMEOUT_S)  # creates it
+                return self
+            ensure_commit_topic(admin, self._commit_topic, replicas)
+            return replace(self, limits=self._limits(admin))
+
+    def _replicas(self, admin: Any) -> int:
+        """The topic's replication factor. Asking creates the topic, if the broker allows that."""
+        deadline = time.monotonic() + CREATION_TIMEOUT_S
+        while True:
+            found = admin.list_topics(self.topic, REQUEST_TIMEOUT_S).topics[self.topic]
+            if found.error is None:
+                return len(found.partitions[0].replicas)
+            creating = found.error.code() in UNKNOWN_TOPIC or is_transient(found.error)
+            if not creating or time.monotonic() > deadline:
+                raise OutputError(f"{self._cluster}: topic {self.topic!r}: {found.error.str()}")
+            time.sleep(0.1)
+
+    def _limits(self, admin: Any) -> TopicLimits:
+        limit = int(self.settings.get("message.max.bytes", TopicLimits().message_bytes_max))
+        try:
+            config = topic_config(admin, self.topic)
+        except KafkaException as error:
+            if error.args[0].code() != KafkaError.TOPIC_AUTHORIZATION_FAILED:
+                raise
+            _log.warning("cannot check rows against topic %r: allow DescribeConfigs", self.topic)
+            return TopicLimits(limit)
+        compacted = "compact" in config["cleanup.policy"]
+        return TopicLimits(min(limit, int(config["max.message.bytes"])), compacted)
+
+    def attached(self, context: SinkContext) -> Sink:
+        """See :class:`.AttachableSink`."""
+        if previous := self._attached.get(context.prefix):
+            previous._publisher.close()  # now, rather than at some garbage collection
+        self._attached[context.prefix] = replace(self, context=context)
+        return self._attached[context.prefix]
+
+    def begin(self, epoch: int, name: str) -> Transaction:
+        """See :class:`.Sink`."""
+        # Inside a user's own sink there is no context, but a name starts with that of its worker.
+        writer = name.rsplit("-", 2)[0] if self.context is None else str(self.context.worker)
+        empty = Prepared(f"{epoch:06}-{name}@{self._tag}", writer, (epoch, next(self._counter)))
+        return PendingMessages(*self._place, empty, self._encoder)
+
+    def commit(self, prepared: Sequence[Json]) -> None:
+        """See :class:`.Sink`."""
+        for name in (each for each in prepared if isinstance(each, str)):
+            if self.waiting is None:
+                raise OutputError(
+                    "the checkpoint has Kafka rows in a folder: pass the same waiting= as before"
+                )
+            self._publisher.publish_legacy(Path(self.waiting), name, self.limits)
+            self._publisher.close()
+        parsed = [Prepared.of(each) for each in prepared if not isinstance(each, str)]
+        if work := [(f"{self._id_prefix}-{each.writer}", each) for each in parsed]:
+            self._publisher.publish(*self._place, work)
+            own = parsed[-1].writer if self.context is None else self.context.worker
+            self._publisher.close(keep=f"{self._id_prefix}-{own}")
+
+    def abandon(self, epoch: int, prepared: Sequence[Json]) -> None:
+        """See :class:`.Sink`."""
+        store, prefix = self._place
+        kept: set[str] = set()
+        for it in prepared:
+            kept.update([f"{it}.arrow"] if isinstance(it, str) else Prepared.of(it).object_names())
+        for name in store.names(prefix):
+            pending = re.fullmatch(
+                rf"(\d+)-[^/@]*(@{self._tag}\+\d+)?\.arrow", name.removeprefix(prefix)
+            )
+            if pending and int(pending[1]) < epoch and pending[0] not in kept:
+                store.delete(name)
+
+    @property
+    def _cluster(self) -> Cluster:
+        return Cluster(self.servers, self.settings)
+
+    @property
+    def _commit_topic(self) -> str:
+        return self.commit_topic or f"_laminar-commits-{self.topic}"[:249]
+
+    @property
+    def _tag(self) -> str:
+        """Distinguishes the files of sinks that share a ``waiting`` folder."""
+        owner = self.topic if self.context is None else self.context.prefix
+        return hashlib.sha256(owner.encode()).hexdigest()[:8]
+
+    @cached_property
+    def _place(self) -> tuple[Store, str]:
+        """The store and the prefix of pending messages."""
+        if self.waiting is not None:
+            return FolderStore(self.waiting), ""
+        if self.context is None:
+            raise ConfigError("a sink that wraps kafka.sink must call attached(), or pass waiting=")
+        return self.context.store, self.context.prefix
+
+    @cached_property
+    def _id_prefix(self) -> str:
+        if self.context is None:
+            identity = hashlib.sha256(f"{self.waiting} {self.topic}".encode()).hexdigest()[:16]
+        else:
+            identity = self.context.identity()
+        return f"laminar-{identity}"
+
+    @cached_property
+    def _publisher(self) -> Publisher:
+        # The broker applies its size limit to a whole record batch.
+        size = self.limits.message_bytes_max - FRAMING_BYTES
+        settings = {
+            "batch.size": min(size, int(self.settings.get("batch.size", size))),
+            # A deleted topic must fail the job, not come back with the broker's defaults.
+            "allow.auto.create.topics": False,
+        }
+        timeout_s = self.outage_timeout_s
+        return Publisher(self._cluster, self.topic, self._commit_topic, settings, timeout_s)
+
+    @cached_property
+    def _encoder(self) -> MessageEncoder:
+        return MessageEncoder(self.topic, self.format, self.key, self.headers, self.limits)
+
+    @cached_property
+    def _counter(self) -> Iterator[int]:
+        return itertools.count()
+
+    @cached_property
+    def _attached(self) -> dict[str, TopicSink]:
+        return {}
+
+
+def sink(
+    servers: str,
+    topic: str,
+    *,
+    waiting: str | os.PathLike[str] | None = None,
+    settings: Mapping[str, Any] | None = None,
+    format: Format | None = None,  # noqa: A002 - the usual name
+    key: str | None = None,
+    headers: Sequence[str] = (),
+    partitioner: Literal["crc32", "murmur2"] | None = None,
+    commit_topic: str | None = None,
+    outage_timeout_s: float | None = None,
+) -> Sink:
+    """Write each row to a topic exactly once, as seen with ``isolation.level=read_committed``.
+
+    The message value is the row in ``format``, or else the string or binary column ``value``.
+    ``key`` and ``headers`` name columns, which are sent as text unless they are binary; the
+    default key is the column ``key``, if there is one. ``partitioner`` is librdkafka's ``"crc32"``
+    by default, or the Java client's ``"murmur2"``.
+
+    Rows wait for their checkpoint in the checkpoint store, or in the folder ``waiting``. Commits
+    are recorded in the compacted ``commit_topic``, by default ``_laminar-commits-TOPIC``, which is
+    created if necessary. The sink waits for unavailable brokers, at most ``outage_timeout_s``.
+    ``settings`` are passed to librdkafka.
+    """
+    check_connection(servers, outage_timeout_s)
+    check_format(format)
+    if not isinstance(topic, str) or not topic or topic == commit_topic:
+        raise ConfigError(f"topic must be one name, other than commit_topic, got {topic!r}")
+    settings = dict(settings or {})
+    if partitioner is not None:
+        if partitioner not in PARTITIONERS:
+            raise ConfigError(f"partitioner must be 'crc32' or 'murmur2', got {partitioner!r}")
+        settings["partitioner"] = PARTITIONERS[partitioner]
+    return TopicSink(
+        servers,
+        topic,
+        None if waiting is None else os.path.abspath(waiting),
+        settings,
+        format=format,
+        key=key,
+        headers=names(headers),
+        commit_topic=commit_topic,
+        outage_timeout_s=outage_timeout_s,
+    )

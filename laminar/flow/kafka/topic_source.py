@@ -1,0 +1,252 @@
+"""The Kafka source: its options, its plan, and the offsets that it commits to a group.
+
+Start offsets are resolved once, on the job's first run, and stored with its plan. A partition that
+did not exist then is read from offset 0.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import closing
+from dataclasses import KW_ONLY, dataclass, field, replace
+from datetime import datetime
+from typing import Any, Final, Literal, TypeAlias
+
+from confluent_kafka import OFFSET_BEGINNING, OFFSET_END, KafkaException, TopicPartition
+
+from laminar.errors import ConfigError, InputError
+from laminar.flow.connectors.sinks import Sink
+from laminar.flow.connectors.sources import Item, Source
+from laminar.flow.kafka.clients import (
+    REQUEST_TIMEOUT_S,
+    UNKNOWN_TOPIC,
+    Cluster,
+    check_connection,
+    names,
+)
+from laminar.flow.kafka.decoding import MessageDecoder
+from laminar.flow.kafka.formats import Format, check_format
+from laminar.flow.kafka.topic_reader import Position, TopicReader, describe_topic
+from laminar.formats import check_version
+from laminar.state.snapshot import Json
+
+_log = logging.getLogger(__name__)
+
+FORMAT: Final = 2
+"""Version 1 planned ``[topic, partitions]``, and a position was a bare offset."""
+
+Start: TypeAlias = Literal["earliest", "latest"] | datetime
+
+
+@dataclass(frozen=True, slots=True)
+class Topic:
+    """See :func:`source`. A split is ``N`` in the first topic and ``TOPIC:N`` in the others."""
+
+    servers: str
+    topic: str
+    endless: bool
+    settings: Mapping[str, Any] = field(repr=False)
+    ends: Mapping[str, int] = field(default_factory=dict)
+    """The end offset of each split when this run started."""
+    kind: str = "kafka"
+    ordered: bool = False
+    _: KW_ONLY
+    more_topics: tuple[str, ...] = ()
+    start: Start = "earliest"
+    starts: Mapping[str, Json] = field(default_factory=dict)
+    """The start position of each split that existed on the job's first run."""
+    format: Format | None = None
+    metadata: tuple[str, ...] = ()
+    dead_letters: Sink | None = None
+    group: str | None = None
+    on_data_loss: str = "fail"
+    outage_timeout_s: float | None = None
+
+    @property
+    def cluster(self) -> Cluster:
+        """The cluster that has the topics."""
+        return Cluster(self.servers, self.settings)
+
+    @property
+    def topics(self) -> list[str]:
+        """All topics, sorted."""
+        return [self.topic, *self.more_topics]
+
+    def planned(self) -> tuple[Source, Json]:
+        """See :class:`.Source`."""
+        if isinstance(self.start, datetime):
+            first = round(self.start.timestamp() * 1000)
+        else:
+            first = OFFSET_BEGINNING if self.start == "earliest" else OFFSET_END
+        with self.cluster.failing_as(InputError), closing(self.cluster.consumer()) as consumer:
+            ids = self._topic_ids()
+            ends = self._offsets(consumer, list(ids), OFFSET_END)
+            starts = {
+                split: [ends[split] if offset < 0 else offset, ids[split]]
+                for split, offset in self._offsets(consumer, list(ids), first).items()
+            }
+        facts = {"version": FORMAT, "topics": self.topics, "starts": starts}
+        return replace(self, ends=ends, starts=starts), facts
+
+    def _topic_ids(self) -> dict[str, str | None]:
+        """The topic id of each split."""
+        admin, ids = self.cluster.admin(), {}
+        for topic in self.topics:
+            try:
+                info = describe_topic(admin, topic, REQUEST_TIMEOUT_S)
+            except KafkaException as error:
+                if error.args[0].code() in UNKNOWN_TOPIC:
+                    raise InputError(f"{self.cluster} has no topic {topic!r}") from error
+                raise
+            for partition in range(info.partitions):
+                ids[self.split(topic, partition)] = info.topic_id
+        return ids
+
+    def _offsets(self, consumer: Any, splits: Sequence[str], time_ms: int) -> dict[str, int]:
+        """The first offset at or after a time, in one request per broker; negative if none."""
+        asked = [TopicPartition(*self.partition(split), time_ms) for split in splits]
+        found = _checked(consumer.offsets_for_times(asked, REQUEST_TIMEOUT_S))
+        return {self.split(it.topic, it.partition): it.offset for it in found}
+
+    def resumed(self, facts: Json) -> Source:
+        """See :class:`.ResumableSource`."""
+        match facts:
+            case [topic, int(count)]:
+                topics, starts = [topic], dict.fromkeys(map(str, range(count)), 0)
+            case {"version": int(version)}:
+                check_version("Kafka source", "the job's plan", version, FORMAT)
+                topics, starts = facts["topics"], facts["starts"]
+            case _:
+                topics, starts = [], {}
+        if topics != self.topics:
+            raise InputError(
+                f"the checkpoint is for the topics {topics}, but the job reads {self.topics}: "
+                "change it back, or use another job name or store to start over"
+            )
+        return replace(self, starts=starts)
+
+    def splits(self) -> Sequence[str]:
+        """See :class:`.Source`."""
+        return list(self.ends)
+
+    def split(self, topic: str, partition: int) -> str:
+        """The split of a partition."""
+        return str(partition) if topic == self.topic else f"{topic}:{partition}"
+
+    def partition(self, split: str) -> tuple[str, int]:
+        """The inverse of :meth:`split`."""
+        topic, _, partition = split.rpartition(":")
+        return topic or self.topic, int(partition)
+
+    def parent(self, split: str) -> str:
+        """See :class:`.GrowingSource`."""
+        if split in self.ends:
+            return split
+        topic, partition = self.partition(split)
+        planned = sum(self.partition(each)[0] == topic for each in self.ends)
+        return self.split(topic, partition % planned)
+
+    def describe(self, split: str) -> str:
+        """See :class:`.GrowingSource`."""
+        topic, partition = self.partition(split)
+        return f"partition {partition} of topic {topic!r}"
+
+    def decoder(self) -> MessageDecoder:
+        """Raises :class:`~laminar.errors.ConfigError` when the columns are invalid."""
+        dead_letters = self.dead_letters is not None
+        return MessageDecoder(self.format, self.metadata, dead_letters=dead_letters)
+
+    def read(self, positions: Mapping[str, Json]) -> Iterator[Item | None]:
+        """See :class:`.Source`."""
+        if not positions:
+            return
+        strict = {"auto.offset.reset": "error"}
+        with (
+            self.cluster.failing_as(InputError),
+            closing(self.cluster.consumer(strict)) as client,
+            closing(TopicReader(self, client, positions)) as reader,
+        ):
+            yield from reader.items()
+
+    def checkpointed(self, positions: Mapping[str, Json]) -> None:
+        """See :class:`.AcknowledgingSource`. The job never reads these offsets back."""
+        offsets = [
+            TopicPartition(*self.partition(split), Position.of(position).offset)
+            for split, position in positions.items()
+            if position is not None
+        ]
+        if self.group is None or not offsets:
+            return
+        try:
+            with closing(self.cluster.consumer({"group.id": self.group})) as consumer:
+                _checked(consumer.commit(offsets=offsets, asynchronous=False))
+        except KafkaException as error:
+            _log.warning("cannot commit offsets to group %r: %s", self.group, error.args[0].str())
+
+
+def _checked(partitions: Sequence[Any]) -> Sequence[Any]:
+    for each in partitions:
+        if each.error is not None:
+            raise KafkaException(each.error)
+    return partitions
+
+
+def source(
+    servers: str,
+    topic: str | Sequence[str],
+    *,
+    endless: bool = True,
+    settings: Mapping[str, Any] | None = None,
+    start: Start = "earliest",
+    format: Format | None = None,  # noqa: A002 - the usual name
+    metadata: Sequence[str] = (),
+    dead_letters: Sink | None = None,
+    group: str | None = None,
+    on_data_loss: Literal["fail", "warn"] | None = None,
+    outage_timeout_s: float | None = None,
+) -> Source:
+    """Read one or more topics; with ``endless=False``, up to their end when the run starts.
+
+    A new job starts at the ``"earliest"`` retained offset, the ``"latest"``, or a ``datetime``.
+    The columns are those of ``format``, or else ``key``, ``value`` and ``timestamp``. ``metadata``
+    adds any of these three, ``topic``, ``partition``, ``offset`` and ``headers``. An undecodable
+    message goes to the sink ``dead_letters``, or else fails the job.
+
+    Checkpointed offsets are committed to the consumer ``group``, for lag monitors. The job fails
+    when unread messages were deleted, unless ``on_data_loss`` is ``"warn"``. It waits for
+    unavailable brokers, at most ``outage_timeout_s``. ``settings`` are passed to librdkafka.
+    """
+    check_connection(servers, outage_timeout_s)
+    topics, settings = sorted(names(topic)), dict(settings or {})
+    if not topics or not all(topics):
+        raise ConfigError(f"topic must be one or more names, got {topic!r}")
+    if start not in ("earliest", "latest") and not (
+        isinstance(start, datetime) and start.tzinfo and start.timestamp() >= 0
+    ):
+        raise ConfigError(
+            "start must be 'earliest', 'latest' or a datetime with a time zone, from 1970 on, "
+            f"got {start!r}"
+        )
+    if on_data_loss not in (None, "fail", "warn"):
+        raise ConfigError(f"on_data_loss must be 'fail' or 'warn', got {on_data_loss!r}")
+    check_format(format)
+    if dead_letters is not None and (format is None or not isinstance(dead_letters, Sink)):
+        raise ConfigError("dead_letters must be a sink, and requires format=")
+    resets = settings.get("auto.offset.reset", "error") != "error"
+    made = Topic(
+        servers,
+        topics[0],
+        endless,
+        settings,
+        more_topics=tuple(topics[1:]),
+        start=start,
+        format=format,
+        metadata=names(metadata),
+        dead_letters=dead_letters,
+        group=group,
+        on_data_loss=on_data_loss or ("warn" if resets else "fail"),
+        outage_timeout_s=outage_timeout_s,
+    )
+    made.decoder()  # fail when the job is built, not on a worker
+    return made

@@ -1,0 +1,83 @@
+"""What needs no real broker; the rest is in ``tests/interop/kafka``."""
+
+import pickle
+from datetime import datetime
+
+import pyarrow as pa
+import pytest
+from confluent_kafka import Producer
+
+from laminar import flow
+from laminar.errors import ConfigError, NewerFormatError, OutputError
+from laminar.flow import kafka
+
+UNUSED = "127.0.0.1:1"
+
+
+def prepare(sink, epoch, **columns):
+    transaction = sink.begin(epoch, "a-1")
+    transaction.write(pa.record_batch(columns))
+    return transaction.prepare()
+
+
+def test_round_trip_on_the_mock_cluster_of_librdkafka(tmp_path):
+    cluster = Producer({"test.mock.num.brokers": 1, "log_level": 0})
+    (broker,) = cluster.list_topics(timeout=10).brokers.values()
+    servers = f"{broker.host}:{broker.port}"
+    sink = kafka.sink(servers, "t", waiting=tmp_path).planned(resuming=False)
+    sink.commit([prepare(sink, 1, key=["k"] * 2, value=["1", None])])
+    assert pickle.loads(pickle.dumps(sink)) == sink
+    source, _ = kafka.source(servers, "t", endless=False).planned()
+    items = filter(None, source.read(dict.fromkeys(source.splits())))
+    rows = pa.Table.from_batches(batch for *_, batch in items)
+    assert rows.drop(["timestamp"]).to_pydict() == {"key": [b"k"] * 2, "value": [b"1", None]}
+
+
+def test_abandon_removes_only_its_own_undecided_transactions(tmp_path):
+    sink, other = (kafka.sink(UNUSED, topic, waiting=tmp_path) for topic in "ab")
+    decided, _, current = (prepare(sink, epoch, value=["1"]) for epoch in (1, 2, 3))
+    kept = [decided, current, prepare(other, 2, value=["1"])]
+    sink.abandon(3, [decided])
+    assert {it.stem for it in tmp_path.glob("*.arrow")} == {f"{it['name']}+0" for it in kept}
+    assert sink.begin(4, "a-1").prepare() is None
+
+
+@pytest.mark.parametrize(
+    ("options", "columns", "reason"),
+    [
+        ({}, {"n": [1]}, "value and key"),
+        ({}, {"value": [1]}, "'value' is int64"),
+        ({}, {"value": ["a"], "key": [1]}, "'key' is int64"),
+        ({"key": "user"}, {"value": ["a"]}, "expected one column 'user'"),
+        ({"headers": ["h"]}, {"value": ["a"], "h": ["x" * 10**6]}, "exceeds the limit"),
+        ({"format": kafka.json()}, {"n": [[b"a"]]}, "no binary type: cast column 'n'"),
+        ({"format": kafka.json({"n": "int8"})}, {"n": [300]}, "300"),
+    ],
+)
+def test_unsendable_rows_fail_before_the_checkpoint(tmp_path, options, columns, reason):
+    with pytest.raises(OutputError, match=reason):
+        prepare(kafka.sink(UNUSED, "t", waiting=tmp_path, **options), 1, **columns)
+
+
+@pytest.mark.parametrize(
+    ("options", "reason"),
+    [
+        ({"start": "first"}, "start must be"),
+        ({"start": datetime.fromisoformat("2020-01-01")}, "time zone"),
+        ({"metadata": ["ofset"]}, "unknown metadata"),
+        ({"format": "json"}, "format must be"),
+        ({"format": kafka.json()}, "requires a schema"),
+        ({"format": kafka.json({"m": pa.map_(pa.string(), pa.int8())})}, "not supported"),
+        ({"format": kafka.json({"key": "int8"}), "metadata": ["key"]}, "both"),
+        ({"dead_letters": flow.parquet("dead")}, "requires format"),
+        ({"on_data_loss": "skip"}, "on_data_loss"),
+    ],
+)
+def test_invalid_options_fail_when_the_job_is_built(options, reason):
+    with pytest.raises(ConfigError, match=reason):
+        kafka.source(UNUSED, "t", **options)
+
+
+def test_a_newer_plan_is_refused():
+    with pytest.raises(NewerFormatError, match="Kafka source format version 3"):
+        kafka.source(UNUSED, "t").resumed({"version": 3})

@@ -1,0 +1,159 @@
+"""JSON against the standard library, and Avro against Confluent's serializers."""
+
+import json
+import random
+import threading
+from datetime import UTC, date, datetime
+from decimal import Decimal
+from http.server import BaseHTTPRequestHandler, HTTPServer
+
+import pyarrow as pa
+import pytest
+from confluent_kafka import Message
+from confluent_kafka.schema_registry import Schema, SchemaReference, SchemaRegistryClient
+from confluent_kafka.schema_registry.avro import AvroDeserializer, AvroSerializer
+from confluent_kafka.serialization import SerializationContext
+
+from laminar.errors import InputError
+from laminar.flow import kafka
+from laminar.flow.connectors.sources import dead_letter_rows, decoded_rows
+from laminar.flow.kafka.decoding import MessageDecoder
+
+JSON_VALUES = [
+    *(b'{"n": 1, "s": "a"}', b'{"n": 2, "other": [{}]}', b' {\n"n":\r\n3}\n', b"{}", None),
+    *(b"", b" ", b"null", b"[1]", b'{"n": 1.5}', b'{"n": "1"}', b'{"s": "\xff"}', b"\x00\x01"),
+    *(b'{"n": 1}{"n": 2}', b'{"n": 1}\n{"n": 2}', b'{"n":', b"4}", b'{"x": {}', b"{}}"),
+    *(b'{"s": "}', b'{"}', '{"s": "é\u2028"}'.encode(), b'\xef\xbb\xbf{"n": 5}'),
+]
+
+
+def decode(form, values, *, dead_letters=True):
+    messages = [Message(topic="t", partition=3, offset=n, value=it) for n, it in enumerate(values)]
+    batch = MessageDecoder(form, [], dead_letters=dead_letters).batch(messages)
+    letters = dead_letter_rows(batch).to_pylist()
+    assert all(it["value"] == values[it["offset"]] and it["error"] for it in letters)
+    return decoded_rows(batch).to_pylist(), [it["offset"] for it in letters]
+
+
+def expected_row(value):
+    try:
+        row = {} if value is None else json.loads(value)
+    except ValueError:
+        return None
+    valid = isinstance(row, dict) and isinstance(row.get("n", 0), int)
+    return {"n": row.get("n"), "s": row.get("s")} if valid else None
+
+
+def test_a_json_message_is_decoded_independently_of_its_neighbours():
+    rng, form = random.Random(0), kafka.json({"n": "int64", "s": "string"})
+    pairs = [[one, two] for one in JSON_VALUES for two in JSON_VALUES]
+    for values in [*pairs, *(rng.choices(JSON_VALUES, k=9) for _ in range(50))]:
+        rows = list(map(expected_row, values))
+        dead = [offset for offset, row in enumerate(rows) if row is None]
+        assert decode(form, values) == (list(filter(None, rows)), dead), values
+
+
+def test_without_a_dead_letter_sink_the_first_bad_offset_is_named():
+    with pytest.raises(InputError, match=r"offset 1 in partition 3 of topic 't'.*dead_letters="):
+        decode(kafka.json({"n": "int8"}), [b"{}", b'{"n": 300}', b"x"], dead_letters=False)
+
+
+def test_a_required_field_must_be_present():
+    form = kafka.json(pa.schema([pa.field("n", pa.int8(), nullable=False)]))
+    assert decode(form, [b"{}", b'{"n": 1}', None]) == ([{"n": 1}], [0, 2])
+
+
+def test_json_round_trips_types():
+    batch = pa.record_batch(
+        {
+            "at": pa.array([123, None], pa.timestamp("ms", "Europe/Paris")),
+            "price": [Decimal("1.20"), None],
+            "nested": [{"days": [date(2024, 2, 29)]}, None],
+            "kind": pa.array(['a"\n', None]).dictionary_encode(),
+            "big": pa.array([2**64 - 1, 0], pa.uint64()),
+        }
+    )
+    values = kafka.json().encoder("t")(batch).to_pylist()
+    assert json.loads(values[0])["nested"] == {"days": ["2024-02-29"]}
+    assert decode(kafka.json(batch.schema), values) == (batch.to_pylist(), [])
+
+
+class Registry(BaseHTTPRequestHandler):
+    """The three routes of the schema registry's REST API that clients need."""
+
+    def do_POST(self):
+        schema = json.loads(self.rfile.read(int(self.headers["Content-Length"])))
+        known, subject = self.server.routes, self.path.split("/")[2]
+        schema |= {"id": len(known) + 1, "subject": subject, "version": 1}
+        known[f"/schemas/ids/{schema['id']}"] = schema
+        known |= {f"/subjects/{subject}/versions/{it}": schema for it in (1, "latest")}
+        self.reply(200, schema)
+
+    def do_GET(self):
+        if self.server.failures:
+            self.reply(self.server.failures.pop(), {"error_code": 1, "message": "failure"})
+        elif found := self.server.routes.get(self.path.partition("?")[0]):
+            self.reply(200, found)
+        else:
+            self.reply(404, {"error_code": 40403, "message": "not found"})
+
+    def reply(self, status, body):
+        self.send_response(status)
+        self.end_headers()
+        self.wfile.write(json.dumps(body).encode())
+
+
+@pytest.fixture
+def registry():
+    with HTTPServer(("127.0.0.1", 0), Registry) as server:
+        server.routes, server.failures = {}, []
+        server.url = f"http://127.0.0.1:{server.server_port}"
+        server.client = SchemaRegistryClient({"url": server.url})
+        threading.Thread(target=server.serve_forever, args=(0.01,)).start()
+        yield server
+        server.shutdown()
+
+
+def record(name="Row", **fields):
+    listed = [{"name": field, "type": kind} for field, kind in fields.items()]
+    return json.dumps({"type": "record", "name": name, "fields": listed})
+
+
+def serialize(registry, schema, row):
+    return AvroSerializer(registry.client, schema)(row, SerializationContext("t", "value"))
+
+
+def test_avro_follows_schema_versions_and_references(registry):
+    registry.client.register_schema("place", Schema(record("Place", city="string"), "AVRO"))
+    second = Schema(record(n="long", at="Place"), "AVRO", [SchemaReference("Place", "place", 1)])
+    old = serialize(registry, record(n="int"), {"n": 1})
+    new = serialize(registry, second, {"n": 2, "at": {"city": "Oslo"}})
+    lossy = serialize(registry, record(n="double"), {"n": 1.5})
+    form = kafka.avro(registry.url, {"n": "int64", "at": pa.struct({"city": pa.string()})})
+    bad = [lossy, new[:-1], new + b"x", b"{}", b"\0\0\0\1\0\2"]
+    rows = [{"n": 1, "at": None}, {"n": 2, "at": {"city": "Oslo"}}]
+    assert decode(form, [old, *bad, new]) == (rows, [1, 2, 3, 4, 5])
+
+
+def test_a_registry_failure_is_never_a_dead_letter(registry):
+    values = [serialize(registry, record(n="int"), {"n": 1})]
+    form = kafka.avro(registry.url, {"n": "int64"}, settings={"max.retries": 0})
+    registry.failures = [503]
+    assert decode(form, values) == ([{"n": 1}], [])
+    registry.failures = [401]
+    with pytest.raises(InputError, match="registry refused"):
+        decode(form, values)
+
+
+def test_confluent_reads_the_avro_that_the_sink_writes(registry):
+    schema = record(n="int", at={"type": "long", "logicalType": "timestamp-millis"})
+    at = pa.array([1000], pa.timestamp("ms"))
+    for form in (kafka.avro(registry.url, writer_schema=schema), kafka.avro(registry.url)):
+        encode = form.encoder("t")
+        (value,) = encode(pa.record_batch({"n": [7], "at": at})).to_pylist()
+        row = AvroDeserializer(registry.client)(value)
+        assert row == {"n": 7, "at": datetime.fromtimestamp(1, UTC)}
+    with pytest.raises(ValueError, match="does not match"):
+        encode(pa.record_batch({"n": [2**40], "at": at}))
+    with pytest.raises(ValueError, match="extra"):
+        encode(pa.record_batch({"n": [1], "at": at, "extra": [1]}))
