@@ -81,6 +81,11 @@ harbour: 1,045,000.00
 market: 1,045,000.00
 station: 1,045,000.00
 """,
+    "map_partitions.py": r"""
+with_duckdb: 1000 orders, 3000 lines
+with_polars: 1000 orders, 3000 lines
+with_datafusion: 1000 orders, 3000 lines
+""",
     "polars_duckdb.py": r"""
 AA: 2 flights, 7\.0 minutes late on average
 DL: 1 flights, 40\.0 minutes late on average
@@ -89,7 +94,14 @@ UA: 3 flights, 3\.0 minutes late on average
 }
 
 
-LONG = ("cluster.py", "shards.py", "recovery.py", "running_count.py", "streaming.py")
+LONG = (
+    "map_partitions.py",
+    "cluster.py",
+    "shards.py",
+    "recovery.py",
+    "running_count.py",
+    "streaming.py",
+)
 
 
 def output_of(name: str) -> str:
