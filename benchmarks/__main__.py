@@ -24,6 +24,7 @@ NAMES = (
     "repartition",
     "cuts",
     "parquet",
+    "buckets",
     "objects",
     "recovery",
     "memory",

@@ -72,6 +72,23 @@ def repartition(
         spark.stop()
 
 
+def bucket_by(
+    link: Link, *, source: str, by: str, partitions: int, workers: int, scratch: str
+) -> None:
+    """On each request, write a bucketed table with one file per bucket."""
+    spark = _session(f"local[{workers}]", source, scratch)
+    try:
+        link.report(ready=True)
+        while (request := link.heard()) is not None:
+            spark.sql("drop table if exists bucketed")
+            started = time.monotonic()
+            writer = spark.read.parquet(source).repartition(partitions, by).write
+            writer.bucketBy(partitions, by).saveAsTable("bucketed", path=request["output"])
+            link.report(seconds=time.monotonic() - started)
+    finally:
+        spark.stop()
+
+
 def parquet(
     link: Link, *, source: str, by: str, partitions: int, workers: int, output: str, scratch: str
 ) -> None:
