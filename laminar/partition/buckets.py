@@ -163,13 +163,24 @@ def _as_decimal128(array: Any) -> Any:
 def _shortest_bytes(decimals: Any) -> Any:
     """Unscaled values in the shortest big-endian two's complement, as ``large_binary``."""
     words = raw_values(_as_decimal128(decimals), np.int64, 2).reshape(-1, 2)
-    low, high = (words ^ (words[:, 1:] >> 63)).view(np.uint64).T
-    limits = np.array([1 << 8 * size - 1 for size in range(1, 9)], np.uint64)
-    lengths = 1 + limits.searchsorted(np.where(high, high, low), "right") + 8 * (high != 0)
-    width = int(lengths.max())
-    digits = words.view(np.uint8)[:, width - 1 :: -1]
-    data = digits[np.arange(width, 0, -1) <= lengths[:, None]]
-    buffers: Any = [None, buffer_of(np.append(0, np.cumsum(lengths))), buffer_of(data)]
+    low, high = words[:, 0], words[:, 1]
+    low, high = (low ^ high >> 63).view(np.uint64), (high ^ high >> 63).view(np.uint64)
+    width = (int(high.max()) << 64 | int(low.max())).bit_length() // 8 + 1
+    needed = np.ones((len(words), width), np.bool_)
+    digits = np.empty((len(words), width), np.uint8)
+    lengths = np.zeros(len(words), np.uint8)
+    for byte in range(width):
+        if byte:
+            upper, lower = divmod(1 << 8 * byte - 1, 2**64)
+            needed[:, ~byte] = high >= upper if upper else (low >= lower) | (high != 0)
+        digits[:, ~byte] = words.view(np.uint8)[:, byte]
+        lengths += needed[:, ~byte]
+    data = np.compress(needed.ravel(), digits.ravel())
+    buffers: Any = [
+        None,
+        buffer_of(np.append(0, np.cumsum(lengths, dtype=np.int64))),
+        buffer_of(data),
+    ]
     return pa.Array.from_buffers(pa.large_binary(), len(lengths), buffers)
 
 

@@ -18,6 +18,7 @@ _C2: Final = 0x1B873593
 _ADDEND: Final = 0xE6546B64
 _F1: Final = 0x85EBCA6B
 _F2: Final = 0xC2B2AE35
+_BLOCK_ROWS: Final = 16_384  # the temporaries of a block stay in the L2 cache
 
 
 def hash_int(values: npt.NDArray[Any], seeds: Words) -> Words:
@@ -51,24 +52,35 @@ def hash_bytes_spark(values: Any, seeds: Words) -> Words:
     the state after the full blocks.
     """
     offsets = np.frombuffer(values.buffers()[1], np.int64, len(values) + 1, 8 * values.offset)
+    uniform = bool((seeds == seeds[0]).all())
+    hashes = (
+        hash_bytes(values, int(seeds[0]))
+        if uniform
+        else hash_bytes(values, 0, _block_reaching(seeds))
+    )
+    data = values.buffers()[2] or b""
+    if len(data) < 4:
+        data = bytes(data).ljust(4)
+    words: Words = np.ndarray(len(data) - 3, np.uint32, data, strides=(1,))
+    for start in range(0, len(values), _BLOCK_ROWS):
+        stop = start + _BLOCK_ROWS
+        _redo_tails(hashes[start:stop], offsets[start : stop + 1], words, 0 if uniform else 4)
+    return hashes
+
+
+def _redo_tails(state: Words, offsets: npt.NDArray[np.int64], words: Words, prefix: int) -> None:
+    """Turn standard hashes into Spark's, in place. ``words`` has the 4 bytes at each offset."""
     lengths = np.diff(offsets).astype(np.uint32)
-    if (seeds == seeds[0]).all():
-        state = _unfinalize(hash_bytes(values, int(seeds[0])), lengths)
-    else:
-        state = _unfinalize(hash_bytes(values, 0, _block_reaching(seeds)), lengths + 4)
     left = lengths & 3
-    tails = []
-    standard_tail = np.zeros_like(state)
     starts = offsets[1:] - left
+    inside = np.minimum(starts, len(words) - 1)
+    tails = (words[inside] >> 8 * (starts - inside).astype(np.uint32)) & ((1 << 8 * left) - 1)
+    _unfinalize(state, lengths + prefix)
+    state ^= _scramble(tails)
     for place in range(int(left.max())):
-        present = left > place
-        byte = np.frombuffer(values.buffers()[2], np.uint8).take(starts + place, mode="clip")
-        standard_tail |= (byte * present).astype(np.uint32) << 8 * place
-        tails.append((present, byte.view(np.int8).astype(np.uint32)))
-    state ^= _scramble(standard_tail)
-    for present, block in tails:
-        state ^= (state ^ _round(state, block)) * present  # np.where mispredicts its branches
-    return _finalize(state, lengths)
+        block = ((tails << 24 - 8 * place).view(np.int32) >> 24).view(np.uint32)
+        state ^= (state ^ _round(state, block)) * (left > place)  # np.where mispredicts branches
+    _finalize(state, lengths)
 
 
 def _rotate(words: Any, bits: int) -> Any:

@@ -44,6 +44,12 @@ def test_iceberg_uuids_and_nanoseconds():
     assert found.tolist() == list(map(transform(types.TimestampType()), [-1, 1]))
 
 
+@pytest.mark.parametrize("texts", [[""], ["é"], ["abcde", "", "語"], ["a", "bcdefg"] * 9000])
+def test_spark_hashes_do_not_depend_on_the_place_in_the_buffer(texts):
+    padded = {text: spark_hashes([pa.array([text, "padding"])])[0] for text in set(texts)}
+    assert spark_hashes([pa.array(texts)]).tolist() == [padded[text] for text in texts]
+
+
 def test_the_example_of_sparks_function_reference():
     row = [pa.array(["Spark"]), pa.array([[123]], pa.list_(pa.int32())), pa.array([2], pa.int32())]
     assert spark_hashes(row).tolist() == [-1321691492]
