@@ -3,7 +3,7 @@
 Equal keys meet in one partition, so each engine joins a small part of the data at a time. Paths to
 files larger than memory work in place of the two tables.
 
-    pip install duckdb datafusion
+    pip install datafusion
     python examples/map_partitions.py
 """
 

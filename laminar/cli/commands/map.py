@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import argparse
 from collections.abc import Sequence
-from importlib.util import find_spec
 
 from laminar.cli.arguments import columns, utf8
 from laminar.cli.commands import shuffle
@@ -18,8 +17,6 @@ from laminar.repartition.spec import JobSpec
 
 def run(arguments: argparse.Namespace) -> int:
     """Run the job; returns the exit code. Raises :class:`~laminar.errors.ConfigError`."""
-    if find_spec("duckdb") is None:
-        raise ConfigError("laminar map requires DuckDB: pip install 'laminar-fabric[duckdb]'")
     return shuffle.run_batch_job(arguments, job_spec)
 
 

@@ -25,7 +25,7 @@ example:
       --input items=lineitem/ --by items=l_orderkey --out joined/ \\
       --sql 'select o_custkey, l_partkey from orders join items on o_orderkey = l_orderkey'
 
-Requires the duckdb extra. Exit codes are those of laminar shuffle.
+Exit codes are those of laminar shuffle.
 """
 
 
