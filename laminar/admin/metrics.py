@@ -87,7 +87,7 @@ METRICS: Final[tuple[Metric, ...]] = (
     *_each(
         ("node", "cluster", "version"),
         lambda node: [((node.node, node.cluster, node.version), 1)],
-        ("laminar_node_info", "", "Always 1: which node this is."),
+        ("laminar_node_info", "", "Always 1; the labels identify the node."),
     ),
     *_each((), _one(lambda node: node.uptime_s), ("laminar_node_uptime_seconds", "", "Uptime.")),
     *_each(
@@ -99,8 +99,8 @@ METRICS: Final[tuple[Metric, ...]] = (
         ("laminar_shuffle_sent_frames_total", "frames", "Frames queued for sending."),
         ("laminar_shuffle_send_queued_frames", "window_used_frames", "Frames not yet consumed."),
         ("laminar_shuffle_sent_bytes_total", "bytes", "Bytes of data queued for sending."),
-        ("laminar_shuffle_sent_batches_total", "batches", "Record batches handed in."),
-        ("laminar_shuffle_send_credit_bytes", "credit_bytes", "Room in the window now."),
+        ("laminar_shuffle_sent_batches_total", "batches", "Record batches queued for sending."),
+        ("laminar_shuffle_send_credit_bytes", "credit_bytes", "Available send credit."),
         (
             "laminar_shuffle_send_queued_bytes",
             "window_used_bytes",
@@ -109,7 +109,7 @@ METRICS: Final[tuple[Metric, ...]] = (
         (
             "laminar_shuffle_send_blocked_seconds_total",
             "blocked_s",
-            "How long senders have waited for room, in sum.",
+            "Total time that senders waited for credit.",
         ),
     ),
     *_each(
@@ -123,7 +123,7 @@ METRICS: Final[tuple[Metric, ...]] = (
         (
             "laminar_shuffle_send_silence_seconds",
             "silent_s",
-            "Since the peer was last heard on that connection.",
+            "Time since the peer's last message.",
         ),
     ),
     *_each(
@@ -133,7 +133,7 @@ METRICS: Final[tuple[Metric, ...]] = (
         ("laminar_shuffle_receive_credit_bytes", "credit_bytes", "Bytes the peer may still send."),
         ("laminar_shuffle_receive_queued_frames", "window_used_frames", "Frames not yet consumed."),
         ("laminar_shuffle_received_bytes_total", "bytes", "Bytes of data received."),
-        ("laminar_shuffle_received_batches_total", "batches", "Record batches handed out."),
+        ("laminar_shuffle_received_batches_total", "batches", "Record batches delivered."),
         (
             "laminar_shuffle_receive_queued_bytes",
             "window_used_bytes",
@@ -152,7 +152,7 @@ METRICS: Final[tuple[Metric, ...]] = (
     *_each(
         ("reason",),
         _by_name(lambda node: node.receiver.drops),
-        ("laminar_shuffle_drops_total", "", "Connections refused or cut off."),
+        ("laminar_shuffle_drops_total", "", "Connections rejected or dropped."),
     ),
     *_each(
         (),
@@ -160,7 +160,7 @@ METRICS: Final[tuple[Metric, ...]] = (
         (
             "laminar_shuffle_accept_failures_total",
             "",
-            "How often the system failed to accept a connection.",
+            "Failed accept calls.",
         ),
     ),
     *_each(
@@ -169,7 +169,7 @@ METRICS: Final[tuple[Metric, ...]] = (
         (
             "laminar_tls_reload_failures_total",
             "failures",
-            "How often changed certificate files could not be used.",
+            "Failed certificate reloads.",
         ),
     ),
     *_each(
@@ -188,7 +188,7 @@ METRICS: Final[tuple[Metric, ...]] = (
         (
             "laminar_keys_reload_failures_total",
             "failures",
-            "How often a changed keyring file could not be used.",
+            "Failed keyring reloads.",
         ),
     ),
     *_each(
@@ -209,18 +209,18 @@ METRICS: Final[tuple[Metric, ...]] = (
         (
             "laminar_gossip_received_bytes_total",
             "gossip.bytes_received",
-            "Bytes of datagrams received, those refused included.",
+            "Bytes of datagrams received, including rejected ones.",
         ),
         (
             "laminar_gossip_suspicions_total",
             "gossip.suspicions",
             "How often a node became suspect.",
         ),
-        ("laminar_gossip_deaths_total", "gossip.deaths", "How often a node was taken for dead."),
+        ("laminar_gossip_deaths_total", "gossip.deaths", "How often a node was declared dead."),
         (
             "laminar_gossip_tick_lateness_seconds",
             "gossip.lateness_s",
-            "By how much the latest tick was late.",
+            "Delay of the latest gossip tick.",
         ),
     ),
     *_each(
@@ -229,7 +229,7 @@ METRICS: Final[tuple[Metric, ...]] = (
         (
             "laminar_gossip_drops_total",
             "",
-            "Datagrams, and parts of them, refused or not believed.",
+            "Datagrams or their parts that were rejected.",
         ),
     ),
     *_each(
@@ -260,11 +260,11 @@ METRICS: Final[tuple[Metric, ...]] = (
             "has_quorum",
             "1 while this voter is in contact with a leader, 0 without a quorum.",
         ),
-        ("laminar_consensus_leads", "leads", "1 while this node leads the voters."),
+        ("laminar_consensus_leads", "leads", "1 while this node is the Raft leader."),
         (
             "laminar_consensus_committed_entries_total",
             "commit_index",
-            "Entries of the log that a majority has.",
+            "Committed log entries.",
         ),
         ("laminar_consensus_log_bytes", "log_bytes", "The size of the log on disk."),
     ),
@@ -274,7 +274,7 @@ METRICS: Final[tuple[Metric, ...]] = (
         (
             "laminar_consensus_lag_entries",
             "",
-            "Entries that the other voter lacks, as the leader knows.",
+            "Replication lag, reported by the leader.",
         ),
     ),
     *_each(
@@ -283,22 +283,22 @@ METRICS: Final[tuple[Metric, ...]] = (
         (
             "laminar_job_read_rows_total",
             "rows_read",
-            "Rows read, those included that were read again after a failure.",
+            "Rows read, including replays after a failure.",
         ),
         (
             "laminar_job_written_rows_total",
             "rows_written",
-            "Rows written, those included that no checkpoint has.",
+            "Rows written, including uncommitted ones.",
         ),
         (
             "laminar_job_late_rows_total",
             "rows_late",
             "Rows that came too late for their window or join.",
         ),
-        ("laminar_job_workers", "workers", "Workers that take part."),
+        ("laminar_job_workers", "workers", "Active workers."),
         ("laminar_job_restarts_total", "restarts", "Workers that died and were replaced."),
         ("laminar_job_lag_seconds", "lag_s", "How far event time is behind the clock."),
-        ("laminar_job_checkpoint", "checkpoint", "The id of the last checkpoint that counts."),
+        ("laminar_job_checkpoint", "checkpoint", "The id of the last committed checkpoint."),
         (
             "laminar_job_checkpoint_duration_seconds",
             "checkpoint_s",
@@ -307,12 +307,12 @@ METRICS: Final[tuple[Metric, ...]] = (
         (
             "laminar_job_checkpoint_bytes",
             "checkpoint_bytes",
-            "The size of all that the last checkpoint refers to.",
+            "Total size of the last checkpoint.",
         ),
         (
             "laminar_job_checkpoint_timestamp_seconds",
             "checkpoint_at",
-            "When the last checkpoint was decided; time() minus this is its age.",
+            "When the last checkpoint was committed; time() minus this is its age.",
         ),
         (
             "laminar_job_epochs_total",
