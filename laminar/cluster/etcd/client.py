@@ -160,6 +160,8 @@ class EtcdClient:
                 self._check_size(len(pending))
         except httpx2.ReadTimeout:
             return
+        if pending.startswith(b'{"error"'):  # etcd ends a failed stream without a newline
+            parse(pending)
 
     @asynccontextmanager
     async def _attempt(

@@ -15,8 +15,9 @@ from anyio.streams.tls import TLSStream
 from laminar.cluster.etcd.client import EtcdClient
 from laminar.cluster.etcd.statistics import EtcdCounters
 from laminar.config import EtcdConfig
-from laminar.errors import KvRefusedError, KvUnavailableError, ProtocolError
+from laminar.errors import ConfigError, KvRefusedError, KvUnavailableError, ProtocolError
 from laminar.testing.certificates import Authority
+from laminar.testing.simulation import simulate
 from tests.wiring import TEST_LIMIT_S, limited
 
 CONFIG = EtcdConfig(
@@ -168,6 +169,8 @@ async def test_a_stream_that_breaks_or_never_ends_its_line_raises():
         await messages(b"x" * 101 + b"\n")
     with pytest.raises(KvUnavailableError, match="leader"):
         await messages(b'{"error":{"grpc_code":14,"message":"no leader"}}\n')
+    with pytest.raises(KvUnavailableError, match="leader"):
+        await messages(b'{"n":1}\n{"error":{"grpc_code":14,"message":"no leader"}}')
     with pytest.raises(KvRefusedError, match="forbidden"):
         await messages(b'{"error":{"grpc_code":7,"message":"forbidden"}}\n')
 
@@ -203,3 +206,39 @@ async def test_a_stranger_behind_https_is_refused(tmp_path):
                     async with etcd.stream("watch", {}, TEST_LIMIT_S):
                         pass
             tasks.cancel_scope.cancel()
+
+
+def test_concurrent_calls_skip_a_frozen_member_once():
+    asked = []
+
+    async def handle(request):
+        asked.append(request.url.host)
+        if request.url.host == "one":
+            await anyio.sleep_forever()
+        return good()()
+
+    async def scenario(simulation):
+        etcd = EtcdClient(
+            CONFIG, lambda: httpx2.MockTransport(handle), simulation.rng, EtcdCounters()
+        )
+        async with etcd, anyio.create_task_group() as tasks:
+            for _ in range(2):
+                tasks.start_soon(etcd.call, "kv/range", {})
+
+    simulate(1, scenario)
+    assert asked == ["one", "one", "two", "two"]
+
+
+@pytest.mark.parametrize(
+    "settings",
+    [
+        {"username": "u"},
+        {"password": "p"},
+        {"key": "k"},
+        {"ca": "c"},
+        {"username": "u", "password": "p", "password_file": "f"},
+    ],
+)
+def test_incomplete_credentials_are_refused(settings):
+    with pytest.raises(ConfigError, match=f"etcd.{next(iter(settings))}"):
+        EtcdConfig(**settings)
