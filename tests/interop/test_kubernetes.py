@@ -166,6 +166,15 @@ async def test_metadata_contract(api):
     await check_metadata(stores)
 
 
+async def test_the_api_servers_size_limit_gives_the_same_advice(api, monkeypatch):
+    monkeypatch.setattr("laminar.metadata.kubernetes_calls.BYTES_MAX", 2 << 20)
+    async with api.store("too-long") as store:
+        for number in range(17):
+            await store.commit({str(number): bytes(60_000)})
+        with pytest.raises(LaminarError, match="no setting raises that"):
+            await store.commit({"last": bytes(60_000)})
+
+
 async def test_a_full_config_map_recovers_when_keys_are_deleted(api):
     values = random.Random(1)
 
@@ -174,7 +183,7 @@ async def test_a_full_config_map_recovers_when_keys_are_deleted(api):
             await store.commit({str(number): values.randbytes(50_000)})
 
     async with api.store("full") as store:
-        with pytest.raises(LaminarError, match=r"[Dd]elete"):
+        with pytest.raises(LaminarError, match=r"no setting raises that. Delete keys"):
             await fill()
         await store.commit({"0": None, "1": None})
         await store.commit({"more": b"x" * 50_000})

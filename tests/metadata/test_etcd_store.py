@@ -6,9 +6,16 @@ from contextlib import asynccontextmanager
 import anyio
 import pytest
 
+from laminar.cluster.etcd import EtcdKv
 from laminar.cluster.etcd.client import EtcdClient
+from laminar.cluster.etcd.messages import data_of, header, text
 from laminar.config import EtcdConfig, MetadataConfig
-from laminar.errors import ConflictError, KvUnavailableError, MetadataUnavailableError
+from laminar.errors import (
+    ConflictError,
+    KvUnavailableError,
+    MetadataUnavailableError,
+    NewerFormatError,
+)
 from laminar.metadata.etcd_store import EtcdMetadata
 from laminar.metadata.store import Item, Update
 from laminar.testing.metadata import check_metadata
@@ -115,3 +122,17 @@ async def test_an_etcd_that_is_away_is_unavailable(server):
         server.kill()
         with pytest.raises(MetadataUnavailableError, match="did not answer"):
             await metadata.commit({"k": b"1"})
+
+
+async def test_a_newer_layout_is_refused_and_untouched(server):
+    key = {"key": text(b"/laminar.format")}
+    async with store(server) as first, store(server) as second:
+        await first.get("k")
+        call = first._client.call
+        assert data_of((await call("kv/range", key))["kvs"][0], "value") == b"1"
+        before = header(await call("kv/put", key | {"value": text(b"2")}))
+        with pytest.raises(NewerFormatError, match="etcd layout format version 2"):
+            await second.commit({"k": b"1"})
+        with pytest.raises(NewerFormatError, match="etcd layout format version 2"):
+            await EtcdKv("a", EtcdConfig((server.endpoint,))).__aenter__()
+        assert header(await call("kv/range", key)) == before

@@ -7,7 +7,8 @@ import anyio
 import pytest
 
 from laminar.config import KubernetesConfig, MetadataConfig
-from laminar.errors import ConfigError, ConflictError, MetadataUnavailableError
+from laminar.consensus.record_format import RecordFormat
+from laminar.errors import ConfigError, ConflictError, MetadataUnavailableError, NewerFormatError
 from laminar.metadata.client import MetadataClient
 from laminar.metadata.commands import Done, Grant
 from laminar.metadata.kubernetes_calls import KubernetesCalls
@@ -95,3 +96,24 @@ async def test_who_may_not_is_told_what_it_needs(server):
     server.allowed = False
     with pytest.raises(ConfigError, match=r"403 .* needs get, create, update and watch"):
         await store(server).__aenter__()
+
+
+async def test_a_newer_layout_is_refused_and_untouched(server, monkeypatch):
+    with monkeypatch.context() as patch:
+        patch.setattr("laminar.metadata.kubernetes_calls.FORMAT", RecordFormat("newer", 2))
+        async with store(server) as metadata:
+            await metadata.commit({"k": b"1"})
+    writes = len(server.events)
+    with pytest.raises(NewerFormatError, match="default/metadata has ConfigMap layout format"):
+        await store(server).__aenter__()
+    assert len(server.events) == writes
+
+
+@pytest.mark.parametrize(
+    ("limit", "advice"), [(500, "raise metadata.bytes_max"), (5000, "`voters` or `etcd`")]
+)
+async def test_a_full_store_names_the_limit_that_applies(server, monkeypatch, limit, advice):
+    monkeypatch.setattr("laminar.metadata.kubernetes_calls.BYTES_MAX", 1000)
+    async with store(server, bytes_max=limit) as metadata:
+        with pytest.raises(ConfigError, match=advice):
+            await metadata.commit({"k": bytes(1000)})

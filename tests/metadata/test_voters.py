@@ -1,6 +1,7 @@
 """Who keeps the store: asked and changed while it is used."""
 
 import errno
+import re
 from contextlib import suppress
 
 import anyio
@@ -19,7 +20,7 @@ async def joined(node):
 
 
 @limited
-async def test_a_node_gets_a_vote_and_another_loses_its(tmp_path):
+async def test_a_node_gets_a_vote_and_another_loses_its(tmp_path, caplog):
     async with running(tmp_path, "abc", "x") as nodes:
         other = next(node for node in nodes if node.id == "x")
         leader = (await other.voters.status()).leader
@@ -37,6 +38,8 @@ async def test_a_node_gets_a_vote_and_another_loses_its(tmp_path):
             status = await other.voters.status()
             assert set(status.voters) == set("abcd") - {leader}
             assert status.leader != leader
+            assert re.search(r"voter d@\w+ was added; the voters are now a, b, c, d", caplog.text)
+            assert re.search(rf"voter {leader}@\w+ was removed", caplog.text)
             assert (await added.metadata.get("k")).value == b"1"
             await other.voters.remove("d")
             while (

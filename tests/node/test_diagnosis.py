@@ -1,8 +1,11 @@
 """What real clusters on one machine do not show."""
 
+from dataclasses import replace
+
 import pytest
 
 from laminar.cluster.gossip.member import Member, MemberState
+from laminar.consensus.statistics import ConsensusStatistics
 from laminar.node.diagnosis import Answer, Findings, Level, diagnose
 from laminar.node.status import Status
 
@@ -69,3 +72,33 @@ def test_not_all_is_well_when_not_all_was_tried():
     findings = Findings({A: None}, {A: [answer("a"), answer("b")]}, unprobed=3)
     ((about, text),) = judged(findings, Level.WRONG)
     assert (about, text.endswith("3 more addresses were not tried")) == ("members", True)
+
+
+REPLICA = ConsensusStatistics(
+    "a@1", "one", "follower", 3, "a", ("a", "b"), (), 9, 9, 0, {}, (), {}, 2
+)
+
+
+@pytest.mark.parametrize(
+    ("a", "b", "wrong"),
+    [
+        ({}, {}, None),
+        ({"leader": None}, {"leader": None}, "no quorum among the voters a, b (a: follower"),
+        ({}, {"leader": None}, "not following the leader: b"),
+        ({"voters": ("a", "b", "c")}, {}, "not following the leader: c"),
+        ({"voters": ("a",)}, {"voters": ("a",), "leader": None}, None),
+        ({}, {"cluster": "two"}, "replicas of different clusters: a in one; b in two"),
+    ],
+)
+def test_quorum(a, b, wrong):
+    def voter(node, changes):
+        replica = replace(REPLICA, replica=f"{node}@1", **changes)
+        return [Answer(node, Status(MEMBERS, consensus=replica))]
+
+    found = judged(Findings({A: None}, {A: voter("a", a), B: voter("b", b)}), Level.WRONG)
+    assert [text[: len(wrong or text)] for _, text in found] == ([wrong] if wrong else [])
+
+
+def test_no_quorum_when_all_voters_have_left():
+    findings = Findings({A: None}, {A: [answer("a")], B: [answer("b")]}, voters=("v",))
+    assert judged(findings, Level.WRONG) == {("quorum", "no quorum: none of the voters v responds")}

@@ -1,0 +1,104 @@
+"""``Node.lead`` and leases on the voters' store, in virtual time."""
+
+from contextlib import AsyncExitStack
+
+import anyio
+import pytest
+
+from laminar.errors import LeaseLostError
+from laminar.flow.control.job_claim import JobClaim
+from laminar.metadata.lease_holder import holding
+from tests.metadata.election_simulation import NODES, node_on, run, run_seed
+
+
+def on_cluster(check):
+    async def scenario(simulation):
+        async with AsyncExitStack() as stack:
+            hosts = map(simulation.network.host, NODES)
+            nodes = [await stack.enter_async_context(node_on(host)) for host in hosts]
+            await check(nodes, simulation.network)
+
+    run(1, scenario)
+
+
+def test_every_node_can_lead_and_each_grant_has_a_higher_token():
+    tokens = []
+
+    async def check(nodes, _):
+        for node in [*nodes, nodes[-1]]:
+            async with node.lead("reports") as token:
+                tokens.append(token)
+
+    on_cluster(check)
+    assert len(tokens) == 5
+    assert tokens == sorted(set(tokens))
+
+
+def test_witness_voters_do_not_block_a_job():
+    async def check(nodes, _):
+        claim = JobClaim(nodes[-1], "sums")
+        async with anyio.create_task_group() as tasks:
+            tasks.start_soon(claim.campaign)
+            await claim.wait_held()
+            assert (await nodes[0].metadata.get("jobs/sums/coordinator")).value == b"x"
+            tasks.cancel_scope.cancel()
+
+    on_cluster(check)
+
+
+def test_the_loss_of_another_lease_is_not_reported_as_lost_leadership():
+    async def check(nodes, _):
+        with pytest.raises(LeaseLostError):
+            async with nodes[0].lead("reports"):
+                await nodes[0].metadata.commit({"k": b""}, lease=999)
+
+    on_cluster(check)
+
+
+@pytest.mark.parametrize("wait_s", [1, 2.5, 5])
+def test_a_lease_that_waited_for_a_leader_is_kept(wait_s):
+    async def check(nodes, network):
+        async def heal():
+            await anyio.sleep(wait_s)
+            for voter in "abc":
+                network.heal("x", voter)
+
+        store = nodes[-1].metadata
+        await store.get("k")
+        for voter in "abc":
+            network.cut("x", voter)
+        async with anyio.create_task_group() as tasks:
+            tasks.start_soon(heal)
+            async with store.lease(3) as lease:
+                await store.commit({"k": b"1"}, lease=lease)
+                await anyio.sleep(5)
+                assert (await store.get("k")).value == b"1"
+
+    on_cluster(check)
+
+
+@pytest.mark.parametrize(
+    "seed", [0, 1, *(pytest.param(seed, marks=pytest.mark.nightly) for seed in range(2, 100))]
+)
+def test_mutual_exclusion_and_token_order_under_faults(seed):
+    assert run_seed(seed).violations == []
+
+
+def holding_too_long(lease, duration_s, since, *rest):
+    return holding(lease, duration_s, since + duration_s, *rest)
+
+
+@pytest.mark.nightly
+@pytest.mark.parametrize(
+    ("target", "bug", "violation"),
+    [
+        ("metadata.election._LEASE_VERSION", 1, "overlap"),
+        ("metadata.client.holding", holding_too_long, "overlap"),
+        ("consensus.lifecycle.Lifecycle._common_version", lambda *_: 2, "token order"),
+    ],
+)
+def test_the_simulation_finds_a_planted_bug(monkeypatch, target, bug, violation):
+    monkeypatch.setattr(f"laminar.{target}", bug)
+    if "lifecycle" in target:
+        monkeypatch.setattr("laminar.consensus.lifecycle.Lifecycle._too_old", lambda *_: "")
+    assert any(violation in found for seed in range(30) for found in run_seed(seed).violations)
