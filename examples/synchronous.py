@@ -31,7 +31,8 @@ def send(receipts: BlockingExchange, days: range) -> None:
 def add_up(node: BlockingNode, days: range) -> Counter[str]:
     """Read some of the days; return the sums of some of the shops."""
     by_shop = HashPartitioner(["shop"], node.ready(2))
-    with node.exchange("receipts", by_shop) as receipts, ThreadPoolExecutor(1) as other_thread:
+    # The exchange closes first: if the loop below raises, that releases a waiting sender.
+    with ThreadPoolExecutor(1) as other_thread, node.exchange("receipts", by_shop) as receipts:
         # Sending waits for nodes that are slow to take their rows, so it has a thread of its own.
         sending = other_thread.submit(send, receipts, days)
         sums: Counter[str] = Counter()

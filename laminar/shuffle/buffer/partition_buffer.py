@@ -21,7 +21,7 @@ from typing import Any, Final, Self
 import pyarrow as pa
 
 from laminar.errors import ClosedError, ConfigError, SchemaError, SpillError
-from laminar.shuffle.arrow.codec import concat, has_dictionaries, size_of
+from laminar.shuffle.arrow.codec import any_type, concat, has_dictionaries, size_of
 from laminar.shuffle.arrow.compaction import trim
 from laminar.shuffle.arrow.ipc_limits import check_carried
 from laminar.shuffle.buffer.row_buffer import Holding, Run, pieces
@@ -221,7 +221,7 @@ def _spill_errors(folder: Path) -> Iterator[None]:
 
 def _concatenated(runs: list[Run]) -> list[pa.RecordBatch]:
     batches = [run.rows for run in runs]
-    if len(batches) == 1 or any(map(_is_ordered, batches[0].schema.types)):
+    if len(batches) == 1 or any(map(_keeps_dictionaries, batches[0].schema.types)):
         return batches
     try:
         return [concat(batches)]
@@ -229,9 +229,11 @@ def _concatenated(runs: list[Run]) -> list[pa.RecordBatch]:
         return batches  # e.g. dictionaries that together overflow their index type
 
 
-def _is_ordered(kind: pa.DataType) -> bool:
-    """Unifying ordered dictionaries could change their order."""
-    return pa.types.is_dictionary(kind) and bool(kind.ordered)
+def _keeps_dictionaries(kind: pa.DataType) -> bool:
+    """Concatenation unifies dictionaries, which may reorder them."""
+    if pa.types.is_dictionary(kind):
+        return bool(kind.ordered) or kind.value_type.num_fields > 0
+    return any_type(kind, pa.types.is_dictionary)
 
 
 def _dictionary_buffers(array: Any) -> Iterator[pa.Buffer]:

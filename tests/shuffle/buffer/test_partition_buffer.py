@@ -4,10 +4,12 @@ from pathlib import Path
 
 import pyarrow as pa
 import pytest
+from hypothesis import given, settings
 
 from laminar.errors import ClosedError, SchemaError, SpillError
 from laminar.shuffle.buffer import spill
 from laminar.shuffle.buffer.partition_buffer import BufferPool
+from tests.strategies import windows
 
 
 def rows(start, count=100):
@@ -80,3 +82,16 @@ def test_misuse_is_refused(tmp_path):
         reader = buffer.reader(0)
     with pytest.raises(ClosedError):
         reader.read_all()
+
+
+@settings(max_examples=25)
+@given(windows(rows=40))
+def test_any_type_is_read_back_unchanged(batch):
+    with BufferPool(1 << 30) as pool:
+        buffer, half = pool.buffer(batch.schema), batch.num_rows // 2
+        buffer.add(batch, [(0, 0, half), (0, half, batch.num_rows)])
+        resident = buffer.reader(0).read_all()
+        buffer.spill()
+        for table in (resident, buffer.reader(0).read_all()):
+            table.validate(full=True)
+            assert table.equals(pa.table(batch), check_metadata=True)
