@@ -74,7 +74,7 @@ def _redo_tails(state: Words, offsets: npt.NDArray[np.int64], words: Words, pref
     left = lengths & 3
     starts = offsets[1:] - left
     inside = np.minimum(starts, len(words) - 1)
-    tails = (words[inside] >> 8 * (starts - inside).astype(np.uint32)) & ((1 << 8 * left) - 1)
+    tails: Any = (words[inside] >> 8 * (starts - inside).astype(np.uint32)) & ((1 << 8 * left) - 1)
     _unfinalize(state, lengths + prefix)
     state ^= _scramble(tails)
     for place in range(int(left.max())):

@@ -245,7 +245,7 @@ def _result(folder: Path, kept: ExitStack) -> pa.RecordBatchReader:
     def schema_then_batches() -> Iterator[Any]:
         with kept.pop_all():
             for path in paths:
-                with pa.OSFile(path) as file, pa.ipc.open_file(file) as reader:
+                with pa.OSFile(path, "rb") as file, pa.ipc.open_file(file) as reader:
                     if path == paths[0]:
                         yield reader.schema
                     yield from map(reader.get_batch, range(reader.num_record_batches))

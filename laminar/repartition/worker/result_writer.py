@@ -9,7 +9,7 @@ from typing import Final
 
 import pyarrow as pa
 
-from laminar.errors import FunctionError, OutputError
+from laminar.errors import FunctionError, JobError, OutputError
 from laminar.io.memory_budget import MIB, Budget
 from laminar.io.naming import part_name
 from laminar.io.read.plan import Layout
@@ -47,7 +47,13 @@ class ResultWriter:
             return result
         spec, partition, columns = self._spec, result.partition, _columns(first.schema)
         if columns not in self._layouts:
-            self._layouts[columns] = result_layout(spec, first)
+            try:
+                self._layouts[columns] = result_layout(spec, first)
+            except JobError as error:
+                if first.num_rows:
+                    raise
+                # Its types may be guesses. The note is shown if no other result is written.
+                return replace(result, notes=(f"an empty result was not written: {error}",))
         layout, notes = self._layouts[columns]
         groups = self._row_groups(partition, chain([first], batches), first.schema, layout)
         del first

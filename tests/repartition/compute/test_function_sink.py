@@ -109,6 +109,15 @@ async def test_none_writes_nothing(compute, rows, tmp_path):
     assert (len(results.by_partition), list(tmp_path.glob("out/*"))) == (3, [])
 
 
+async def test_guessed_types_of_empty_results_need_not_fit_the_output(compute, rows, tmp_path):
+    def seven(rows):
+        keys = [key for key in rows.read_all()["k"].to_pylist() if key == 7]
+        return pd.DataFrame({"k": keys, "n": keys})  # floats when empty
+
+    await compute(seven, rows, writing=OutputOptions(partition_by=("k",)))
+    assert found(tmp_path / "out/*").to_pylist() == [{"k": 7, "n": 7}]
+
+
 async def test_output_options_apply_to_the_result(compute, rows, tmp_path):
     writing = OutputOptions(sort_by=("n desc",), partition_by=("odd",))
     await compute(

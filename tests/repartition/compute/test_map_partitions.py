@@ -132,7 +132,7 @@ def test_results_are_added_to_a_partitioned_delta_table(tmp_path):
     rows = pa.table({"k": [1, 2], "ts": [datetime(2026, 1, day, tzinfo=UTC) for day in (1, 2)]})
     options = {"partition_by": "date(ts) as day", "table": f"delta:{tmp_path}", "partitions": 8}
     map_partitions(lambda rows: rows, {"rows": rows}, by="k", out=tmp_path / "run", **options)
-    stored = DeltaTable(tmp_path).to_pyarrow_table().sort_by("k")
+    stored = DeltaTable(tmp_path).to_pyarrow_table(engine="datafusion").sort_by("k")
     assert stored.to_pydict() == rows.to_pydict() | {"day": [date(2026, 1, 1), date(2026, 1, 2)]}
 
 
