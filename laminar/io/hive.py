@@ -32,7 +32,10 @@ _ESCAPED = re.compile(r"^[._]|[\x00-\x1f\x7f\"#%'*/:=?\\{}\[\]^]")
 Letters beyond ASCII stay: not everybody reads escaped ones as UTF-8."""
 
 _FOLDER = re.compile(r"([^=]+)=(.*)", re.DOTALL)
-_INTEGER = re.compile(r"-?[0-9]{1,18}")
+_INTEGER = re.compile(r"0[0-9]?|-?[1-9][0-9]{0,17}")
+"""Leading zeros are significant, except in two digits, as in ``month=01``."""
+
+_LEGACY_INTEGER = re.compile(r"-?[0-9]{1,18}")
 
 
 def keys_of(name: str) -> Keys:
@@ -46,7 +49,16 @@ def keys_of(name: str) -> Keys:
     return tuple(found.items())
 
 
-def columns_of(files: Sequence[tuple[str, Keys]]) -> pa.Schema:
+def outer_keys(name: str, *, is_file: bool) -> Keys:
+    """The keys above the data set that an input belongs to: ``run`` in ``run=5/orders/day=1``."""
+    parts = (name.partition("?")[0] if "://" in name else name).rstrip("/").split("/")
+    parts = parts[:-1] if is_file else parts
+    while parts and _FOLDER.fullmatch(unquote(parts[-1])):
+        parts.pop()
+    return keys_of("/".join(parts))
+
+
+def columns_of(files: Sequence[tuple[str, Keys]], *, legacy: bool = False) -> pa.Schema:
     """The columns that folders make, given as (file name, keys).
 
     Raises :class:`~laminar.errors.InputError` when two files have different ones.
@@ -60,7 +72,10 @@ def columns_of(files: Sequence[tuple[str, Keys]]) -> pa.Schema:
                 f"{_shown(first)} in the first, {_shown(keys)} in the second"
             )
     values = [[keys[i][1] for _, keys in files] for i in range(len(wanted))]
-    fields = [pa.field(name, _type_of(column)) for name, column in zip(wanted, values, strict=True)]
+    fields = [
+        pa.field(name, _type_of(column, legacy))
+        for name, column in zip(wanted, values, strict=True)
+    ]
     return pa.schema(fields)
 
 
@@ -122,11 +137,13 @@ def column(value: str | None, kind: Any, rows: int) -> Any:
     return pa.repeat(constant, rows)
 
 
-def _type_of(values: Sequence[str | None]) -> pa.DataType:
-    known = [value for value in values if value is not None]
+def _type_of(values: Sequence[str | None], legacy: bool) -> pa.DataType:
+    known = {value for value in values if value is not None}
     if known and all(map(_is_day, known)):
         return pa.date32()
-    if not known or not all(_INTEGER.fullmatch(value) for value in known):
+    if not known or not all(map((_LEGACY_INTEGER if legacy else _INTEGER).fullmatch, known)):
+        return pa.string()
+    if not legacy and len(set(map(int, known))) < len(known):  # 01 and 1
         return pa.string()
     small = all(-(2**31) <= int(value) < 2**31 for value in known)
     return pa.int32() if small else pa.int64()

@@ -8,7 +8,7 @@ from __future__ import annotations
 import codecs
 from collections.abc import Mapping
 from dataclasses import dataclass, field
-from typing import get_args
+from typing import Literal, get_args
 
 from laminar.errors import ConfigError
 from laminar.io.read.plan import SourceFormat
@@ -34,6 +34,17 @@ class CsvOptions:
     """Numbers have a comma where others have a point."""
     encoding: str = "utf-8"
     """By a name that Python knows. A file that begins with a UTF-16 mark needs none."""
+    quote: str = '"'
+    """The character that encloses fields; empty if quotes are ordinary text."""
+    escape: str = ""
+    """The character that escapes a quote within a quoted field. Spark writes a backslash."""
+    trim: bool | None = None
+    """Remove spaces around fields. By default, column names are trimmed, and values are too if the
+    header has a space after every delimiter."""
+    thousands: str = ""
+    """The thousands separator of numbers."""
+    date_order: Literal["dmy", "mdy"] | None = None
+    """How to read dates like ``05/01/2026``."""
 
     def __post_init__(self) -> None:
         delimiter = self.delimiter
@@ -41,6 +52,19 @@ class CsvOptions:
             raise ConfigError(f"--csv-delimiter is one ASCII character, got {delimiter!r}")
         if delimiter is not None and delimiter in '"\r\n':
             raise ConfigError(f"--csv-delimiter cannot be {delimiter!r}")
+        for option, mark in (("--csv-quote", self.quote), ("--csv-escape", self.escape)):
+            if len(mark) > 1 or not mark.isascii() or mark.isspace() or mark == (delimiter or ","):
+                raise ConfigError(
+                    f"{option} must be one ASCII character other than the delimiter, got {mark!r}"
+                )
+        point = "," if self.decimal_comma else "."
+        if len(self.thousands) > 1 or self.thousands.isalnum() or self.thousands in (point, "-"):
+            raise ConfigError(
+                "--csv-thousands must be one separator other than the decimal mark, "
+                f"got {self.thousands!r}"
+            )
+        if self.date_order not in (None, "dmy", "mdy"):
+            raise ConfigError(f"--csv-date-order must be dmy or mdy, got {self.date_order!r}")
         if self.skip_lines < 0:
             raise ConfigError(f"--csv-skip is a number of lines, got {self.skip_lines}")
         if len(set(self.names)) < len(self.names) or not all(self.names or ("x",)):
@@ -67,8 +91,14 @@ class InputOptions:
     format: SourceFormat | None = None
     """Of files whose names do not tell."""
     csv: CsvOptions = CsvOptions()
+    folder_types: Mapping[str, str] = field(default_factory=dict)
+    """Types of the columns that partition folders define, by name, as in ``CsvOptions.types``."""
+    bad_rows: str | None = None
+    """Skip malformed CSV and JSON rows, and list them at this path or URI."""
 
     def __post_init__(self) -> None:
+        if self.bad_rows == "":
+            raise ConfigError("--bad-rows requires a path")
         if self.select is not None:
             if not self.select or not all(self.select):
                 raise ConfigError("--select names one or more columns, separated by commas")

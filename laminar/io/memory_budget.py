@@ -39,6 +39,11 @@ PAGES_BYTES_MIN: Final = 64 * MIB
 FOOTERS_BYTES_MIN: Final = 8 * MIB
 """Part of the fixed part as well."""
 
+RECORD_BYTES_MIN: Final = 8 * MIB
+RECORD_BYTES_MAX: Final = 1024 * MIB
+RECORD_COPIES: Final = 16
+"""A CSV or JSON record is copied while it is parsed, sent, encoded and compressed."""
+
 BATCH_ROWS_MAX: Final = 131_072
 WINDOW_BYTES_MIN: Final = 64 << 10
 WINDOW_BYTES_MAX: Final = 8 * MIB
@@ -63,6 +68,8 @@ class Budget:
     """Of all Parquet files that are being written, which keep theirs until they are closed."""
     ahead_bytes: int = 0
     """So much of a file that is elsewhere may be fetched before it is decoded."""
+    record_bytes: int = RECORD_BYTES_MIN
+    """The longest CSV or JSON record."""
 
     def batch_rows(self, row_bytes: float) -> int:
         """Rows per batch when a row takes ``row_bytes`` in memory."""
@@ -81,6 +88,7 @@ def divide(memory_limit_bytes: int, workers: int, unit_bytes: int = 0, columns: 
     ``unit_bytes`` is the largest thing of the input that has to be in memory at once: a page
     of a Parquet column, or a compressed record batch. Rows have so many ``columns``.
     """
+    record = max(RECORD_BYTES_MIN, min(RECORD_BYTES_MAX, memory_limit_bytes // RECORD_COPIES))
     memory_limit_bytes -= beyond_pages(unit_bytes)
     reading = memory_limit_bytes // 4
     fabric = memory_limit_bytes // 8
@@ -96,4 +104,5 @@ def divide(memory_limit_bytes: int, workers: int, unit_bytes: int = 0, columns: 
         holding_bytes=holding // 2,
         footers_bytes=max(FOOTERS_BYTES_MIN, memory_limit_bytes // 64),
         ahead_bytes=reading - READING_BATCHES * batch,
+        record_bytes=record,
     )

@@ -20,7 +20,7 @@ import msgspec
 from laminar.errors import ResumeError
 from laminar.formats import check_version
 from laminar.io.naming import MANIFEST
-from laminar.io.read.plan import Plan
+from laminar.io.read.plan import Division, Plan
 from laminar.io.target import ANEW, File
 from laminar.repartition.protocol import PlanRequest
 from laminar.repartition.scheduler import Received
@@ -48,6 +48,13 @@ OPTIONS: Final = {
     "--csv-all-text": "reading.csv.all_text",
     "--csv-decimal-comma": "reading.csv.decimal_comma",
     "--csv-encoding": "reading.csv.encoding",
+    "--csv-quote": "reading.csv.quote",
+    "--csv-escape": "reading.csv.escape",
+    "--csv-trim": "reading.csv.trim",
+    "--csv-thousands": "reading.csv.thousands",
+    "--csv-date-order": "reading.csv.date_order",
+    "--folder-types": "reading.folder_types",
+    "--bad-rows": "reading.bad_rows",
     "--sort-by": "writing.sort_by",
     "--partition-by": "writing.partition_by",
     "--partition-by expression": "writing.expressions",
@@ -75,9 +82,6 @@ FILE_FIELDS: Final = {
 _DIGITS: Final = bytes.maketrans(b"\0\1", b"01")
 _FLAGS: Final = bytes.maketrans(b"01", b"\0\1")
 
-Division = tuple[tuple[str, tuple[int, ...], int], ...]
-"""The source, pieces and size of each split."""
-
 
 class _Stored(msgspec.Struct):
     """Format version 3."""
@@ -91,6 +95,7 @@ class _Stored(msgspec.Struct):
     files: list[dict[str, Any]]
     received: list[tuple[str, dict[int, dict[int, int]]]]
     rows: dict[int, int]
+    legacy: bool = False
     format: int = FORMAT
 
 
@@ -120,6 +125,7 @@ class Manifest:
                 files=[_values(file, FILE_FIELDS) for file in request.files],
                 received=[(one.whole.translate(_DIGITS).decode(), one.partly) for one in received],
                 rows=dict(rows),
+                legacy=any(split.legacy for split in plan.splits),
             )
         )
 
@@ -144,7 +150,10 @@ class Manifest:
 
     def request(self, spec: JobSpec, place: Location) -> PlanRequest:
         """The request that plans the resumed run like the earlier one."""
-        return PlanRequest(spec, self._stored.whole_csv, place, self.files, self._stored.schema)
+        stored = self._stored
+        return PlanRequest(
+            spec, stored.whole_csv, place, self.files, stored.schema, stored.division, stored.legacy
+        )
 
     def encode(self) -> bytes:
         """A checksum line, followed by JSON."""
@@ -277,4 +286,5 @@ def _from_version_2(content: dict[str, Any]) -> dict[str, Any]:
         "files": request["files"],
         "received": content["received"],
         "rows": content["rows"],
+        "legacy": True,
     }

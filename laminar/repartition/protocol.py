@@ -56,7 +56,7 @@ from laminar.errors import (
 )
 from laminar.io.location import location
 from laminar.io.memory_budget import OUT_OF_MEMORY
-from laminar.io.read.plan import Layout, Plan, Split, pack
+from laminar.io.read.plan import Division, Layout, Plan, Split, pack
 from laminar.io.target import File
 from laminar.partition.hash_names import HashName
 from laminar.repartition.scheduler import Counts, Finish, Forget, Read, Readmit, Recall, Save
@@ -98,6 +98,10 @@ class PlanRequest:
     """What an earlier run has left there, which has to be there still."""
     schema: str = ""
     """The ``Layout.schema`` of that run, which the plan must keep."""
+    division: Division = ()
+    """The splits of that run."""
+    legacy: bool = False
+    """Whether that run inferred types and ordered files as release 0.1 did."""
 
 
 @dataclass(frozen=True, slots=True)

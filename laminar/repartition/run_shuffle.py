@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from contextlib import AbstractContextManager, ExitStack
 from dataclasses import replace
 from pathlib import Path
@@ -67,6 +67,8 @@ def run_shuffle(
     union_by_name: bool = ...,
     input_format: SourceFormat | None = ...,
     csv: CsvOptions = ...,
+    folder_types: Mapping[str, str] | None = ...,
+    bad_rows: Name | None = ...,
     sort_by: str | Sequence[str] = ...,
     partition_by: str | Sequence[str] = ...,
     row_group_rows: int | None = ...,
@@ -100,6 +102,8 @@ def run_shuffle(  # type: ignore[misc] # a dry run takes the same options, and n
     union_by_name: bool = False,
     input_format: SourceFormat | None = None,
     csv: CsvOptions = CsvOptions(),  # noqa: B008 - a value that never changes
+    folder_types: Mapping[str, str] | None = None,
+    bad_rows: Name | None = None,
     sort_by: str | Sequence[str] = (),
     partition_by: str | Sequence[str] = (),
     row_group_rows: int | None = None,
@@ -159,6 +163,8 @@ def run_shuffle(  # type: ignore[misc] # a dry run takes the same options, and n
             union_by_name=union_by_name,
             format=input_format,
             csv=csv,
+            folder_types=dict(folder_types or {}),
+            bad_rows=None if bad_rows is None else os.fspath(bad_rows),
         ),
         writing=OutputOptions(
             sort_by=column_names(sort_by),
@@ -233,7 +239,7 @@ def _preview(spec: JobSpec) -> Preview:
 
 def staged(stream: ArrowStream, spec: JobSpec) -> AbstractContextManager[Path]:
     """The folder with a stream's rows, if it has the columns for ``spec``."""
-    from laminar.io.read.row_filter import RowFilter
+    from laminar.io.read.where.row_filter import RowFilter
     from laminar.io.schema import check_columns
     from laminar.io.write.stream_files import open_stream, stream_files
 

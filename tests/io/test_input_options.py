@@ -113,7 +113,7 @@ def test_columns_of_folders_in_any_order_and_no_rows(lake):
     [
         ({"select": ("id", "nope")}, "no column 'nope'; it has: id, status, note, day"),
         ({"where": "nope > 1"}, "no column 'nope'; it has"),
-        ({"where": "status > 1"}, "--where status > 1: cannot compare"),
+        ({"where": "status > 1"}, "--where status > 1: Binder Error: Cannot compare"),
     ],
 )
 def test_wrong_columns_and_types_are_told_before_the_run(lake, options, said):
@@ -183,12 +183,12 @@ def test_tabs_compression_and_no_header(tmp_path):
 def test_lines_above_the_header(tmp_path):
     (tmp_path / "x.csv").write_text("sep=,\nSales, of May\nid,name\n1,a\n")
     assert rows_of(read(tmp_path / "x.csv", **csv(skip_lines=2))[0]) == [(1, "a")]
-    with pytest.raises(InputError, match=r"'sep=,', and no header: --csv-skip 1 --csv-delimiter"):
+    with pytest.raises(
+        InputError, match=r"'sep=,' is not a header: use --csv-skip 1 --csv-delimiter"
+    ):
         read(tmp_path / "x.csv")
     (tmp_path / "x.csv").write_text("Sales of May\n\nid,name\n1,a\n")
-    with pytest.raises(
-        InputError, match=r"a row has 2 columns, and the header 1: .*--csv-skip leaves"
-    ):
+    with pytest.raises(InputError, match=r"line 1: this looks like a title.*--csv-skip 2"):
         read(tmp_path / "x.csv")
 
 

@@ -16,7 +16,8 @@ import laminar
 from laminar.errors import InputError, OutputError
 from laminar.io.naming import MANIFEST, SUCCESS
 from laminar.io.output_options import OutputOptions
-from laminar.io.read.sources import find_sources, locate
+from laminar.io.read.discovery import find_sources
+from laminar.io.read.sources import locate
 from laminar.repartition.coordinator.job import run_job
 from laminar.repartition.spec import JobSpec
 from laminar.storage.cloud.bucket import open_bucket

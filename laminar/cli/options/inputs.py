@@ -16,7 +16,7 @@ _TYPE: Final = re.compile(r"(.+)=([^=]+)", re.DOTALL)
 
 def add_input_options(parser: argparse.ArgumentParser) -> None:
     """Give a command all options of :class:`InputOptions`."""
-    add = parser.add_argument_group("what is read").add_argument
+    add = parser.add_argument_group("input").add_argument
     add(
         "--select",
         action="append",
@@ -36,13 +36,24 @@ def add_input_options(parser: argparse.ArgumentParser) -> None:
     add(
         "--input-format",
         choices=get_args(SourceFormat),
-        help="of files whose names do not tell",
+        help="format of files without a known extension",
     )
-    add = parser.add_argument_group("how CSV files are written").add_argument
+    add(
+        "--folder-types",
+        action="append",
+        metavar="COL=TYPE",
+        help="type of a partition folder's column, like zip=text; may be repeated",
+    )
+    add(
+        "--bad-rows",
+        metavar="PATH",
+        help="skip malformed CSV and JSON rows, and list them in this JSON lines file",
+    )
+    add = parser.add_argument_group("CSV input").add_argument
     add(
         "--csv-delimiter",
         metavar="CHAR",
-        help="what is between fields: ';', '|', TAB (default: a comma, or a tab in .tsv files)",
+        help="field delimiter: ';', '|', TAB (default: a comma, or a tab in .tsv files)",
     )
     add("--csv-skip", type=int, default=0, metavar="N", help="lines above the header")
     add(
@@ -55,7 +66,7 @@ def add_input_options(parser: argparse.ArgumentParser) -> None:
         "--csv-null",
         action="append",
         metavar="TEXT",
-        help="what stands for null, like NA, or '' for empty text, too; may be repeated",
+        help="null marker, like NA, or '' for empty text, too; may be repeated",
     )
     add(
         "--csv-types",
@@ -63,9 +74,18 @@ def add_input_options(parser: argparse.ArgumentParser) -> None:
         metavar="COL=TYPE",
         help="the type of a column, like zip=text or price='decimal(12,2)'; may be repeated",
     )
-    add("--csv-all-text", action="store_true", help="give no other column a type")
+    add("--csv-all-text", action="store_true", help="do not infer types")
     add("--csv-decimal-comma", action="store_true", help="numbers are written like 1,5")
     add("--csv-encoding", default="utf-8", metavar="NAME", help="like cp1252 (default utf-8)")
+    add("--csv-quote", default='"', metavar="CHAR", help="quote character, or '' for none")
+    add("--csv-escape", default="", metavar="CHAR", help="escapes quotes; Spark writes '\\'")
+    add(
+        "--csv-trim",
+        action=argparse.BooleanOptionalAction,
+        help="remove spaces around fields (default: detected from the header)",
+    )
+    add("--csv-thousands", default="", metavar="CHAR", help="thousands separator of numbers")
+    add("--csv-date-order", choices=("dmy", "mdy"), help="how to read dates like 05/01/2026")
 
 
 def input_options(arguments: argparse.Namespace) -> InputOptions:
@@ -81,11 +101,18 @@ def input_options(arguments: argparse.Namespace) -> InputOptions:
             skip_lines=arguments.csv_skip,
             names=_names(arguments.csv_names, "--csv-names") or (),
             nulls=tuple(utf8(text, "--csv-null") for text in arguments.csv_null or ()),
-            types=dict(_typed(utf8(text, "--csv-types")) for text in arguments.csv_types or ()),
+            types=dict(_typed(text, "--csv-types") for text in arguments.csv_types or ()),
             all_text=arguments.csv_all_text,
             decimal_comma=arguments.csv_decimal_comma,
             encoding=arguments.csv_encoding,
+            quote=arguments.csv_quote,
+            escape=arguments.csv_escape,
+            trim=arguments.csv_trim,
+            thousands=utf8(arguments.csv_thousands, "--csv-thousands"),
+            date_order=arguments.csv_date_order,
         ),
+        folder_types=dict(_typed(text, "--folder-types") for text in arguments.folder_types or ()),
+        bad_rows=arguments.bad_rows and utf8(arguments.bad_rows, "--bad-rows"),
     )
 
 
@@ -95,8 +122,8 @@ def _names(given: list[str] | None, option: str) -> tuple[str, ...] | None:
     return tuple(name for text in given for name in columns(utf8(text, option), option))
 
 
-def _typed(text: str) -> tuple[str, str]:
-    match = _TYPE.fullmatch(text)
+def _typed(text: str, option: str) -> tuple[str, str]:
+    match = _TYPE.fullmatch(utf8(text, option))
     if match is None:
-        raise ConfigError(f"--csv-types is COLUMN=TYPE, got {text!r}")
+        raise ConfigError(f"{option} is COLUMN=TYPE, got {text!r}")
     return match[1], match[2]

@@ -1,4 +1,4 @@
-"""Files as a source: Parquet, Arrow and CSV, divided by row group.
+"""Files as a source: Parquet, Arrow, CSV, JSON and tables, divided by row group.
 
 Invariant: the pieces of all files are in one order, by file and by place in it. Every worker reads
 its share of them in that order, so what is sorted by time is read by time.
@@ -9,27 +9,37 @@ from __future__ import annotations
 import logging
 import os
 import zlib
-from collections.abc import Iterator, Mapping, Sequence
-from concurrent.futures import ThreadPoolExecutor
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, replace
+from functools import partial
 from hashlib import file_digest
 from typing import Final
 
+import msgspec
 import pyarrow as pa
 
 from laminar.errors import ConfigError, InputError
 from laminar.flow.connectors.folder_watcher import FolderWatcher
 from laminar.flow.connectors.sources import Item, Source
-from laminar.io.location import is_uri
-from laminar.io.memory_budget import Budget, divide
+from laminar.formats import check_version
+from laminar.io.hive import Keys, columns_of, keys_of, outer_keys
+from laminar.io.input_options import CsvOptions, InputOptions
+from laminar.io.location import below, is_uri
+from laminar.io.memory_budget import divide
 from laminar.io.read.dataset import split_of, unify
+from laminar.io.read.discovery import find_sources
 from laminar.io.read.file_facts import FileFacts
 from laminar.io.read.footers import inspect
-from laminar.io.read.plan import Split
+from laminar.io.read.inspection import check_report_path, inspect_all
+from laminar.io.read.plan import SourceFormat, Split
 from laminar.io.read.readers import Reader
 from laminar.io.read.reconcile import reconcile
-from laminar.io.read.sources import find_sources
+from laminar.io.read.sources import Kinds, SourceFile
+from laminar.io.read.text.bad_rows import BadRows
+from laminar.io.read.text.csv_hints import hints
+from laminar.io.read.text.csv_types import DATE_ORDERS
+from laminar.io.schema import selected
 from laminar.state.snapshot import Json
 
 _log = logging.getLogger(__name__)
@@ -37,8 +47,11 @@ _log = logging.getLogger(__name__)
 LANES: Final = 64
 """Pieces are dealt out to so many splits, so that positions stay few, whatever the input."""
 
-INSPECTION_THREADS: Final = 8
-READING_BYTES: Final = 1 << 30
+BUDGET: Final = divide(1 << 30, 1)
+
+FORMAT: Final = 2
+"""Of what a job records about a file source. Version 1, of release 0.1, has no ``format`` key; its
+jobs keep that release's file order and types, on which their positions and keys depend."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -52,33 +65,29 @@ class Files:
     row_bytes: float = 1.0
     kind: str = "files"
     ordered: bool = True
-    fingerprints: Mapping[str, str] = field(default_factory=dict)
+    options: InputOptions = InputOptions()  # noqa: RUF009 - a value that never changes
+    legacy: bool = False
+
+    def as_recorded(self, facts: Json) -> Files:
+        """This source, to be planned by the rules of the run that recorded ``facts``."""
+        return replace(self, legacy=_is_legacy(facts))
 
     def planned(self) -> tuple[Source, Json]:
         """See :class:`~laminar.flow.connectors.sources.Source`."""
-        sources = find_sources(self.inputs)
-        with ThreadPoolExecutor(INSPECTION_THREADS) as pool:
-            facts = unify(list(pool.map(inspect, sources)))
-        schema, _ = reconcile(facts)
-        check_columns(self.columns, schema, facts[0].source.name)
+        options, kinds = self.options, Kinds(self.options.format)
+        sources = find_sources(self.inputs, kinds, legacy=self.legacy)
+        check_report_path(options.bad_rows, (*self.inputs, *(file.name for file in sources)))
+        facts = inspect_all(sources, partial(_inspect, options), options.bad_rows)
+        facts = unify(facts, None, options.folder_types, self.columns or ())
+        check_columns(self.columns, facts[0].schema, facts[0].source.name)
+        schema, notes = reconcile(facts, options.select)
+        for note in (*kinds.notes, *notes, *_notes(facts, schema)):
+            _log.warning("%s", note)
         pieces = tuple(split_of(fact, [piece]) for fact in facts for piece in fact.pieces)
         row_bytes = max(fact.row_bytes for fact in facts)
         planned = replace(self, pieces=pieces, schema=schema, row_bytes=row_bytes)
-        fingerprints = {os.fspath(fact.source.name): fact.fingerprint for fact in facts}
-        return replace(planned, fingerprints=fingerprints), fingerprints
-
-    def resumed(self, facts: Json) -> Source:
-        """See :class:`.ResumableSource`. Positions count pieces in the order of the first run."""
-        now, before = self.fingerprints, facts if isinstance(facts, Mapping) else {}
-        for name in sorted(now.keys() | before.keys()):
-            if now.get(name) != before.get(name):
-                how = "is new" if name not in before else "changed" if name in now else "is gone"
-                raise InputError(
-                    f"the input differs from that of the last checkpoint: {name} {how}. "
-                    "Restore it, or use another job name or store to start over"
-                )
-        order = {name: index for index, name in enumerate(before)}
-        return replace(self, pieces=tuple(sorted(self.pieces, key=lambda it: order[it.source])))
+        recorded = {fact.source.name: fact.fingerprint for fact in facts} | _recorded(options)
+        return planned, recorded if self.legacy else {**recorded, "format": FORMAT}
 
     def splits(self) -> Sequence[str]:
         """See :class:`~laminar.flow.connectors.sources.Source`."""
@@ -86,7 +95,7 @@ class Files:
 
     def read(self, positions: Mapping[str, Json]) -> Iterator[Item | None]:
         """See :class:`.Source`. A position is a piece, and rows of it."""
-        reader = PieceReader(self.schema, self.columns, self.row_bytes)
+        reader = PieceReader(self.schema, self.columns, self.row_bytes, self.options)
         lanes = len(self.splits())
         for number, piece in enumerate(self.pieces):
             lane = str(number % lanes)
@@ -109,12 +118,29 @@ class Folder:
     columns: tuple[str, ...] | None
     kind: str = "folder"
     ordered: bool = True
+    options: InputOptions = InputOptions()  # noqa: RUF009 - a value that never changes
+    legacy: bool = False
+    text_keys: tuple[str, ...] | None = None
+    """The partition columns that were text when the job first started; they stay text."""
+
+    def as_recorded(self, facts: Json) -> Folder:
+        """This source, to be planned by the rules of the run that recorded ``facts``."""
+        legacy = _is_legacy(facts)
+        return replace(
+            self, legacy=legacy, text_keys=() if legacy else tuple(facts.get("text", ()))
+        )
 
     def planned(self) -> tuple[Source, Json]:
         """See :class:`~laminar.flow.connectors.sources.Source`."""
         if not os.path.isdir(self.path):
             raise InputError(f"{self.path}: not a folder")
-        return replace(self, path=os.path.abspath(self.path)), os.path.abspath(self.path)
+        path, text = os.path.abspath(self.path), self.text_keys
+        check_report_path(self.options.bad_rows, [path])
+        if text is None:
+            text = _text_keys(FolderWatcher(path, self.options.format).poll())
+        recorded = {"format": FORMAT, path: "folder", "text": text, **_recorded(self.options)}
+        unchanged = self.legacy and not _recorded(self.options)
+        return replace(self, path=path, text_keys=text), path if unchanged else recorded
 
     def splits(self) -> Sequence[str]:
         """See :class:`~laminar.flow.connectors.sources.Source`."""
@@ -128,7 +154,8 @@ class Folder:
         """
         done = {lane: dict((at or {}).get("done", {})) for lane, at in positions.items()}
         begun = {at["file"]: at for at in positions.values() if at and "file" in at}
-        files = FolderWatcher(self.path)
+        files = FolderWatcher(self.path, self.options.format)
+        noted: set[str] = set()
         while True:
             changed = files.poll()
             for name in (name for name in begun if name not in files):
@@ -142,7 +169,11 @@ class Folder:
                     _log.warning("%s was moved away before it was read", path)
                     continue
                 fresh = True
-                (fact,) = unify([inspect(files.file(name))])
+                fact = self._facts(name, files.file(name))
+                notes = _notes([fact], fact.schema)
+                for note in sorted(set(notes) - noted):
+                    _log.warning("%s: %s", fact.source.name, note)
+                noted = set(notes)
                 before = {one: of for one, of in done[lane].items() if one in files and one != name}
                 done[lane] = {**before, name: _version(fact.source.name)}
                 for at, batch in self._read(fact, begun.pop(name, None)):
@@ -150,6 +181,19 @@ class Folder:
                     yield lane, rest, batch
             if not fresh:
                 yield None
+
+    def _facts(self, name: str, file: SourceFile) -> FileFacts:
+        options, outer = self.options, () if self.legacy else outer_keys(self.path, is_file=False)
+        file = replace(file, legacy=self.legacy, outer_keys=outer)
+        report = options.bad_rows and below(options.bad_rows, f"{name}.jsonl")
+        (fact,) = inspect_all([file], partial(_inspect, options), report, write_empty=False)
+        # The order of day and month must not depend on which days one file happens to have.
+        orders = DATE_ORDERS.values()
+        fitting = tuple(of and tuple(it for it in of if it not in orders) for of in fact.fitting)
+        keys = {key for key, _ in keys_of(name) if file.keys is None} - {*fact.schema.names}
+        types = dict.fromkeys(keys.intersection(self.text_keys or ()), "text")
+        types.update(options.folder_types)
+        return unify([replace(fact, fitting=fitting)], None, types, self.columns or ())[0]
 
     def _read(self, fact: FileFacts, begun: Json) -> Iterator[tuple[Json, pa.RecordBatch]]:
         """The rows behind a position within the file, with the next ones; None is the end."""
@@ -161,7 +205,8 @@ class Folder:
             raise InputError(
                 f"{file.name}: changed since the last checkpoint, when it was half read"
             )
-        reader = PieceReader(fact.schema, self.columns, fact.row_bytes)
+        schema = selected(fact.schema, self.options.select)
+        reader = PieceReader(schema, self.columns, fact.row_bytes, self.options)
         held: tuple[Json, pa.RecordBatch] | None = None
         for number in range(at["piece"], len(fact.pieces)):
             rows = at["rows"] if number == at["piece"] else 0
@@ -177,10 +222,14 @@ class Folder:
 class PieceReader:
     """Reads pieces of files of one schema, from any row on."""
 
-    def __init__(self, schema: pa.Schema, columns: Sequence[str] | None, row_bytes: float) -> None:
-        budget: Budget = divide(READING_BYTES, 1)
-        self._columns = columns
-        self._reader = Reader(schema, schema, row_bytes, budget, columns=columns)
+    def __init__(
+        self,
+        schema: pa.Schema,
+        columns: Sequence[str] | None,
+        row_bytes: float,
+        options: InputOptions,
+    ) -> None:
+        self._reader = Reader(schema, schema, row_bytes, BUDGET, columns=columns, options=options)
 
     def read(self, piece: Split, skip: int) -> Iterator[pa.RecordBatch]:
         """The rows of a piece but the first ``skip``."""
@@ -191,24 +240,100 @@ class PieceReader:
                 yield rest
 
 
-def files(*inputs: str | os.PathLike[str], columns: Sequence[str] | None = None) -> Source:
-    """Read files, folders, globs or URIs of Parquet, Arrow and CSV files: all rows once.
+def files(
+    *inputs: str | os.PathLike[str],
+    columns: Sequence[str] | None = None,
+    input_format: SourceFormat | None = None,
+    csv: CsvOptions = CsvOptions(),  # noqa: B008 - a value that never changes
+    folder_types: Mapping[str, str] | None = None,
+    bad_rows: str | os.PathLike[str] | None = None,
+) -> Source:
+    """Read files, folders, globs, URIs or tables once. They must not change until the job ends.
 
-    ``columns`` are those to read; the others cost nothing in Parquet files. The files must not
-    change until the job is finished.
+    ``columns`` are the columns to read. The other options are those of
+    :func:`~laminar.run_shuffle`.
     """
     if not inputs:
         raise ConfigError("name at least one input file, folder, glob or URI")
-    return Files(tuple(_absolute(os.fspath(one)) for one in inputs), _names(columns))
+    options = _options(columns, input_format, csv, folder_types, bad_rows)
+    return Files(tuple(map(_absolute, inputs)), _names(columns), options=options)
 
 
-def folder(path: str | os.PathLike[str], *, columns: Sequence[str] | None = None) -> Source:
-    """Read the files in a folder, and those that come later, for ever.
+def folder(
+    path: str | os.PathLike[str],
+    *,
+    columns: Sequence[str] | None = None,
+    input_format: SourceFormat | None = None,
+    csv: CsvOptions = CsvOptions(),  # noqa: B008 - a value that never changes
+    folder_types: Mapping[str, str] | None = None,
+    bad_rows: str | os.PathLike[str] | None = None,
+) -> Source:
+    """Read the files in a folder, and keep watching it for new ones.
 
-    Let a file appear whole: write it elsewhere on the same file system, or under a name that begins
-    with a dot, and rename it.
+    A file must appear atomically: write it under a name that begins with a dot, and rename it.
+    The options are those of :func:`files`, but ``bad_rows`` is a folder, which gets one report for
+    each file that has bad rows.
     """
-    return Folder(os.path.abspath(os.fspath(path)), _names(columns))
+    options = _options(columns, input_format, csv, folder_types, bad_rows)
+    return Folder(os.path.abspath(os.fspath(path)), _names(columns), options=options)
+
+
+def _options(
+    columns: Sequence[str] | None,
+    input_format: SourceFormat | None,
+    csv: CsvOptions,
+    folder_types: Mapping[str, str] | None,
+    bad_rows: str | os.PathLike[str] | None,
+) -> InputOptions:
+    names = tuple(dict.fromkeys(_names(columns) or ()))
+    if csv.trim is None and any(name != name.strip(" ") for name in names):
+        csv = replace(csv, trim=False)
+    return InputOptions(
+        select=names if names and all(names) else None,
+        format=input_format,
+        csv=csv,
+        folder_types=dict(folder_types or {}),
+        bad_rows=None if bad_rows is None else _absolute(bad_rows),
+    )
+
+
+def _inspect(options: InputOptions, file: SourceFile, bad_rows: BadRows | None) -> FileFacts:
+    return inspect(
+        file,
+        csv=options.csv,
+        wanted=options.select,
+        record_bytes_max=BUDGET.record_bytes,
+        bad_rows=bad_rows,
+    )
+
+
+def _notes(facts: Sequence[FileFacts], schema: pa.Schema) -> tuple[str, ...]:
+    found = dict.fromkeys(note for fact in facts for note in fact.notes)
+    return (*found, *hints([fact.options for fact in facts], schema))
+
+
+def _text_keys(names: Iterable[str]) -> tuple[str, ...]:
+    """The partition columns whose values in these files are text."""
+    values: dict[str, list[tuple[str, Keys]]] = {}
+    for name in names:
+        for key, value in keys_of(name):
+            if value is not None:
+                values.setdefault(key, []).append((name, ((key, value),)))
+    return tuple(key for key in values if columns_of(values[key]).types == [pa.string()])
+
+
+def _recorded(options: InputOptions) -> dict[str, Json]:
+    """The non-default options on which row positions or the types of keys depend."""
+    csv, default = msgspec.to_builtins(options.csv), msgspec.to_builtins(CsvOptions())
+    changed = {f"option csv.{name}": csv[name] for name in csv if csv[name] != default[name]}
+    changed["option folder_types"] = options.folder_types
+    return {name: value for name, value in changed.items() if value not in (False, {})}
+
+
+def _is_legacy(facts: Json) -> bool:
+    version: int = facts.get("format", 1) if isinstance(facts, Mapping) else 1
+    check_version("file source", "the job's checkpoint", version, FORMAT)
+    return version == 1
 
 
 def check_columns(columns: Sequence[str] | None, schema: pa.Schema, name: str) -> None:
@@ -245,8 +370,9 @@ def _is_read(path: str, name: str, done: dict[str, Json]) -> bool:
     return True
 
 
-def _absolute(given: str) -> str:
-    return given if is_uri(given) else os.path.abspath(given)
+def _absolute(given: str | os.PathLike[str]) -> str:
+    name = os.fspath(given)
+    return name if is_uri(name) or name.startswith("iceberg:") else os.path.abspath(name)
 
 
 def _names(columns: Sequence[str] | None) -> tuple[str, ...] | None:

@@ -14,7 +14,9 @@ from typing import Final
 
 from laminar.errors import InputError
 from laminar.io.naming import DELTA_LOG, natural_key
-from laminar.io.read.sources import Kinds, SourceFile, find_sources, walk
+from laminar.io.read.discovery import find_sources, is_hidden, is_in_table, walk
+from laminar.io.read.plan import SourceFormat
+from laminar.io.read.sources import Kinds, SourceFile
 
 RECHECKS_PER_POLL: Final = 64
 SETTLE_S: Final = 2.0
@@ -34,9 +36,9 @@ class _Directory:
 class FolderWatcher:
     """Names are relative to ``root``. A file is reported under one name, whatever links it has."""
 
-    def __init__(self, root: str) -> None:
+    def __init__(self, root: str, input_format: SourceFormat | None = None) -> None:
         self._root = os.path.join(root, "")
-        self._kinds = Kinds()
+        self._kinds = Kinds(input_format)
         self._directories: dict[str, _Directory] = {}
         self._stamps: dict[str, tuple[int, int, int] | None] = {}
         """Of all known files, by path."""
@@ -51,7 +53,7 @@ class FolderWatcher:
     def file(self, name: str) -> SourceFile:
         """Describe a file that :meth:`poll` has reported."""
         path = self._root + name
-        return self._table_files.get(path) or find_sources([path])[0]
+        return self._table_files.get(path) or find_sources([path], self._kinds)[0]
 
     def poll(self) -> list[str]:
         """The files that are new or modified: oldest first, then in natural order."""
@@ -96,13 +98,13 @@ class FolderWatcher:
     def _list(self, path: str, directory: _Directory) -> dict[str, int]:
         with os.scandir(path) as listing:
             entries = {entry.name: entry for entry in listing}
-        if DELTA_LOG in entries or os.path.basename(path) == "metadata":
+        if DELTA_LOG in entries or is_in_table(path):
             # The files of a table follow from its log, which discovery reads or refuses.
             files = {file.name: file for file in walk(path.rstrip("/"), self._kinds)}
             self._table_files |= files
             directory.children, directory.settled = [], False
             return dict.fromkeys(files, 0)
-        visible = [entry for name, entry in entries.items() if name[0] not in "._"]
+        visible = [entry for name, entry in entries.items() if not is_hidden(name)]
         directory.children = [entry.path for entry in visible if entry.is_dir()]
         return {
             entry.path: entry.inode()

@@ -20,6 +20,7 @@ from laminar.checkpoint.log import StoreLog
 from laminar.config import WORKERS_MAX, JobConfig
 from laminar.error_groups import root_cause
 from laminar.errors import ConfigError, CorruptObjectError, InputError
+from laminar.flow.connectors.file_sources import Files, Folder
 from laminar.flow.connectors.sinks import Sink
 from laminar.flow.connectors.sources import ResumableSource
 from laminar.flow.control.failover import LoadedHost, Outcome, run_in_turn
@@ -152,7 +153,10 @@ def prepared(plan: Plan, store: Store, name: str, *, resuming: bool) -> Plan:
     sources, inputs = [], {}
     known = _recorded(store, name)["inputs"] if resuming else {}
     for stage in plan.sources:
-        source, facts = stage.source.planned()
+        source = stage.source
+        if stage.name in known and isinstance(source, Files | Folder):
+            source = source.as_recorded(known[stage.name])
+        source, facts = source.planned()
         if stage.name in known and isinstance(source, ResumableSource):
             facts = known[stage.name]
             source = source.resumed(facts)

@@ -3,22 +3,37 @@
 from __future__ import annotations
 
 import dataclasses
-from collections.abc import Sequence
+from collections.abc import Collection, Mapping, Sequence
 
 import pyarrow as pa
 
-from laminar.io.hive import columns_of, keys_of
+from laminar.errors import InputError
+from laminar.io.hive import Keys, column, columns_of, keys_of
 from laminar.io.read.file_facts import FileFacts, Piece, row_bytes_of
 from laminar.io.read.plan import Split
-from laminar.io.read.text.csv_types import ANY_NUMBER, Types, counterparts, settle
+from laminar.io.read.text.csv_types import (
+    ANY_NUMBER,
+    DATE_ORDERS,
+    Types,
+    counterparts,
+    settle,
+    type_named,
+)
 
 
-def unify(facts: Sequence[FileFacts], stored: pa.Schema | None = None) -> list[FileFacts]:
-    """Give all files the columns that they have together, in one order.
+def unify(
+    facts: Sequence[FileFacts],
+    stored: pa.Schema | None = None,
+    folder_types: Mapping[str, str] | None = None,
+    named: Collection[str] = (),
+) -> list[FileFacts]:
+    """Settle the types of CSV columns across files, and add the columns of partition folders.
 
-    Numbers of CSV files become floats if they will be ``stored`` in such columns.
+    Inferred types yield to those of the ``stored`` output or table. ``named`` are the columns that
+    the job refers to. Raises :class:`~laminar.errors.InputError` if the folders do not fit.
     """
-    return _with_folders(_settle_csv(facts, stored or pa.schema([])))
+    stored = stored or pa.schema([])
+    return _with_folders(_settle_csv(facts, stored), stored, folder_types or {}, named)
 
 
 def split_of(fact: FileFacts, pieces: Sequence[Piece]) -> Split:
@@ -33,6 +48,9 @@ def split_of(fact: FileFacts, pieces: Sequence[Piece]) -> Split:
         fingerprint=fact.fingerprint,
         constants=fact.constants,
         numbers=fact.numbers,
+        date_orders=fact.date_orders,
+        scan=fact.scan,
+        legacy=fact.source.legacy,
     )
 
 
@@ -48,11 +66,22 @@ def _settle_csv(facts: Sequence[FileFacts], stored: pa.Schema) -> list[FileFacts
     }
     suited = settle([*floats.items(), *(column for column in columns if column[0] in floats)])
     kinds |= {name: kind for name, kind in suited.items() if kind == ANY_NUMBER}
+    texts = {field.name for field in stored if field.type in (pa.string(), pa.large_string())}
+    texts -= {name for name, types in columns if types and pa.string() not in types}
+    kinds |= dict.fromkeys(texts, pa.string())
+    for fact in facts:  # a type without alternatives was declared
+        pairs = zip(fact.schema.names, fact.fitting, strict=False)
+        kinds |= {name: types[0] for name, types in pairs if types and len(types) == 1}
+    orders = {name: it.field(0).name for name, it in kinds.items() if it in DATE_ORDERS.values()}
+    kinds |= dict.fromkeys(orders, pa.date32())
     numbers = tuple(name for name, kind in kinds.items() if kind == ANY_NUMBER)
     kinds |= dict.fromkeys(numbers, pa.float64())
     return [
         dataclasses.replace(
-            fact, schema=pa.schema([(name, kinds[name]) for name in names]), numbers=numbers
+            fact,
+            schema=pa.schema([(name, kinds[name]) for name in names]),
+            numbers=numbers,
+            date_orders=tuple(orders.items()),
         )
         if fact.source.format == "csv"
         else fact
@@ -66,32 +95,75 @@ def _ordered(names: list[str], first: list[str]) -> list[str]:
     return first if len(set(names)) == len(names) and sorted(names) == sorted(first) else names
 
 
-def _with_folders(facts: Sequence[FileFacts]) -> list[FileFacts]:
-    """Add the columns that folders make to every file's own."""
-    keys = []
-    for fact in facts:
-        own = set(fact.schema.names)
-        found = fact.source.keys
-        found = keys_of(fact.source.name) if found is None else found
-        keys.append(tuple(key for key in found if key[0] not in own))
-    added = columns_of([(fact.source.name, key) for fact, key in zip(facts, keys, strict=True)])
+def _with_folders(
+    facts: Sequence[FileFacts], stored: pa.Schema, given: Mapping[str, str], named: Collection[str]
+) -> list[FileFacts]:
+    keys, notes = _partition_keys(facts, {*named, *given, *stored.names})
+    files = [(fact.source.name, key) for fact, key in zip(facts, keys, strict=True)]
+    inferred = columns_of(files, legacy=facts[0].source.legacy)
+    for name in given.keys() - inferred.names:
+        raise InputError(f"--folder-types names {name!r}, but no partition folder defines it")
     table = next((fact.source.schema for fact in facts if fact.source.schema is not None), None)
-    if table is not None:  # knows the types
-        added = pa.schema(
-            [
-                table.field(name) if name in table.names else added.field(name)
-                for name in added.names
-            ]
-        )
+    fields = []
+    for index, field in enumerate(inferred):
+        name, values = field.name, {key[index][1]: file for file, key in files}
+        kind = stored.field(name).type if name in stored.names else field.type
+        if name in given:
+            kind = type_named(given[name], "--folder-types")
+            if misfit := _misfit(values, kind):
+                raise InputError(f"{misfit}: change --folder-types {name}={given[name]}")
+        elif table is not None and name in table.names:
+            fields.append(table.field(name))
+            continue
+        elif kind == field.type or _misfit(values, kind):
+            kind = field.type
+        else:
+            notes.append(f"folder column {name!r} is {kind} as in the output, not {field.type}")
+        fields.append(field.with_type(kind))
+    added = pa.schema(fields)
     return [
         dataclasses.replace(
             fact,
             schema=_extended(fact.schema, added),
             constants=constants,
             row_bytes=fact.row_bytes + row_bytes_of(added),
+            notes=(*fact.notes, *notes),
         )
         for fact, constants in zip(facts, keys, strict=True)
     ]
+
+
+def _partition_keys(
+    facts: Sequence[FileFacts], named: Collection[str]
+) -> tuple[list[Keys], list[str]]:
+    """The keys of each file, and notes. An outer key counts if it is named or tells files apart."""
+    found = []
+    for fact in facts:
+        own, source = set(fact.schema.names), fact.source
+        every = keys_of(source.name) if source.keys is None else source.keys
+        found.append({name: value for name, value in every if name not in own})
+    outer = [set(fact.source.outer_keys if fact.source.keys is None else ()) for fact in facts]
+    ignored = set()
+    for name in {name for keys in outer for name, _ in keys}.difference(named):
+        having = [(it[name], keys) for it, keys in zip(found, outer, strict=True) if name in it]
+        differs = len(having) == len(facts) and len({value for value, _ in having}) > 1
+        if having and not differs and all((name, value) in keys for value, keys in having):
+            ignored.add(name)
+    notes = [
+        f"the folder {name}=… is above the data set and adds no column (--folder-types adds it)"
+        for name in sorted(ignored)
+    ]
+    return [tuple(key for key in keys.items() if key[0] not in ignored) for keys in found], notes
+
+
+def _misfit(values: Mapping[str | None, str], kind: pa.DataType) -> str | None:
+    """Describe the first of the values, each with a file, that cannot have this type."""
+    for value, file in values.items():
+        try:
+            column(value, kind, 1)
+        except pa.ArrowException:
+            return f"{file}: the folder value {value!r} is not {kind}"
+    return None
 
 
 def _extended(schema: pa.Schema, added: pa.Schema) -> pa.Schema:

@@ -12,9 +12,10 @@ from laminar.errors import InputError
 from laminar.io.dialects.categories import Categories
 from laminar.io.hive import Keys
 from laminar.io.memory_budget import OUT_OF_MEMORY
-from laminar.io.read.row_filter import Ranges
+from laminar.io.read.plan import TableScan
 from laminar.io.read.sources import SourceFile, reason
 from laminar.io.read.text.csv_types import Types
+from laminar.io.read.where.pruning import Ranges
 
 UNKNOWN_VALUE_BYTES: Final = 32
 
@@ -63,9 +64,12 @@ class FileFacts:
     """Which option would give a type to a column of text, by name."""
     categories: Categories = field(default_factory=dict)
     """Of the dictionary columns whose common type depends on their values."""
+    date_orders: tuple[tuple[str, str], ...] = ()
+    scan: TableScan | None = None
+    notes: tuple[str, ...] = ()
 
 
-READ_ERRORS: Final = (pa.ArrowException, OSError, EOFError, ValueError)
+READ_ERRORS: Final = (pa.ArrowException, OSError, EOFError, ValueError, OverflowError)
 """What Arrow raises for a file that is missing, corrupt or of another kind."""
 
 

@@ -3,17 +3,19 @@
 from __future__ import annotations
 
 import dataclasses
-from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
+import zlib
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from functools import partial
 from typing import Any, Final
 
+import msgspec
 import pyarrow as pa
 
 from laminar.errors import ConfigError, InputError, ProtocolError
 from laminar.io.dialects import categories
 from laminar.io.dialects.pandas import range_index
 from laminar.io.input_options import CsvOptions
-from laminar.io.memory_budget import PAGES_BYTES_MIN
+from laminar.io.memory_budget import PAGES_BYTES_MIN, RECORD_BYTES_MIN
 from laminar.io.read.file_facts import (
     READ_ERRORS,
     FileFacts,
@@ -26,9 +28,12 @@ from laminar.io.read.file_facts import (
 from laminar.io.read.pages import page_header, pages_of
 from laminar.io.read.parquet_input import ParquetInput
 from laminar.io.read.plan import FORMATS
-from laminar.io.read.row_filter import Ranges
 from laminar.io.read.sources import SourceFile, fingerprint, local_path, locate
+from laminar.io.read.tables.scan import Scanner, scan_of, stored_names
+from laminar.io.read.text.bad_rows import BadRows
+from laminar.io.read.text.records import TextFile
 from laminar.io.read.text.text_samples import inspect_csv, inspect_json
+from laminar.io.read.where.pruning import ranges_of
 from laminar.io.schema import without
 from laminar.shuffle.arrow.decompression_limit import inflated_sizes
 from laminar.shuffle.buffer.mapped import MappedFile
@@ -48,6 +53,9 @@ INDEX_BYTES_MAX: Final = 4
 PAGE_HEADER_BYTES_MAX: Final = 16 << 10
 """Headers of pages hold the smallest and the largest value."""
 
+SAMPLE_BYTES: Final = 1 << 20
+"""The types of a text file are inferred from a block of this size."""
+
 INSPECTION_BUFFER_BYTES: Final = 1 << 20
 
 ARROW_FILE_MAGIC: Final = b"ARROW1"
@@ -65,7 +73,8 @@ def inspect(
     wanted: Collection[str] | None = None,
     compared: Collection[str] = (),
     sample_int96: bool = False,
-    legacy_types: bool = False,
+    record_bytes_max: int = RECORD_BYTES_MIN,
+    bad_rows: BadRows | None = None,
 ) -> FileFacts:
     """Look at one file; at all of it with ``whole_csv``, if it is CSV or JSON.
 
@@ -74,28 +83,32 @@ def inspect(
     read.
 
     With ``sample_int96`` the first rows decide the unit of INT96 columns, and reading may raise
-    :class:`~laminar.errors.ColumnTypeError`. ``legacy_types`` gives Parquet and Arrow files the
-    types of release 0.1.
+    :class:`~laminar.errors.ColumnTypeError`. With ``bad_rows``, text files are scanned completely
+    and their malformed rows are added to it.
     """
+    on_bad_row = None if bad_rows is None else bad_rows.add
+    text = TextFile(source.name, SAMPLE_BYTES, record_bytes_max, on_bad_row, source.legacy)
     look: dict[str, Callable[[SourceFile], FileFacts]] = {
         "parquet": partial(
             _inspect_parquet,
             wanted=wanted,
             compared=compared,
             sample=sample_int96,
-            legacy=legacy_types,
+            legacy=source.legacy,
         ),
-        "arrow": partial(_inspect_arrow, legacy=legacy_types),
-        "csv": partial(inspect_csv, whole=whole_csv, options=csv),
-        "json": partial(inspect_json, whole=whole_csv),
+        "arrow": partial(_inspect_arrow, legacy=source.legacy),
+        "csv": partial(inspect_csv, file=text, whole=whole_csv, options=csv),
+        "json": partial(inspect_json, file=text, whole=whole_csv, wanted=wanted),
     }
     try:
         seen = fingerprint(source.name)  # before anything is read: what changes then is noticed
         facts = dataclasses.replace(look[source.format](source), fingerprint=seen)
         if source.schema is None:
             return facts
+        if facts.scan is not None:  # a delete or a rename changes the rows, but not the file
+            seen += f" scan {zlib.crc32(msgspec.json.encode(facts.scan)):08x}"
         folders = [name for name, _ in source.keys or ()]
-        return dataclasses.replace(facts, schema=without(source.schema, folders))
+        return dataclasses.replace(facts, fingerprint=seen, schema=without(source.schema, folders))
     except (ConfigError, InputError):
         raise
     except READ_ERRORS as error:
@@ -114,21 +127,28 @@ def _inspect_parquet(
     with filesystem.open_input_file(path) as raw:
         file = ParquetInput(source.name, raw, pre_buffer=False, buffer_size=INSPECTION_BUFFER_BYTES)
         metadata, schema = file.metadata, file.schema_arrow
-        pieces = _parquet_pieces(metadata, source.size_bytes, compared)
+        scan = scan_of(source, schema)
+        stored = stored_names(scan, schema)
+        ranged = {stored[name]: name for name in compared if name in stored}
+        pieces = _parquet_pieces(metadata, source.size_bytes, ranged)
+        if scan is not None:
+            live_rows = Scanner(scan, metadata).live_rows
+            pieces = tuple(dataclasses.replace(it, rows=live_rows(it.index)) for it in pieces)
         step = max(1, metadata.num_row_groups // SAMPLED_ROW_GROUPS)
         groups = [metadata.row_group(i) for i in range(0, metadata.num_row_groups, step)]
         read = set(schema.names)
         if wanted is not None and selectable(schema.names):
-            read &= set(wanted)
+            read = {stored[name] for name in wanted if name in stored}
         return FileFacts(
             source,
             file.legacy_schema() if legacy else file.schema(read, sample=sample),
             pieces,
             _parquet_row_bytes(pa.schema([one for one in schema if one.name in read]), groups)
             + _repeated_bytes(source.name, groups, read),
-            _low_cardinality(schema, groups),
+            _low_cardinality(schema, groups).difference(scan.renames if scan else ()),
             _largest_page(source.name, metadata, read),
             categories={} if legacy else file.categories(read),
+            scan=scan,
         )
 
 
@@ -160,7 +180,9 @@ def _is_of(chunk: Any, columns: Collection[str]) -> bool:
     return path in columns or path.partition(".")[0] in columns
 
 
-def _parquet_pieces(metadata: Any, file_bytes: int, compared: Collection[str]) -> tuple[Piece, ...]:
+def _parquet_pieces(
+    metadata: Any, file_bytes: int, compared: Mapping[str, str]
+) -> tuple[Piece, ...]:
     groups = [metadata.row_group(index) for index in range(metadata.num_row_groups)]
     total = sum(group.total_byte_size for group in groups) or 1
     return tuple(
@@ -168,24 +190,11 @@ def _parquet_pieces(metadata: Any, file_bytes: int, compared: Collection[str]) -
             index,
             group.num_rows,
             file_bytes * group.total_byte_size // total,
-            ranges_of(group, compared),
+            {compared[name]: known for name, known in ranges_of(group, compared).items()},
         )
         for index, group in enumerate(groups)
         if group.num_rows > 0
     )
-
-
-def ranges_of(group: Any, columns: Collection[str]) -> Ranges:
-    """What the statistics of a row group say of some columns."""
-    found = {}
-    for index in range(group.num_columns) if columns else ():
-        chunk = group.column(index)
-        if chunk.path_in_schema in columns and chunk.is_stats_set:
-            known = chunk.statistics
-            if known.has_min_max:
-                may_be_null = not known.has_null_count or known.null_count > 0
-                found[chunk.path_in_schema] = known.min, known.max, may_be_null
-    return found
 
 
 def _low_cardinality(schema: pa.Schema, groups: list[Any]) -> frozenset[str]:

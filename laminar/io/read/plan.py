@@ -16,11 +16,26 @@ FORMATS: Final[dict[SourceFormat, str]] = {
 }
 """What people call them."""
 
+Division: TypeAlias = tuple[tuple[str, tuple[int, ...], int], ...]
+"""The source, pieces and size of each split."""
+
 SPLITS_PER_WORKER: Final = 12
 """Small enough pieces that workers finish together, large enough that a split costs little."""
 
 PACKED_MAX: Final = 256
 """So many splits of small files are handed out together at most."""
+
+
+@dataclass(frozen=True, slots=True)
+class TableScan:
+    """How a table's data file differs from the table's rows; see ``tables.scan``."""
+
+    deleted: bytes
+    """A compressed bitmap of the deleted positions; empty if there are none."""
+    renames: Mapping[str, str]
+    """The names of fields in the table, by their paths in the file."""
+    fills: Mapping[str, str]
+    """The values, as text, of columns that the file lacks."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -38,6 +53,11 @@ class Split:
     """The last columns, which folders say and not the file; see ``hive``."""
     numbers: tuple[str, ...] = ()
     """Columns of a CSV file that other files have as floats: see ``csv_types.ANY_NUMBER``."""
+    date_orders: tuple[tuple[str, str], ...] = ()
+    """The inferred order of day and month in CSV columns: see ``csv_types.DATE_ORDERS``."""
+    scan: TableScan | None = None
+    legacy: bool = False
+    """See :attr:`~laminar.io.read.sources.SourceFile.legacy`."""
 
 
 @dataclass(frozen=True, slots=True)

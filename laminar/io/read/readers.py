@@ -20,11 +20,14 @@ from laminar.io.read.footers import arrow_columns, is_arrow_stream, selectable
 from laminar.io.read.pages import pages_of
 from laminar.io.read.parquet_input import ParquetInput
 from laminar.io.read.plan import FORMATS, Split
-from laminar.io.read.row_filter import RowFilter
 from laminar.io.read.sources import fingerprint, local_path, locate, reason
-from laminar.io.read.text.csv_reader import read_text
-from laminar.io.read.text.csv_types import ANY_NUMBER, ColumnTypes
-from laminar.io.read.text.json_reader import blocks_of, is_divisible, parsed
+from laminar.io.read.tables.scan import Scanner, stored_names
+from laminar.io.read.text.csv_reader import CsvReader
+from laminar.io.read.text.csv_types import ANY_NUMBER, DATE_ORDERS, ColumnTypes
+from laminar.io.read.text.json_blocks import is_divisible
+from laminar.io.read.text.json_reader import JsonReader
+from laminar.io.read.text.records import TextFile
+from laminar.io.read.where.row_filter import RowFilter
 from laminar.io.schema import arranged, conform, selected, without
 from laminar.shuffle.arrow.codec import size_of
 from laminar.shuffle.buffer.mapped import MappedFile
@@ -120,9 +123,11 @@ class Reader:
         except pa.ArrowInvalid as error:  # the file is sound, and does not fit the others
             raise InputError(f"{split.source}: {reason(error)}") from error
         if self._options.where is not None:
-            if self._filter is None:  # takes a second: in the thread that reads, not before
-                self._filter = RowFilter(self._options.where, self._logical, "the input")
-            held = self._filter(held)
+            if self._filter is None:  # loads DuckDB, which must not block the event loop
+                self._filter = RowFilter(
+                    self._options.where, self._logical, "the input", legacy=split.legacy
+                )
+            held = self._filter(held, split.source)
         return held if self._columns is None else held.select(self._columns)
 
     def close(self) -> None:
@@ -153,21 +158,31 @@ class Reader:
 
     def _parquet(self, split: Split) -> Iterator[pa.RecordBatch]:
         file = self._parquet_file(split.source)
+        scanner = split.scan and Scanner(split.scan, file.metadata)
+        stored = stored_names(split.scan, file.schema_arrow)
+        fields = [it.with_name(stored[it.name]) for it in self._logical if it.name in stored]
+        target = pa.schema(fields).with_metadata(self._logical.metadata)
+        columns = file.schema_arrow.names
+        if selectable(columns):
+            wanted = set(self._held.names)
+            columns = [stored[name] for name in stored if name in wanted]
         for group in split.pieces:  # one at a time: dictionaries differ between row groups
             if file.metadata.row_group(group).total_byte_size > PAGES_BYTES_MIN:
                 pa.default_memory_pool().release_unused()  # the last one's pages may be as large
-            bundles = self._bundles(file, group, split.source)
+            bundles = self._bundles(file, group, split.source, columns)
             if len(bundles) > 1:
-                batches = self._by_bundle(file, group, bundles)
+                batches = self._by_bundle(file, group, bundles, target)
             else:
                 rows = self._budget.batch_rows(self._row_bytes)
                 names = bundles[0] if len(bundles[0]) < len(file.schema_arrow) else None
-                batches = file.batches(group, rows, names, self._logical)
-            yield from file.indexed(batches, group)
+                batches = file.batches(group, rows, names, target)
+            batches = file.indexed(batches, group)
+            yield from scanner.rows(group, batches, self._logical) if scanner else batches
 
-    def _bundles(self, file: ParquetInput, group: int, name: str) -> list[list[str]]:
+    def _bundles(
+        self, file: ParquetInput, group: int, name: str, names: list[str]
+    ) -> list[list[str]]:
         """Columns that can be read together: their pages are in memory at the same time."""
-        names = self._names(file)
         metadata = file.metadata.row_group(group)
         limit = self._budget.pages_bytes
         if metadata.total_byte_size <= limit or not selectable(names):
@@ -190,16 +205,8 @@ class Reader:
             held += size
         return bundles
 
-    def _names(self, file: ParquetInput) -> list[str]:
-        """The columns to read of a file."""
-        names: list[str] = file.schema_arrow.names
-        if not selectable(names):
-            return names
-        wanted = set(self._held.names)
-        return [name for name in names if name in wanted]
-
     def _by_bundle(
-        self, file: ParquetInput, group: int, bundles: list[list[str]]
+        self, file: ParquetInput, group: int, bundles: list[list[str]], target: pa.Schema
     ) -> Iterator[pa.RecordBatch]:
         """The rows of a group whose pages do not fit into memory together.
 
@@ -208,13 +215,13 @@ class Reader:
         share = self._row_bytes / len(bundles)
         spill = Spill(self._folder)
         for names in bundles:
-            spill.append(file.batches(group, self._budget.batch_rows(share), names, self._logical))
+            spill.append(file.batches(group, self._budget.batch_rows(share), names, target))
         mapped, tables = spill.read()
         spill.close()
         columns: dict[str, Any] = {}
         for table in tables:
             columns.update(zip(table.column_names, table.columns, strict=True))
-        whole = pa.table({name: columns[name] for name in self._names(file)})
+        whole = pa.table(columns)
         rows = self._budget.batch_rows(self._row_bytes)
         for start in range(0, whole.num_rows, rows):
             yield from whole.slice(start, rows).combine_chunks().to_batches()
@@ -273,35 +280,35 @@ class Reader:
             row_bytes = batch.get_total_buffer_size() / max(1, batch.num_rows)
             yield from mapped.windows(batch, self._budget.batch_rows(row_bytes))
 
+    def _text_file(self, split: Split) -> TextFile:
+        block_bytes = min(TEXT_BLOCK_BYTES_MAX, self._budget.batch_bytes)
+        skip = None if self._options.bad_rows is None else lambda *_: None  # planning listed them
+        return TextFile(split.source, block_bytes, self._budget.record_bytes, skip, split.legacy)
+
     def _json(self, split: Split) -> Iterator[pa.RecordBatch]:
         schema = without(self._logical, [name for name, _ in split.constants])
-        partly = self._options.select is not None
-        block_bytes = min(TEXT_BLOCK_BYTES_MAX, self._budget.batch_bytes)
-        for piece in split.pieces if is_divisible(split.source) else [None]:
-            for block in blocks_of(split.source, block_bytes, piece):
-                yield parsed(split.source, block, schema, partly=partly)
+        wanted = None if self._options.select is None else set(schema.names)
+        file = self._text_file(split)
+        for piece in split.pieces if file.on_bad_row is None and is_divisible(file) else [None]:
+            yield from JsonReader(file, piece, wanted, schema).batches()
 
     def _csv(self, split: Split) -> Iterator[pa.RecordBatch]:
         schema = without(self._logical, [name for name, _ in split.constants])
-        block_bytes = min(TEXT_BLOCK_BYTES_MAX, self._budget.batch_bytes)
-        options = self._options
-        alike = options.select is None and not options.union_by_name
-        header = schema.names if alike else ()  # to look for it costs time
-        for text in read_text(
-            split.source, block_bytes, options.csv, header=header, wanted=schema.names
-        ):
+        for text in CsvReader(self._text_file(split), self._options.csv).batches(set(schema.names)):
             yield self._typed(text, schema, split)
 
     def _typed(self, text: pa.RecordBatch, schema: pa.Schema, split: Split) -> pa.RecordBatch:
         """Columns of text as what they are; null for those that the file has not."""
         alike = text.schema.names == schema.names  # also when two columns have one name
+        kinds = {name: DATE_ORDERS[order] for name, order in split.date_orders}
+        kinds |= dict.fromkeys(split.numbers, ANY_NUMBER)
         columns = []
         for position, field in enumerate(schema):
             found = position if alike else text.schema.get_field_index(field.name)
             if found < 0:
                 columns.append(pa.nulls(text.num_rows, field.type))
                 continue
-            kind = ANY_NUMBER if field.name in split.numbers else field.type
+            kind = kinds.get(field.name, field.type)
             values = self._csv_types.typed(field.name, text.column(found), kind)
             if values is None:
                 raise ColumnTypeError(
@@ -318,7 +325,7 @@ def _check_unchanged(split: Split) -> None:
         found = fingerprint(split.source)
     except OSError as error:
         raise InputError(f"{split.source}: {reason(error)}, since the run began") from error
-    if found != split.fingerprint:
+    if found != split.fingerprint.partition(" scan ")[0]:
         raise InputError(
             f"{split.source}: changed since the run began: run it again when nobody writes there"
         )

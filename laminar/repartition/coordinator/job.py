@@ -432,6 +432,7 @@ class _Run:
             bytes_spilled=sum(self._results.spilled_bytes.values()),
             notes=(
                 *(self._plan.notes if self._plan else ()),
+                *(() if self._spec.writing.table else _empty_folder_notes(self.files)),
                 *skew_notes(self._samples, self._spec),
                 *self._results.notes,
                 *notes,
@@ -439,6 +440,15 @@ class _Run:
                 *self._losses.notes(),
             ),
         )
+
+
+def _empty_folder_notes(names: Iterable[str]) -> list[str]:
+    folders = {folder for name in names for folder in name.split("/") if folder.endswith("=")}
+    return [
+        f"Spark cannot read the folder {folder}/, whose value is empty text: "
+        "--csv-null '' reads empty CSV fields as null, and --where can exclude such rows"
+        for folder in sorted(folders)
+    ]
 
 
 def _orders(scheduler: Scheduler, by: int, message: FromWorker | Overdue) -> Iterable[Order]:

@@ -28,6 +28,24 @@ SAMPLED_ROWS: Final = 256
 """The first ones of each."""
 
 
+def existing_schema(spec: JobSpec) -> pa.Schema | None:
+    """The schema of the files that ``--append`` adds to, if there are any."""
+    out = Path(spec.out)
+    files = files_in(out) if spec.writing.append and out.exists() else ()
+    return next((_sample(out, name)[0] for name in files if partition_of(name) is not None), None)
+
+
+def with_existing_indices(schema: pa.Schema, existing: pa.Schema) -> pa.Schema:
+    """Widen dictionary indices to those of the existing files."""
+    kinds: dict[str, Any] = {it.name: it.type for it in existing if pa.types.is_dictionary(it.type)}
+    for position, field in enumerate(schema):
+        ours, there = field.type, kinds.get(field.name)
+        if there is not None and pa.types.is_dictionary(ours) and ours.bit_width < there.bit_width:
+            wider = pa.dictionary(there.index_type, ours.value_type, ours.ordered)
+            schema = schema.set(position, field.with_type(wider))
+    return schema
+
+
 def check_appendable(spec: JobSpec, schema: pa.Schema) -> None:
     """Raise :class:`~laminar.errors.OutputError` unless rows of ``schema`` can be added.
 
@@ -52,20 +70,35 @@ def check_appendable(spec: JobSpec, schema: pa.Schema) -> None:
         raise OutputError(f"cannot append to {out}: it has {len(there):,} --partitions")
     hashing = spec.by and HashPartitioner(spec.by, ["all"], vnodes=spec.partitions, hash=spec.hash)
     for name in names[:: -(-len(names) // SAMPLED_FILES)]:
-        try:
-            found, rows = _first_rows(out / name)
-        except READ_ERRORS as error:
-            raise OutputError(f"cannot append to {out}: {name}: {reason(error)}") from error
+        found, rows = _sample(out, name)
         difference = _difference(found, without(schema, folders))
         if difference is not None:
             raise OutputError(
                 f"cannot append to {out}: {name} {difference}: make the columns the same, by "
-                "--select or --csv-types"
+                "--select or --csv-types or --folder-types"
             )
         for key, value in keys_of(name):
-            rows = rows.append_column(key, column(value, schema.field(key).type, rows.num_rows))
+            kind = schema.field(key).type
+            if not _is_spelled_as(kind, value):
+                raise _unlike(spec, name, f"is in a folder whose {key!r} is not {kind}")
+            rows = rows.append_column(key, column(value, kind, rows.num_rows))
         if hashing and set(hashing.vnodes(rows).tolist()) - {partition_of(name)}:
             raise _unlike(spec, name, "has rows that --by and --partitions put elsewhere")
+
+
+def _is_spelled_as(kind: pa.DataType, value: str | None) -> bool:
+    """Whether rows of this type would go to the folder with this value."""
+    try:
+        return bool(column(value, kind, 1).cast(pa.string())[0].as_py() == value)
+    except pa.ArrowInvalid:
+        return False
+
+
+def _sample(out: Path, name: str) -> tuple[pa.Schema, pa.RecordBatch]:
+    try:
+        return _first_rows(out / name)
+    except READ_ERRORS as error:
+        raise OutputError(f"cannot append to {out}: {name}: {reason(error)}") from error
 
 
 def _unlike(spec: JobSpec, name: str, how: str) -> OutputError:

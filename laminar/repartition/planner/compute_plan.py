@@ -12,8 +12,9 @@ import pyarrow as pa
 from laminar.errors import ConfigError, InputError, UnsupportedKeyError
 from laminar.io.memory_budget import MIB
 from laminar.io.naming import hash_of, partition_of
+from laminar.io.read.discovery import find_sources
 from laminar.io.read.plan import Layout, Plan, Split
-from laminar.io.read.sources import Kinds, find_sources
+from laminar.io.read.sources import Kinds
 from laminar.io.schema import pack_schema, physical_schema, selected, unpack_schema
 from laminar.partition.hash_names import HashName
 from laminar.partition.hash_partitioner import HashPartitioner

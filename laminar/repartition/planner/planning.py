@@ -5,26 +5,28 @@ from __future__ import annotations
 import dataclasses
 import os
 from collections.abc import Iterator, Sequence
-from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from itertools import count
 from typing import Final
 
 import pyarrow as pa
 
-from laminar.errors import ColumnTypeError, ConfigError, InputError, OutputError
+from laminar.errors import ColumnTypeError, ConfigError, InputError, LaminarError, OutputError
+from laminar.io import memory_budget
 from laminar.io.commit.tables import Table, as_stored, open_table
 from laminar.io.hive import check_folders
 from laminar.io.location import shown
 from laminar.io.memory_budget import MIB, beyond_pages
 from laminar.io.read.dataset import split_of, unify
+from laminar.io.read.discovery import find_sources
 from laminar.io.read.file_facts import FileFacts, Piece
 from laminar.io.read.footers import inspect
-from laminar.io.read.plan import SPLITS_PER_WORKER, Layout, Plan, Split
+from laminar.io.read.inspection import check_report_path, inspect_all
+from laminar.io.read.plan import SPLITS_PER_WORKER, Division, Layout, Plan, Split
 from laminar.io.read.reconcile import reconcile
-from laminar.io.read.row_filter import RowFilter, columns_in
-from laminar.io.read.sources import Kinds, find_sources, format_of, local_path
+from laminar.io.read.sources import Kinds, format_of, local_path
 from laminar.io.read.text.csv_hints import hints
+from laminar.io.read.where.row_filter import RowFilter, columns_in
 from laminar.io.schema import (
     changed_fields,
     check_columns,
@@ -37,29 +39,66 @@ from laminar.io.write.derived import with_derived
 from laminar.io.write.external_sort import check_sortable
 from laminar.io.write.writers import check_writable
 from laminar.partition.hash_partitioner import HashPartitioner
-from laminar.repartition.planner.appending import check_appendable
+from laminar.repartition.planner.appending import (
+    check_appendable,
+    existing_schema,
+    with_existing_indices,
+)
 from laminar.repartition.planner.category_order import category_order
 from laminar.repartition.planner.hot_partitions import with_spread
 from laminar.repartition.planner.spark_table import spark_schema, with_create_table
+from laminar.repartition.protocol import PlanRequest
 from laminar.repartition.spec import JobSpec
 
 SPLIT_BYTES_MAX: Final = 64 << 20
 SPLITS_TOGETHER: Final = 8
 """Or an eighth of what is handed out at a time, if that is more: the plan is to stay small."""
 
-INSPECTION_THREADS: Final = 8
 
-
-def make_plan(spec: JobSpec, *, whole_csv: bool = False) -> Plan:
+def make_plan(
+    spec: JobSpec,
+    *,
+    whole_csv: bool = False,
+    resumed: PlanRequest | None = None,
+    dry_run: bool = False,
+) -> Plan:
     """Find and inspect the inputs (this reads files) and divide the work.
 
     The types of CSV columns are inferred from a sample, or from all rows with ``whole_csv``.
+    A ``resumed`` run keeps its schema and splits. A ``dry_run`` writes no report of bad rows.
     Raises :class:`~laminar.errors.InputError`, :class:`~laminar.errors.OutputError`, or
     :class:`~laminar.errors.UnsupportedKeyError` for a key whose equality is not settled.
     """
-    reading = spec.reading
+    request = resumed or PlanRequest(spec, whole_csv)
+    try:
+        return _plan(request, dry_run)
+    except (OutputError, InputError) as error:
+        # Release 0.1 inferred other types, and did not trim the names of CSV columns.
+        padded = any(name != name.strip(" ") for name in _named_columns(spec))
+        mismatch = spec.writing.append and isinstance(error, OutputError)
+        if resumed or not (padded or mismatch):
+            raise
+        try:
+            plan = _plan(dataclasses.replace(request, legacy=True), dry_run)
+        except LaminarError:
+            raise error from error.__cause__
+    why = "the existing output" if mismatch else "column names with spaces"
+    note = f"column names and types are inferred as in Laminar 0.1, to match {why}"
+    return dataclasses.replace(plan, notes=(*plan.notes, note))
+
+
+def _named_columns(spec: JobSpec) -> tuple[str, ...]:
+    reading, writing = spec.reading, spec.writing
+    keys = (*spec.by, *writing.partition_by, *(key.column for key in writing.order))
+    others = (*(reading.select or ()), *columns_in(reading.where), *reading.csv.types)
+    return writing.sources((*keys, *others))
+
+
+def _plan(request: PlanRequest, dry_run: bool) -> Plan:
+    spec, reading, whole_csv = request.spec, request.spec.reading, request.whole_csv
     kinds = Kinds(reading.format)
-    sources = find_sources(spec.inputs, kinds)
+    sources = find_sources(spec.inputs, kinds, legacy=request.legacy)
+    check_report_path(reading.bad_rows, (*spec.inputs, *(source.name for source in sources)))
     check_apart(spec, [source.name for source in sources])
     look = partial(
         inspect,
@@ -68,14 +107,11 @@ def make_plan(spec: JobSpec, *, whole_csv: bool = False) -> Plan:
         csv=reading.csv,
         wanted=columns_read(spec),
         compared=columns_in(reading.where),
+        record_bytes_max=memory_budget.divide(spec.memory_limit_bytes, 1).record_bytes,
     )
-    if len(sources) == 1:
-        facts = [look(sources[0])]
-    else:
-        with ThreadPoolExecutor(INSPECTION_THREADS) as pool:
-            facts = list(pool.map(look, sources))
+    facts = inspect_all(sources, look, reading.bad_rows, write=not dry_run)
     try:
-        plan = divide(spec, facts, open_table(spec.target))
+        plan = divide(spec, facts, open_table(spec.target), existing_schema(spec), request)
     except InputError as error:
         if whole_csv or all(fact.source.format != "json" for fact in facts):
             raise
@@ -102,12 +138,20 @@ def columns_read(spec: JobSpec) -> tuple[str, ...] | None:
     return spec.writing.sources((*reading.select, *columns_in(reading.where)))
 
 
-def divide(spec: JobSpec, facts: Sequence[FileFacts], table: Table | None = None) -> Plan:
+def divide(
+    spec: JobSpec,
+    facts: Sequence[FileFacts],
+    table: Table | None = None,
+    existing: pa.Schema | None = None,
+    request: PlanRequest | None = None,
+) -> Plan:
     """Check that the files fit together and divide them into splits. No I/O.
 
-    Raises what :func:`make_plan` raises.
+    ``existing`` is the schema of the output to append to. Raises what :func:`make_plan` raises.
     """
-    facts = unify(facts, None if table is None else table.schema_for(pa.schema([])))
+    preferred = existing if table is None else table.schema_for(pa.schema([]))
+    facts = unify(facts, preferred, spec.reading.folder_types, _named_columns(spec))
+    _check_csv_header(spec, facts)
     _check_csv_types(spec, facts)
     schema, found = read_schema(spec, facts)
     if table is not None:
@@ -117,22 +161,31 @@ def divide(spec: JobSpec, facts: Sequence[FileFacts], table: Table | None = None
             f"column {name!r}: {change} in the table" for name, change in changes.items()
         )
         schema = stored
+    if existing is not None:
+        schema = with_existing_indices(schema, existing)
+    packed = pack_schema(schema)
+    if request and request.schema and unpack_schema(request.schema).names == schema.names:
+        schema = unpack_schema(packed := request.schema)
+    wanted = facts
     if spec.reading.where is not None:
         unfiltered = without(schema, [column.name for column in spec.writing.derived])
-        facts = _filtered(_row_filter(spec.reading.where, unfiltered, facts), facts)
+        rows = _row_filter(spec.reading.where, unfiltered, facts)
+        wanted, found = _filtered(rows, facts), found + rows.notes
+    splits = tuple(arrange(wanted, spec.workers))
+    if request and request.division:
+        splits, wanted = _as_before(request.division, facts, splits), facts
     _check_memory(spec, facts)
-    dictionaries = _dictionary_columns(spec, facts)
+    dictionaries = _dictionary_columns(spec, wanted)
     kept = selected(schema, spec.reading.select)
     order, by_value = spec.writing.order, spec.writing.partition_by
     check_columns(kept, (*by_value, *(key.column for key in order)), facts[0].source.name)
     check_sortable(kept, order)
     check_folders(kept, by_value)
     notes = check_writable(kept, dictionaries, spec.output_format, spec.codec)
-    splits = tuple(arrange(facts, spec.workers))
     known = [split.rows for split in splits if split.rows is not None]
     return Plan(
         layout=Layout(
-            schema=pack_schema(schema),
+            schema=packed,
             dictionary_columns=dictionaries,
             row_bytes=max(fact.row_bytes for fact in facts),
             unit_bytes=max(fact.unit.size_bytes for fact in facts),
@@ -143,6 +196,7 @@ def divide(spec: JobSpec, facts: Sequence[FileFacts], table: Table | None = None
         size_bytes=sum(split.size_bytes for split in splits),
         notes=(
             *_folder_notes(facts[0], kept),
+            *dict.fromkeys(note for fact in facts for note in fact.notes),
             *found,
             *hints([fact.options for fact in facts], kept),
             *_save_notes(spec),
@@ -181,6 +235,8 @@ def _row_filter(where: str, schema: pa.Schema, facts: Sequence[FileFacts]) -> Ro
     try:
         return RowFilter(where, schema, facts[0].source.name)
     except ConfigError as error:
+        if folders := [name for name, _ in facts[0].constants if name in columns]:
+            raise ConfigError(f"{error}; --folder-types sets the type of {folders[0]!r}") from error
         if all(fact.source.format != "csv" for fact in facts):
             raise
         types = ", ".join(f"{it.name!r} is {it.type}" for it in selected(schema, columns))
@@ -199,6 +255,33 @@ def _filtered(rows: RowFilter, facts: Sequence[FileFacts]) -> list[FileFacts]:
         )
         for fact in facts
     ]
+
+
+def _as_before(
+    division: Division, facts: Sequence[FileFacts], splits: tuple[Split, ...]
+) -> tuple[Split, ...]:
+    """The splits of the resumed run, which may have skipped fewer pieces, if they cover ours."""
+    files = {fact.source.name: fact for fact in facts}
+    pieces = {(name, piece.index): piece for name, fact in files.items() for piece in fact.pieces}
+    before = {(name, index) for name, indices, _ in division for index in indices}
+    needed = {(split.source, index) for split in splits for index in split.pieces}
+    if not needed <= before <= pieces.keys():
+        return splits  # the manifest reports what has changed
+    return tuple(
+        split_of(files.file(name), [pieces[name, index] for index in indices])
+        for name, indices, _ in division
+    )
+
+
+def _check_csv_header(spec: JobSpec, facts: Sequence[FileFacts]) -> None:
+    first, known = facts[0], {name for fact in facts for name in fact.schema.names}
+    missing = [name for name in spec.writing.sources(spec.by) if name not in known]
+    if missing and first.source.format == "csv" and not spec.reading.csv.names:
+        names = ", ".join(repr(name[:40]) for name in first.schema.names[:12])
+        raise InputError(
+            f"{first.source.name} has no column {missing[0]!r}; it has: {names} (if line "
+            f"{spec.reading.csv.skip_lines + 1} is not the header, use --csv-skip or --csv-names)"
+        )
 
 
 def _check_csv_types(spec: JobSpec, facts: Sequence[FileFacts]) -> None:
@@ -270,7 +353,9 @@ def check_apart(spec: JobSpec, names: Sequence[str]) -> None:
     Replacing a folder that holds an input would destroy it; writing into a folder that is
     an input would make the output the next run's input.
     """
-    out = _resolved(str(spec.out))
+    out, report = _resolved(str(spec.out)), spec.reading.bad_rows
+    if report is not None and _inside(_resolved(report), out):
+        raise OutputError(f"--bad-rows {report} is inside the output folder: use another path")
     for name in names:
         if _inside(_resolved(name), out):
             raise OutputError(f"the output folder {spec.out} holds the input {name}")

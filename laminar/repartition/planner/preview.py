@@ -43,7 +43,7 @@ def preview(spec: JobSpec) -> Preview:
     Raises the :class:`~laminar.errors.LaminarError` that a run would begin with.
     """
     open_output(spec.target, "0").check()
-    plan = make_plan(spec)
+    plan = make_plan(spec, dry_run=True)
     read = selected(unpack_schema(plan.layout.schema), spec.reading.select)
     schema = without(read, spec.writing.partition_by)
     spilled = 0 if not spec.writing.arranges else plan.rows and plan.rows * plan.layout.row_bytes

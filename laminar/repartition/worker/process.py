@@ -23,9 +23,10 @@ from anyio.streams.memory import MemoryObjectReceiveStream, MemoryObjectSendStre
 
 from laminar.config import ShuffleConfig
 from laminar.error_groups import root_cause
-from laminar.errors import LaminarError, OutputError, WorkerError
+from laminar.errors import InputError, LaminarError, OutputError, WorkerError
 from laminar.hosting.host import WorkerNetwork, raise_file_limit
 from laminar.io.memory_budget import Budget, divide
+from laminar.io.read.sources import reason
 from laminar.io.write.part_files import part_files
 from laminar.repartition.planner.compute_plan import plan_compute
 from laminar.repartition.planner.planning import make_plan
@@ -135,7 +136,10 @@ async def work(
         elif isinstance(message, PlanRequest):
             if message.files:
                 await anyio.to_thread.run_sync(part_files(message.place).check, message.files)
-            planning = partial(make_plan, message.spec, whole_csv=message.whole_csv)
+            resumed = message if message.schema else None
+            planning = partial(
+                make_plan, message.spec, whole_csv=message.whole_csv, resumed=resumed
+            )
             say(out, Planned(await anyio.to_thread.run_sync(planning)))
         elif isinstance(message, Assignment):
             if isinstance(message.place, Path):
@@ -160,6 +164,9 @@ def fail(error: BaseException, out: BinaryIO) -> NoReturn:
     cause = root_cause(error)
     if isinstance(cause, LaminarError | MemoryError):
         say(out, failure_of(cause))
+    elif isinstance(cause, pa.ArrowException | ArithmeticError | UnicodeError):
+        # The data caused it, so a replacement worker would fail in the same way.
+        say(out, failure_of(InputError(f"cannot process the input: {reason(cause)}")))
     else:
         traceback.print_exception(cause)  # a bug: this worker's last word
     leave(1)

@@ -4,8 +4,8 @@ import pyarrow as pa
 import pytest
 
 from laminar.errors import InputError
+from laminar.io.read.discovery import find_sources
 from laminar.io.read.footers import inspect
-from laminar.io.read.sources import find_sources
 
 
 def look(path):
@@ -66,10 +66,10 @@ def test_csv_types_are_inferred(tmp_path):
         ("x.arrow", b"", "not readable as Arrow IPC"),
         ("x.feather", b"FEA1 and so on", "Feather version 1"),
         ("x.csv", b"", "empty, without even a header: leave it out"),
-        ("x.csv", b"a,b\n1,2\n3\n", "not readable as CSV"),
-        ("x.csv", "a,b\n1,é\n".encode("latin-1"), "not UTF-8 text (byte 0xe9 at offset 6)"),
-        ("x.csv", b"a;b\n1;2\n", "only column would be 'a;b': say what is between the fields, as"),
-        ("x.csv", b"a\tb\n1\t2\n", "as with --csv-delimiter TAB"),
+        ("x.csv", b"a,b\n1,2\n3\n", "line 3: expected 2 columns, found 1"),
+        ("x.csv", "a,b\n1,é\n".encode("latin-1"), "line 2: not UTF-8 text (byte 0xe9)"),
+        ("x.csv", b"a;b\n1;2\n", "only column would be 'a;b': use --csv-delimiter"),
+        ("x.csv", b"a\tb\n1\t2\n", "use --csv-delimiter TAB"),
         ("x.csv.gz", b"not gzip at all", "not readable as CSV"),
     ],
 )

@@ -10,9 +10,9 @@ from hypothesis import strategies as st
 
 from laminar.errors import ColumnTypeError, InputError
 from laminar.io.memory_budget import MIB, Budget, divide
+from laminar.io.read.discovery import find_sources
 from laminar.io.read.footers import inspect
 from laminar.io.read.readers import Reader
-from laminar.io.read.sources import find_sources
 from laminar.io.schema import physical_schema
 from laminar.repartition.planner.planning import arrange
 from laminar.repartition.worker.process_memory import rss_bytes

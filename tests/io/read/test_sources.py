@@ -4,8 +4,9 @@ import threading
 import pytest
 
 from laminar.errors import InputError
-from laminar.io.read import sources
-from laminar.io.read.sources import Kinds, find_sources, is_uri, locate, reason
+from laminar.io.read import listing
+from laminar.io.read.discovery import find_sources
+from laminar.io.read.sources import Kinds, is_uri, locate, reason
 
 
 @pytest.fixture
@@ -91,14 +92,14 @@ def test_a_name_that_is_not_utf8_is_shown(tree):
 
 
 def test_a_glob_does_not_skip_what_it_cannot_read(tree, monkeypatch):
-    listdir = os.listdir
+    scandir = os.scandir
 
     def refuse(folder):
         if str(folder).endswith("day=2"):
             raise PermissionError(13, "Permission denied", str(folder))
-        return listdir(folder)
+        return scandir(folder)
 
-    monkeypatch.setattr(os, "listdir", refuse)
+    monkeypatch.setattr(os, "scandir", refuse)
     for pattern in ("data/*/*.parquet", "**/*.parquet", "data/day=2/*.parquet"):
         with pytest.raises(InputError, match="day=2: Permission denied"):
             find_sources([str(tree / pattern)])
@@ -116,7 +117,6 @@ def test_uris(tree):
     folder = f"file://{tree}/data"
     assert names(find_sources([folder]), tree) == names(find_sources([str(tree / "data")]), tree)
     assert names(find_sources([folder + "/*.parquet"]), tree) == [
-        "data/.hidden.parquet",
         "data/a.parquet",
         "data/b.parquet",
     ]
@@ -150,8 +150,8 @@ def test_a_storage_that_does_not_answer_is_not_waited_for(monkeypatch):
         def get_file_info(self, path):
             released.wait(20)
 
-    monkeypatch.setattr(sources, "locate", lambda uri: (Silent(), uri))
-    monkeypatch.setattr(sources, "FIRST_ANSWER_S", 0.01)
+    monkeypatch.setattr(listing, "locate", lambda uri: (Silent(), uri))
+    monkeypatch.setattr(listing, "FIRST_ANSWER_S", 0.01)
     with pytest.raises(InputError, match=r"s3://bucket/x\.csv: no answer within 0\.01 s"):
         find_sources(["s3://bucket/x.csv"])
     released.set()
@@ -159,7 +159,7 @@ def test_a_storage_that_does_not_answer_is_not_waited_for(monkeypatch):
 
 def test_a_storage_that_cannot_be_reached_is_named_with_the_reason(monkeypatch):
     """Google's library would go on for a quarter of an hour."""
-    monkeypatch.setattr(sources, "FIRST_RETRIES_S", 1)
+    monkeypatch.setattr(listing, "FIRST_RETRIES_S", 1)
     given = "gs://anonymous@bucket/x.csv?scheme=http&endpoint_override=127.0.0.1:1"
     with pytest.raises(InputError, match=r"x\.csv.*Could not connect to server$"):
         find_sources([given])

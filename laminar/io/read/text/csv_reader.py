@@ -1,14 +1,16 @@
-"""Reading CSV files: rows as they are in the file, every column as text.
+"""CSV reader: splits a file into blocks of valid records, which Arrow parses.
 
-RFC 4180: quoted fields may hold line breaks, and a record may be of any length.
+Invariant: whether a record is accepted depends on that record alone, never on the block size.
 """
 
 from __future__ import annotations
 
-import codecs
 import re
-from collections.abc import Collection, Iterator, Sequence
-from typing import Any, Final, Self
+from collections.abc import Collection, Iterator
+from dataclasses import replace
+from functools import partial
+from itertools import islice
+from typing import Any, Final
 
 import pyarrow as pa
 import pyarrow.csv as pacsv
@@ -16,220 +18,203 @@ import pyarrow.csv as pacsv
 from laminar.errors import InputError
 from laminar.io.input_options import CsvOptions
 from laminar.io.read.sources import locate
+from laminar.io.read.text.csv_syntax import LINE_END, Syntax, count_lines
+from laminar.io.read.text.csv_types import ColumnTypes
+from laminar.io.read.text.records import Record, TextFile, bisect, encoding_fault
 
-open_csv: Any = pacsv.open_csv
-
-BLOCK_BYTES_MAX: Final = 1 << 30
-"""A record must fit a block; blocks grow up to this size when one does not."""
-
-BLOCK_GROWTH: Final = 4
-MORE_COLUMNS: Final = re.compile(r"Expected (\d+) columns, got (\d+)")
-SEPARATOR_LINE: Final = re.compile(rb"(?:\xef\xbb\xbf)?sep=(.)\r?\n", re.IGNORECASE)
-"""What Excel wants above the header."""
-
-BLOCK_TOO_SMALL: Final = re.compile("increase block size|cannot infer number of columns")
-"""What Arrow says of a record, or a header, that is longer than a block. Nothing else tells."""
-
-DECODED_BYTES_MAX: Final = 1 << 30
-"""How far an unreadable file is searched for what is not UTF-8."""
-
-
-UTF16_MARKS: Final = (codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)
+COLUMNS_MAX: Final = 100_000
+HEAD_BYTES: Final = 64 << 10
+TITLE_LINES_MAX: Final = 20
+"""How far the header is searched for below a title."""
 
 OTHER_DELIMITERS: Final = ";\t|"
-"""What else is found between fields. One in the name of the only column has not been meant."""
 
+_SEPARATOR_LINE: Final = re.compile(rb"sep=([\t -~])[\r\n]+", re.IGNORECASE)
 _TABS: Final = re.compile(r"\.tsv(\.\w+)?$", re.IGNORECASE)
+_ENCODING_HINT: Final = "specify the encoding, as with --csv-encoding cp1252"
+_QUOTE_HINT: Final = "--csv-quote '' reads quotes as ordinary text"
 
 
-def read_text(
-    name: str,
-    block_bytes: int,
-    options: CsvOptions = CsvOptions(),  # noqa: B008 - a value that never changes
-    *,
-    header: Sequence[str] = (),
-    wanted: Collection[str] | None = None,
-) -> Iterator[pa.RecordBatch]:
-    """The rows of a file in order, all columns as text.
+class CsvReader:
+    """Reads one file. Raises :class:`~laminar.errors.InputError` with the line of a fault."""
 
-    Null is a field that is empty or, if there are ``options.nulls``, one of them. ``header`` has
-    the names of all columns, in any order, if they are known; only those ``wanted`` are read, if it
-    has some of them. There is at least one batch, which may be empty. Raises
-    ``pyarrow.ArrowInvalid`` for what is no CSV, and :class:`~laminar.errors.InputError` for what is
-    in another encoding.
-    """
-    done = 0
-    while True:
-        again = done  # rows that were read with smaller blocks, before one that did not fit
-        try:
-            for batch in _read_blocks(name, block_bytes, options, header, wanted):
-                fresh = batch.slice(again)
-                again -= batch.num_rows - fresh.num_rows
-                done += fresh.num_rows
-                yield fresh
-        except (pa.ArrowInvalid, UnicodeError) as error:
-            too_small = BLOCK_TOO_SMALL.search(str(error))
-            if block_bytes >= BLOCK_BYTES_MAX or not too_small:
-                _check_encoding(name, options.encoding)
-                if too_small:
-                    raise InputError(
-                        f"{name}: a quoted field does not end, or a record is larger than 1 GiB"
-                    ) from error
-                count = MORE_COLUMNS.search(str(error))
-                if count is not None and int(count[1]) < int(count[2]):
-                    raise InputError(
-                        f"{name}: a row has {count[2]} columns, and the header {count[1]}: if "
-                        "there are other lines above the header, --csv-skip leaves them out "
-                        f"({error})"
-                    ) from error
-                raise
-            block_bytes = min(BLOCK_BYTES_MAX, block_bytes * BLOCK_GROWTH)
-        else:
-            return
+    def __init__(self, file: TextFile, options: CsvOptions) -> None:
+        self._file, self._options = file, options
+        self._types = ColumnTypes(options)
+        self._delimiter = options.delimiter or ("\t" if _TABS.search(locate(file.name)[1]) else ",")
+        self._dialect = partial(Syntax, self._delimiter, options, lenient=file.legacy)
+        self._syntax = self._dialect(trim=bool(options.trim))
+        self._skip_lines = options.skip_lines
+        self.notes: tuple[str, ...] = ()
+        self.names = list(options.names) or self._read_header()
 
+    def batches(self, wanted: Collection[str] | None = None) -> Iterator[pa.RecordBatch]:
+        """The rows in order, with at least the ``wanted`` columns.
 
-def _read_blocks(
-    name: str,
-    block_bytes: int,
-    options: CsvOptions,
-    header: Sequence[str],
-    wanted: Collection[str] | None,
-) -> Iterator[pa.RecordBatch]:
-    delimiter = options.delimiter or ("\t" if _TABS.search(locate(name)[1]) else ",")
-    columns = options.names or header
-    if not columns:
-        with _Text(name, options.encoding) as stream:
-            head = stream.read(block_bytes)
-        if not head:
-            raise InputError(f"{name}: empty, without even a header: leave it out")
-        separator = SEPARATOR_LINE.match(head)
-        if separator is not None and not options.skip_lines:
-            mark = separator[1].decode()
-            raise InputError(
-                f"{name}: its first line is 'sep={mark}', and no header: "
-                f"--csv-skip 1 --csv-delimiter {'TAB' if mark == chr(9) else repr(mark)}"
-            )
-        columns = _header(head, delimiter, options.skip_lines)
-        if options.delimiter is None:
-            _check_delimiter(name, columns)
-    elif options.names and _is_empty(name):
-        yield pa.record_batch({column: pa.array([], pa.string()) for column in columns})
-        return
-    chosen = [column for column in columns if wanted is None or column in wanted]
-    with (
-        _Text(name, options.encoding) as stream,
-        open_csv(
-            stream,
-            read_options=pacsv.ReadOptions(
-                use_threads=False,
-                block_size=block_bytes,
-                skip_rows=options.skip_lines,
-                column_names=list(options.names) or None,
-            ),
-            parse_options=pacsv.ParseOptions(
-                delimiter=delimiter,
-                newlines_in_values=True,
-                ignore_empty_lines=len(columns) != 1,  # of one column they are empty fields
-            ),
-            convert_options=pacsv.ConvertOptions(
-                include_columns=chosen if len(set(columns)) == len(columns) else [],
-                column_types=dict.fromkeys(columns, pa.string()),
-                null_values=list(options.nulls) or [""],
-                strings_can_be_null=True,
-            ),
-        ) as reader,
-    ):
-        yield pa.RecordBatch.from_pylist([], schema=reader.schema)
-        yield from reader
+        Columns are text unless ``options.types`` names them. A field is null if it is one of
+        ``options.nulls`` or, without those, empty.
+        """
+        names = self.names
+        chosen = [name for name in names if wanted is None or name in wanted]
+        # Planning listed the bad rows by reading all columns.
+        everything = len(set(names)) < len(names) or self._file.on_bad_row is not None
+        parse = partial(self._parse, [] if everything else chosen)
+        for block in self._blocks(self._file, self._syntax):
+            try:
+                batches = [parse(block.text)]
+            except pa.ArrowInvalid:
+                records = list(filter(self._is_row, self._syntax.records(block)))
+                batches = list(bisect(records, parse, self._reject_value))
+            if batches:
+                yield batches[0] if len(batches) == 1 else pa.concat_batches(batches)
 
-
-def _is_empty(name: str) -> bool:
-    with _open(name, "utf-8") as stream:
-        return not stream.read(1)
-
-
-def _check_delimiter(name: str, columns: Sequence[str]) -> None:
-    """Raise :class:`~laminar.errors.InputError` for a header that another delimiter divides."""
-    other = next((mark for mark in OTHER_DELIMITERS if mark in columns[0]), None)
-    if len(columns) == 1 and other is not None:
-        raise InputError(
-            f"{name}: its only column would be {columns[0]!r}: say what is between the fields, "
-            f"as with --csv-delimiter {'TAB' if other == chr(9) else repr(other)}"
-        )
-
-
-def _header(head: bytes, delimiter: str, skip_lines: int) -> list[str]:
-    """The names of the columns; without a look at the values, which Arrow is slow to guess from."""
-    options = pacsv.ReadOptions(
-        use_threads=False,
-        block_size=len(head) + 2,
-        skip_rows=skip_lines,
-        skip_rows_after_names=2**31 - 1,
-    )
-    parsing = pacsv.ParseOptions(delimiter=delimiter, newlines_in_values=True)
-    file = pa.BufferReader(head + b"\n\n")  # Arrow wants something behind the header
-    with open_csv(file, read_options=options, parse_options=parsing) as reader:
-        names: list[str] = reader.schema.names
+    def _read_header(self) -> list[str]:
+        options = self._options
+        detect = options.trim is None and not self._file.legacy
+        syntax = self._dialect(trim=detect or bool(options.trim))
+        file = replace(self._file, block_bytes=HEAD_BYTES, on_bad_row=None)
+        head = next((one for one in self._blocks(file, syntax) if one.text.strip()), None)
+        if head is None:
+            raise InputError(f"{file.name}: empty, without even a header: leave it out")
+        filled = (record for record in syntax.records(head) if record.text.strip())
+        header, *below = islice(filled, TITLE_LINES_MAX)
+        if fault := encoding_fault(header.text):
+            raise file.error(header.line, f"{fault}: {_ENCODING_HINT}")
+        if syntax.width(header.text) > COLUMNS_MAX:
+            raise file.error(header.line, f"the header has more than {COLUMNS_MAX:,} columns")
+        fields = syntax.fields(header.text)
+        names = [syntax.value(field) for field in fields]
+        self._check_header(header, names, below, syntax)
+        self._skip_lines = header.line - 1 + count_lines(header.text)
+        if detect and any(field != field.strip(b" ") for field in fields):
+            padded = len(fields) > 1 and all(field.startswith(b" ") for field in fields[1:])
+            self._syntax = syntax if padded else self._syntax
+            what = "fields" if padded else "column names"
+            self.notes = (f"spaces around CSV {what} were removed (--no-csv-trim keeps them)",)
         return names
 
+    def _check_header(
+        self, header: Record, names: list[str], below: list[Record], syntax: Syntax
+    ) -> None:
+        """Refuse a first line that is a title, or that has another delimiter."""
+        error = partial(self._file.error, header.line)
+        if separator := _SEPARATOR_LINE.fullmatch(header.text):
+            mark = separator[1].decode()
+            raise error(
+                f"'sep={mark}' is not a header: use --csv-skip {header.line} {_option(mark)}"
+            )
+        other = next((mark for mark in OTHER_DELIMITERS if mark in names[0]), None)
+        if len(names) == 1 and other and self._options.delimiter is None:
+            raise error(f"its only column would be {names[0][:200]!r}: use {_option(other)}")
+        if any(names[1:]) or len(names) == 2 or self._file.legacy:  # "id," has a trailing comma
+            return
+        # Below a single name, a wider row further down is a bad row rather than the header.
+        for record in below[:1] if len(names) == 1 else below:
+            if sum(map(bool, syntax.fields(record.text))) > 1:
+                raise error(
+                    f"this looks like a title: if the header is on line {record.line}, "
+                    f"use --csv-skip {record.line - 1}"
+                )
 
-class _Text:
-    """A file's text in UTF-8, no read of which ends between a carriage return and a line feed.
+    def _blocks(self, file: TextFile, syntax: Syntax) -> Iterator[Record]:
+        """Runs of valid records. After a quoting fault, reading continues on the next line."""
+        held, line, ended, after_return = b"", 1, False, False
+        with file.open(self._options.encoding) as stream:
+            while not ended:
+                data = self._read(stream, file.read_size(len(held)))
+                ended = not data
+                if after_return and not held:  # the previous block ended within a CRLF
+                    data = data.removeprefix(b"\n")
+                held += b"\n" if ended and held and held[-1] not in b"\r\n" else data
+                after_return, start = held.endswith(b"\r"), 0
+                while line <= self._skip_lines and (skipped := LINE_END.search(held, start)):
+                    start, line = skipped.end(), line + 1
+                held, start = held[start:], 0
+                while start < len(held):
+                    end = syntax.valid_end(held, start) if start else syntax.valid_bytes(held)
+                    if end > start:
+                        yield Record(line, text := held[start:end])
+                        start, line = end, line + count_lines(text)
+                    bad = self._bad_line(file, syntax, Record(line, held), start, ended=ended)
+                    if not bad:
+                        break
+                    start, line = start + bad, line + 1
+                held = held[start:]
 
-    Arrow drops a line feed that begins a block when the one before ended with a carriage return,
-    also within quotes.
-    """
+    def _bad_line(
+        self, file: TextFile, syntax: Syntax, held: Record, start: int, *, ended: bool
+    ) -> int:
+        """Reject the line at ``start`` and return its length, or 0 if more input must decide."""
+        full = len(held.text) - start >= file.record_bytes_max
+        end = LINE_END.search(held.text, start)
+        if end is None:
+            if full:
+                raise file.error(held.line, file.too_long)
+            return 0
+        if not syntax.is_unfinished(held.text, start):
+            cause = (
+                "a quoted field is not closed, or text follows its closing quote; check "
+                f"--csv-delimiter; --csv-escape '\\' reads \\\" as a quote; {_QUOTE_HINT}"
+            )
+        elif ended:
+            cause = f"a quoted field is not closed; {_QUOTE_HINT}"
+        elif full:
+            cause = f"a quoted field is not closed, or {file.too_long}"
+        else:
+            return 0
+        file.reject(Record(held.line, held.text[start : end.end()]), cause)
+        return end.end() - start
 
-    closed = False
+    def _read(self, stream: Any, size: int) -> bytes:
+        try:
+            return bytes(stream.read(size))
+        except UnicodeError as error:
+            raise InputError(f"{self._file.name}: {error}: {_ENCODING_HINT}") from error
 
-    def __init__(self, name: str, encoding: str) -> None:
-        self._name = name
-        self._stream = _open(name, encoding)
-        self._begun = False
-        self._held = b""
+    def _parse(self, columns: list[str], text: bytes) -> pa.RecordBatch:
+        read_csv: Any = pacsv.read_csv
+        text = self._syntax.standard(text)
+        marked = text.startswith("\ufeff".encode())  # Arrow would drop it, but here it is data
+        table = read_csv(
+            pa.BufferReader("\ufeff".encode() + text if marked else text),
+            read_options=pacsv.ReadOptions(
+                use_threads=False, block_size=len(text) + 4, column_names=self.names
+            ),
+            parse_options=pacsv.ParseOptions(
+                delimiter=self._delimiter,
+                quote_char=self._options.quote or False,
+                newlines_in_values=True,
+                ignore_empty_lines=len(self.names) != 1,  # with one column they are empty fields
+            ),
+            convert_options=pacsv.ConvertOptions(
+                include_columns=columns,
+                column_types=dict.fromkeys(self.names, pa.string()),
+                null_values=list(self._options.nulls) or [""],
+                strings_can_be_null=True,
+            ),
+        )
+        arrays = [
+            self._types.declared(
+                name, one.chunk(0) if one.num_chunks == 1 else one.combine_chunks()
+            )
+            for name, one in zip(table.column_names, table.columns, strict=True)
+        ]
+        return pa.RecordBatch.from_arrays(arrays, names=table.column_names)
 
-    def __enter__(self) -> Self:
-        return self
+    def _is_row(self, record: Record) -> bool:
+        """Whether a record has the header's width. Others are rejected, unless they are blank."""
+        found, expected = self._syntax.width(record.text), len(self.names)
+        if found != expected and record.text.strip(b" \t\r\n\x1a"):
+            cause = f"expected {expected} columns, found {found}"
+            if found > expected and record.line <= self._skip_lines + TITLE_LINES_MAX:
+                cause += f"; if this line is the header, use --csv-skip {record.line - 1}"
+            self._file.reject(record, cause)
+        return found == expected
 
-    def __exit__(self, *_: object) -> None:
-        self._stream.close()
-
-    def read(self, size: int) -> bytes:
-        """The next bytes; none at the end."""
-        data: bytes = self._held + self._stream.read(size - len(self._held))
-        if not self._begun and data.startswith(UTF16_MARKS):
-            self._stream.close()
-            self._stream = _open(self._name, "utf-16")
-            data = self._stream.read(size)
-        self._begun = True
-        self._held = b"\r" if len(data) > 1 and data.endswith(b"\r") else b""
-        return data[:-1] if self._held else data
-
-    def close(self) -> None:
-        """Whoever opened this leaves its block."""
+    def _reject_value(self, record: Record, cause: str) -> None:
+        fault = encoding_fault(record.text)
+        self._file.reject(record, f"{fault}: {_ENCODING_HINT}" if fault else cause)
 
 
-def _open(name: str, encoding: str) -> Any:
-    filesystem, path = locate(name)
-    stream = filesystem.open_input_stream(path, compression="detect")
-    if codecs.lookup(encoding).name == "utf-8":
-        return stream
-    return pa.transcoding_input_stream(stream, encoding, "utf-8")
-
-
-def _check_encoding(name: str, encoding: str) -> None:
-    """Raise :class:`~laminar.errors.InputError` for the first byte that is not of ``encoding``."""
-    decoder = codecs.getincrementaldecoder(encoding)()
-    offset = 0
-    with _open(name, "utf-8") as stream:
-        while offset < DECODED_BYTES_MAX and (chunk := stream.read(1 << 20)):
-            held = len(decoder.getstate()[0])
-            try:
-                decoder.decode(chunk)
-            except UnicodeDecodeError as error:
-                raise InputError(
-                    f"{name}: not {encoding.upper()} text (byte 0x{error.object[error.start]:02x} "
-                    f"at offset {offset - held + error.start:,}): name its encoding, "
-                    "as with --csv-encoding cp1252"
-                ) from error
-            offset += len(chunk)
+def _option(delimiter: str) -> str:
+    return "--csv-delimiter " + ("TAB" if delimiter == "\t" else repr(delimiter))

@@ -5,6 +5,8 @@ that is in the file. Whatever else looks like a number or a date (``00123``, ``1
 of 20 digits) stays text. What a value converts back to is what most tools print for it: a float
 that is whole is ``7.0``. Prices like ``12.50`` are no floats but decimals with two places. Where
 there is another form that cannot be mistaken, a column may be in that: see :data:`OTHER_FORMS`.
+Unambiguous spreadsheet spellings (``TRUE``, ``1,234.50``, ``2026/01/05``, ``1.5E+03``) are accepted
+value by value: see :func:`_respelled`.
 
 An empty field is null in a typed column, and an empty text in a column of text. Users may say more:
 see :class:`ColumnTypes`.
@@ -44,6 +46,12 @@ ANY_NUMBER: Final = pa.list_(pa.float64())
 No column has this type. It comes after text, so that only a file of another format, which says that
 a column is of floats, makes one of it; see :func:`counterparts`.
 """
+
+DATE_ORDERS: Final[dict[str, pa.DataType]] = {
+    order: pa.struct([(order, pa.date32())]) for order in ("dmy", "mdy")
+}
+"""Stand for dates like ``05/01/2026``. They come after text, like ``ANY_NUMBER``: such a column
+holds dates only if exactly one order fits all of its values."""
 
 OTHER_FORMS: Final[dict[pa.DataType, tuple[str, str]]] = {
     pa.date32(): (r"^(\d\d)\.(\d\d)\.(\d{4})$", r"\3-\2-\1"),
@@ -92,6 +100,12 @@ THOUSANDS: Final = r"^-?[1-9]\d{0,2}(\.\d{3})+(,\d+)?$"
 TIME_WITH_POINTS: Final = r"^\d\d\.\d\d\.\d{4}$|:\d\d\.\d+"
 """A German day, or fractions of seconds."""
 
+_SCIENTIFIC: Final = r"^-?\d(\.\d{1,16})?[eE][-+][012]?\d?\d$"
+_GROUPED: Final = r"^-?[1-9]\d{0,2}(,\d{3})+\.\d+$"
+"""Without the point, ``1,234`` might have a decimal comma."""
+
+_YEAR_FIRST: Final = r"^(\d{4})/(\d\d?)/(\d\d?)( |$)"
+_YEAR_LAST: Final = r"^(\d\d?)[-/.](\d\d?)[-/.](\d{4})( |$)"
 _NUMBER: Final = r"^-?(0|[1-9]\d*)(\.\d+)?$"
 _ZEROS: Final = r"(\.\d*?)0+$"
 """At the end of a number with a point."""
@@ -103,7 +117,7 @@ _AS_IN_THE_FILE: Final = str.maketrans("\0.", ".,")
 _DECIMAL: Final = re.compile(r"(?:decimal|numeric)\((\d+),\s*(\d+)\)")
 
 
-def type_named(name: str) -> pa.DataType:
+def type_named(name: str, option: str = "--csv-types") -> pa.DataType:
     """The type that a user means. Raises :class:`~laminar.errors.ConfigError` if there is none."""
     name = name.strip().lower()
     decimal = _DECIMAL.fullmatch(name)
@@ -115,17 +129,15 @@ def type_named(name: str) -> pa.DataType:
         return kind
     except ValueError:
         known = ", ".join([*TYPE_NAMES, "double", "decimal(12,2)"])
-        raise ConfigError(f"--csv-types: {name!r} is no type; known are {known}") from None
+        raise ConfigError(f"{option}: {name!r} is no type; known are {known}") from None
 
 
 class ColumnTypes:
-    """The types of CSV columns where users have said something of them.
+    """Applies the CSV options to columns of text."""
 
-    Columns of text come from :func:`~laminar.io.read.text.csv_reader.read_text`.
-    """
-
-    def __init__(self, options: CsvOptions) -> None:
+    def __init__(self, options: CsvOptions, *, legacy: bool = False) -> None:
         self._options = options
+        self._respell = not legacy
         self._given = {column: type_named(name) for column, name in options.types.items()}
 
     def fitting(self, name: str, text: Any, among: Types | None = None) -> Types | None:
@@ -134,21 +146,30 @@ class ColumnTypes:
             return (self._given[name],)
         if self._options.all_text:
             return (pa.string(),)
-        return fitting(self._plain(text), among)
+        return fitting(self._plain(text), among, respell=self._respell)
+
+    def declared(self, name: str, text: Any) -> Any:
+        """Convert a column if ``--csv-types`` names it. Raises ``pyarrow.ArrowInvalid``."""
+        return self.typed(name, text, self._given[name]) if name in self._given else text
 
     def typed(self, name: str, text: Any, kind: pa.DataType) -> Any | None:
         """See :func:`typed`.
 
         Raises ``pyarrow.ArrowInvalid`` for a value that is not of the type given.
         """
+        if not pa.types.is_string(text.type):  # see declared()
+            return text.cast(kind)
         if pa.types.is_string(kind):
             return text if self._options.nulls else typed(text, kind)
         if name not in self._given:
-            return typed(self._plain(text), kind)
+            return typed(self._plain(text), kind, respell=self._respell)
         plain = self._plain(text)
         try:
-            values = typed(plain, kind)
-            return plain.cast(kind) if values is None else values
+            with suppress(pa.ArrowInvalid):
+                return plain.cast(kind)
+            if kind == pa.date32():
+                plain = pc.replace_substring_regex(plain, *OTHER_FORMS[kind])
+            return _respelled(plain, kind).cast(kind)
         except pa.ArrowInvalid as error:
             said = _WITH_POINT.sub(lambda it: it[0].translate(_AS_IN_THE_FILE), str(error))
             raise pa.ArrowInvalid(f"column {name!r} is not all {kind}: {said}") from error
@@ -158,6 +179,11 @@ class ColumnTypes:
         compute: Any = pc
         if self._options.nulls:
             text = compute.if_else(compute.equal(text, ""), None, text)
+        if self._options.date_order:
+            text = _iso_dates(text, self._options.date_order)
+        if mark := self._options.thousands:
+            grouped = rf"^-?[1-9]\d{{0,2}}(\x{{{ord(mark):x}}}\d{{3}})+([.,]\d+)?$"
+            text = _ungrouped(text, grouped, mark)
         if self._options.decimal_comma:
             marked = compute.match_substring_regex(text, THOUSANDS)
             number = compute.if_else(marked, compute.replace_substring(text, ".", ""), text)
@@ -168,7 +194,7 @@ class ColumnTypes:
         return text
 
 
-def fitting(text: Any, among: Types | None = None) -> Types | None:
+def fitting(text: Any, among: Types | None = None, *, respell: bool = False) -> Types | None:
     """The types that fit a column's values; of ``among``, if there were values before.
 
     An empty field is null in ``text``. None as long as there is no value.
@@ -179,22 +205,28 @@ def fitting(text: Any, among: Types | None = None) -> Types | None:
         longest = pc.max(pc.binary_length(text)).as_py()
         typeable = longest <= TYPED_BYTES_MAX
         among = (*INFERRED, *_decimals(text)) if typeable else ()
-        among = (*among, pa.string(), *([ANY_NUMBER] if typeable else []))
+        among = (*among, pa.string(), *([ANY_NUMBER, *DATE_ORDERS.values()] if typeable else []))
     first = text.drop_null().slice(0, 1)  # Arrow takes microseconds to refuse each of many values
-    among = tuple(kind for kind in among if typed(first, kind) is not None)
-    return tuple(kind for kind in among if typed(text, kind) is not None)
+    among = tuple(kind for kind in among if typed(first, kind, respell=respell) is not None)
+    return tuple(kind for kind in among if typed(text, kind, respell=respell) is not None)
 
 
-def typed(text: Any, kind: pa.DataType) -> Any | None:
+def typed(text: Any, kind: pa.DataType, *, respell: bool = False) -> Any | None:
     """A column of text, null where a field is empty, as ``kind``.
 
-    None when a value would not convert back to the same text.
+    None when a value would not convert back to the same text, or with ``respell`` to its
+    standard spelling.
     """
     if pa.types.is_string(kind):
         return text.fill_null("") if text.null_count else text
     if kind == ANY_NUMBER:
         return _float(text)
+    if kind in DATE_ORDERS.values():
+        return _kept(_iso_dates(text, kind.field(0).name), pa.date32()) if respell else None
     values = _kept(text, kind)
+    if values is None and respell:
+        standard = _respelled(text, kind)
+        values = _scientific(standard) if kind == pa.float64() else _kept(standard, kind)
     if values is None and kind in OTHER_FORMS:
         compute: Any = pc
         form, usual = OTHER_FORMS[kind]
@@ -202,6 +234,43 @@ def typed(text: Any, kind: pa.DataType) -> Any | None:
             text = compute.replace_substring_regex(text, form, usual)
             return _kept(compute.utf8_lower(text) if kind == pa.bool_() else text, kind)
     return values
+
+
+def _respelled(text: Any, kind: pa.DataType) -> Any:
+    """Rewrite the unambiguous spreadsheet spellings of ``kind``; other values stay."""
+    if pa.types.is_boolean(kind):
+        return pc.ascii_lower(text)
+    if pa.types.is_temporal(kind):
+        return _iso_dates(text, "ymd")
+    if pa.types.is_floating(kind) or pa.types.is_decimal(kind):
+        return _ungrouped(text, _GROUPED, ",")
+    return text
+
+
+def _ungrouped(text: Any, pattern: str, mark: str) -> Any:
+    compute: Any = pc
+    grouped = compute.match_substring_regex(text, pattern)
+    return compute.if_else(grouped, compute.replace_substring(text, mark, ""), text)
+
+
+def _iso_dates(text: Any, order: str) -> Any:
+    compute: Any = pc
+    pattern = _YEAR_FIRST if order == "ymd" else _YEAR_LAST
+    matches = compute.match_substring_regex(text, pattern)
+    if not matches.true_count:
+        return text
+    year, month, day = (order.index(part) + 1 for part in "ymd")
+    padded = compute.replace_substring_regex(text, pattern, rf"\{year}-0\{month}-0\{day}\4")
+    return compute.if_else(
+        matches, compute.replace_substring_regex(padded, r"-0(\d\d)\b", r"-\1"), text
+    )
+
+
+def _scientific(text: Any) -> Any | None:
+    """Floats, of which some have a signed exponent. ``1E5`` may be an identifier."""
+    compute: Any = pc
+    others = text.filter(compute.invert(compute.match_substring_regex(text, _SCIENTIFIC)))
+    return None if _kept(others, pa.float64()) is None else text.cast(pa.float64())
 
 
 def _kept(text: Any, kind: pa.DataType) -> Any | None:
@@ -236,7 +305,12 @@ def settle(columns: Iterable[tuple[str, Types | None]]) -> dict[str, pa.DataType
             common[name] = before or types
         else:
             common[name] = tuple(kind for kind in before if kind in types)
-    return {name: types[0] if types else pa.string() for name, types in common.items()}
+    return {name: _best(types or (pa.string(),)) for name, types in common.items()}
+
+
+def _best(types: Types) -> pa.DataType:
+    orders = [kind for kind in types if kind in DATE_ORDERS.values()]
+    return orders[0] if types[0] == pa.string() and len(orders) == 1 else types[0]
 
 
 def counterparts(kind: Any) -> Types | None:
@@ -252,6 +326,8 @@ def counterparts(kind: Any) -> Types | None:
         return (ANY_NUMBER, pa.float64())
     elif pa.types.is_timestamp(kind):
         return (pa.timestamp("ms", kind.tz), pa.timestamp("us", kind.tz), pa.string())
+    elif pa.types.is_date32(kind):
+        return (kind, pa.string(), *DATE_ORDERS.values())
     elif pa.types.is_decimal(kind):
         kind = pa.decimal128(DECIMAL_DIGITS, kind.scale)
     return (kind, pa.string())

@@ -1,108 +1,185 @@
-"""Reading JSON lines: an object a line, of which any range of bytes can be read on its own.
+"""JSON reader: one object per row.
 
-JSON says what is text and what a number. So text stays text, also if it looks like a date, and
-numbers are integers of 64 bits or floats: an integer that neither holds is refused.
+Strings stay text, even if they look like dates. Numbers are 64-bit integers or floats; an integer
+that neither holds is refused. Arrow parses whole blocks. A block that it cannot be trusted with, or
+refuses, is checked line by line, so whether a line is accepted never depends on the block size.
 """
 
 from __future__ import annotations
 
 import json
-from collections.abc import Iterator
+import re
+from collections.abc import Callable, Collection, Iterator
+from contextlib import suppress
+from functools import partial
 from typing import Any, Final
 
+import numpy as np
 import pyarrow as pa
 import pyarrow.compute as pc
 import pyarrow.json as pajson
 
 from laminar.errors import ColumnTypeError, InputError
-from laminar.io.read.sources import COMPRESSED, locate
-
-PIECE_BYTES: Final = 16 << 20
-"""Files that are not compressed are divided into ranges of so many bytes."""
+from laminar.io.read.text.json_blocks import (
+    TOO_DEEP,
+    Block,
+    blocks_of,
+    is_too_deep,
+    lines_before,
+    syntax_fault,
+)
+from laminar.io.read.text.records import Record, TextFile, bisect, encoding_fault
 
 FLOAT_INTEGER_MAX: Final = 2**53
 
-
-def is_divisible(name: str) -> bool:
-    """Whether a part of the file can be read without what is before it."""
-    return not locate(name)[1].lower().endswith(COMPRESSED)
+_TOKEN: Final = re.compile(r"[^ \t\r\n\ufeff]")
+_DECODER: Final = json.JSONDecoder()
 
 
-def blocks_of(name: str, block_bytes: int, piece: int | None = None) -> Iterator[bytes]:
-    """Whole lines, about ``block_bytes`` at a time; all, or those that begin in a piece."""
-    filesystem, path = locate(name)
-    if piece is None:
-        with filesystem.open_input_stream(path, compression="detect") as stream:
-            yield from _lines(stream, block_bytes)
-        return
-    start, end = piece * PIECE_BYTES, (piece + 1) * PIECE_BYTES
-    with filesystem.open_input_file(path) as file:
-        if start:  # the line that ends there, or in the byte before, is of the piece before
-            file.seek(start - 1)
-            for part in iter(lambda: file.read(block_bytes), b""):
-                newline = part.find(b"\n")
-                if newline >= 0:
-                    start = file.tell() - len(part) + newline + 1
-                    break
+class JsonReader:
+    """Reads a file, or one piece of it. Values outside the ``wanted`` columns may have any type."""
+
+    def __init__(
+        self, file: TextFile, piece: int | None, wanted: Collection[str] | None, schema: pa.Schema
+    ) -> None:
+        self.schema = schema
+        self._file, self._piece, self._wanted = file, piece, wanted
+
+    def infer(self) -> Iterator[tuple[int, int]]:
+        """Extend ``schema`` block by block; yields the rows and bytes of each block."""
+        for block in blocks_of(self._file, self._piece):
+            tables = self._tables(block, self._widen, None, self._reject)
+            yield sum(table.num_rows for table in tables), len(block.text)
+
+    def batches(self) -> Iterator[pa.RecordBatch]:
+        """The rows in ``schema``.
+
+        Raises :class:`~laminar.errors.ColumnTypeError` for a line with other columns or types.
+        """
+        read = pa.schema([field.with_type(_plain(field.type)) for field in self.schema])
+        for block in blocks_of(self._file, self._piece):
+            parse = partial(self._conforming, read)
+            if tables := self._tables(block, parse, pa.struct(read), self._reject_type):
+                yield from pa.concat_tables(tables).combine_chunks().to_batches()
+
+    def _tables(
+        self,
+        block: Block,
+        parse: Callable[[bytes], pa.Table],
+        kind: Any,
+        reject: Callable[[Record, str], None],
+    ) -> list[pa.Table]:
+        if lines := _object_lines(block.text):
+            before = self.schema
+            with suppress(ValueError, pa.ArrowTypeError):  # the faulty line is located below
+                if (table := parse(block.text)).num_rows == lines:
+                    return [table]
+            self.schema = before
+        cleaned: dict[Record, Record] = {}
+        records = []
+        for record in block.records():
+            try:
+                records.append(Record(record.line, self._cleaned(record.text, kind)))
+            except ValueError as error:
+                self._reject(record, str(error))
             else:
-                return
-            file.seek(start)
-        for lines in _lines(file, block_bytes):
-            if start >= end:
-                return
-            last = lines.find(b"\n", end - 1 - start) + 1  # of the line that has the last byte
-            yield lines[: last or len(lines)]
-            start += len(lines)
+                cleaned[records[-1]] = record
+        return list(bisect(records, parse, lambda record, cause: reject(cleaned[record], cause)))
+
+    def _cleaned(self, line: bytes, kind: Any) -> bytes:
+        """A line's objects without what Arrow would needlessly refuse. Raises ``ValueError``."""
+        if fault := encoding_fault(line):
+            raise ValueError(f"{fault}: save the file as UTF-8")
+        if is_too_deep(line):
+            raise ValueError(TOO_DEEP)
+        texts = []
+        for row, text in _objects_in(line.decode()):
+            kept = {key: row[key] for key in row if self._wanted is None or key in self._wanted}
+            kept = kept if kind is None else _empty_as_null(kept, kind)
+            texts.append(text if kept == row else json.dumps(kept))
+        return "\n".join(texts).encode() + b"\n"
+
+    def _widen(self, text: bytes) -> pa.Table:
+        table = _parse(text, None, "infer")
+        found = pa.schema(
+            replace_types(pa.struct(table.schema), pa.types.is_timestamp, pa.string())
+        )
+        self.schema = pa.unify_schemas([self.schema, found], promote_options="permissive")
+        return table
+
+    def _conforming(self, schema: pa.Schema, text: bytes) -> pa.Table:
+        others = "error"
+        if self._wanted is not None:  # "ignore" would also drop new fields of wanted objects
+            others = "infer" if any(map(pa.types.is_nested, schema.types)) else "ignore"
+        table = _parse(text, schema, others).select(schema.names)
+        if table.schema.types != schema.types:
+            raise ValueError("an object has a new field")
+        try:
+            table.validate(full=True)
+        except pa.ArrowInvalid:  # Arrow builds a corrupt array for a list of only nulls
+            table = pa.Table.from_pylist([row for row, _ in _objects_in(text.decode())], schema)
+        if any(_has_large_floats(chunk) for column in table.columns for chunk in column.chunks):
+            for row, _ in _objects_in(text.decode()):
+                for field in schema:
+                    for lost in _lost(row.get(field.name), field.type):
+                        raise InputError(
+                            f"{self._file.name}: column {field.name!r} has {lost}, an integer "
+                            "that a float does not hold: write it as text"
+                        )
+        return table
+
+    def _reject(self, record: Record, cause: str) -> None:
+        self._file.reject(
+            Record(lines_before(self._file, self._piece) + record.line, record.text), cause
+        )
+
+    def _reject_type(self, record: Record, cause: str) -> None:
+        if self._file.on_bad_row is None:
+            line = lines_before(self._file, self._piece) + record.line
+            raise ColumnTypeError(
+                f"{self._file.name}: line {line:,} does not match the first lines: {cause}"
+            )
+        self._reject(record, cause)
 
 
-def _lines(file: Any, block_bytes: int) -> Iterator[bytes]:
-    """Never only empty ones."""
-    held = b""
-    while data := file.read(block_bytes):
-        whole, newline, rest = data.rpartition(b"\n")
-        if newline and (held + whole).strip():
-            yield held + whole + newline
-            held = rest
-        else:
-            held += data
-    if held.strip():
-        yield held
+def _object_lines(text: bytes) -> int:
+    """The number of non-empty lines if all look like objects, else 0.
 
-
-def inferred(block: bytes) -> pa.Schema:
-    """What is in some lines. Raises ``pyarrow.ArrowInvalid`` for what is no JSON."""
-    schema = _parse(block, None, "infer").schema
-    return pa.schema([field.with_type(_as_text(field.type)) for field in schema])
-
-
-def parsed(name: str, block: bytes, schema: pa.Schema, *, partly: bool) -> pa.RecordBatch:
-    """The rows of some lines; without other columns if they are read ``partly``.
-
-    Raises :class:`~laminar.errors.ColumnTypeError` when they have others, or other types.
+    Arrow crashes on a top-level ``null`` and on deep nesting, and does not check the encoding.
     """
-    read = pa.schema([field.with_type(_plain(field.type)) for field in schema])
-    others = "error"
-    if partly:  # what is ignored is so in objects, too
-        others = "infer" if any(map(pa.types.is_nested, read.types)) else "ignore"
-    try:
-        rows = _parse(block, read, others).select(schema.names)
-    except pa.ArrowInvalid as error:
-        inferred(block)  # or it is no JSON at all
-        raise ColumnTypeError(f"{name}: not all lines are like the first ones: {error}") from error
-    if rows.schema.types != read.types:
-        raise ColumnTypeError(f"{name}: not all lines are like the first ones")
-    (batch,) = rows.combine_chunks().to_batches()
-    batch.validate(full=True)  # text is UTF-8
-    if any(map(_has_large_floats, batch.columns)):  # hardly ever
-        for line in filter(bytes.strip, block.splitlines()):
-            for field in schema:
-                lost = next(_lost(json.loads(line).get(field.name), field.type), None)
-                if lost is not None:
-                    raise InputError(
-                        f"{name}: column {field.name!r} has {lost}, an integer that a float does "
-                        "not hold: write it as text"
-                    )
-    return batch
+    codes = np.frombuffer(text, np.uint8)
+    newlines = np.flatnonzero(codes == ord("\n"))
+    starts = np.append(0, newlines[:-1] + 1)
+    ends = newlines - 1 - (codes[newlines - 1] == ord("\r"))
+    filled = starts <= ends
+    braced = (codes[starts[filled]] == ord("{")) & (codes[ends[filled]] == ord("}"))
+    if not braced.all() or is_too_deep(text) or (not text.isascii() and encoding_fault(text)):
+        return 0
+    return len(braced)
+
+
+def _objects_in(text: str) -> Iterator[tuple[dict[str, Any], str]]:
+    """Consecutive objects with their text. Raises ``ValueError`` for anything else."""
+    end = 0
+    while token := _TOKEN.search(text, end):
+        try:
+            row, end = _DECODER.raw_decode(text, token.start())
+        except json.JSONDecodeError as error:
+            raise ValueError(syntax_fault(error)) from error
+        source = text[token.start() : end]
+        if not source.startswith("{"):
+            raise ValueError(f"expected a JSON object, found {source[:20]!r}")
+        yield row, source
+
+
+def _empty_as_null(value: Any, kind: Any) -> Any:
+    """Replace ``{}`` wherever the type is null."""
+    if isinstance(value, dict) and pa.types.is_struct(kind):
+        known = (field for field in kind if field.name in value)
+        return value | {it.name: _empty_as_null(value[it.name], it.type) for it in known}
+    if isinstance(value, list) and pa.types.is_list(kind):
+        return [_empty_as_null(item, kind.value_type) for item in value]
+    return None if value == {} and pa.types.is_null(kind) else value
 
 
 def _parse(block: bytes, schema: pa.Schema | None, unexpected: str) -> pa.Table:
@@ -140,14 +217,14 @@ def _lost(value: Any, kind: Any) -> Iterator[int]:
         yield value
 
 
-def _as_text(kind: Any) -> Any:
-    """Without the times that Arrow sees in text."""
-    if pa.types.is_timestamp(kind):
-        return pa.string()
+def replace_types(kind: Any, matches: Callable[[Any], bool], other: pa.DataType) -> Any:
+    """``kind`` with ``other`` in place of each matching type, at any depth."""
+    if matches(kind):
+        return other
     if pa.types.is_list(kind):
-        return pa.list_(_as_text(kind.value_type))
+        return pa.list_(replace_types(kind.value_type, matches, other))
     if pa.types.is_struct(kind):
-        return pa.struct([it.with_type(_as_text(it.type)) for it in kind])
+        return pa.struct([it.with_type(replace_types(it.type, matches, other)) for it in kind])
     return kind
 
 

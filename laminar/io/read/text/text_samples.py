@@ -1,7 +1,12 @@
-"""What the first rows of a text file tell: names and types of columns, and how large rows are."""
+"""Schema inference for text files, from their first block or from all rows.
+
+When bad rows are skipped, the whole file is scanned and its piece gets the number of good rows.
+The reader checks that number, so it cannot drop a row that the report does not list.
+"""
 
 from __future__ import annotations
 
+from collections.abc import Collection
 from typing import Final
 
 import pyarrow as pa
@@ -11,60 +16,69 @@ from laminar.io.input_options import CsvOptions
 from laminar.io.read.file_facts import FileFacts, Piece, row_bytes_of
 from laminar.io.read.sources import SourceFile
 from laminar.io.read.text.csv_hints import options_for
-from laminar.io.read.text.csv_reader import read_text
-from laminar.io.read.text.csv_types import ColumnTypes, Types, settle
-from laminar.io.read.text.json_reader import PIECE_BYTES, blocks_of, inferred, is_divisible
+from laminar.io.read.text.csv_reader import CsvReader
+from laminar.io.read.text.csv_types import ColumnTypes, Types
+from laminar.io.read.text.json_blocks import PIECE_BYTES, is_divisible
+from laminar.io.read.text.json_reader import JsonReader, replace_types
+from laminar.io.read.text.records import TextFile
 
-SAMPLE_BYTES: Final = 1 << 20
+_EMPTY_OBJECT: Final = pa.struct([])
 
 
-def inspect_csv(source: SourceFile, whole: bool, options: CsvOptions) -> FileFacts:
-    """Types are inferred from the rows of the first block, or from all."""
-    batches = read_text(source.name, SAMPLE_BYTES, options)
-    columns = ColumnTypes(options)
-    names: list[str] = []
-    types: list[Types | None] = []
+def inspect_csv(source: SourceFile, file: TextFile, whole: bool, options: CsvOptions) -> FileFacts:
+    """The columns of a CSV file, and the types that fit each."""
+    reader = CsvReader(file, options)
+    columns = ColumnTypes(options, legacy=file.legacy)
+    names, counted = reader.names, file.on_bad_row is not None
+    types: list[Types | None] = [columns.fitting(name, pa.nulls(0, pa.string())) for name in names]
     hints: dict[str, str] = {}
     rows = size_bytes = 0
-    for batch in batches:
-        names = names or batch.schema.names
-        before = types or [None] * len(names)
-        types = [columns.fitting(*each) for each in zip(names, batch.columns, before, strict=True)]
+    for batch in reader.batches():
+        types = [columns.fitting(*each) for each in zip(names, batch.columns, types, strict=True)]
         if not options.all_text:
             hints = hints or options_for(batch, types)
         rows, size_bytes = rows + batch.num_rows, size_bytes + batch.nbytes
-        if rows and not whole:
+        if rows and not (whole or counted):
             break
-    kinds = settle(zip(names, types, strict=True))
-    schema = pa.schema([(name, kinds[name]) for name in names])
-    row_bytes = size_bytes / rows if rows else row_bytes_of(schema)
-    piece = Piece(0, None, source.size_bytes)
+    best = [kinds[0] if kinds else pa.string() for kinds in types]
+    schema = pa.schema(zip(names, best, strict=True))
     return FileFacts(
         source,
         schema,
-        (piece,),
-        row_bytes,
+        (Piece(0, rows if counted else None, source.size_bytes),),
+        size_bytes / rows if rows else row_bytes_of(schema),
         fitting=tuple(types),
         options=hints,
+        notes=reader.notes,
     )
 
 
-def inspect_json(source: SourceFile, whole: bool) -> FileFacts:
-    """Types are inferred from the first lines, or from all."""
-    schema = pa.schema([])
-    row_bytes = 0.0
-    for block in blocks_of(source.name, SAMPLE_BYTES):
-        found = inferred(block)
-        schema = pa.unify_schemas([schema, found], promote_options="permissive")
-        row_bytes = row_bytes or len(block) / max(1, block.count(b"\n"))
-        if not whole:
+def inspect_json(
+    source: SourceFile, file: TextFile, whole: bool, wanted: Collection[str] | None
+) -> FileFacts:
+    """The columns of a JSON file; those that are not ``wanted`` may be missing."""
+    reader = JsonReader(file, None, wanted, pa.schema([]))
+    counted = file.on_bad_row is not None
+    rows = size_bytes = 0
+    for block_rows, block_bytes in reader.infer():
+        rows, size_bytes = rows + block_rows, size_bytes + block_bytes
+        if not (whole or counted):
             break
-    if not schema.names:
+    schema = reader.schema
+    if not rows or (not schema.names and wanted is None):
         raise InputError(f"{source.name}: no objects with values: leave it out")
+    if schema.names and not file.legacy:  # Parquet cannot store a struct without fields
+        schema = pa.schema(replace_types(pa.struct(schema), _EMPTY_OBJECT.equals, pa.null()))
+    notes = tuple(
+        f"column {field.name!r}: objects that are empty in all rows become null"
+        for field, found in zip(schema, reader.schema, strict=True)
+        if field != found and (wanted is None or field.name in wanted)
+    )
     size = source.size_bytes
-    piece_bytes = PIECE_BYTES if is_divisible(source.name) else size
+    piece_bytes = PIECE_BYTES if not counted and is_divisible(file) else size
     pieces = tuple(
-        Piece(number, None, min(piece_bytes, size - start))
+        Piece(number, rows if counted else None, min(piece_bytes, size - start))
         for number, start in enumerate(range(0, size, piece_bytes))
     )
-    return FileFacts(source, schema, pieces, max(row_bytes, row_bytes_of(schema)))
+    row_bytes = max(size_bytes / rows, row_bytes_of(schema))
+    return FileFacts(source, schema, pieces, row_bytes, notes=notes)

@@ -1,4 +1,3 @@
-import collections
 import csv
 import io
 
@@ -7,15 +6,17 @@ from hypothesis import example, given
 from hypothesis import strategies as st
 
 from laminar.errors import InputError
-from laminar.io.read.text.csv_reader import read_text
+from laminar.io.input_options import CsvOptions
+from laminar.io.read.text.csv_reader import CsvReader
+from laminar.io.read.text.records import TextFile
 
 fields = st.text(st.sampled_from('ab,"\n\r 0ü'), max_size=12)
 
 
-def rows_of(path, block_bytes):
+def rows_of(path, block_bytes, **options):
     return [
         [value or "" for value in row.values()]
-        for batch in read_text(str(path), block_bytes)
+        for batch in CsvReader(TextFile(str(path), block_bytes, **options), CsvOptions()).batches()
         for row in batch.to_pylist()
     ]
 
@@ -47,14 +48,39 @@ def test_empty_lines_are_values_of_the_only_column(tmp_path):
     assert rows_of(tmp_path / "two.csv", 100) == [["1", "2"], ["3", "4"]]
 
 
-def test_a_quote_that_does_not_end_is_told(tmp_path):
-    (tmp_path / "x.csv").write_text('a,b\n1,"x\n2,y\n')
-    with pytest.raises(InputError, match=r"x\.csv: a quoted field does not end"):
-        rows_of(tmp_path / "x.csv", 1 << 20)
+@given(
+    st.lists(st.sampled_from(["a", ",", ",", '"', '"', "\n", "\r\n", "\r", "a,a\n"]), max_size=25),
+    st.integers(1, 9),
+)
+def test_malformed_text_is_refused_like_python_at_any_block_size(tmp_path_factory, parts, size):
+    path, text = tmp_path_factory.getbasetemp() / "x.csv", "".join(parts)
+    path.write_bytes(f"x,y\n{text}".encode())
+
+    def outcome(block_bytes):
+        bad = []
+        return rows_of(
+            path, block_bytes, on_bad_row=lambda _, row, why: bad.append(row.line)
+        ), sorted(bad)
+
+    rows, bad = outcome(size)
+    assert (rows, bad) == outcome(1000)
+    try:
+        expected = list(filter(None, csv.reader(io.StringIO(text, newline=""), strict=True)))
+    except csv.Error:
+        assert bad
+    else:
+        assert rows == [row for row in expected if len(row) == 2]
+        assert len(rows) + len(bad) == len(expected)
+
+
+@pytest.mark.parametrize("value", ["x" * 200, '"' + "x\n" * 100])
+def test_record_limit(tmp_path, value):
+    (tmp_path / "x.csv").write_text(f"a,b\n1,{'x' * 97}\n2,{value}\n")
+    with pytest.raises(InputError, match=r"line 3: .*longer than .*--memory-limit"):
+        rows_of(tmp_path / "x.csv", 16, record_bytes_max=100)
 
 
 def test_the_first_byte_that_is_not_utf8_is_named(tmp_path):
-    path = tmp_path / "x.csv"
-    path.write_bytes(b"a\n" + "ü\n".encode() * (1 << 20) + b"\xfc\n")
-    with pytest.raises(InputError, match=r"x\.csv: not UTF-8 text \(byte 0xfc at offset 3,145,730"):
-        collections.deque(read_text(str(path), 1 << 20), maxlen=0)
+    (tmp_path / "x.csv").write_bytes(b"a\n" + "ü\n".encode() * 2000 + b"\xfc\n")
+    with pytest.raises(InputError, match=r"x\.csv: line 2,002: not UTF-8 text \(byte 0xfc"):
+        rows_of(tmp_path / "x.csv", 1000)

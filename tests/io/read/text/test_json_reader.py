@@ -8,8 +8,10 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from laminar.errors import ColumnTypeError, InputError
-from laminar.io.read.text import json_reader, text_samples
-from laminar.io.read.text.json_reader import blocks_of, inferred, parsed
+from laminar.io.read import footers
+from laminar.io.read.text import json_blocks, text_samples
+from laminar.io.read.text.json_blocks import blocks_of
+from laminar.io.read.text.records import TextFile
 from tests.io.test_input_options import read, rows_of
 
 
@@ -23,15 +25,17 @@ def test_pieces_have_every_line_once(tmp_path_factory, lines, end, piece_bytes, 
     path = tmp_path_factory.getbasetemp() / "lines.jsonl"
     path.write_text("\n".join(lines) + end)
     with pytest.MonkeyPatch.context() as patched:
-        patched.setattr(json_reader, "PIECE_BYTES", piece_bytes)
+        patched.setattr(json_blocks, "PIECE_BYTES", piece_bytes)
         pieces = range(path.stat().st_size // piece_bytes + 1)
-        blocks = [block for it in pieces for block in blocks_of(str(path), block_bytes, it)]
-    found = [line for block in blocks for line in block.decode().splitlines()]
+        blocks = [
+            block for it in pieces for block in blocks_of(TextFile(str(path), block_bytes), it)
+        ]
+    found = [line for block in blocks for line in block.text.decode().splitlines()]
     assert [line for line in found if line.strip()] == [line for line in lines if line.strip()]
 
 
 def test_files_are_read_in_pieces_with_their_values_as_they_are(tmp_path, monkeypatch):
-    monkeypatch.setattr(json_reader, "PIECE_BYTES", 1_000)
+    monkeypatch.setattr(json_blocks, "PIECE_BYTES", 1_000)
     monkeypatch.setattr(text_samples, "PIECE_BYTES", 1_000)
     rows = [
         {"id": i, "at": "2026-01-14T10:00:00Z", "zip": "01067", "x": {"y": [i / 2, None]}}
@@ -48,15 +52,15 @@ def test_files_are_read_in_pieces_with_their_values_as_they_are(tmp_path, monkey
 
 
 def test_later_lines_may_have_more(tmp_path, monkeypatch):
-    monkeypatch.setattr(text_samples, "SAMPLE_BYTES", 10)
+    monkeypatch.setattr(footers, "SAMPLE_BYTES", 10)
     (tmp_path / "a.jsonl").write_text('{"id": 1}\n{"id": 2.5, "name": "b"}\n')
-    with pytest.raises(ColumnTypeError, match=r"a\.jsonl: not all lines are like the first ones"):
+    with pytest.raises(ColumnTypeError, match=r"a\.jsonl: line 2 does not match the first lines"):
         read(tmp_path)
     assert rows_of(read(tmp_path, whole_csv=True)[0]) == [(1.0, None), (2.5, "b")]
 
 
 def test_selected_columns_keep_what_later_lines_add(tmp_path, monkeypatch):
-    monkeypatch.setattr(text_samples, "SAMPLE_BYTES", 10)
+    monkeypatch.setattr(footers, "SAMPLE_BYTES", 10)
     (tmp_path / "a.jsonl").write_text(
         '{"id": 1, "x": {"y": 1}}\n{"id": 2, "x": {"z": 2}, "w": 3}\n'
     )
@@ -82,8 +86,7 @@ def test_files_of_other_formats_join(tmp_path):
         ('{"id": 12345678901234567890}', "'id' has 12345678901234567890, an integer that a float"),
         ('{"id": 1, "x": {"y": [0.5, 9007199254740993]}}', "'x' has 9007199254740993, an integer"),
         ('{"id": 1}\n{"id": "a"}', r"Column\(/id\) changed from number to string"),
-        ('[{"id": 1}]', "not readable as JSON lines: .*from object to array"),
-        ("id,name", "not readable as JSON lines"),
+        ("id,name", "line 1: invalid JSON"),
         ("{}", "no objects with values"),
         ("", "no objects with values"),
     ],
@@ -94,6 +97,34 @@ def test_what_cannot_be_read_unchanged_is_refused(tmp_path, line, said):
         read(tmp_path)
 
 
-def test_large_numbers_that_are_floats_are_no_mistake():
-    block = b'{"x": 1e300, "id": 9007199254740993}\n'
-    assert parsed("x", block, inferred(block), partly=False).to_pylist() == [json.loads(block)]
+def test_large_numbers_that_are_floats_are_no_mistake(tmp_path):
+    (tmp_path / "x.jsonl").write_text(line := '{"x": 1e300, "id": 9007199254740993}')
+    assert read(tmp_path)[0].to_pylist() == [json.loads(line)]
+
+
+@pytest.mark.parametrize("piece_bytes", [7, 20, 21, 33])
+def test_error_in_a_later_piece_names_the_line_of_the_file(tmp_path, monkeypatch, piece_bytes):
+    monkeypatch.setattr(json_blocks, "PIECE_BYTES", piece_bytes)
+    monkeypatch.setattr(text_samples, "PIECE_BYTES", piece_bytes)
+    monkeypatch.setattr(footers, "SAMPLE_BYTES", 10)
+    (tmp_path / "x.jsonl").write_text('{"id": 1}\n' * 10 + '\n{"id": "a"}\n')
+    for whole in (False, True):
+        with pytest.raises(InputError, match=r"line 12\b"):
+            read(tmp_path, whole_csv=whole)
+
+
+@pytest.mark.parametrize("indent", [None, 1])
+def test_array_is_streamed_at_any_block_size(tmp_path, indent):
+    rows = [{"a": 'é"}\n', "b": [True, -1.5e-9, {}]}] * 3
+    path = tmp_path / "x.jsonl"
+    path.write_text(json.dumps(rows, indent=indent, ensure_ascii=False))
+    for size in range(1, 80):
+        blocks = blocks_of(TextFile(str(path), size, record_bytes_max=100))
+        assert [json.loads(record.text) for block in blocks for record in block.records()] == rows
+
+
+@pytest.mark.parametrize("start", ['{"a": 1}\n', '[{"a": 1},\n'])
+def test_record_limit(tmp_path, start):
+    (tmp_path / "x.jsonl").write_text(start + json.dumps({"a": "x" * 200}))
+    with pytest.raises(InputError, match=r"line 2: .*longer than .*--memory-limit"):
+        list(blocks_of(TextFile(str(tmp_path / "x.jsonl"), 16, record_bytes_max=100)))

@@ -2,6 +2,7 @@
 
 import datetime
 import decimal
+import random
 
 import duckdb
 import numpy as np
@@ -9,9 +10,10 @@ import pyarrow as pa
 import pyarrow.parquet as pq
 import pytest
 
+from laminar import run_shuffle
 from laminar.errors import ConfigError, InputError
-from laminar.io.read.footers import ranges_of
-from laminar.io.read.row_filter import RowFilter
+from laminar.io.read.where.pruning import ranges_of
+from laminar.io.read.where.row_filter import RowFilter
 from laminar.io.schema import conform, physical_schema
 
 ROWS = 1_000
@@ -157,20 +159,20 @@ def test_what_folders_say_counts(table):
 @pytest.mark.parametrize(
     ("where", "said"),
     [
-        ("i >", "unable to parse"),
-        ("i = 1; drop table x", "unexpected token"),
-        ("i + 1", "this is int32, and not true or false"),
+        ("i >", "syntax error"),
+        ("i = 1; drop table x", "syntax error"),
+        ("i + 1", "expected a boolean condition, got int32"),
         ("1 = 1", "names no column"),
-        ("i = 'x'", "cannot compare string with numeric type"),
+        ("i = 'x'", "Could not convert string 'x'"),
         ("day > 'yesterday'", "date"),
-        ("sum (i) > 3", "'sum' is not known from a row alone"),
-        ("i > avg(i)", "'avg' is not known from a row alone"),
-        ("row_number() over (order by i) < 3", "'over' is not known from a row alone"),
-        ("i > (select 3)", "'select' is not known from a row alone"),
-        ("ts < now()", "'now' is not known from a row alone"),
-        ("day < current_date", "'current_date' is not known from a row alone"),
-        ("i = 1) or (i = 2", "unexpected token"),
-        ("first(i) = 1", "'first' is not known from a row alone"),
+        ("sum (i) > 3", "'sum' does not depend on a single row alone"),
+        ("i > avg(i)", "'avg' does not depend on a single row alone"),
+        ("row_number() over (order by i) < 3", "'over' does not depend on a single row alone"),
+        ("i > (select 3)", "'select' does not depend on a single row alone"),
+        ("ts < now()", "'now' does not depend on a single row alone"),
+        ("day < current_date", "'current_date' does not depend on a single row alone"),
+        ("i = 1) or (i = 2", "syntax error"),
+        ("first(i) = 1", "'first' does not depend on a single row alone"),
         ("unnest(i) = 1", ""),
         ("nope(i) = 1", "nope"),
         ("columns('i|paid') = 1", ""),
@@ -197,3 +199,123 @@ def test_decimals_of_256_bits_are_compared_if_their_digits_allow():
     for kind in (pa.decimal256(39, 2), pa.list_(pa.decimal256(9, 2))):
         with pytest.raises(ConfigError, match="--where cannot compare column 'd'"):
             RowFilter("d is null", pa.schema({"d": kind}), "x")
+
+
+LITERALS = {
+    "i": ["0", "49", "50", "500.5", "'120'", "1e2", "3000000000", "null"],
+    "i * 3000000": ["0", "2000000000"],
+    "i // 7 - amount": ["0", "60.25"],
+    "amount": ["-3", "1.505", "1e0"],
+    "share": ["50", "1000", "'nan'"],
+    "day": ["'2024-01-20'", "date '9999-12-31'", "timestamp '2024-01-03 01:00:00'"],
+    "ts": ["'2024-01-03 02:00:00'", "date '2024-01-20'", "'0001-01-01'"],
+    "utc": ["'2024-01-03 03:00:00'", "date '2024-01-20'", "'2024-01-03 02:00:00+00'"],
+    "country": ["''", "'DE'", "'zz'", "7", "null"],
+    "paid": ["true", "false"],
+}
+
+
+def condition(rng, depth):
+    if depth:
+        form = rng.choice(["({} and {})", "({} or {})", "not ({})", "({}) is not true", "{}"])
+        return form.format(condition(rng, depth - 1), condition(rng, depth - 1))
+    column = rng.choice([*LITERALS, *["i", "day", "ts", "utc"] * 3])  # these can be pruned
+    a, b = rng.choices(LITERALS[column], k=2)
+    operator, no = rng.choice(["=", "<>", "<", "<=", ">", ">="]), rng.choice(["", "not"])
+    tests = [f"{operator} {a}", f"{no} in ({a}, {b})", f"{no} between {a} and {b}", f"is {no} null"]
+    return rng.choice([f"{a} {operator} {column}", *(f"{column} {test}" for test in tests)])
+
+
+@pytest.mark.parametrize("count", [40, pytest.param(400, marks=pytest.mark.nightly)])
+def test_random_conditions_give_duckdbs_rows_or_a_refusal(table, tmp_path, count):
+    """The oracle is a WHERE on DuckDB's own table; the filter prunes and works batch by batch."""
+    table = table.set_column(5, "utc", table["utc"].cast(pa.timestamp("us", "Europe/Berlin")))
+    table = table.drop_columns("view")
+    pq.write_table(table, tmp_path / "x.parquet", row_group_size=50)
+    oracle, compared, pruned = duckdb.connect(), 0, 0
+    oracle.from_arrow(table).create("t")
+    oracle.execute("set TimeZone = 'Europe/Berlin'")
+    for seed in range(count):
+        where = condition(random.Random(seed), seed % 3)
+        try:
+            kept = RowFilter(where, table.schema, "x")
+            groups = sorted(groups_of(tmp_path / "x.parquet", kept))
+            rows = pa.concat_tables([table[:0], *(table.slice(50 * at, 50) for at in groups)])
+            batches = map(kept, rows.combine_chunks().to_batches(400))
+            found = [(i,) for batch in batches for i in batch["i"].to_pylist()]
+            expected = oracle.execute(f"select i from t where {where} order by i").fetchall()
+        except (ConfigError, InputError, duckdb.Error):
+            assert "3000000" in where or "country" in where, (
+                where
+            )  # an overflow, or text as a number
+            continue
+        assert found == expected, where
+        compared, pruned = compared + 1, pruned + (len(groups) < 20)
+    assert compared > 0.7 * count
+    assert pruned > 0.1 * count
+
+
+def matches(where, **columns):
+    rows = pa.record_batch(columns)
+    return RowFilter(where, rows.schema, "x")(rows).num_rows
+
+
+def test_nanoseconds_compare_with_any_year():
+    times = pa.array([0, 2**63 - 1, None], pa.timestamp("ns"))
+    for where in (
+        "t < '9999-12-31'",
+        "date '9999-12-31' > t",
+        "t between '0001-01-01' and '9999-12-31'",
+    ):
+        assert matches(where, t=times) == 2
+    assert matches("t >= timestamp '9999-12-31' or t < '0001-01-01'", t=times) == 0
+
+
+@pytest.mark.parametrize("zone", ["Europe/Berlin", "+01:00"])
+def test_literal_is_in_the_zone_of_the_column(zone):
+    times = pa.array([-1800, -86_400], pa.timestamp("s", zone))
+    assert matches("t >= '1970-01-01 00:00:00'", t=times) == 1
+
+
+def test_overflow_is_refused_and_the_remedy_works():
+    values = pa.array([50_000], pa.int32())
+    with pytest.raises(InputError, match=r"Overflow.*::HUGEINT"):
+        matches("q * q > 1000000000", q=values)
+    assert matches("q::HUGEINT * q > 1000000000", q=values) == 1
+
+
+def test_long_and_deep_conditions():
+    assert matches(" or ".join(f"i = {2 * i}" for i in range(1000)), i=range(100)) == 50
+    with pytest.raises(ConfigError, match=r"deep|depth"):
+        matches("i" + " + 1" * 2000 + " > 0", i=[1])
+
+
+@pytest.mark.parametrize(
+    "where",
+    [
+        "s rlike 'b' and q * 100000 > 1000000000",
+        "q <=> 50000",
+        "initcap(s) = 'Abc'",
+        "s <> S",
+        "q % 0 is null",
+        "`q` > 1",
+    ],
+)
+def test_conditions_of_the_polars_dialect_still_work(where):
+    assert matches(where, s=["abc"], S=["x"], q=pa.array([50_000], pa.int32())) == 1
+
+
+def test_data_error_is_reported_once_without_losing_a_worker(tmp_path):
+    pq.write_table(pa.table({"s": ["7", "a"]}), path := tmp_path / "x.parquet")
+    seen = []
+    with pytest.raises(InputError, match=r"x\.parquet: --where s::int = 7: .*'a'.*TRY"):
+        run_shuffle(
+            path,
+            by="s",
+            out=tmp_path / "out",
+            where="s::int = 7",
+            workers=1,
+            on_progress=seen.append,
+        )
+    assert seen[-1].losses == ()
+    assert matches("try(s::int) = 7", s=["7", "a"]) == 1

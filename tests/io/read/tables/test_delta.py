@@ -8,7 +8,7 @@ import pytest
 from deltalake import DeltaTable, write_deltalake
 
 from laminar.errors import InputError
-from laminar.io.read.sources import find_sources
+from laminar.io.read.discovery import find_sources
 from tests.io.test_input_options import read
 
 
@@ -30,7 +30,7 @@ def test_the_rows_of_the_newest_version_are_read(orders, tmp_path):
         assert len(find_sources([given])) == len(DeltaTable(path).file_uris())
 
 
-def test_rows_that_are_only_marked_as_deleted_do_not_come_back(tmp_path):
+def test_missing_deletion_vector_is_refused(tmp_path):
     write_deltalake(str(tmp_path), pa.table({"id": [1, 2]}))
     log = tmp_path / "_delta_log"
     actions = [json.loads(line) for line in (log / f"{0:020}.json").read_text().splitlines()]
@@ -44,5 +44,19 @@ def test_rows_that_are_only_marked_as_deleted_do_not_come_back(tmp_path):
         {"add": add},
     ]
     (log / f"{1:020}.json").write_text("\n".join(map(json.dumps, changes)))
-    with pytest.raises(InputError, match=r"marked as deleted: use laminar\.run_shuffle\(DeltaTab"):
+    with pytest.raises(InputError, match="cannot read the Delta table"):
         find_sources([str(tmp_path)])
+
+
+def test_path_inside_a_table_has_no_deleted_rows(tmp_path):
+    table = tmp_path / "t"
+    write_deltalake(table, pa.table({"id": [1, 2, 3], "k": ["a", "a", "ab"]}), partition_by=["k"])
+    (removed,) = (table / "k=a").iterdir()
+    DeltaTable(table).delete("id = 1")
+    (tmp_path / "links").mkdir()
+    (tmp_path / "links" / "a").symlink_to(table / "k=a")
+    for scheme in ("", "file://"):
+        for inside in ("t/k=a", "t/k=a/*.parquet", "**/k=a/*", "links/a", "links"):
+            assert read(f"{scheme}{tmp_path}/{inside}")[0].to_pylist() == [{"id": 2, "k": "a"}]
+        with pytest.raises(InputError, match="only current files of the Delta table"):
+            read(f"{scheme}{removed}")

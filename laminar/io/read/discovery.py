@@ -1,0 +1,325 @@
+"""File discovery: one traversal for folders, globs and URIs.
+
+Invariant: at or below the root of a Delta or Iceberg table, only the files of its current version
+exist, however the traversal got there.
+"""
+
+from __future__ import annotations
+
+import fnmatch
+import os
+import re
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from dataclasses import dataclass, replace
+from functools import cache, partial
+from pathlib import PurePosixPath
+from typing import Final, TypeAlias
+from urllib.parse import unquote
+
+import pyarrow.fs as pafs
+
+from laminar.errors import ConfigError, InputError, LaminarError
+from laminar.io.commit.tables import reason as library_reason
+from laminar.io.hive import outer_keys
+from laminar.io.location import below, is_uri
+from laminar.io.naming import DELTA_LOG, natural_key
+from laminar.io.read.listing import Entry, FixedListing, LocalListing, list_uri
+from laminar.io.read.sources import EXTENSIONS, Kinds, SourceFile, local_path, reason
+
+WILDCARD: Final = re.compile(r"[*?\[]")
+ANY_DEPTH: Final = "**"
+ICEBERG_METADATA: Final = ".metadata.json"
+ICEBERG_VERSION_HINT: Final = "version-hint.text"
+
+_KNOWN: Final = " ".join(EXTENSIONS)
+
+Listing: TypeAlias = LocalListing | FixedListing
+
+
+def find_sources(
+    inputs: Iterable[str], kinds: Kinds | None = None, *, legacy: bool = False
+) -> list[SourceFile]:
+    """The files of all inputs, each once: input by input, and in natural order within one.
+
+    ``legacy`` keeps the order of release 0.1, which stored positions refer to. Raises
+    :class:`~laminar.errors.InputError` if an input does not exist or has no readable file.
+    """
+    kinds = kinds or Kinds()
+    search = _Search(kinds, legacy)
+    found: dict[str, SourceFile] = {}
+    for given in inputs:
+        files = search.expand(given)
+        if not files:
+            left = "".join(f"; {note}" for note in (*kinds.notes, *search.notes))
+            raise InputError(f"{given}: no input file there (looked for {_KNOWN}){left}")
+        for file in files:
+            local = local_path(file.name)
+            found.setdefault(file.name if local is None else os.path.realpath(local), file)
+    return list(found.values())
+
+
+def walk(folder: str, kinds: Kinds) -> list[SourceFile]:
+    """Like :func:`find_sources` for one folder, which may be empty."""
+    return _Search(kinds, False).expand(folder)
+
+
+def is_in_table(folder: str) -> bool:
+    """Whether a local folder is the root of a table, or inside one."""
+    return _Search(Kinds(), False).table_above(_LOCAL, os.path.join(folder, "_")) is not None
+
+
+def is_hidden(name: str) -> bool:
+    """Spark's rule. ``_day=1`` is a partition folder, and Hadoop uploads to ``._COPYING_``."""
+    underscored = name.startswith("_") and "=" not in name
+    return underscored or name.startswith(".") or name.endswith("._COPYING_")
+
+
+def _file_order(name: str) -> tuple[object, ...]:
+    """A sort key that compares numbers by value, and puts a folder's files before its folders."""
+    parts = (unquote(name.partition("?")[0]) if is_uri(name) else name).split("/")
+    return tuple((depth < len(parts), natural_key(part)) for depth, part in enumerate(parts, 1))
+
+
+@dataclass(frozen=True, slots=True)
+class _Place:
+    """Where a traversal runs."""
+
+    listing: Listing
+    filesystem: pafs.FileSystem
+    name_of: Callable[[str], str]
+    """The name of a path as users write it."""
+
+
+_LOCAL: Final = _Place(LocalListing(), pafs.LocalFileSystem(), str)
+
+
+class _Search:
+    """Expands inputs. Each table is opened once, so all inputs see the same version of it."""
+
+    def __init__(self, kinds: Kinds, legacy: bool) -> None:
+        self.notes: list[str] = []
+        self._kinds, self._legacy = kinds, legacy
+        self._table_kinds: dict[str, str | None] = {}
+        self._table_files = cache(_table_files)
+        self._table_index = cache(self._index)
+
+    def expand(self, given: str) -> list[SourceFile]:
+        self.notes = []
+        base = given
+        if given.startswith("iceberg:") or given.partition("?")[0].endswith(ICEBERG_METADATA):
+            files = self._table_files("Iceberg", given)
+        else:
+            try:
+                place, path, pattern = _uri_start(given) if is_uri(given) else _local_start(given)
+                base = place.name_of(path)
+                files = list(self._start(place, path, pattern))
+            except OSError as error:
+                raise InputError(f"{error.filename or given}: {reason(error)}") from error
+        if not self._legacy:
+            outer = outer_keys(base, is_file=any(file.name == base for file in files))
+            files = sorted(files, key=lambda file: _file_order(file.name))
+            return [replace(file, outer_keys=outer) for file in files]
+        if is_uri(given):
+            files = sorted(files, key=lambda file: "" if file.schema else unquote(file.name))
+        return [replace(file, legacy=True) for file in files]
+
+    def _start(self, place: _Place, path: str, pattern: Sequence[str]) -> Iterator[SourceFile]:
+        entry = place.listing.entry(path)
+        if not pattern and not (entry and entry.is_folder):
+            if entry is None and isinstance(place.listing, FixedListing):
+                return
+            self._file(place, path)  # a file that is named explicitly must be readable
+        elif entry is None:
+            return
+        matches = _matches(place.listing, path, pattern) if pattern else [path]
+        for match in sorted(set(matches)):
+            if found := place.listing.entry(match):
+                yield from self._visit(place, match, found, inside=True)
+
+    def _visit(
+        self, place: _Place, path: str, entry: Entry, *, inside: bool = False
+    ) -> Iterator[SourceFile]:
+        """The files at or below a path, which may be ``inside`` a table if it was not walked to."""
+        could_be_data = entry.is_folder or self._kinds.of(path) == "parquet"
+        if could_be_data and (inside or entry.is_link) and (table := self.table_above(place, path)):
+            yield from self._live_files(place, path, *table)
+        elif not entry.is_folder:
+            if self._kinds.knows(path):
+                yield self._file(place, path)
+        elif kind := self._table_kind(place, path, entries := place.listing.entries(path)):
+            yield from self._table_files(kind, place.name_of(path) or ".")
+        else:
+            for name in sorted(entries, key=lambda name: (entries[name].is_folder, name)):
+                child = os.path.join(path, name)
+                if not is_hidden(name) and not _leads_back(child, entries[name]):
+                    yield from self._visit(place, child, entries[name])
+
+    def _file(self, place: _Place, path: str) -> SourceFile:
+        name, size, kind = place.name_of(path), place.listing.size(path), self._kinds.of(path)
+        if kind is None:
+            raise InputError(
+                f"{name}: unknown kind of file (known are {_KNOWN}): "
+                "say what it is with --input-format"
+            )
+        try:
+            name.encode()
+        except UnicodeEncodeError as error:
+            raise InputError(
+                f"{os.fsencode(name)!r}: the name is not UTF-8, which Arrow requires: rename it"
+            ) from error
+        return SourceFile(name, kind, size)
+
+    def table_above(self, place: _Place, path: str) -> tuple[str, str] | None:
+        """The kind and name of the innermost table whose root is above a path."""
+        local = isinstance(place.filesystem, pafs.LocalFileSystem)
+        folder = os.path.realpath(path) if local else path
+        if place.listing.entry(os.path.join(path, DELTA_LOG)):
+            return None
+        while (parent := os.path.dirname(folder)) not in ("", folder):
+            folder, name = parent, parent if local else place.name_of(parent)
+            if name not in self._table_kinds:
+                self._table_kinds[name] = self._table_kind(place, folder, (DELTA_LOG, "metadata"))
+            if kind := self._table_kinds[name]:
+                return kind, name
+        return None
+
+    def _table_kind(self, place: _Place, folder: str, candidates: Iterable[str]) -> str | None:
+        """``Delta`` or ``Iceberg`` for the root of a table that has one of the ``candidates``."""
+        names = partial(_names_in, place.filesystem, folder)
+        if DELTA_LOG in candidates and names(DELTA_LOG):
+            return "Delta"
+        metadata = names("metadata") if "metadata" in candidates else []
+        if not any(name.endswith(ICEBERG_METADATA) for name in metadata):
+            return None
+        if ICEBERG_VERSION_HINT not in metadata:
+            raise InputError(
+                f"{place.name_of(folder)} is an Iceberg table, and only its catalog knows which "
+                "files are current: use iceberg:CATALOG.NAMESPACE.TABLE as the input, or one of "
+                f"its metadata/*{ICEBERG_METADATA} files"
+            )
+        return "Iceberg"
+
+    def _live_files(self, place: _Place, path: str, kind: str, table: str) -> Iterator[SourceFile]:
+        self.notes = [f"only current files of the {kind} table {table} are read"]
+        name = place.name_of(path)
+        start = _canonical(name)
+        for where, file in self._table_index(kind, table).get(start, ()):
+            rest = where.removeprefix(start).lstrip("/")
+            yield replace(file, name=below(name, rest) if rest else name)
+
+    def _index(self, kind: str, table: str) -> dict[str, list[tuple[str, SourceFile]]]:
+        """A table's files with their paths, under each path and all folders above it."""
+        index: dict[str, list[tuple[str, SourceFile]]] = {}
+        for file in sorted(self._table_files(kind, table), key=lambda file: file.name):
+            path = PurePosixPath(_canonical(file.name))
+            for start in (path, *path.parents):
+                index.setdefault(str(start), []).append((str(path), file))
+        return index
+
+
+def _table_files(kind: str, table: str) -> list[SourceFile]:
+    try:
+        if kind == "Delta":
+            from laminar.io.read.tables.delta import delta_files
+
+            return list(delta_files(table))
+        from laminar.io.read.tables.iceberg import iceberg_files
+
+        return list(iceberg_files(table))
+    except ImportError as error:
+        raise ConfigError(
+            f"{table} requires an extra (pip install 'laminar-fabric[{kind.lower()}]'): {error}"
+        ) from error
+    except LaminarError:
+        raise
+    except Exception as error:  # the libraries have no common base class
+        raise InputError(
+            f"cannot read the {kind} table {table}: {library_reason(error)}"
+        ) from error
+
+
+def _names_in(filesystem: pafs.FileSystem, parent: str, name: str) -> list[str]:
+    """The names in a folder; none if it is missing or credentials only cover another prefix."""
+    folder = os.path.join(parent, name)
+    if isinstance(filesystem, pafs.LocalFileSystem):
+        return os.listdir(folder) if os.path.isdir(folder) else []
+    try:
+        found = filesystem.get_file_info(pafs.FileSelector(folder, allow_not_found=True))
+    except OSError as error:
+        if not re.search(
+            r"DENIED|\b40[13]\b|Authorization|not a directory", str(error), re.IGNORECASE
+        ):
+            raise
+        return []
+    return [info.base_name for info in found]
+
+
+def _canonical(name: str) -> str:
+    if (local := local_path(name)) is not None:
+        return os.path.realpath(local)
+    host, _, path = name.partition("?")[0].partition("://")[2].partition("/")
+    return f"{host.rpartition('@')[2]}/{unquote(path)}".rstrip("/")
+
+
+def _local_start(given: str) -> tuple[_Place, str, Sequence[str]]:
+    """Where an input is, its path up to the first wildcard, and the rest."""
+    if os.path.lexists(given) or not WILDCARD.search(given):
+        return _LOCAL, given, ()
+    parts = PurePosixPath(given).parts
+    fixed = next(index for index, part in enumerate(parts) if WILDCARD.search(part))
+    return _LOCAL, os.path.join("", *parts[:fixed]), parts[fixed:]
+
+
+def _uri_start(given: str) -> tuple[_Place, str, Sequence[str]]:
+    scheme, _, rest = given.partition("://")
+    rest, question, query = rest.partition("?") if scheme != "file" else (rest, "", "")
+    wildcard = WILDCARD.search(rest)
+    base = rest if wildcard is None else rest[: wildcard.start()].rpartition("/")[0] or "/"
+    uri = f"{scheme}://{base}{question}{query}"
+    listing: Listing = LocalListing()
+    if (root := local_path(uri)) is None:
+        filesystem, root, listing = list_uri(uri, given)
+    elif not os.path.lexists(root):
+        raise InputError(f"{given}: not found")
+    else:
+        filesystem = _LOCAL.filesystem
+
+    def name_of(path: str) -> str:
+        if len(path) >= len(root):
+            return uri if path == root else below(uri, path.removeprefix(root).lstrip("/"))
+        above = base.rstrip("/").rsplit("/", root.count("/") - path.count("/"))[0]
+        return f"{scheme}://{above}{question}{query}"
+
+    pattern = [unquote(part) for part in rest[len(base) :].split("/") if part]
+    return _Place(listing, filesystem, name_of), root, pattern
+
+
+def _matches(listing: Listing, path: str, pattern: Sequence[str]) -> Iterator[str]:
+    """As in a shell; a wildcard matches a hidden name only after that name's ``.`` or ``_``."""
+    entry = listing.entry(path)
+    if entry and not pattern:
+        yield path
+    if not (entry and entry.is_folder and pattern):
+        return
+    head, rest = pattern[0], pattern[1:]
+    if not WILDCARD.search(head):
+        yield from _matches(listing, os.path.join(path, head), rest)
+        return
+    if head == ANY_DEPTH:
+        yield from _matches(listing, path, rest)
+    for name, child in listing.entries(path).items():
+        found = os.path.join(path, name)
+        if is_hidden(name) and not head.startswith((".", "_")):
+            continue
+        if head != ANY_DEPTH:
+            yield from _matches(listing, found, rest) if fnmatch.fnmatchcase(name, head) else ()
+        elif rest and child.is_folder and not _leads_back(found, child):
+            yield from _matches(listing, found, pattern)
+
+
+def _leads_back(path: str, entry: Entry) -> bool:
+    """Whether a path is a link to a folder that it passes through."""
+    if not (entry.is_link and entry.is_folder):
+        return False
+    parents = PurePosixPath(os.path.abspath(path)).parents
+    return os.path.realpath(path) in map(os.path.realpath, parents)

@@ -1,0 +1,57 @@
+"""Inspects all input files of a job in parallel, and writes the report of their bad rows."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Callable, Iterable, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing
+from dataclasses import replace
+from functools import partial
+from pathlib import PurePosixPath
+from typing import Final
+
+from laminar.errors import ConfigError
+from laminar.io.read.discovery import is_hidden
+from laminar.io.read.file_facts import FileFacts
+from laminar.io.read.sources import SourceFile, local_path
+from laminar.io.read.text.bad_rows import BadRows
+
+INSPECTION_THREADS: Final = 8
+
+
+def inspect_all(
+    sources: Sequence[SourceFile],
+    inspect: Callable[..., FileFacts],
+    report: str | None,
+    *,
+    write: bool = True,
+    write_empty: bool = True,
+) -> list[FileFacts]:
+    """The facts of each file. With a ``report`` path, bad rows are skipped and listed there."""
+    with closing(BadRows()) as bad_rows, ThreadPoolExecutor(INSPECTION_THREADS) as pool:
+        look = partial(inspect, bad_rows=None if report is None else bad_rows)
+        facts = list(pool.map(look, sources) if len(sources) > 1 else map(look, sources))
+        if report is not None and write and (bad_rows.count or write_empty):
+            bad_rows.write(report)
+    if bad_rows.count:
+        note = f"bad rows skipped: {bad_rows.count:,}" + (f", listed in {report}" if write else "")
+        facts[0] = replace(facts[0], notes=(note, *facts[0].notes))
+    return facts
+
+
+def check_report_path(report: str | None, inputs: Iterable[str]) -> None:
+    """Refuse a report that would replace an input, or be read as one by the next run."""
+    if report is None:
+        return
+    path = _resolved(report)
+    for given in inputs:
+        root = _resolved(given)
+        inside = path.is_relative_to(root) and not any(map(is_hidden, path.relative_to(root).parts))
+        if inside or (path.match(str(root)) and not is_hidden(path.name)):
+            raise ConfigError(f"--bad-rows {report} is part of the input {given}: use another path")
+
+
+def _resolved(name: str) -> PurePosixPath:
+    local = local_path(name)
+    return PurePosixPath(name.partition("?")[0] if local is None else os.path.realpath(local))

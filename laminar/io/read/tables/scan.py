@@ -1,0 +1,134 @@
+"""From a data file to its table's rows: deleted positions, renamed fields, and constant columns."""
+
+from __future__ import annotations
+
+import zlib
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from typing import Any, Final
+
+import numpy as np
+import pyarrow as pa
+
+from laminar.errors import InputError
+from laminar.io import hive
+from laminar.io.read.plan import TableScan
+from laminar.io.read.sources import FieldIdentity, SourceFile
+
+_SEPARATOR: Final = "\x1f"
+"""Joins the names in a field's path, and marks a field that the table has dropped."""
+
+
+def pack_deleted(deleted: Any) -> bytes:
+    """Compress a boolean array with one entry per row, for :attr:`TableScan.deleted`."""
+    return zlib.compress(np.packbits(deleted).tobytes(), 1)
+
+
+def scan_of(source: SourceFile, stored: pa.Schema) -> TableScan | None:
+    """What a reader must apply to a file with the schema ``stored``; None if nothing."""
+    renames = dict(_renames(source.name, stored, source.fields, "")) if source.fields else {}
+    present = {renames.get(name, name) for name in stored.names}
+    table: Any = source.schema
+    fills = {
+        name: pa.scalar(value, table.field(name).type).cast(pa.string()).as_py()
+        for name, value in source.fills
+        if name not in present
+    }
+    return TableScan(source.deleted, renames, fills) if source.deleted or renames or fills else None
+
+
+def stored_names(scan: TableScan | None, stored: pa.Schema) -> dict[str, str]:
+    """The names of a file's columns, by their names in the table."""
+    return {scan.renames.get(name, name) if scan else name: name for name in stored.names}
+
+
+def _renames(
+    file: str, stored: Iterable[Any], fields: Sequence[FieldIdentity], prefix: str
+) -> Iterator[tuple[str, str]]:
+    by_id = {field.id: field for field in fields if field.id is not None}
+    by_name = {name: field for field in fields for name in field.stored_names}
+    missing = {field.name for field in fields if field.has_default}
+    for column in stored:
+        number = (column.metadata or {}).get(b"PARQUET:field_id")
+        if number is None and not by_name:
+            raise InputError(f"{file} has no field ids, and its table has no name mapping")
+        field = by_id.get(int(number)) if number and by_id else by_name.get(column.name)
+        path = prefix + column.name
+        if field is None:
+            yield path, _SEPARATOR + column.name
+            continue
+        missing.discard(field.name)
+        if field.name != column.name:
+            yield path, field.name
+        yield from _nested_renames(file, column.type, field, path + _SEPARATOR)
+    if missing and prefix:
+        raise InputError(f"{file}: the default of nested field {min(missing)!r} is not supported")
+
+
+def _nested_renames(
+    file: str, kind: Any, field: FieldIdentity, prefix: str
+) -> Iterator[tuple[str, str]]:
+    if field.children and pa.types.is_struct(kind):
+        yield from _renames(file, kind, field.children, prefix)
+    elif field.children:
+        for index, (item, child) in enumerate(zip(_items(kind), field.children, strict=True)):
+            yield from _nested_renames(file, item.type, child, f"{prefix}{index}{_SEPARATOR}")
+
+
+def _items(kind: Any) -> list[Any]:
+    return [kind.key_field, kind.item_field] if pa.types.is_map(kind) else [kind.value_field]
+
+
+def _renamed(kind: Any, renames: Mapping[str, str], path: str) -> Any:
+    prefix = path + _SEPARATOR
+    if not kind.num_fields or not any(key.startswith(prefix) for key in renames):
+        return kind
+    if pa.types.is_struct(kind):
+        typed = [it.with_type(_renamed(it.type, renames, prefix + it.name)) for it in kind]
+        return pa.struct([it.with_name(renames.get(prefix + it.name, it.name)) for it in typed])
+    items = [
+        item.with_type(_renamed(item.type, renames, f"{prefix}{index}"))
+        for index, item in enumerate(_items(kind))
+    ]
+    if pa.types.is_map(kind):
+        return pa.map_(*items)
+    return pa.large_list(*items) if pa.types.is_large_list(kind) else pa.list_(*items)
+
+
+class Scanner:
+    """Applies a :class:`TableScan` to the row groups of one file."""
+
+    def __init__(self, scan: TableScan, metadata: Any) -> None:
+        self._scan = scan
+        self._bits = np.frombuffer(scan.deleted and zlib.decompress(scan.deleted), np.uint8)
+        counts = [metadata.row_group(index).num_rows for index in range(metadata.num_row_groups)]
+        self._starts = np.cumsum([0, *counts])
+
+    def live_rows(self, group: int) -> int:
+        """The number of rows of a row group that are not deleted."""
+        return int(np.count_nonzero(self._live(*self._starts[group : group + 2])))
+
+    def rows(
+        self, group: int, batches: Iterable[pa.RecordBatch], schema: pa.Schema
+    ) -> Iterator[pa.RecordBatch]:
+        """The table's rows, given all ``batches`` of a row group and the wanted ``schema``."""
+        start, renames = self._starts[group], self._scan.renames
+        for batch in batches:
+            live = pa.array(self._live(start, start + batch.num_rows))
+            start += batch.num_rows
+            columns: dict[str, Any] = {_SEPARATOR: live}  # keeps the length if no column is read
+            for name, column in zip(batch.schema.names, batch.columns, strict=True):
+                kind = _renamed(column.type, renames, name)
+                columns[renames.get(name, name)] = (
+                    column if kind == column.type else column.view(kind)
+                )
+            for name in self._scan.fills.keys() & schema.names:
+                columns[name] = hive.column(
+                    self._scan.fills[name], schema.field(name).type, len(live)
+                )
+            rows = pa.record_batch(columns)
+            yield rows.filter(live) if self._scan.deleted else rows
+
+    def _live(self, start: int, stop: int) -> Any:
+        """The bitmap may end before the file does."""
+        deleted = np.unpackbits(self._bits[start // 8 : stop // 8 + 1])[start % 8 :][: stop - start]
+        return np.pad(deleted, (0, stop - start - len(deleted))) == 0

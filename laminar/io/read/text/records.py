@@ -1,0 +1,100 @@
+"""What the CSV and JSON readers share: decoding, the record limit, and locating bad records."""
+
+from __future__ import annotations
+
+import codecs
+from collections.abc import Callable, Iterator, Sequence
+from dataclasses import dataclass
+from typing import Any, Final, NamedTuple, TypeVar
+
+import pyarrow as pa
+
+from laminar.errors import InputError
+from laminar.io.memory_budget import MIB, RECORD_BYTES_MIN
+from laminar.io.read.sources import locate, reason
+
+UTF16_MARKS: Final = (codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)
+CAUSE_CHARACTERS_MAX: Final = 300
+
+T = TypeVar("T")
+
+
+class Record(NamedTuple):
+    """The text of one or more rows, and the line of the file on which it starts."""
+
+    line: int
+    text: bytes
+
+
+@dataclass(frozen=True, slots=True)
+class TextFile:
+    """A text file, and how to treat its records."""
+
+    name: str
+    block_bytes: int = MIB
+    record_bytes_max: int = RECORD_BYTES_MIN
+    on_bad_row: Callable[[str, Record, str], None] | None = None
+    """Called with the file name, record and cause. Without it, a bad row is an error."""
+    legacy: bool = False
+    """See :attr:`~laminar.io.read.sources.SourceFile.legacy`."""
+
+    def open(self, encoding: str = "utf-8") -> Any:
+        """A decompressed UTF-8 stream without a byte order mark."""
+        filesystem, path = locate(self.name)
+        with filesystem.open_input_stream(path, compression="detect") as stream:
+            mark = stream.read(len(codecs.BOM_UTF8))
+        stream = filesystem.open_input_stream(path, compression="detect")
+        if mark == codecs.BOM_UTF8:
+            stream.read(len(mark))
+            return stream
+        encoding = "utf-16" if mark.startswith(UTF16_MARKS) else codecs.lookup(encoding).name
+        return pa.transcoding_input_stream(stream, encoding, "utf-8")
+
+    def read_size(self, held_bytes: int) -> int:
+        """How much to read after an incomplete record: doubles it, up to the limit."""
+        return min(max(self.block_bytes, held_bytes), self.record_bytes_max - held_bytes)
+
+    def reject(self, record: Record, cause: str) -> None:
+        """Report a bad row, or raise :class:`~laminar.errors.InputError`."""
+        if self.on_bad_row is None:
+            raise self.error(record.line, f"{cause} (--bad-rows PATH skips and lists such rows)")
+        self.on_bad_row(self.name, record, cause)
+
+    def error(self, line: int, cause: str) -> InputError:
+        """An error that names the file and line."""
+        return InputError(f"{self.name}: line {line:,}: {cause}")
+
+    @property
+    def too_long(self) -> str:
+        """The cause to report for a record past the limit."""
+        limit = self.record_bytes_max // MIB
+        return f"the record is longer than {limit:,} MiB; a larger --memory-limit raises this limit"
+
+
+def bisect(
+    records: Sequence[Record], parse: Callable[[bytes], T], reject: Callable[[Record, str], None]
+) -> Iterator[T]:
+    """Parse runs of records in order, and reject each record that fails on its own."""
+    if not records:
+        return
+    try:
+        parsed = parse(b"".join(record.text for record in records))
+    except (ValueError, pa.ArrowTypeError) as error:
+        cause = reason(error)[:CAUSE_CHARACTERS_MAX].removesuffix(" in row 0")
+    else:
+        yield parsed
+        return
+    if len(records) == 1:
+        reject(records[0], cause)
+    else:
+        yield from bisect(records[: len(records) // 2], parse, reject)
+        yield from bisect(records[len(records) // 2 :], parse, reject)
+
+
+def encoding_fault(text: bytes) -> str | None:
+    """Why ``text`` is not UTF-8, or None if it is."""
+    try:
+        text.decode()
+    except UnicodeDecodeError as error:
+        return f"not UTF-8 text (byte 0x{text[error.start]:02x})"
+    return None

@@ -1,0 +1,1 @@
+"""The ``--where`` filter: parsing, evaluation and pruning."""

@@ -1,0 +1,61 @@
+"""Conditions in polars SQL, the dialect of release 0.1, for those that DuckDB cannot bind.
+
+polars overflows silently, so integers are widened and out-of-range timestamps are refused.
+"""
+
+from __future__ import annotations
+
+import re
+from typing import Any, Final
+
+import pyarrow as pa
+
+from laminar.io.read.where.sql import SqlError, identifier
+from laminar.shuffle.arrow.codec import any_type
+
+NANOSECOND_YEARS: Final = range(1678, 2262)
+
+_QUOTED: Final = re.compile(r"'[^']*'|\"[^\"]*\"|`[^`]*`|--[^\n]*|/\*.*?\*/", re.DOTALL)
+_IMPURE: Final = re.compile(
+    r"\b(select|over|unnest|explode|now|today|random|rand|current_\w+|localtime\w*)\b"
+    r"|\b(sum|avg|mean|median|min|max|count|first|last|corr|(quantile|std|var|covar)\w*|\w+_agg)\s*\(",
+    re.IGNORECASE,
+)
+
+
+def polars_columns(where: str) -> list[str]:
+    """The columns of a condition; none if polars cannot evaluate it row by row."""
+    import polars
+
+    if _IMPURE.search(_QUOTED.sub("''", where)):
+        return []
+    try:
+        return list(dict.fromkeys(polars.sql_expr(where).meta.root_names()))
+    except polars.exceptions.PolarsError:
+        return []
+
+
+def polars_mask(where: str, rows: pa.Table) -> Any:
+    """The value of a condition for each row. Raises :class:`SqlError`."""
+    import polars
+
+    if any(any_type(kind, has_nanoseconds) for kind in rows.schema.types):
+        for year in re.findall(r"'(\d{4})-\d", where):
+            if int(year) not in NANOSECOND_YEARS:
+                raise SqlError(f"the year {year} is out of range for nanosecond timestamps")
+    query = f"SELECT (\n{where}\n) AS __keep, {identifier(rows.column_names[0])} FROM self"
+    try:
+        frame: Any = polars.from_arrow(rows)
+        if re.search(r"[-+*]|\b(abs|pow)", _QUOTED.sub("''", where), re.IGNORECASE):
+            frame = frame.cast({polars.selectors.integer(): polars.Int128})
+        mask = frame.sql(query)["__keep"]
+    except (polars.exceptions.PolarsError, polars.exceptions.PanicException) as error:
+        raise SqlError(str(error).partition("\n")[0]) from error
+    if mask.dtype != polars.Boolean:
+        raise SqlError(f"expected a boolean condition, got {mask.dtype}")
+    return mask.to_arrow()
+
+
+def has_nanoseconds(kind: Any) -> bool:
+    """Whether a type is a timestamp that only covers ``NANOSECOND_YEARS``."""
+    return pa.types.is_timestamp(kind) and kind.unit == "ns"

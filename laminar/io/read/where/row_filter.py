@@ -1,0 +1,211 @@
+"""Row filter: keeps the rows for which an SQL condition is true. DuckDB evaluates it.
+
+Invariant: the outcome depends on the row alone, so a split that is read again gives the same rows.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Sequence
+from contextlib import suppress
+from functools import lru_cache
+from textwrap import shorten
+from typing import Any, Final
+
+import pyarrow as pa
+
+from laminar.errors import ConfigError, InputError
+from laminar.io.hive import Keys
+from laminar.io.read.where.polars_dialect import (
+    NANOSECOND_YEARS,
+    has_nanoseconds,
+    polars_columns,
+    polars_mask,
+)
+from laminar.io.read.where.pruning import Pruner, Ranges
+from laminar.io.read.where.sql import (
+    COMPARISONS,
+    Engine,
+    Node,
+    SqlError,
+    column_name,
+    columns_of,
+    descendants,
+)
+from laminar.io.schema import as_decimal128, check_columns, physical_type
+from laminar.shuffle.arrow.codec import any_type
+
+_IMPURE_SYNTAX: Final = {"SUBQUERY": "select", "WINDOW": "over", "STAR": "columns"}
+_CLOCK: Final = re.compile(
+    r"current_(date|time|timestamp|local\w+)|localtime(stamp)?", re.IGNORECASE
+)
+
+
+class RowFilter:
+    """Filters batches that have the condition's columns; ``legacy`` prefers the polars dialect.
+
+    Raises :class:`~laminar.errors.ConfigError` for an invalid condition, and
+    :class:`~laminar.errors.InputError` for a column that the input ``name`` lacks.
+    """
+
+    def __init__(self, where: str, schema: pa.Schema, name: str, *, legacy: bool = False) -> None:
+        self._where = self._sql = where
+        self.columns = columns_in(where)
+        self.notes: tuple[str, ...] = ()
+        check_columns(schema, self.columns, name)
+        self._schema = pa.schema(
+            [(column, _plain_type(schema.field(column).type)) for column in self.columns]
+        )
+        for field in self._schema:
+            if pa.types.is_interval(field.type) or any_type(field.type, pa.types.is_decimal256):
+                raise ConfigError(f"--where cannot compare column {field.name!r}: {field.type}")
+        self._bound: tuple[Engine, Node] | None = None
+        try:
+            self._bound = self._bind()
+        except SqlError as error:
+            if not self._suits_polars():
+                raise ConfigError(f"{_option(where)}: {error}") from error
+            self.notes = (f"--where is evaluated by polars, without skipping row groups: {error}",)
+        self._legacy = legacy and self._suits_polars()
+
+    def __call__(self, batch: pa.RecordBatch, name: str = "the input") -> pa.RecordBatch:
+        """The matching rows, in order.
+
+        Raises :class:`~laminar.errors.InputError` if a value overflows or cannot be cast.
+        """
+        rows = pa.Table.from_batches([batch.select(self.columns)]).cast(self._schema)
+        try:
+            if self._bound is None or self._legacy:
+                mask = polars_mask(self._where, rows)
+            else:  # CASE short-circuits like WHERE, so one operand of AND can guard the next
+                guarded = f"CASE WHEN ({self._sql}\n) THEN true ELSE false END"
+                mask = self._bound[0].evaluate(guarded, rows).combine_chunks()
+        except SqlError as error:
+            remedy = "TRY(expression) gives null instead"
+            if "overflow" in str(error).lower():
+                remedy = "cast an operand to a wider type, as in x::HUGEINT"
+            raise InputError(f"{name}: {_option(self._where)}: {error} ({remedy})") from error
+        return batch if mask.true_count == batch.num_rows else batch.filter(mask)
+
+    def possible(self, pieces: Sequence[tuple[Ranges, Keys]]) -> set[int]:
+        """The indices of the pieces whose statistics and partition values allow a match."""
+        if self._bound is not None and pieces:
+            engine, tree = self._bound
+            with suppress(SqlError):  # reading reports the error if a row causes it too
+                return Pruner(engine, self._schema, pieces).possible(tree)
+        return set(range(len(pieces)))
+
+    def _bind(self) -> tuple[Engine, Node]:
+        if len({column.lower() for column in self.columns}) < len(self.columns):
+            raise SqlError("the names of two columns differ only in case")
+        engine = Engine(_time_zone(self._schema))
+        tree = engine.parse(self._where)
+        narrow = {field.name for field in self._schema if has_nanoseconds(field.type)}
+        if sum(_clamp(node, narrow) for node in descendants(tree)):
+            self._sql = engine.render(tree)
+        found = engine.evaluate(f"({self._sql}\n)", pa.Table.from_batches([], self._schema)).type
+        if found != pa.bool_():
+            raise SqlError(f"expected a boolean condition, got {found}")
+        # DuckDB converts a string literal only when it meets a row.
+        if literals := [engine.render(it) for it in descendants(tree) if self._parses_text(it)]:
+            nulls = pa.table({field.name: pa.nulls(1, field.type) for field in self._schema})
+            engine.evaluate(f"[{', '.join(literals)}]", nulls)
+        return engine, tree
+
+    def _parses_text(self, node: Node) -> bool:
+        """Whether a node compares a column that is not text with a string literal."""
+        name = column_name(node["left"]) if node["type"] in COMPARISONS else None
+        if name not in self.columns or self._schema.field(name).type == pa.string():
+            return False
+        return bool(node["right"].get("literal", {}).get("kind") == "STRING")
+
+    def _suits_polars(self) -> bool:
+        if not polars_columns(self._where):
+            return False
+        try:
+            polars_mask(self._where, self._schema.empty_table())
+        except SqlError:
+            return False
+        return True
+
+
+@lru_cache(maxsize=8)
+def columns_in(where: str | None) -> tuple[str, ...]:
+    """The columns that a condition needs.
+
+    Raises :class:`~laminar.errors.ConfigError` unless it is an expression on a single row.
+    """
+    if where is None:
+        return ()
+    engine = Engine()
+    try:
+        tree = engine.parse(where)
+        columns = columns_of(tree)
+        _check_pure(where, tree, engine)
+    except RecursionError:
+        raise ConfigError(f"{_option(where)}: the expression is nested too deeply") from None
+    except SqlError as error:
+        columns = [] if "depth" in str(error) else polars_columns(where)
+        if not columns:
+            raise ConfigError(f"{_option(where)}: {error}") from error
+    if not columns:
+        raise ConfigError(f"{_option(where)}: this names no column")
+    return tuple(columns)
+
+
+def _check_pure(where: str, tree: Node, engine: Engine) -> None:
+    nodes = list(descendants(tree))
+    impure = engine.impure_functions() if any("function_name" in it for it in nodes) else set()
+    for node in nodes:
+        function = node.get("function_name", "").lower()
+        name = _IMPURE_SYNTAX.get(node["class"]) or function or column_name(node) or ""
+        clock = _CLOCK.fullmatch(name) and (function or f'"{name}"' not in where)
+        since_today = function == "age" and len(node["arguments"]) == 1
+        if node["class"] in _IMPURE_SYNTAX or function in impure or clock or since_today:
+            raise ConfigError(f"{_option(where)}: {name!r} does not depend on a single row alone")
+
+
+def _clamp(node: Node, narrow: set[str]) -> int:
+    """Turn bounds that a nanosecond column cannot reach into infinities; returns how many."""
+    if node["class"] == "BETWEEN":
+        bounds = [(node["input"], node["lower"]), (node["input"], node["upper"])]
+    elif COMPARISONS.get(node["type"]) in ("<", "<=", ">", ">="):
+        bounds = [(node["left"], node["right"]), (node["right"], node["left"])]
+    else:
+        return 0
+    clamped = 0
+    for column, bound in bounds:
+        literal = bound.get("child", bound).get("literal", {})
+        year = re.match(r"\d{4}(?=-\d\d-\d\d)", literal.get("text", ""))
+        if column_name(column) not in narrow or year is None:
+            continue
+        late = int(year[0]) > NANOSECOND_YEARS.stop
+        if late or int(year[0]) < NANOSECOND_YEARS.start - 1:
+            literal["text"] = "infinity" if late else "-infinity"
+            clamped += 1
+            if node["class"] != "BETWEEN":  # the extreme timestamps equal the infinities
+                holds = (("LESS" in node["type"]) == (column is node["left"])) == late
+                node["type"] = node["type"].removesuffix("OREQUALTO") + "OREQUALTO" * holds
+    return clamped
+
+
+def _time_zone(schema: pa.Schema) -> str:
+    """The zone of the condition's columns, in which literals and date parts are interpreted."""
+    kinds: list[Any] = list(schema.types)
+    for kind in kinds:
+        kinds.extend(kind.field(index).type for index in range(kind.num_fields))
+    zones = {kind.tz for kind in kinds if pa.types.is_timestamp(kind) and kind.tz} or {"UTC"}
+    if len(zones) > 1:
+        raise SqlError(f"the columns have different time zones: {', '.join(sorted(zones))}")
+    (zone,) = zones
+    hours = re.fullmatch(r"([-+]\d\d):?00", zone)
+    return f"Etc/GMT{-int(hours[1]):+}" if hours else str(zone)
+
+
+def _plain_type(kind: Any) -> Any:
+    kind = kind.value_type if pa.types.is_dictionary(kind) else kind
+    return pa.float32() if kind == pa.float16() else as_decimal128(physical_type(kind))
+
+
+def _option(where: str) -> str:
+    return f"--where {shorten(where, 200)}"

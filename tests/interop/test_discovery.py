@@ -1,0 +1,48 @@
+"""Spark and Laminar find the same files and partition columns, and agree on Spark's CSV."""
+
+import pyarrow as pa
+import pyarrow.parquet as pq
+import pytest
+
+from tests.io.test_input_options import csv, read
+
+pytestmark = pytest.mark.interop
+
+FILES = [
+    "_k=1/month=02/a.parquet",
+    "_k=1/month=02/_b.parquet",
+    "_k=1/month=02/.c.parquet",
+    "_k=1/month=02/d.parquet._COPYING_",
+    "_k=1/month=02/_temporary/0/e.parquet",
+    "_k=a%2Fb/month=10/f.parquet",
+    "_k=x/month=__HIVE_DEFAULT_PARTITION__/g.parquet",
+    "_temporary/0/_k=1/month=3/h.parquet",
+    ".staging/_k=1/month=3/i.parquet",
+]
+
+
+@pytest.mark.parametrize("inside", ["", "/_k=x", "/*/month=*", "/*/month=*/*.parquet"])
+def test_same_rows_as_spark(spark, tmp_path, inside):
+    root = tmp_path / "run=5" / "orders"
+    for number, name in enumerate(FILES):
+        (root / name).parent.mkdir(parents=True, exist_ok=True)
+        pq.write_table(pa.table({"id": [number]}), root / name)
+    reader = spark.read.option("basePath", str(root)) if inside else spark.read
+    expected = [row.asDict() for row in reader.parquet(f"{root}{inside}").sort("id").collect()]
+    assert expected
+    for scheme in ("", "file://"):
+        assert read(f"{scheme}{root}{inside}", format="parquet")[0].to_pylist() == expected
+
+
+def test_spark_refuses_a_folder_with_an_empty_value(spark, tmp_path):
+    """The summary's note says so."""
+    (tmp_path / "c=").mkdir()
+    pq.write_table(pa.table({"id": [1]}), tmp_path / "c=" / "x.parquet")
+    with pytest.raises(Exception, match=r"(?i)empty.partition.column.value"):
+        spark.read.parquet(str(tmp_path)).collect()
+
+
+def test_csv_with_sparks_backslash_escapes(spark, tmp_path):
+    values = ['say "hi"', "a\\b", "c,\\", 'd\\"\ne']
+    spark.createDataFrame(pa.table({"id": values})).write.csv(str(tmp_path / "t"), header=True)
+    assert read(tmp_path / "t", **csv(escape="\\"))[0]["id"].to_pylist() == values

@@ -1,0 +1,67 @@
+"""Tables that pyiceberg wrote; those with delete files are in ``tests/interop``."""
+
+import pyarrow as pa
+import pyarrow.parquet as pq
+import pytest
+from pyiceberg.catalog import load_catalog
+from pyiceberg.types import LongType, StringType
+
+from laminar.errors import InputError
+from laminar.io.read.tables import iceberg
+from tests.io.test_input_options import read
+
+POINT = pa.struct({"x": pa.int64(), "y": pa.int64()})
+SCHEMA = pa.schema(
+    {
+        "id": pa.int32(),
+        "a": pa.string(),
+        "b": pa.string(),
+        "l": pa.list_(POINT),
+        "m": pa.map_(pa.string(), POINT),
+    }
+)
+
+
+def rows(*ids):
+    point = {"x": 1, "y": 2}
+    return pa.Table.from_pylist(
+        [{"id": i, "a": "a/%", "b": "b", "l": [point], "m": [("k", point)]} for i in ids], SCHEMA
+    )
+
+
+@pytest.fixture
+def table(tmp_path, monkeypatch):
+    with load_catalog("c", uri=f"sqlite:///{tmp_path}/db", warehouse=tmp_path.as_uri()) as catalog:
+        monkeypatch.setattr(iceberg, "load_catalog", {"c": catalog}.get)
+        catalog.create_namespace("n")
+        yield catalog.create_table("n.t", SCHEMA)
+
+
+def test_evolved_table_is_read_by_field_id_and_name_mapping(table, tmp_path):
+    pq.write_table(rows(0), tmp_path / "imported.parquet")
+    table.add_files([str(tmp_path / "imported.parquet")])
+    table.update_spec().add_identity("a").commit()
+    table.append(rows(1, 2))
+    table.delete("id = 1")
+    with table.update_schema() as change:
+        change.rename_column("b", "c").rename_column("l.element.x", "z").delete_column("m.value.x")
+        change.update_column("id", LongType()).add_column("new", StringType())
+    same = {"a": "a/%", "c": "b", "l": [{"z": 1, "y": 2}], "m": [("k", {"y": 2})], "new": None}
+    for name in ("iceberg:c.n.t", table.metadata_location):
+        assert read(name)[0].sort_by("id").to_pylist() == [{"id": i, **same} for i in (0, 2)]
+    assert len(read("iceberg:c.n.t", by="new", select=("new",))[0]) == 2
+
+
+def test_added_column_has_its_default_in_older_files(table):
+    table.append(rows(1))
+    table.update_schema().add_column("n", LongType(), default_value=7).commit()
+    assert read("iceberg:c.n.t", where="n = 7")[0]["n"].to_pylist() == [7]
+
+
+def test_path_of_a_catalog_table_is_refused(table, tmp_path):
+    table.append(rows(1))
+    (file,) = tmp_path.rglob("*.parquet")
+    for path in (tmp_path, file.parent, file, tmp_path / "**/*.parquet"):
+        for scheme in ("", "file://"):
+            with pytest.raises(InputError, match=r"is an Iceberg table.*iceberg:CATALOG"):
+                read(f"{scheme}{path}")

@@ -1,0 +1,42 @@
+import pyarrow as pa
+import pyarrow.parquet as pq
+import pytest
+
+from laminar.errors import InputError
+from tests.io.test_input_options import read
+
+
+def make(root, *folders):
+    for number, folder in enumerate(folders):
+        (root / folder).mkdir(parents=True)
+        pq.write_table(pa.table({"id": [number]}), root / folder / "x.parquet")
+
+
+@pytest.mark.parametrize(
+    ("texts", "values"),
+    [(["01234", "1234"], ["01234", "1234"]), (["01", "1"], ["01", "1"]), (["09", "10"], [9, 10])],
+)
+def test_distinct_folders_have_distinct_values(tmp_path, texts, values):
+    make(tmp_path, *(f"k={text}" for text in texts))
+    assert read(tmp_path)[0]["k"].to_pylist() == values
+
+
+def test_folder_types(tmp_path):
+    make(tmp_path, "a=007/b=300")
+    table, _ = read(tmp_path, folder_types={"a": "bigint", "b": "text"}, where="a = 7")
+    assert table.to_pylist() == [{"id": 0, "a": 7, "b": "300"}]
+    with pytest.raises(InputError, match="'300' is not int8: change --folder-types b=tinyint"):
+        read(tmp_path, folder_types={"b": "tinyint"})
+    with pytest.raises(InputError, match="no partition folder defines it"):
+        read(tmp_path, folder_types={"id": "int"})
+
+
+def test_folder_above_the_data_set_is_a_column_only_if_needed(tmp_path):
+    make(tmp_path, "run=5/t/day=1", "run=6/t/day=1")
+    for inside in ("", "/day=1", "/*/*.parquet", "/day=1/x.parquet"):
+        for scheme in ("", "file://"):
+            table, plan = read(f"{scheme}{tmp_path}/run=5/t{inside}")
+            assert table.column_names == ["id", "day"]
+            assert any("run=… is above the data set" in note for note in plan.notes)
+    assert read(tmp_path / "run=5/t", by="run")[0]["run"].to_pylist() == [5]
+    assert read(tmp_path / "run=5/t", tmp_path / "run=6/t")[0]["run"].to_pylist() == [5, 6]

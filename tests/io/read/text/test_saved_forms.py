@@ -1,0 +1,171 @@
+"""Text as people save it gives the clean file's rows, or the line, the cause and the option."""
+
+import datetime
+import json
+import math
+import re
+from decimal import Decimal
+
+import pyarrow as pa
+import pytest
+
+from laminar.errors import InputError
+from tests.io.test_input_options import csv, read
+
+CLEAN = "id,item,due,total,paid\n7,red pen,2031-04-09,5120.40,true\n8,ink,2031-10-28,3.25,false\n"
+ROWS = [
+    {
+        "id": 7,
+        "item": "red pen",
+        "due": datetime.date(2031, 4, 9),
+        "total": Decimal("5120.40"),
+        "paid": True,
+    },
+    {
+        "id": 8,
+        "item": "ink",
+        "due": datetime.date(2031, 10, 28),
+        "total": Decimal("3.25"),
+        "paid": False,
+    },
+]
+OBJECTS = [{"id": 7, "tags": ["é", "]"]}, {"id": 8, "tags": []}]
+LINES = "".join(json.dumps(row, ensure_ascii=False) + "\n" for row in OBJECTS)
+
+
+def dates(form):
+    return re.sub(r"(\d{4})-(0?(\d+))-(0?(\d+))", form, CLEAN)
+
+
+@pytest.fixture
+def load(tmp_path):
+    def load(extension, text, **options):
+        path = tmp_path / f"x.{extension}"
+        path.write_bytes(text.encode() if isinstance(text, str) else text)
+        return read(path, **options)
+
+    return load
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        CLEAN.replace("true", "TRUE").replace("false", "False"),
+        CLEAN.replace("5120.40", '"5,120.40"'),
+        dates(r"\4/\2/\1"),
+        dates(r"\3/\5/\1"),
+        dates(r"\1/\2/\4"),
+        CLEAN.replace(",", ", ").replace("ink", '"ink"'),
+        CLEAN.replace(",", " ,", 4),
+        CLEAN.replace("\n", "\n  \n"),
+        CLEAN.replace("\n", "\r"),
+        "\n" + CLEAN + "\x1a",
+        CLEAN.rstrip(),
+    ],
+)
+def test_csv_form_gives_the_clean_rows(load, text):
+    assert load("csv", text)[0].to_pylist() == ROWS
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        json.dumps(OBJECTS),
+        json.dumps(OBJECTS, indent=1, ensure_ascii=False),
+        "\n".join(json.dumps(row, indent=1) for row in OBJECTS),
+        LINES.replace("\n", " \r\n\r\n"),
+        LINES.replace("\n", ""),
+        LINES.encode("utf-16"),
+        LINES.encode("utf-8-sig"),
+    ],
+)
+def test_json_form_gives_the_clean_rows(load, text):
+    assert load("jsonl", text)[0].to_pylist() == OBJECTS
+
+
+def test_exponents_are_floats_unless_they_may_be_identifiers(load):
+    table, _ = load("csv", "id,x\n1E5,5.12040E+03\n2E7,1e-05\n3E1,0.5\n")
+    assert table.to_pydict() == {"id": ["1E5", "2E7", "3E1"], "x": [5120.4, 1e-5, 0.5]}
+
+
+@pytest.mark.parametrize(
+    ("value", "hint", "options", "expected"),
+    [
+        ("04/09/2031", "--csv-date-order", {"date_order": "mdy"}, datetime.date(2031, 4, 9)),
+        ("04/09/2031", "--csv-date-order", {"date_order": "dmy"}, datetime.date(2031, 9, 4)),
+        ('"5,120"', "--csv-thousands , or --csv-decimal-comma", {"thousands": ","}, 5120),
+        (" 5", "--csv-trim", {"trim": True}, 5),
+        ("+5", "--csv-types 'id'=double", {"types": {"id": "double"}}, 5.0),
+    ],
+)
+def test_ambiguous_value_stays_text_and_the_noted_option_works(
+    load, value, hint, options, expected
+):
+    table, plan = load("csv", f"id\n{value}\n")
+    assert table["id"].type == pa.string()
+    assert hint in plan.notes[0]
+    assert load("csv", f"id\n{value}\n", **csv(**options))[0]["id"].to_pylist() == [expected]
+
+
+def test_date_order_is_inferred_from_all_files(tmp_path):
+    (tmp_path / "a.csv").write_text("id\n04/09/2031\n")
+    (tmp_path / "b.csv").write_text("id\n28/10/2031\n")
+    assert read(tmp_path)[0]["id"][0].as_py() == datetime.date(2031, 9, 4)
+    (tmp_path / "c.csv").write_text("id\n10/28/2031\n")
+    assert read(tmp_path)[0]["id"][0].as_py() == "04/09/2031"
+
+
+def test_column_named_with_its_spaces_keeps_them(load):
+    assert load("csv", "id, x\n1, a\n", by=" x")[0].to_pylist() == [{"id": 1, " x": " a"}]
+
+
+def test_quote_options(load):
+    assert load("csv", 'id\n"a\\"b\\\\"\n', **csv(escape="\\"))[0]["id"][0].as_py() == 'a"b\\'
+    assert load("csv", 'id\n"a\nb\n', **csv(quote=""))[0]["id"].to_pylist() == ['"a', "b"]
+
+
+def test_json_values_that_arrow_or_parquet_cannot_take_as_they_are(load):
+    table, plan = load("jsonl", '{"id": 1, "x": NaN, "y": -Infinity, "e": {}, "n": [null, null]}\n')
+    (row,) = table.to_pylist()
+    assert math.isnan(row.pop("x"))
+    assert row == {"id": 1, "y": -math.inf, "e": None, "n": [None, None]}
+    assert "column 'e': objects that are empty in all rows become null" in plan.notes
+
+
+def test_unselected_json_column_may_mix_types(load):
+    text = '{"id": 1, "x": [1], "p": 1}\n{"id": 2, "x": [], "p": "a"}\n'
+    table, _ = load("jsonl", text, select=("id", "x"))
+    assert table.to_pydict() == {"id": [1, 2], "x": [[1], []]}
+
+
+@pytest.mark.parametrize(
+    ("extension", "text", "message"),
+    [
+        ("csv", "Invoices,,,,\n,,,,\n" + CLEAN, "line 1: .*title.*--csv-skip 2"),
+        ("csv", "Invoices,2031,,,\n" + CLEAN, "no column 'id'.*--csv-skip"),
+        ("csv", 'id,t\n1,"a\nb"\n2,"c\n3,d\n', "line 4: a quoted field is not closed.*--csv-quote"),
+        ("csv", 'id,t\n1,"a\n2,"b"\n3,c\n', "line 2: a quoted field is not closed"),
+        ("csv", 'id,t\n1,"a\\"b"\n', "line 2: .*--csv-escape"),
+        ("csv", "id,t\r\n\r\n1\r\n", "line 3: expected 2 columns, found 1.*--bad-rows"),
+        ("jsonl", LINES + '{"id": 1,}', "line 3: .*trailing comma"),
+        ("jsonl", LINES.replace("\n", ",\n"), "line 1: .*trailing comma"),
+        ("jsonl", "# export\n" + LINES, "line 1: .*comments.*--bad-rows"),
+        ("jsonl", "null\n" + LINES, "line 1: expected a JSON object"),
+        ("jsonl", '[\n{"id": 1},\n{"id":\n?}\n]', "line 4: invalid JSON"),
+        ("jsonl", '[{"id": 1},', "line 1: the array is not closed"),
+    ],
+)
+def test_refusal_names_line_and_cause(load, extension, text, message):
+    with pytest.raises(InputError, match=message):
+        load(extension, text)
+
+
+@pytest.mark.parametrize("form", ["%s", "[%s]"])
+def test_nesting_limit(load, form):
+    def nested(depth):
+        return form % f'{{"id": "{"[" * 99}", "x": {"[" * (depth - 1)}1{"]" * (depth - 1)}}}'
+
+    assert len(load("jsonl", nested(48))[0]) == 1
+    for depth in (49, 200_000):
+        with pytest.raises(InputError, match=r"line 1: .*more than 48 levels"):
+            load("jsonl", nested(depth))
