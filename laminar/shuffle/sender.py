@@ -418,7 +418,7 @@ class ShuffleSender:
         while True:
             with anyio.move_on_after(limit_s):
                 if not flushed:
-                    await collect(failures, peer, link.flush)
+                    await collect(failures, peer, link.final_flush)
                     flushed = True
                 await link.close("the sender is done")
                 return

@@ -12,6 +12,9 @@ from laminar.wire import control
 from laminar.wire.frames import Kind, encode_frame
 from laminar.wire.messages import Close
 
+RECEIVER_DONE: Final = "the receiver is done"
+"""Marks an orderly close. Peers compare it, so it must not change."""
+
 LAST_FRAME_TIMEOUT_S: Final = 1.0
 """Longest time that a peer is given to listen."""
 

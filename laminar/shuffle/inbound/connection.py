@@ -11,7 +11,7 @@ import anyio
 from laminar.errors import ProtocolError, StreamBrokenError, StreamClosedError, StreamError
 from laminar.net.stream import ByteStream
 from laminar.shuffle.inbound.session import InboundSession
-from laminar.wire.close_frame import close_frame, tell
+from laminar.wire.close_frame import RECEIVER_DONE, close_frame, tell
 from laminar.wire.frames import FrameDecoder
 from laminar.wire.messages import Close
 from laminar.wire.watchdog import Watchdog
@@ -134,7 +134,7 @@ class InboundConnection:
                     self._sleeps = sleeps = anyio.Event()
                     await sleeps.wait()
                 replies = self.session.take()
-            await self._stream.send_vectored([close_frame("the receiver is done")])
+            await self._stream.send_vectored([close_frame(RECEIVER_DONE)])
         except StreamError:
             self._stream.close()  # the reader hears of it, and ends the connection
         finally:

@@ -41,6 +41,7 @@ from laminar.shuffle.outbound.channel import OutboundChannel
 from laminar.shuffle.outbound.session import OutboundSession, State
 from laminar.shuffle.outbound.waiting import SendStall, blocked, turn
 from laminar.shuffle.peer_events import PeerState
+from laminar.wire.close_frame import RECEIVER_DONE
 from laminar.wire.control import TOO_OLD
 from laminar.wire.dial_budget import DialBudget
 from laminar.wire.dialler import attempt, trouble
@@ -106,6 +107,7 @@ class Link:
         self._progress = anyio.Event()
         self._locks: WeakKeyDictionary[OutboundChannel, anyio.Lock] = WeakKeyDictionary()
         """Of the channels that somebody has waited for, to keep their senders in order."""
+        self._queued_at_flush = -1
         self._draining = False
         """Whether no more messages are taken."""
         self._closing = False
@@ -187,7 +189,7 @@ class Link:
         """
         session = self.session
         session.losses.check_all()
-        lost, token = session.lost, session.request_flush()
+        lost, token, queued = session.lost, session.request_flush(), session.queued
         self.wake_writer()
         while session.lost is lost and session.flushed < token:
             if self.closed:
@@ -196,6 +198,17 @@ class Link:
         if session.lost is not None and session.lost is not lost:
             session.losses.check_all()
             raise session.lost
+        self._queued_at_flush = queued
+
+    async def final_flush(self) -> None:
+        """Flush before closing. A receiver may discard messages that a flush has confirmed."""
+        confirmed = self._queued_at_flush == self.session.queued
+        try:
+            await self.flush()
+        except PeerLostError as error:
+            if not (confirmed and str(error).endswith(RECEIVER_DONE)):
+                raise
+            _log.warning("%s closed without consuming all that it received", self.session.peer)
 
     def wake_writer(self) -> None:
         """There may be something to write."""

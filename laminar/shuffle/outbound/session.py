@@ -207,6 +207,11 @@ class OutboundSession:
         self.scheduler.add(channel)
         return True
 
+    @property
+    def queued(self) -> int:
+        """Increases whenever something is queued."""
+        return self._table.queued
+
     def request_flush(self) -> int:
         """Ask the peer to confirm all that was queued until now; the token to wait for."""
         queued = self._table.queued
