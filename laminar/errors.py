@@ -5,6 +5,7 @@
     LaminarError
     ├── LocalError                 the caller: fix the call or the configuration
     │   ├── ConfigError            a setting is out of range or contradicts another
+    │   │   └── NewerFormatError   stored data was written by a newer release
     │   ├── ClosedError            the object was closed (or never entered)
     │   ├── UnknownPeerError       no address: not registered, not in the KV
     │   ├── Backpressure           ``try_send`` found no room; nothing was queued
@@ -14,7 +15,6 @@
     │   ├── UnsupportedKeyError    a key column is missing or cannot be hashed
     │   ├── PartitionerMismatchError  two nodes of an exchange would place a key differently
     │   ├── SpillError             rows cannot be spilled to disk or read back
-    │   ├── NewerFormatError       stored data was written by a newer release
     │   └── NodeIdTakenError       another live node has this one's id and came later
     ├── RemoteError                the peer, or the network between us
     │   ├── PeerUnreachableError   no connection could be made in time
@@ -136,7 +136,7 @@ class SpillError(LocalError):
     """Rows cannot be spilled to disk or read back, for example because the disk is full."""
 
 
-class NewerFormatError(LocalError):
+class NewerFormatError(ConfigError):
     """Stored data was written by a newer release. It is left unmodified."""
 
 

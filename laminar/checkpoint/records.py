@@ -13,6 +13,7 @@ from typing import Final, TypeAlias
 import msgspec
 
 from laminar.errors import ConfigError, CorruptObjectError
+from laminar.formats import check_header, check_version
 from laminar.model import CheckpointId, Epoch, NodeId
 from laminar.partition.placement import PLACEMENT_VERSION, place
 from laminar.state.snapshot import ChunkRef, Json, StateParts
@@ -133,16 +134,12 @@ def decode_record(name: str, data: bytes, job: str) -> Record:
     Raises :class:`~laminar.errors.CorruptObjectError` when the record is not what was written, and
     :class:`~laminar.errors.ConfigError` when it is of another format or job.
     """
+    check_header("job log", name, data, FORMAT)
     head, _, rest = data.partition(b"\n")
     body, end = rest[:-1], rest[-1:]
     words = head[len(_MAGIC) :].split()
-    if not head.startswith(_MAGIC) or len(words) != 2:
+    if not head.startswith(_MAGIC) or len(words) != 2 or words[0] != b"%d" % FORMAT:
         raise CorruptObjectError(f"{name} is no record of a job's log, or was altered")
-    if words[0] != b"%d" % FORMAT:
-        raise ConfigError(
-            f"{name} has format {words[0].decode(errors='replace')} and this version of Laminar "
-            f"reads {FORMAT}: go on with the version that wrote it"
-        )
     if words[1] != b"%08x" % zlib.crc32(body) or end != b"\n":
         raise CorruptObjectError(f"{name} is truncated or was altered: its checksum is wrong")
     try:
@@ -151,6 +148,8 @@ def decode_record(name: str, data: bytes, job: str) -> Record:
         raise CorruptObjectError(f"{name} cannot be read: {error}") from error
     if record.job != job:
         raise ConfigError(f"{name} belongs to the job {record.job!r}, not to {job!r}")
+    if not isinstance(record, Finished):
+        check_version("vnode placement", name, record.placement_version, PLACEMENT_VERSION)
     if isinstance(record, Checkpoint):  # refuse before a coordinator appends to the log
         for chunk in record.chunks():
             chunk.check_version()

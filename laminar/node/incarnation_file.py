@@ -6,6 +6,7 @@ from pathlib import Path
 
 from laminar.durable import replace_file
 from laminar.errors import ConfigError
+from laminar.formats import check_header
 from laminar.model import Incarnation
 
 
@@ -44,7 +45,9 @@ class IncarnationFile:
 
     def _read(self) -> int:
         try:
-            text = self._path.read_text(encoding="ascii").strip()
+            data = self._path.read_bytes()
+            check_header("incarnation", self._path, data, 1)
+            text = data.decode("ascii").strip()
         except FileNotFoundError:
             return 0
         except (OSError, UnicodeDecodeError) as error:

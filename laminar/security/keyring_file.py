@@ -25,6 +25,7 @@ from typing import Final
 from laminar.config import KEY_BYTES_TYPICAL, KEYRING_FILE_BYTES_MAX, check_keys
 from laminar.durable import sync_folder
 from laminar.errors import ConfigError
+from laminar.formats import check_header
 from laminar.security.keyring import Keyring
 
 _HEADER: Final = "# The keys of a cluster: the first one seals, all open. Keep them secret.\n"
@@ -109,6 +110,7 @@ def _read(path: Path) -> str:
         ) from error
     except OSError as error:
         raise ConfigError(f"cannot read the keyring {path}: {error.strerror}") from error
+    check_header("keyring", path, data, 1)
     if len(data) > KEYRING_FILE_BYTES_MAX:
         raise ConfigError(f"{path} is no keyring: it has more than {KEYRING_FILE_BYTES_MAX} bytes")
     try:

@@ -129,7 +129,7 @@ def test_the_log_of_another_job_or_format_is_refused(store, tmp_path, log):
     with pytest.raises(ConfigError, match="belongs to the job 'sums'"):
         read_history(StoreLog(store, "other"))
     store.create("future/log/000000000001", record.replace(b"log 1", b"log 2"))
-    with pytest.raises(ConfigError, match="has format 2"):
+    with pytest.raises(ConfigError, match="job log format version 2"):
         read_history(StoreLog(store, "future"))
 
 
