@@ -11,7 +11,7 @@ from laminar.config import KEY_BYTES_TYPICAL
 from laminar.deprecation import deprecated
 from laminar.errors import ConfigError
 from laminar.model import NodeId
-from laminar.security.keyring import Keyring
+from laminar.security.keyring import Keyring, as_key_id
 
 ADVICE: Final = "edit the key file with `laminar keys add`, `use` and `remove`; nodes reload it"
 _REPORTS_ADVICE: Final = "scan the KV for `node:keys`"
@@ -57,7 +57,7 @@ class KeyMethods:
     ) -> KeyChange:
         """Deprecated. Make all members encrypt with an installed key; see :meth:`rotate_key`."""
         driver = self._driver_for("use_key")
-        return await driver.coordinate(Stage.USE, identity, timeout_s, skip_dead)
+        return await driver.coordinate(Stage.USE, as_key_id(identity), timeout_s, skip_dead)
 
     async def remove_key(
         self, identity: bytes, *, timeout_s: float | None = None, skip_dead: bool = False
@@ -68,7 +68,7 @@ class KeyMethods:
         if identity == primary:
             raise ConfigError(f"key {identity.hex()} is in use; use another one before removing it")
         return await driver.coordinate(
-            Stage.REMOVE, primary, timeout_s, skip_dead, retired=identity
+            Stage.REMOVE, primary, timeout_s, skip_dead, retired=as_key_id(identity)
         )
 
     def key_reports(self) -> dict[NodeId, KeyReport]:

@@ -1,5 +1,6 @@
 """Everything public in a release is still there."""
 
+import re
 import sys
 from pathlib import Path
 
@@ -17,6 +18,17 @@ def record(commit):
 
 def test_the_surface_of_964ac68_is_kept():
     assert surface.breaks(record("964ac68")) == []
+
+
+def test_the_surface_of_5d7eed5_is_kept_unless_964ac68_contradicts_it():
+    configs = [f"laminar:{name}Config" for name in ("Admin", "Etcd", "Gossip", "Node", "Shuffle")]
+    reordered = ["laminar.cluster.etcd:EtcdStatistics", *configs]
+    # Methods of unexported classes that only the receiver and the gossip core call.
+    internal = r"channel\.(credit_due|let_credit_out|put_close|put_error|reserve)|sealer\.seal\b"
+    assert surface.breaks(it for it in record("5d7eed5") if not re.search(internal, it)) == [
+        *(f"{name} changed its positional order" for name in reordered),
+        "metric laminar_tls_reload_failures_total changed its labels",
+    ]
 
 
 def test_planted_breaks_in_the_code_are_found(monkeypatch):

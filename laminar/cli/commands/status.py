@@ -52,7 +52,7 @@ async def _show(client: AdminClient, *, as_json: bool) -> None:
 async def _leader_view(client: AdminClient) -> dict[str, Any] | None:
     """The leader's view, or ``None`` if no leader responds."""
     node = await client.get("/statistics")
-    leaderless = node["consensus"] is not None and node["consensus"]["leader"] is None
+    leaderless = node.get("consensus") is not None and node["consensus"]["leader"] is None
     timeout_s = max(_ELECTION_S, _STARTUP_S - node["uptime_s"]) if leaderless else None
     with anyio.move_on_after(timeout_s):
         try:

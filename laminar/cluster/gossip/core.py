@@ -347,7 +347,8 @@ class GossipCore:
         ]
 
     def greet(self, addr: str, now: float, rng: Random) -> Outgoing:
-        """Start an exchange with the numeric address ``addr`` outside the regular rounds."""
+        """Start an exchange with ``addr`` now. It becomes a seed: strangers get short replies."""
+        self.set_seeds(tuple(dict.fromkeys([*self._view.seeds, addr])), now)
         return self._builder.syn(addr, None, True, self.health.listened(now), rng)
 
     def on_datagram(self, source: str, datagram: bytes, now: float, rng: Random) -> list[Outgoing]:
