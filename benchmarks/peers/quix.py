@@ -1,55 +1,52 @@
-"""Quix Streams: a running sum for each key of a topic, in a process for each worker."""
+"""Quix Streams, exactly once, on JSON topics."""
 
 from __future__ import annotations
 
-import multiprocessing
 import time
+import uuid
+from typing import Any
 
-from quixstreams import Application, State
+from quixstreams import Application
 
 from benchmarks.child import Link
-from benchmarks.process import ChildError
-
-IDLE_S = 10.0
+from benchmarks.peers.consume_loop import TUNING, exit_with_parent
 
 
-def _work(servers: str, topic: str, scratch: str) -> tuple[int, list[float]]:
-    """Sum until nothing has come for a while; tells how many messages, and from when to when."""
-    application = Application(
+def _application(servers: str, scratch: str, every_s: float) -> Any:
+    return Application(
         broker_address=servers,
-        consumer_group=topic,
+        consumer_group=uuid.uuid4().hex,
         auto_offset_reset="earliest",
         processing_guarantee="exactly-once",
-        commit_interval=1.0,
+        commit_interval=every_s,
+        consumer_poll_timeout=0.02,
+        consumer_extra_config=TUNING,
+        producer_extra_config={"retry.backoff.ms": 20},
         state_dir=scratch,
     )
-    bids = application.dataframe(
-        application.topic(topic, key_deserializer="str", value_deserializer="str")
-    )
-    times: list[float] = []
-    count = 0
-
-    def add(price: str, state: State) -> int:
-        nonlocal count
-        count += 1
-        times[1:] = [time.monotonic()]
-        total = state.get("total", 0) + int(price)
-        state.set("total", total)
-        return int(total)
-
-    bids.apply(add, stateful=True)
-    application.run(timeout=IDLE_S)
-    return count, times
 
 
-def running_sum(
-    link: Link, *, servers: str, topic: str, messages: int, scratch: str, workers: int
+def total(link: Link, *, servers: str, topic: str, messages: int, scratch: str) -> None:
+    """Sum the prices, in a variable rather than in its state store."""
+    application = _application(servers, scratch, 1.0)
+    rows, result, start = 0, 0, 0.0
+
+    def add(bid: dict[str, int]) -> None:
+        nonlocal rows, result, start
+        rows, result, start = rows + 1, result + bid["price"], start or time.monotonic()
+        if rows == messages:
+            link.report(rows=rows, total=result, seconds=time.monotonic() - start)
+            application.stop()
+
+    application.dataframe(application.topic(topic)).update(add)
+    application.run()
+
+
+def copy(
+    link: Link, *, servers: str, topic: str, target: str, every_s: float, scratch: str
 ) -> None:
-    """Run it once; the clock starts at the first message."""
-    with multiprocessing.Pool(workers) as pool:
-        processes = [(servers, topic, f"{scratch}/{number}") for number in range(workers)]
-        found = pool.starmap(_work, processes, chunksize=1)
-    if sum(count for count, _ in found) != messages:
-        raise ChildError(f"Quix read {found} of {messages} messages")
-    times = [at for _, times in found for at in times]
-    link.report(seconds=max(times) - min(times))
+    """Decode and encode each message."""
+    application = _application(servers, scratch, every_s)
+    application.dataframe(application.topic(topic)).to_topic(application.topic(target))
+    exit_with_parent(link)
+    application.run()
