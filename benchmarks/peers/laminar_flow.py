@@ -121,21 +121,6 @@ def nexmark(
     _run(link, job, scratch, workers, every_s)
 
 
-def kafka(
-    link: Link, *, servers: str, topic: str, messages: int, scratch: str, workers: int
-) -> None:
-    """The running sum of a topic; the clock starts when the workers are there."""
-    from laminar.flow.kafka import source
-
-    def bid(batch: pa.RecordBatch) -> pa.RecordBatch:
-        auction, price = (batch[name].cast(pa.string()).cast("int64") for name in ("key", "value"))
-        return pa.record_batch({"auction": auction, "price": price})
-
-    bids = flow.read(source(servers, topic, endless=False)).map(bid)
-    sums = bids.key_by("auction").aggregate(total=("price", "sum"))
-    _run(link, sums.write(flow.parquet(f"{scratch}/out")), scratch, workers)
-
-
 def _run(link: Link, job: flow.Job, scratch: str, workers: int, every_s: float = 1.0) -> None:
     ready: list[float] = []
     progress = flow.run(

@@ -26,7 +26,7 @@ if TYPE_CHECKING:
 
 _log = logging.getLogger(__name__)
 
-BATCH_MESSAGES: Final = 20_000
+BATCH_MESSAGES: Final = 10_000
 POLL_S: Final = 0.02
 """A poll waits this long for a full batch, so it adds to the latency."""
 IDLE_S: Final = 0.2

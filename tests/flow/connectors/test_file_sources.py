@@ -177,7 +177,7 @@ def months(tmp_path):
     return tmp_path
 
 
-@pytest.mark.parametrize("kind", [flow.folder])
+@pytest.mark.parametrize("kind", [flow.files, flow.folder])
 def test_numbered_files_are_read_in_natural_order(months, kind):
     source, _ = kind(months).planned()
     assert numbers(itertools.takewhile(bool, source.read(whole(source)))) == list(range(1, 13))
