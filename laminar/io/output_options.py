@@ -14,6 +14,9 @@ OutputFormat: TypeAlias = Literal["parquet", "arrow"]
 
 _TABLE: Final = re.compile(r"delta:.+|iceberg:[^.]+(\.[^.]+)+")
 
+ICEBERG: Final = "iceberg:"
+"""Prefix of the functions that compute an Iceberg table's hidden partition columns."""
+
 FUNCTIONS: Final = ("date", "year", "month", "day", "hour")
 _CALL: Final = re.compile(r"(\w+)\s*\((.+)\)\s+as\s+(.+)", re.IGNORECASE)
 

@@ -24,6 +24,8 @@ import pyarrow as pa
 
 from laminar.errors import InputError
 from laminar.io.cast import cast
+from laminar.io.dialects.logical_types import name_of
+from laminar.io.nested import leaves
 
 STORED_SCHEMA_KEY: Final = b"ARROW:schema"
 
@@ -150,8 +152,9 @@ def changed_fields(wanted: pa.Schema, written: pa.Schema) -> Mapping[str, str]:
     """Fields that a file format could not keep: name to a description of the change."""
     changed = {}
     for before, after in zip(wanted, written, strict=True):
-        if not before.equals(after, check_metadata=False):
-            changed[before.name] = f"{before.type} becomes {after.type}"
+        lost = {*map(name_of, leaves([before]))} - {None, *map(name_of, leaves([after]))}
+        if lost or before.type != after.type:
+            changed[before.name] = f"{min(map(str, lost or [before.type]))} becomes {after.type}"
     return changed
 
 

@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
 from laminar.io.output_options import OutputOptions
+from laminar.storage.cloud.bucket import Upload
 
 ANEW: Final = "begin anew, with --overwrite instead of --resume"
 
@@ -34,3 +36,14 @@ class File:
     size_bytes: int
     receipt: str
     """In a folder, what shows that it is as it was written; in a bucket, what completes it."""
+
+
+def receipt_of(upload: Upload, parts: Sequence[str]) -> str:
+    """What completes an upload: its id and the tags of its parts."""
+    return " ".join([upload.id, *parts])
+
+
+def upload_of(file: File) -> tuple[Upload, list[str]]:
+    """The upload and the parts of a file's receipt."""
+    upload, *parts = file.receipt.split(" ")
+    return Upload(file.name, upload), parts

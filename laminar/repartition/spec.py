@@ -11,9 +11,10 @@ from typing import TYPE_CHECKING, Final
 
 from laminar.errors import ConfigError
 from laminar.hosting.cores import default_workers
+from laminar.io.commit.tables import Table
 from laminar.io.input_options import InputOptions
 from laminar.io.location import location
-from laminar.io.output_options import OutputFormat, OutputOptions
+from laminar.io.output_options import ICEBERG, OutputFormat, OutputOptions
 from laminar.io.sort_key import SortKey
 from laminar.io.target import Target
 from laminar.partition.hash_names import HashName, check_hash
@@ -126,7 +127,8 @@ class JobSpec:
             names = (*self.reading.select, *(column.name for column in self.writing.derived))
             reading = replace(self.reading, select=tuple(dict.fromkeys(names)))
             object.__setattr__(self, "reading", reading)
-        if self.by or self.compute is None:
+        awaits_table = self.writing.table and not self.writing.partition_by  # see for_table
+        if self.by or (self.compute is None and not awaits_table):
             self._check_keys()
         check_hash(self.hash, self.by)
         if self.hash == "spark":
@@ -156,6 +158,22 @@ class JobSpec:
             overwrite=self.overwrite,
             resume=self.resume,
         )
+
+    def for_table(self, table: Table | None) -> JobSpec:
+        """This job with the partitioning of its target table, which is also the default key."""
+        if table is None:
+            return self
+        writing, name = table.writing, self.hash
+        if self.compute is None:
+            if not (self.by or writing.partition_by):
+                raise ConfigError("--by is required, because the table is not partitioned")
+            buckets = [it for it in writing.derived if it.function.startswith(f"{ICEBERG}bucket")]
+            # With another hash, every partition would write a file into every bucket.
+            if name == "laminar" and any(
+                self.by == (it.source,) and it.function.count(":") == 1 for it in buckets
+            ):
+                name = "iceberg"
+        return replace(self, writing=writing, hash=name)
 
     @property
     def input_specs(self) -> dict[str, JobSpec]:

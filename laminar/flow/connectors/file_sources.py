@@ -23,6 +23,8 @@ from laminar.errors import ConfigError, InputError
 from laminar.flow.connectors.folder_watcher import FolderWatcher
 from laminar.flow.connectors.sources import Item, Source
 from laminar.formats import check_version
+from laminar.io.dialects.spark import with_calendar
+from laminar.io.dialects.variant import unshredded
 from laminar.io.hive import Keys, columns_of, keys_of, outer_keys
 from laminar.io.input_options import CsvOptions, InputOptions
 from laminar.io.location import below, is_uri
@@ -205,7 +207,7 @@ class Folder:
             raise InputError(
                 f"{file.name}: changed since the last checkpoint, when it was half read"
             )
-        schema = selected(fact.schema, self.options.select)
+        schema = unshredded(selected(fact.schema, self.options.select))
         reader = PieceReader(schema, self.columns, fact.row_bytes, self.options)
         held: tuple[Json, pa.RecordBatch] | None = None
         for number in range(at["piece"], len(fact.pieces)):
@@ -229,6 +231,7 @@ class PieceReader:
         row_bytes: float,
         options: InputOptions,
     ) -> None:
+        schema = with_calendar(schema, julian=False)  # operators know no other calendar
         self._reader = Reader(schema, schema, row_bytes, BUDGET, columns=columns, options=options)
 
     def read(self, piece: Split, skip: int) -> Iterator[pa.RecordBatch]:

@@ -1,60 +1,196 @@
-"""Iceberg tables that an output is added to, by the package ``pyiceberg``."""
+"""Commits files to an Iceberg table, through ``pyiceberg``."""
 
 from __future__ import annotations
 
-from collections.abc import Sequence
-from contextlib import suppress
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import replace
 from pathlib import Path
+from typing import Any, Final
+from urllib.parse import unquote
 
 import pyarrow as pa
 from pyiceberg.catalog import load_catalog
+from pyiceberg.conversions import to_bytes
+from pyiceberg.exceptions import CommitFailedException
 from pyiceberg.expressions import AlwaysTrue
-from pyiceberg.io.pyarrow import UnsupportedPyArrowTypeException, pyarrow_to_schema
+from pyiceberg.io import load_file_io
+from pyiceberg.io.pyarrow import MetricModeTypes, compute_statistics_plan, schema_to_pyarrow
+from pyiceberg.manifest import DataFile, DataFileContent, FileFormat
+from pyiceberg.typedef import Record
 
 from laminar.errors import OutputError
-from laminar.io.target import File, Target
+from laminar.io.commit.statistics import Column, read_statistics
+from laminar.io.dialects.metadata import FIELD_ID
+from laminar.io.hive import keys_of
+from laminar.io.nested import FieldPath, tag, walk
+from laminar.io.output_options import OutputOptions
+from laminar.io.read.sources import local_path
+from laminar.io.target import File
+from laminar.io.write import iceberg_transforms
 from laminar.storage.cloud.bucket import without_password
+from laminar.storage.cloud.clients import iceberg_properties
+
+FORMAT_VERSION_MAX: Final = 2
+_NAME_MAPPING: Final = "schema.name-mapping.default"
 
 
 class IcebergTable:
-    """A table with a name like ``CATALOG.NAMESPACE.TABLE``; see :class:`.tables.Table`.
+    """The table ``CATALOG.NAMESPACE.TABLE`` of PyIceberg's settings; see :class:`.tables.Table`."""
 
-    PyIceberg's settings say where the catalog is.
-    """
+    def __init__(self, name: str, writing: OutputOptions) -> None:
+        catalog, _, self._identifier = name.partition(".")
+        self._catalog = load_catalog(catalog)
+        self._replace = writing.replace_rows
+        self._load()
+        table = self._table
+        if table.format_version > FORMAT_VERSION_MAX:
+            raise OutputError(
+                f"{name} has Iceberg format version {table.format_version}; only versions up to "
+                f"{FORMAT_VERSION_MAX} can be written"
+            )
+        self._snapshot = table.metadata.current_snapshot_id
+        self.folder: str = table.properties.get("write.data.path", f"{table.location()}/data")
+        self.writing = self._partitioned(writing, name)
 
-    def __init__(self, name: str, target: Target) -> None:
-        catalog, _, identifier = name.partition(".")
-        table = load_catalog(catalog).load_table(identifier)
-        if table.spec().fields or target.writing.partition_by:
-            raise OutputError("files can be added to Iceberg tables without partitions only")
-        self._table = table
-        self._replace = target.writing.replace_rows
-        self._folder = (
-            f"file://{target.out.resolve()}"
-            if isinstance(target.out, Path)
-            else without_password(target.out.partition("?")[0].rstrip("/"))
-        )
+    def _partitioned(self, writing: OutputOptions, name: str) -> OutputOptions:
+        """``writing`` with a folder for each field of the partition spec."""
+        paths = {number: path for path, number in self._ids().items()}
+        hidden = [
+            # The id tells the spec of a file, even if the table's has evolved before the commit.
+            iceberg_transforms.column(
+                str(field.transform), paths[field.source_id], f"{field.name}_{field.field_id}"
+            )
+            for field in _effective(self._table.spec())
+        ]
+        names = tuple(column.name for column in hidden)
+        implied = {*names, *(it.source for it in hidden if it.function == "iceberg:identity")}
+        if not set(writing.partition_by) <= implied or not set(writing.derived) <= set(hidden):
+            raise OutputError(f"{name} is partitioned by its own spec: omit --partition-by")
+        return replace(writing, partition_by=names, derived=tuple(hidden))
+
+    def check_folder(self, folder: Path | str) -> None:
+        """See :meth:`.tables.Table.check_folder`. Manifests have absolute locations."""
+        if isinstance(folder, Path) and {"#", "?"} & set(str(folder.resolve())):
+            raise OutputError(f"Iceberg cannot refer to a folder with # or ? in its path: {folder}")
 
     def schema_for(self, schema: pa.Schema) -> pa.Schema:
         """See :meth:`.tables.Table.schema_for`."""
-        columns = self._table.schema()
-        names = columns.name_mapping
-        fields = []
-        for field in columns.as_arrow():
-            kind = field.type
-            if pa.types.is_nested(kind) and field.name in schema.names:  # Arrow has several for it
-                ours = pa.schema([schema.field(field.name)])
-                with suppress(UnsupportedPyArrowTypeException):  # then it is not the table's type
-                    found = pyarrow_to_schema(ours, name_mapping=names).find_type(field.name)
-                    kind = ours.types[0] if found == columns.find_type(field.name) else kind
-            fields.append(field.with_type(kind))
-        return pa.schema(fields)
+        return pa.schema(self._table.schema().as_arrow())
 
-    def add(self, files: Sequence[File], schema: pa.Schema) -> None:
+    def create(self, schema: pa.Schema) -> None:
+        """See :meth:`.tables.Table.create`. An Iceberg table must exist already."""
+
+    def add(self, folder: str, files: Sequence[File], schema: pa.Schema) -> None:
         """See :meth:`.tables.Table.add`."""
-        if not self._replace:
-            self._table.refresh()
-        with self._table.transaction() as change:
-            if self._replace and self._table.current_snapshot() is not None:
+        planned = self._ids()
+        for path, field in walk(schema):  # release 0.1 wrote the ids of the input
+            if (number := tag(field, FIELD_ID)) and int(number) != planned.get(path):
+                raise OutputError(f"column {'.'.join(path)!r} has a field id of another table")
+        self._load()
+        if self._replace and self._table.metadata.current_snapshot_id != self._snapshot:
+            raise OutputError("another writer changed the table during the run")
+        self._commit(folder, files, {}, retry=not self._replace)
+
+    def add_once(self, files: Sequence[File], writer: str, version: int) -> bool:
+        """See :meth:`.tables.Table.add_once`. A table property outlasts expired snapshots."""
+        self._load()
+        try:
+            if int(self._table.properties.get(writer, 0)) < version:
+                self._commit(self.folder, files, {writer: str(version)}, retry=False)
+        except CommitFailedException:
+            return False
+        return True
+
+    def _load(self) -> None:
+        table = self._catalog.load_table(self._identifier)
+        properties = iceberg_properties(table.location()) | table.io.properties
+        table.io = load_file_io(properties, table.metadata_location)
+        self._table: Any = table
+
+    def _ids(self) -> dict[FieldPath, int]:
+        fields = walk(self._table.schema().as_arrow())
+        return {path: int(tag(field, FIELD_ID) or 0) for path, field in fields}
+
+    def _commit(
+        self, folder: str, files: Sequence[File], properties: dict[str, str], *, retry: bool
+    ) -> None:
+        table = self._table
+        spec = self._spec_of(files[0]) if files else table.spec()
+        # PyIceberg takes these from its copy of the metadata; the catalog's is not changed. Its
+        # retry would repeat a commit without the checks that precede this call.
+        settings = {"commit.manifest-merge.enabled": "true", **table.properties}
+        if not retry or spec != table.spec():
+            settings["commit.retry.num-retries"] = "0"
+        changes = {"properties": settings, "default_spec_id": spec.spec_id}
+        table.metadata = table.metadata.model_copy(update=changes)
+        if _NAME_MAPPING not in settings:  # for resumed files of release 0.1, which have no ids
+            properties[_NAME_MAPPING] = table.schema().name_mapping.model_dump_json()
+        with table.transaction() as change:
+            if self._replace and table.current_snapshot() is not None:
                 change.delete(AlwaysTrue())
-            change.add_files([f"{self._folder}/{file.name}" for file in files])
+            if properties:
+                change.set_properties(properties)
+            snapshot = change.update_snapshot()
+            with snapshot.merge_append() if files else snapshot.fast_append() as append:
+                for data_file in self._data_files(folder, files, spec):
+                    append.append_data_file(data_file)
+
+    def _spec_of(self, file: File) -> Any:
+        for spec in (self._table.spec(), *self._table.specs().values()):
+            if [field.field_id for field in _effective(spec)] == list(_folders(file)):
+                return spec
+        raise OutputError(f"the table no longer has the partition spec of {file.name}")
+
+    def _data_files(self, folder: str, files: Sequence[File], spec: Any) -> Iterator[DataFile]:
+        local = local_path(folder)
+        remote = without_password(unquote(folder.partition("?")[0]).rstrip("/"))
+        root = remote if local is None else f"file://{Path(local).resolve()}"
+        schema, ids = self._table.schema(), self._ids()
+        plan = compute_statistics_plan(schema, self._table.properties)
+        types = {
+            field.field_id: schema_to_pyarrow(field.field_type)
+            for field in spec.partition_type(schema).fields
+        }
+        for file, columns in zip(files, read_statistics(folder, files), strict=True):
+            texts = _folders(file)
+            values = [iceberg_transforms.parse(texts.get(n), kind) for n, kind in types.items()]
+            by_id = {int(tag(it.field, FIELD_ID) or ids[path]): it for path, it in columns.items()}
+            data_file = DataFile.from_args(
+                content=DataFileContent.DATA,
+                file_path=f"{root}/{file.name}",
+                file_format=FileFormat.PARQUET,
+                partition=Record(*values),
+                record_count=file.rows,
+                file_size_in_bytes=file.size_bytes,
+                **_metrics(by_id, plan),
+            )
+            data_file.spec_id = spec.spec_id
+            yield data_file
+
+
+def _effective(spec: Any) -> list[Any]:
+    """The fields of a spec, except those that are always null."""
+    return [field for field in spec.fields if str(field.transform) != "void"]
+
+
+def _folders(file: File) -> dict[int, str | None]:
+    return {int(name.rpartition("_")[2]): text for name, text in keys_of(file.name)}
+
+
+def _metrics(columns: Mapping[int, Column], plan: Mapping[int, Any]) -> dict[str, Any]:
+    """The statistics of a data file that the table's ``write.metadata.metrics`` ask for."""
+    counts = ("column_sizes", "value_counts", "null_value_counts", "nan_value_counts")
+    metrics: dict[str, Any] = {name: {} for name in (*counts, "lower_bounds", "upper_bounds")}
+    for number in columns.keys() & plan.keys():
+        column, mode, kind = columns[number], plan[number].mode, plan[number].iceberg_type
+        values: list[Any] = [column.size_bytes]
+        if mode.type != MetricModeTypes.NONE:
+            values += [column.values, column.nulls, column.nans]
+        if mode.type in (MetricModeTypes.TRUNCATE, MetricModeTypes.FULL):
+            values += [
+                None if it is None else to_bytes(kind, it) for it in column.bounds(mode.length)
+            ]
+        for section, value in zip(metrics.values(), values, strict=False):
+            if value is not None:
+                section[number] = value
+    return metrics

@@ -20,23 +20,12 @@ from laminar.errors import ColumnTypeError, OutputError, StoreError
 from laminar.io.commit.outputs import UNFINISHED_TEXT, check_replaceable, stopped_run
 from laminar.io.location import shown
 from laminar.io.naming import MANIFEST, SUCCESS, UNFINISHED, is_part, partition_of
-from laminar.io.target import File
-from laminar.storage.cloud.bucket import Bucket, Upload, open_bucket
+from laminar.io.target import File, upload_of
+from laminar.storage.cloud.bucket import Bucket, open_bucket
 
 T = TypeVar("T")
 
 REQUESTS_AT_ONCE: Final = 32
-
-
-def receipt_of(upload: Upload, parts: Sequence[str]) -> str:
-    """What completes an upload: its id and the tags of its parts."""
-    return " ".join([upload.id, *parts])
-
-
-def upload_of(file: File) -> tuple[Upload, list[str]]:
-    """The upload and the parts of a file's receipt."""
-    upload, *parts = file.receipt.split(" ")
-    return Upload(file.name, upload), parts
 
 
 class BucketOutput:

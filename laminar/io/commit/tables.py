@@ -1,70 +1,98 @@
-"""Tables of files, Delta's and Iceberg's, that an output is added to in one transaction.
+"""Delta and Iceberg tables as targets.
 
-The files of a run are in a folder of their own, complete, before the table hears of them. So a run
-that fails changes nothing, and readers keep the version that they have.
-
-Light to import: the libraries are extras, and are loaded when a table is named.
+Files are complete before one transaction adds them, so a failed run changes nothing. This module
+is cheap to import: Arrow and the table libraries are loaded when a table is opened.
 """
 
 from __future__ import annotations
 
-import re
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Iterator, Sequence
+from contextlib import contextmanager
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final, Protocol
+from typing import TYPE_CHECKING, Protocol
 
 from laminar.errors import ConfigError, LaminarError, OutputError
+from laminar.io.library_errors import library_reason
 from laminar.io.naming import IN_A_TABLE
+from laminar.io.output_options import ICEBERG, OutputOptions
+from laminar.io.target import File, Target
+from laminar.storage.cloud.bucket import open_bucket, without_password
 
 if TYPE_CHECKING:
     import pyarrow as pa
 
-    from laminar.io.target import File, Target
-
-REASON_MAX: Final = 500
-
 
 class Table(Protocol):
-    """A table as it was when it was opened."""
+    """An open table. Not thread-safe; its methods raise the errors of its library."""
+
+    folder: str
+    """Where the table keeps data files by default."""
+    writing: OutputOptions
+    """The options it was opened with, partitioned as the table is."""
+
+    def check_folder(self, folder: Path | str) -> None:
+        """Raise :class:`~laminar.errors.OutputError` unless the table can refer to files there."""
 
     def schema_for(self, schema: pa.Schema) -> pa.Schema:
-        """The table's columns; those of ``schema``, as far as it can have them, if it is new."""
+        """The table's columns; if it does not exist yet, those it would have for ``schema``."""
 
-    def add(self, files: Sequence[File], schema: pa.Schema) -> None:
-        """Add files of the output, or have nothing else in it if all rows are to be replaced."""
+    def create(self, schema: pa.Schema) -> None:
+        """Create an empty table for ``schema``, unless there is one."""
+
+    def add(self, folder: str, files: Sequence[File], schema: pa.Schema) -> None:
+        """Append the files in ``folder``, or replace all rows with theirs."""
+
+    def add_once(self, files: Sequence[File], writer: str, version: int) -> bool:
+        """Append files in :attr:`folder`, unless ``writer`` has committed ``version`` or later.
+
+        Returns False if a concurrent commit won; call it again then.
+        """
 
 
-def open_table(target: Target) -> Table | None:
-    """The table that the output is for, if it is for one.
-
-    Raises :class:`~laminar.errors.OutputError` if it cannot be opened, or takes no such output.
-    """
-    name = target.writing.table
-    if name is None:
-        return None
-    kind, _, place = name.partition(":")
+@contextmanager
+def table_errors(writing: OutputOptions) -> Iterator[None]:
+    """Turn the errors of a table's library into Laminar's."""
+    name = without_password(str(writing.table))
     try:
-        if kind == "delta":
-            from laminar.io.commit.delta_table import DeltaTable
-
-            return DeltaTable(place, target)
-        from laminar.io.commit.iceberg_table import IcebergTable
-
-        return IcebergTable(place, target)
+        yield
     except ImportError as error:
+        extra = name.partition(":")[0]
         raise ConfigError(
-            f"{name} needs an extra (pip install 'laminar-fabric[{kind}]'): {error}"
+            f"{name} needs an extra (pip install 'laminar-fabric[{extra}]'): {error}"
         ) from error
     except LaminarError:
         raise
-    except Exception as error:  # of many libraries
-        raise OutputError(f"{name}: {reason(error)}") from error
+    except Exception as error:  # they have no common base class
+        raise OutputError(f"{name}: {library_reason(error)}") from error
+
+
+def load_table(writing: OutputOptions) -> Table:
+    """Open ``writing.table``. Raises :class:`~laminar.errors.OutputError` if it is not writable."""
+    kind, _, place = str(writing.table).partition(":")
+    with table_errors(writing):
+        if kind == "delta":
+            from laminar.io.commit.delta_table import DeltaTable
+
+            return DeltaTable(place, writing)
+        from laminar.io.commit.iceberg_table import IcebergTable
+
+        return IcebergTable(place, writing)
+
+
+def open_table(target: Target) -> Table | None:
+    """The table that an output is for, if any; see :func:`load_table`."""
+    if target.writing.table is None:
+        return None
+    table = load_table(target.writing)
+    with table_errors(target.writing):
+        table.check_folder(target.out)
+    return table
 
 
 def add_output(table: Table, target: Target, files: Iterable[File], schema: str) -> None:
-    """Add the files of an output that is published.
+    """Add the files of a published output.
 
-    Raises :class:`~laminar.errors.OutputError` if that fails; they are left where they are.
+    Raises :class:`~laminar.errors.OutputError` if that fails; the files stay.
     """
     from laminar.io.location import shown
     from laminar.io.schema import selected, unpack_schema
@@ -72,18 +100,17 @@ def add_output(table: Table, target: Target, files: Iterable[File], schema: str)
     columns = selected(unpack_schema(schema), target.columns)
     try:
         _mark(target.out)
-        table.add([file for file in files if file.rows], columns)
+        table.add(str(target.out), [file for file in files if file.rows], columns)
     except Exception as error:  # of many libraries
+        name = without_password(str(target.writing.table))
         raise OutputError(
-            f"{shown(target.out)} is complete, but adding it to {target.writing.table} failed: "
-            f"{reason(error)}: see whether the table has it before you delete it"
+            f"{shown(target.out)} is complete, but adding it to {name} failed: "
+            f"{library_reason(error)}: check whether the table refers to it before you delete it"
         ) from error
 
 
 def _mark(out: Path | str) -> None:
-    """See to it that nobody replaces these files."""
-    from laminar.storage.cloud.bucket import open_bucket
-
+    """Protect the files from ``--overwrite``."""
     if isinstance(out, Path):
         (out / IN_A_TABLE).touch()
     else:
@@ -91,51 +118,20 @@ def _mark(out: Path | str) -> None:
 
 
 def as_stored(schema: pa.Schema, table: Table, target: Target) -> pa.Schema:
-    """What is read, with the table's types for what is written, if those hold the same values.
+    """``schema`` with the table's types and field ids for the columns that are written.
 
-    Raises :class:`~laminar.errors.OutputError` if they do not, or if the columns are others.
+    Raises :class:`~laminar.errors.OutputError` if the columns do not fit the table.
     """
-    import pyarrow as pa
+    from laminar.io.commit.table_schema import fit
+    from laminar.io.schema import without
 
-    name, kept = target.writing.table, target.columns or schema.names
-    wanted = table.schema_for(pa.schema([field for field in schema if field.name in kept]))
-    fields = []
-    for field in schema:
-        if field.name not in kept:
-            fields.append(field)
-            continue
-        if field.name not in wanted.names:
-            raise OutputError(
-                f"{name} has no column {field.name!r}: add it there, or --select others"
-            )
-        there = wanted.field(field.name)
-        kind = _stored(field.type, there.type)
-        if kind is None:
-            raise OutputError(f"column {field.name!r} is {field.type}, and {there.type} in {name}")
-        fields.append(field.with_type(kind).with_nullable(field.nullable and there.nullable))
-    for field in wanted:
-        if not field.nullable and field.name not in kept:
-            raise OutputError(f"{name} has a column {field.name!r} that must not be null: add it")
-    return pa.schema(fields).with_metadata(schema.metadata)
-
-
-def _stored(ours: Any, there: Any) -> Any | None:
-    import pyarrow as pa
-
-    from laminar.io.schema import as_decimal128
-    from laminar.io.schema_union import wider
-
-    if pa.types.is_dictionary(ours):
-        values = _stored(ours.value_type, there)
-        return ours if values == ours.value_type else values
-    if wider(ours, there) == ours and wider(there, ours) == there:
-        return ours  # text, say, that is only held in another way
-    if pa.types.is_timestamp(ours) and pa.types.is_timestamp(there):
-        return there if bool(ours.tz) == bool(there.tz) else None  # each value is checked
-    return there if wider(there, as_decimal128(ours)) == there else None
-
-
-def reason(error: BaseException) -> str:
-    """An error of these libraries in a line; ``deltalake`` has each cause in one, in colour."""
-    lines = re.sub(r"\x1b\[[0-9;]*m|↳", "", str(error)).splitlines()
-    return ": ".join(filter(None, map(str.strip, lines)))[:REASON_MAX] or type(error).__name__
+    name = without_password(str(target.writing.table))
+    written = set(target.columns or schema.names)
+    for column in target.writing.derived:
+        if column.function.startswith(ICEBERG):
+            written.discard(column.name)
+            if column.source not in written:
+                raise OutputError(f"{name} is partitioned by {column.source!r}: add it to --select")
+    with table_errors(target.writing):
+        wanted = table.schema_for(without(schema, set(schema.names) - written))
+    return fit(schema, written, wanted, name)

@@ -20,6 +20,8 @@ KEY: Final = b"laminar:parquet_type"
 """The name of the type, a colon, and the type fields of its ``SchemaElement`` in hexadecimal."""
 
 VARIANT: Final = "VARIANT"
+VARIANT_V1: Final = b"VARIANT:ac0c201301000000"
+"""The annotation of version 1 of the variant specification."""
 
 # Field ids and enum values of parquet.thrift.
 _PHYSICAL, _LENGTH, _NAME, _CHILDREN, _CONVERTED, _LOGICAL = 1, 2, 4, 5, 6, 10

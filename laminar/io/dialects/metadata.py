@@ -18,6 +18,8 @@ from laminar.io.dialects import categories, geo, int96, logical_types, pandas, s
 from laminar.io.nested import Field, FieldPath, map_fields, tag, walk, with_tag
 
 FIELD_ID: Final = b"PARQUET:field_id"
+LENGTH_MAX: Final = b"laminar:length_max"
+"""The most characters that the target table allows in a string field."""
 NAN_COUNTS: Final = b"laminar:nan_counts"
 """JSON: the number of NaNs in a file, by the number of each floating-point column."""
 
@@ -72,8 +74,12 @@ def merged(
 
 def for_file(schema: pa.Schema) -> pa.Schema:
     """``schema`` with metadata that matches its columns, which may have changed since reading."""
-    plain = map_fields(schema, lambda _, field: with_tag(field, int96.KEY, None))
+    plain = map_fields(schema, lambda _, field: _without_marks(field))
     return _merge_entries(plain, {"the output": schema.metadata or {}}, [])
+
+
+def _without_marks(field: Field) -> Field:
+    return with_tag(with_tag(field, int96.KEY, None), LENGTH_MAX, None) if field.metadata else field
 
 
 def _merge_entries(

@@ -13,7 +13,8 @@ from typing import Any, Final
 
 import pyarrow as pa
 
-from laminar.io.nested import children, is_bytes, is_list, is_text
+from laminar.io.dialects.logical_types import is_variant
+from laminar.io.nested import children, is_bytes, is_list, is_text, map_fields
 
 _NULL: Final = b"\0"
 _OBJECT, _ARRAY = 2, 3
@@ -43,6 +44,13 @@ def plain_type(kind: Any) -> Any:
     """The unshredded type for a variant type."""
     metadata = kind.field("metadata").with_type(pa.binary()).with_nullable(False)
     return pa.struct([metadata, pa.field("value", pa.binary(), nullable=False)])
+
+
+def unshredded(schema: pa.Schema) -> pa.Schema:
+    """``schema`` with every variant unshredded, for files that cannot be compared in advance."""
+    return map_fields(
+        schema, lambda _, it: it.with_type(plain_type(it.type)) if is_variant(it.type) else it
+    )
 
 
 def unshred(array: Any) -> Any:

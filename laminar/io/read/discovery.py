@@ -19,8 +19,8 @@ from urllib.parse import unquote
 import pyarrow.fs as pafs
 
 from laminar.errors import ConfigError, InputError, LaminarError
-from laminar.io.commit.tables import reason as library_reason
 from laminar.io.hive import outer_keys
+from laminar.io.library_errors import library_reason
 from laminar.io.location import below, is_uri
 from laminar.io.naming import DELTA_LOG, natural_key
 from laminar.io.read.listing import Entry, FixedListing, LocalListing, list_uri

@@ -77,6 +77,11 @@ def unreadable(source_name: str, kind: str, error: BaseException) -> InputError:
     """The one line a user gets for a file that cannot be read."""
     if isinstance(error, FileNotFoundError | PermissionError | IsADirectoryError):
         return InputError(f"{source_name}: {reason(error)}")
+    if "Integers with more than 64 bits" in str(error):
+        return InputError(
+            f"{source_name} has a 128-bit integer column, which Arrow cannot read: "
+            "cast it to Decimal or String before writing the file"
+        )
     if isinstance(error, MemoryError):
         return InputError(f"{source_name}: {OUT_OF_MEMORY}: {reason(error)}")
     return InputError(f"{source_name}: not readable as {kind}: {reason(error)}")

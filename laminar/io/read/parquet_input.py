@@ -132,7 +132,7 @@ class ParquetInput:
                 if self._calendars.get(number) and spark.is_ancient(array):
                     raise InputError(
                         f"{self._name}: column {field.name!r} has values before 1900 in Spark's "
-                        "legacy calendar, which other columns, inputs or the table do not use: "
+                        "legacy calendar, which the output of this job cannot keep: "
                         "rewrite the file in Spark with the rebase modes set to CORRECTED"
                     )
             first += len(list(leaves([field])))

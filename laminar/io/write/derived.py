@@ -9,8 +9,9 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from laminar.errors import InputError
-from laminar.io.output_options import Derived
+from laminar.io.output_options import ICEBERG, Derived
 from laminar.io.schema import check_columns
+from laminar.io.write import iceberg_transforms
 from laminar.partition.gather import no_rows
 
 
@@ -40,6 +41,11 @@ def derive(batch: pa.RecordBatch, columns: Sequence[Derived], schema: pa.Schema)
 def _evaluate(column: Derived, source: Any) -> Any:
     if pa.types.is_dictionary(source.type):
         source = source.dictionary_decode()
+    if column.function.startswith(ICEBERG):
+        try:
+            return iceberg_transforms.evaluate(column.function, source)
+        except pa.ArrowInvalid as error:
+            raise InputError(f"cannot compute {column}: {error}") from error
     takes_dates = column.function != "hour"
     if not (pa.types.is_timestamp(source.type) or (takes_dates and pa.types.is_date(source.type))):
         raise InputError(

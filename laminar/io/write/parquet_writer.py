@@ -12,8 +12,8 @@ import pyarrow.compute as pc
 import pyarrow.parquet as pq
 
 from laminar.io.dialects import logical_types
-from laminar.io.dialects.metadata import NAN_COUNTS, for_file
-from laminar.io.nested import Field, children, is_list, leaf_arrays, leaves, storage
+from laminar.io.dialects.metadata import LENGTH_MAX, NAN_COUNTS, for_file
+from laminar.io.nested import Field, children, is_list, leaf_arrays, leaves, storage, tag
 from laminar.io.schema import stored_metadata
 
 
@@ -21,12 +21,13 @@ class ParquetWriter:
     """Writes rows of a physical schema to ``sink``, which the caller closes."""
 
     def __init__(
-        self, sink: Any, logical: pa.Schema, physical: pa.Schema, count_nans: bool, **options: Any
+        self, sink: Any, logical: pa.Schema, physical: pa.Schema, for_table: bool, **options: Any
     ) -> None:
         """``options`` are those of ``pyarrow.parquet.ParquetWriter``."""
         self._sink = sink
         self._logical = for_file(logical)
-        self._nans: Counter[int] | None = Counter() if count_nans else None
+        self._nans: Counter[int] = Counter()
+        self._table_columns = list(leaves(logical)) if for_table else []
         self._relay: Any = None
         if any(map(logical_types.name_of, leaves(logical))):
             self._relay = _Relay(sink)
@@ -37,11 +38,11 @@ class ParquetWriter:
     def write(self, rows: pa.Table) -> None:
         """Append one row group."""
         self._writer.write_table(rows, row_group_size=max(1, rows.num_rows))
-        if self._nans is not None:
-            for batch in rows.to_batches():
-                for number, array in enumerate(leaf_arrays(batch.columns)):
-                    if pa.types.is_floating(array.type):
-                        self._nans[number] += pc.is_nan(array).true_count
+        for batch in rows.to_batches() if self._table_columns else ():
+            for number, array in enumerate(leaf_arrays(batch.columns)):
+                if pa.types.is_floating(array.type):
+                    self._nans[number] += pc.is_nan(array).true_count
+                _check_length(self._table_columns[number], array)
 
     def close(self) -> None:
         """Write the footer."""
@@ -55,6 +56,16 @@ class ParquetWriter:
         tail = self._relay.sink = pa.BufferOutputStream()
         self._writer.close()
         self._sink.write(logical_types.restored(tail.getvalue().to_pybytes(), self._logical))
+
+
+def _check_length(field: Field, array: Any) -> None:
+    if limit := tag(field, LENGTH_MAX):
+        longest = pc.max(pc.utf8_length(array.cast(pa.large_string()))).as_py() or 0
+        if longest > int(limit):
+            raise pa.ArrowInvalid(
+                f"column {field.name!r} has a value of {longest:,} characters, but the table "
+                f"allows {int(limit):,}"
+            )
 
 
 class _Relay:

@@ -17,10 +17,9 @@ import pyarrow as pa
 
 from laminar.durable import sync_file, sync_folder
 from laminar.errors import OutputError, ResumeError, StoreError
-from laminar.io.commit.output_bucket import receipt_of, upload_of
 from laminar.io.location import shown
 from laminar.io.read.sources import fingerprint, reason
-from laminar.io.target import ANEW, File
+from laminar.io.target import ANEW, File, receipt_of, upload_of
 from laminar.storage.cloud.bucket import Bucket, Upload, open_bucket, part_sizes
 
 T = TypeVar("T")
@@ -261,7 +260,7 @@ class BucketFile:
         return self._size
 
     def receipt(self) -> str:
-        """Wait until all parts are there; see :func:`.output_bucket.receipt_of`."""
+        """Wait until all parts are there; see :func:`~laminar.io.target.receipt_of`."""
         if self._upload is None:
             raise StoreError(f"{self}: nothing was written")
         return receipt_of(self._upload.result(), [part.result() for part in self._parts])

@@ -156,7 +156,7 @@ class ParquetFile:
     def _append(self, rows: pa.Table) -> None:
         if self._writer is None:
             self._writer = self._open()
-        self._writer.write(_unify(rows))
+        self._writer.write(unified(rows))
 
     def _append_spilled(self, spill: Spill) -> None:
         mapped, tables = spill.read()
@@ -201,7 +201,7 @@ def parquet_writer(where: Any, encoding: Encoding) -> ParquetWriter:
         where,
         encoding.logical,
         encoding.physical,
-        count_nans=encoding.for_table,
+        for_table=encoding.for_table,
         compression=encoding.codec,
         use_dictionary=[*(encoding.dictionaries or ()), *categories],
         column_encoding=dict.fromkeys(_with_differences(encoding), "DELTA_BINARY_PACKED"),
@@ -281,7 +281,7 @@ class ArrowFile:
         """Append ``rows`` as one record batch."""
         try:
             writer = self._writer or self._open()
-            for batch in _unify(rows).combine_chunks().to_batches():
+            for batch in unified(rows).combine_chunks().to_batches():
                 writer.write_batch(
                     conform(self._extend_dictionaries(batch), self._encoding.logical)
                 )
@@ -345,7 +345,7 @@ def arrow_writer(sink: Any, schema: pa.Schema, codec: str) -> pa.RecordBatchFile
     return pa.ipc.new_file(sink, for_file(schema), options=options)
 
 
-def _unify(rows: pa.Table) -> pa.Table:
+def unified(rows: pa.Table) -> pa.Table:
     """One dictionary per dictionary column, so that a row group has one."""
     if any(pa.types.is_dictionary(field.type) for field in leaves(rows.schema)):
         return rows.unify_dictionaries()

@@ -14,6 +14,7 @@ import pyarrow as pa
 from laminar.errors import ColumnTypeError, ConfigError, InputError, LaminarError, OutputError
 from laminar.io import memory_budget
 from laminar.io.commit.tables import Table, as_stored, open_table
+from laminar.io.dialects.spark import with_calendar
 from laminar.io.hive import check_folders
 from laminar.io.location import shown
 from laminar.io.memory_budget import MIB, beyond_pages
@@ -154,6 +155,8 @@ def divide(
     _check_csv_header(spec, facts)
     _check_csv_types(spec, facts)
     schema, found = read_schema(spec, facts)
+    if spec.compute is not None:  # a function would misread Spark's legacy calendar
+        schema = with_calendar(schema, julian=False)
     if table is not None:
         stored = as_stored(schema, table, spec.target)
         changes = changed_fields(schema, stored)

@@ -5,6 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 
 from laminar.io.commit.output import open_output
+from laminar.io.commit.tables import open_table
 from laminar.io.location import shown
 from laminar.io.memory_budget import FIXED_PART_BYTES, beyond_pages
 from laminar.io.schema import selected, unpack_schema, without
@@ -43,6 +44,7 @@ def preview(spec: JobSpec) -> Preview:
     Raises the :class:`~laminar.errors.LaminarError` that a run would begin with.
     """
     open_output(spec.target, "0").check()
+    spec = spec.for_table(open_table(spec.target))
     plan = make_plan(spec, dry_run=True)
     read = selected(unpack_schema(plan.layout.schema), spec.reading.select)
     schema = without(read, spec.writing.partition_by)

@@ -150,6 +150,7 @@ def encoding_of(spec: JobSpec, layout: Layout) -> Encoding:
         physical_schema(kept, layout.dictionary_columns),
         spec.output_format,
         spec.codec,
+        for_table=spec.writing.table is not None,
         order=tuple(
             key._replace(categories=tuple(layout.categories.get(key.column, ())))
             for key in spec.writing.order

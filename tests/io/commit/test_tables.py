@@ -9,11 +9,14 @@ import laminar
 from laminar.errors import ConfigError, InputError, OutputError
 from laminar.io.commit.tables import add_output, as_stored, open_table
 from laminar.io.output_options import OutputOptions
-from laminar.io.read.sources import find_sources
+from laminar.io.read.discovery import find_sources
 from laminar.io.schema import pack_schema, unpack_schema
 from laminar.io.target import File
 from laminar.repartition.planner.planning import make_plan
 from laminar.repartition.spec import JobSpec
+from tests.iceberg_catalog import catalog
+
+__all__ = ["catalog"]
 
 
 @pytest.fixture
@@ -64,7 +67,7 @@ def test_transactions_beside_others(lake):
     write_deltalake(str(lake), rows, mode="append")
     add(rows, late["2"], opened["2"])
     with pytest.raises(
-        OutputError, match=r"3 is complete, but adding it to delta:.*: others have changed it"
+        OutputError, match=r"3 is complete, but adding it to delta:.*: another writer"
     ):
         add(rows, late["3"], opened["3"])
     assert DeltaTable(str(lake)).count() == 6
@@ -91,7 +94,7 @@ def test_rows_get_the_types_of_the_table(lake):
     assert found.types == [pa.int64(), pa.timestamp("us")]
     with pytest.raises(OutputError, match=r"column 'at' is string, and timestamp\[us\] in delta:"):
         plan(rows.set_column(1, "at", pa.array(["x"])), lake)
-    with pytest.raises(OutputError, match="has no column 'more': add it there, or --select others"):
+    with pytest.raises(OutputError, match="has no column 'more': add it to the table"):
         plan(rows.append_column("more", rows["id"]), lake)
 
 
@@ -111,13 +114,13 @@ def test_whole_numbers_of_a_csv_suit_a_column_of_floats(lake):
 def test_what_a_delta_table_does_not_take(lake):
     rows = pa.table({"id": [1], "day": [2]})
     write_deltalake(str(lake), rows, partition_by=["day"])
-    with pytest.raises(OutputError, match="has --partition-by day"):
-        plan(rows, lake)
+    with pytest.raises(OutputError, match=r"is partitioned by \['day'\]"):
+        plan(rows, lake, partition_by=("id",))
     DeltaTable(str(lake)).alter.add_constraint({"some": "id >= 0"})
-    with pytest.raises(OutputError, match=r"has delta\.constraints\.some, which nobody would"):
+    with pytest.raises(OutputError, match=r"has delta\.constraints\.some, which Laminar cannot"):
         plan(rows, lake, partition_by=("day",))
     with pytest.raises(OutputError, match="the files of a Delta table are in its folder: --out"):
-        open_table(job(lake.parent / "out", f"delta:{lake}").target)
+        open_table(job(lake.parent / "out", f"delta:{lake}2").target)
 
 
 def test_options_that_tables_do_not_have(lake):
@@ -130,20 +133,11 @@ def test_options_that_tables_do_not_have(lake):
         job(lake / "1", f"delta:{lake}", append=True)
 
 
-def test_an_iceberg_table_in_and_out(orders, lake, multiset, monkeypatch):
-    from pyiceberg.catalog.sql import SqlCatalog  # takes a second in each process that collects
-    from pyiceberg.utils.config import Config
-
-    settings = {"uri": f"sqlite:///{lake}/catalog.db", "warehouse": f"file://{lake}"}
-    for name, value in settings.items():
-        monkeypatch.setenv(f"PYICEBERG_CATALOG__LAKE__{name.upper()}", value)
-    monkeypatch.setattr("pyiceberg.catalog._ENV_CONFIG", Config())  # was read when it was loaded
-    catalog = SqlCatalog("lake", **settings)
-    catalog.create_namespace("shop")
+def test_an_iceberg_table_in_and_out(orders, lake, multiset, catalog):
     source = catalog.create_table("shop.orders", orders.schema)
     source.append(orders)
     source.delete("id < 100")
-    with pytest.raises(InputError, match=r"is an Iceberg table.*scan\(\)\.to_arrow_batch_reader"):
+    with pytest.raises(InputError, match=r"is an Iceberg table.*use iceberg:CATALOG"):
         find_sources([source.location().removeprefix("file://")])
     rows = source.scan().to_arrow_batch_reader()
     name = "iceberg:lake.shop.orders"
@@ -164,8 +158,7 @@ def test_an_iceberg_table_in_and_out(orders, lake, multiset, monkeypatch):
     assert source.refresh().scan().count() == 1_600 + 2_000
     catalog.create_table("shop.lists", pa.schema({"d": pa.list_(pa.decimal128(9, 2))}))
     lists = job(lake / "4", "iceberg:lake.shop.lists")
-    with pytest.raises(OutputError, match="column 'd' is list<item: decimal256"):
+    with pytest.raises(OutputError, match="element' is decimal256"):
         as_stored(
             pa.schema({"d": pa.list_(pa.decimal256(50, 2))}), open_table(lists.target), lists.target
         )
-    catalog.close()

@@ -12,6 +12,7 @@ import deltalake
 import pyarrow as pa
 
 from laminar.errors import InputError
+from laminar.io.dialects.delta import arrow_schema
 from laminar.io.location import below, is_uri
 from laminar.io.read.sources import FieldIdentity, SourceFile, plain_name
 from laminar.io.read.tables.scan import pack_deleted
@@ -22,7 +23,7 @@ def delta_files(table: str) -> Iterator[SourceFile]:
     """The files of the latest version of the table in a folder or at a URI."""
     options = delta_options(table) if is_uri(table) else {"table_uri": os.path.abspath(table)}
     opened: Any = deltalake.DeltaTable(**options)
-    schema = pa.schema(opened.schema().to_arrow())
+    schema = arrow_schema(opened.schema())
     mode = opened.metadata().configuration.get("delta.columnMapping.mode", "none")
     fields = () if mode == "none" else _identities(json.loads(opened.schema().to_json()), mode)
     actions = pa.table(opened.get_add_actions(flatten=True))

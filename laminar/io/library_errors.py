@@ -1,0 +1,14 @@
+"""Error messages of the table libraries."""
+
+from __future__ import annotations
+
+import re
+from typing import Final
+
+REASON_MAX: Final = 500
+
+
+def library_reason(error: BaseException) -> str:
+    """An error of these libraries in one line; ``deltalake`` uses several, in colour."""
+    lines = re.sub(r"\x1b\[[0-9;]*m|↳", "", str(error)).splitlines()
+    return ": ".join(filter(None, map(str.strip, lines)))[:REASON_MAX] or type(error).__name__
