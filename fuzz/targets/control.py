@@ -38,6 +38,9 @@ PAIRS: tuple[tuple[Decoder, Encoder | None], ...] = (
     ),
     (control.decode_challenge, control.encode),
     (control.decode_proof, control.encode),
+    (control.decode_fingerprint, control.encode_fingerprint),
+    (control.decode_reset, lambda reset: control.encode_reset(*reset)),
+    (control.decode_vnode, control.encode_vnode),
 )
 """Every decoder, and what turns its results back. Append only: the corpus counts on the order."""
 
@@ -73,6 +76,9 @@ def seeds() -> Iterator[tuple[str, bytes]]:
         "timestamp": bytes(7) + b"\x80",
         "challenge": control.encode(Challenge(node, nonce, key, proof)),
         "proof": control.encode(Proof(proof)),
+        "fingerprint": control.encode_fingerprint({"kind": "hash", "vnodes": "256"}),
+        "reset": control.encode_reset("orders", "OSError: no such input"),
+        "vnode": control.encode_vnode(7),
     }
     for number, (name, body) in enumerate(bodies.items()):
         yield name, bytes([number]) + body
