@@ -10,6 +10,8 @@ from zlib import crc32
 import hypothesis
 import pytest
 
+from tests import no_metadata
+
 BACKENDS = {
     "asyncio": ("asyncio", {"use_uvloop": False}),
     "uvloop": ("asyncio", {"use_uvloop": True}),
@@ -30,8 +32,7 @@ hypothesis.settings.load_profile(os.environ.get("HYPOTHESIS_PROFILE", "repeatabl
 # matrices that none of them multiplies.
 os.environ.setdefault("OPENBLAS_NUM_THREADS", "1")
 
-# Cloud SDKs query metadata addresses for credentials and regions unless told not to.
-os.environ.update(AWS_EC2_METADATA_DISABLED="true", NO_GCE_CHECK="true")
+os.environ.update(no_metadata.ENVIRONMENT)
 
 
 # What nohup and a shell's background ignore, the programs under test would ignore as well.

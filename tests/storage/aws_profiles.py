@@ -11,13 +11,12 @@ from unittest.mock import patch
 
 def only_profile(monkeypatch, home, text):
     """Make ``text`` the only source of settings and credentials."""
-    for name in [name for name in os.environ if name.startswith("AWS_")]:
+    for name in [name for name in os.environ if name.startswith("AWS_") and "METADATA" not in name]:
         monkeypatch.delenv(name)
     (home / "config").write_text(f"[profile test]\nregion = us-east-1\n{text}")
     monkeypatch.setenv("HOME", str(home))
     monkeypatch.setenv("AWS_CONFIG_FILE", str(home / "config"))
     monkeypatch.setenv("AWS_PROFILE", "test")
-    monkeypatch.setenv("AWS_EC2_METADATA_DISABLED", "true")
 
 
 @contextmanager
