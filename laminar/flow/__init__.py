@@ -12,7 +12,7 @@
     )
     flow.run(job, workers=4, store="state/")
 
-See ``docs/flow.md``.
+See ``docs/guides/streaming.md``.
 """
 
 from laminar.flow.connectors.file_sources import files, folder
@@ -21,11 +21,13 @@ from laminar.flow.connectors.sinks import Sink, Transaction
 from laminar.flow.connectors.sources import Source, batches
 from laminar.flow.control.job_submission import run
 from laminar.flow.control.supervisor import Progress
-from laminar.flow.stream import Job, KeyedStream, Stream, read
+from laminar.flow.stream import Job, KeyedStream, Stream, combine, read
+from laminar.flow.testing import JobTester
 from laminar.state.keyed_state import KeyedState
 
 __all__ = [
     "Job",
+    "JobTester",
     "KeyedState",
     "KeyedStream",
     "Progress",
@@ -34,6 +36,7 @@ __all__ = [
     "Stream",
     "Transaction",
     "batches",
+    "combine",
     "files",
     "folder",
     "parquet",

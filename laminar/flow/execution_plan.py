@@ -1,34 +1,33 @@
-"""The execution plan of a job: stages, cut where rows change the worker. Pure.
+"""The execution plan of a job: stages, connected by exchanges. Pure.
 
-Invariant: whatever keeps state or writes is behind an exchange, so that it sees barriers; whatever
-is before the first exchange of its source sees none, and keeps nothing but a position.
+Invariant: every stateful operator and sink is behind an exchange, so that it receives barriers.
+Checkpoints refer to sources, stages and links by number, so the order in which they are numbered
+is a stored format.
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterator
 from dataclasses import dataclass, field, replace
-from typing import TypeAlias
+from functools import partial
+from itertools import count
+from typing import Final, TypeAlias
 
+from laminar.errors import ConfigError
+from laminar.flow import steps
 from laminar.flow.connectors.sinks import Sink
-from laminar.flow.connectors.sources import Source
+from laminar.flow.connectors.sources import Source, dead_letter_rows, decoded_rows
 from laminar.flow.operators.aggregates import Aggregates
-from laminar.flow.stream import (
-    EventTime,
-    Filter,
-    Fold,
-    Job,
-    Join,
-    KeyBy,
-    Map,
-    Read,
-    Step,
-    Window,
-    Write,
-)
+from laminar.flow.operators.ranking import Ranking
+from laminar.flow.operators.windows import Grid, pane_partials
+from laminar.flow.steps import WINDOW, EventTime, Fold, Join, Map, Stateless, Step, Window
+from laminar.flow.stream import Job
 
-Functions: TypeAlias = tuple[Map | Filter, ...]
-"""What is done to rows one after the other, without state."""
+LINKS_MAX: Final = 1000
+"""Each link uses one of a connection's channels."""
+
+_Path: TypeAlias = tuple[Step, tuple[Stateless, ...]]
+"""A source or stateful step, and the stateless operations that follow it."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -38,133 +37,196 @@ class Link:
     name: str
     columns: tuple[str, ...]
     """The key; without one, rows stay on their worker."""
+    side: int = 0
+    """The input of the operator that it feeds. A union has several links to one side."""
 
 
 @dataclass(frozen=True, slots=True)
+class Branch:
+    """One output of a stage. A prefix of operations that branches share is computed once."""
+
+    name: str
+    """The link's name, or the name under which the sink's transactions are checkpointed."""
+    operations: tuple[Stateless, ...]
+    sink: Sink | None = None
+
+    @property
+    def event_time(self) -> EventTime | None:
+        """The last event-time operation, which generates the watermarks."""
+        return next((it for it in reversed(self.operations) if isinstance(it, EventTime)), None)
+
+
+@dataclass(slots=True)
 class SourceStage:
-    """Reads, and sends into an exchange."""
+    """Reads a source into links."""
 
     name: str
     source: Source
-    functions: Functions
-    event_time: EventTime | None
-    timed_functions: Functions
-    """Those that come after the rows have an event time."""
-    output: Link
+    outputs: list[Branch] = field(default_factory=list)
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(slots=True)
 class Stage:
-    """Receives from exchanges, computes, and sends into another one or a sink."""
+    """Receives from links, runs at most one stateful operator, and feeds links and sinks."""
 
     name: str
     inputs: tuple[Link, ...]
-    """One, or the two of a join."""
     operator: Fold | Join | None
-    """What keeps state, if anything does."""
-    functions: Functions
-    """What is done to the rows that it makes."""
-    output: Link | Sink
-    late: Sink | None = None
-    """Where rows go that come too late for their window."""
+    outputs: list[Branch] = field(default_factory=list)
+    late: dict[int, Branch] = field(default_factory=dict)
+    """The sinks for late rows, by side."""
+
+    @property
+    def uses_time(self) -> bool:
+        """Whether the operator acts on watermarks before the end of the input."""
+        operator = self.operator
+        if isinstance(operator, Fold):
+            timer = isinstance(operator.reduction, steps.Custom) and operator.reduction.timer
+            windowed = isinstance(operator.window, Window | steps.Session)
+            return bool(timer or operator.ttl or windowed)
+        return operator is not None and operator.times is not None
 
 
 @dataclass(slots=True)
 class Plan:
-    """All stages of a job, each before those whose rows it gets."""
+    """All stages of a job, each after the stages that feed it."""
 
+    shared: bool = True
+    """Whether a stream that is used twice is computed once; false for jobs started by 0.1."""
     sources: list[SourceStage] = field(default_factory=list)
     stages: list[Stage] = field(default_factory=list)
     links: list[Link] = field(default_factory=list)
+    submitted_us: int = 0
+    """The wall-clock time of submission, the same for all workers."""
 
-    def link(self, columns: tuple[str, ...]) -> Link:
-        """A new exchange."""
-        self.links.append(Link(str(len(self.links)), columns))
-        return self.links[-1]
+    def time_groups(self) -> dict[str, set[str]]:
+        """For each source link, those whose watermarks an operator combines with its own."""
+        origins = {
+            branch.name: {branch.name} if branch.event_time else set()
+            for source in self.sources
+            for branch in source.outputs
+        }
+        groups: dict[str, set[str]] = {name: set() for name in origins}
+        for stage in self.stages:
+            inputs = {name for link in stage.inputs for name in origins[link.name]}
+            origins |= {branch.name: inputs for branch in stage.outputs if branch.sink is None}
+            for name in inputs if stage.uses_time else ():
+                groups[name] |= inputs
+        return groups
 
 
-def make_plan(job: Job) -> Plan:
-    """Cut a job into stages. A stream that is used twice is read twice."""
-    plan = Plan()
-    write = job.last.operation
-    if not isinstance(write, Write):
-        raise TypeError("a job ends with write")
-    _add(plan, job.last.inputs[0], write.sink)
-    return plan
+def make_plan(job: Job, *, shared: bool = True) -> Plan:
+    """Cut a job into stages."""
+    planner = _Planner(Plan(shared))
+    for step in (job.last, *job.others):
+        if not isinstance(step.operation, steps.Write):
+            raise TypeError("a job ends with write")
+        planner.write(step.inputs[0], step.operation.sink)
+    _add_dead_letters(planner.plan)
+    return planner.plan
 
 
-def _add(plan: Plan, step: Step, output: Link | Sink) -> None:
-    """Add the stage that ends with ``step``, and those before it."""
-    event_time: EventTime | None = None
-    functions, timed = (), ()  # type: tuple[Functions, Functions]
-    while isinstance(step.operation, Map | Filter | EventTime):
-        if not isinstance(step.operation, EventTime):
-            functions = (step.operation, *functions)
-        elif event_time is None:  # the last one counts
-            event_time, functions, timed = step.operation, (), functions
-        step = step.inputs[0]
-    first = step.operation
-    if isinstance(first, Read):
-        if not isinstance(output, Link):
-            local = plan.link(())
-            plan.stages.append(Stage(str(len(plan.stages)), (local,), None, (), output))
-            output = local
-        name = str(len(plan.sources))
-        plan.sources.append(SourceStage(name, first.source, functions, event_time, timed, output))
+class _Planner:
+    """Walks from the sinks to the sources."""
+
+    def __init__(self, plan: Plan) -> None:
+        self.plan = plan
+        self._numbers = count()
+        self._planned: dict[Step, SourceStage | Stage] = {}
+
+    def write(self, step: Step, sink: Sink) -> None:
+        paths = _paths(step)
+        origin, operations = next(paths)
+        if next(paths, None) is None and not isinstance(origin.operation, steps.Read):
+            stage = self._stage_of(origin)
+        else:
+            stage, operations = self._add_stage(None, (), [step]), ()
+        name = f"{stage.name}-{len(stage.outputs)}" if stage.outputs else stage.name
+        stage.outputs.append(Branch(name, operations, sink))
+
+    def _stage_of(self, step: Step) -> SourceStage | Stage:
+        if step not in self._planned or not self.plan.shared:
+            self._planned[step] = self._new_stage(step)
+        return self._planned[step]
+
+    def _new_stage(self, step: Step) -> SourceStage | Stage:
+        operation = step.operation
+        if isinstance(operation, steps.Read):
+            self.plan.sources.append(SourceStage(str(len(self.plan.sources)), operation.source))
+            return self.plan.sources[-1]
+        key = step.inputs[0].operation
+        if not isinstance(operation, Fold | Join) or not isinstance(key, steps.KeyBy):
+            raise TypeError(f"{operation} cannot start a stage")
+        inputs = [keyed.inputs[0] for keyed in step.inputs]
+        if isinstance(operation, Fold) and (combiner := _combiner(operation, key.columns)):
+            inputs = [Step(Map(combiner), tuple(inputs))]
+            operation = replace(operation, combined=isinstance(operation.reduction, Aggregates))
+        stage = self._add_stage(operation, key.columns, inputs)
+        for side, sink in enumerate(operation.late):
+            if sink is not None:
+                stage.late[side] = Branch(f"{stage.name}-late{'-right' * side}", (), sink)
+        return stage
+
+    def _add_stage(
+        self, operator: Fold | Join | None, key: tuple[str, ...], sides: list[Step]
+    ) -> Stage:
+        feeds = {
+            self._add_link(key, side): path
+            for side, step in enumerate(sides)
+            for path in _paths(step)
+        }
+        stage = Stage(str(next(self._numbers)), tuple(feeds), operator)
+        for link, (origin, operations) in feeds.items():
+            self._stage_of(origin).outputs.append(Branch(link.name, operations))
+        self.plan.stages.append(stage)
+        return stage
+
+    def _add_link(self, key: tuple[str, ...], side: int) -> Link:
+        if len(self.plan.links) == LINKS_MAX:
+            raise ConfigError(f"the job needs more than {LINKS_MAX} exchanges: split it up")
+        self.plan.links.append(Link(str(len(self.plan.links)), key, side))
+        return self.plan.links[-1]
+
+
+def _paths(step: Step) -> Iterator[_Path]:
+    """Where the rows of ``step`` come from. Operations after a union apply to each input."""
+    operations: tuple[Stateless, ...] = ()
+    while isinstance(step.operation, Stateless):
+        operations, step = (step.operation, *operations), step.inputs[0]
+    if not isinstance(step.operation, steps.Union):
+        yield step, operations
         return
-    if not isinstance(first, Fold | Join):
-        raise TypeError(f"{first} cannot begin a stage")
-    links = []
-    for keyed in step.inputs:
-        if not isinstance(keyed.operation, KeyBy):
-            raise TypeError(f"{first} takes keyed rows")
-        links.append(plan.link(keyed.operation.columns))
-    inputs = [keyed.inputs[0] for keyed in step.inputs]
-    if (
-        isinstance(first, Fold)
-        and isinstance(first.function, Aggregates)
-        and not isinstance(first.window, Window)
-    ):  # fewer rows travel, most of all of frequent keys
-        inputs = [Step(Map(first.function.partial), tuple(inputs))]
-        first = replace(first, function=replace(first.function, partials=True))
-    window = first.window if isinstance(first, Fold) else None
-    late = window.late if isinstance(window, Window) else None
-    plan.stages.append(Stage(str(len(plan.stages)), tuple(links), first, functions, output, late))
-    for before, link in zip(inputs, links, strict=True):
-        _add(plan, before, link)
+    for each in step.inputs:
+        for origin, earlier in _paths(each):
+            yield origin, (*earlier, *operations)
 
 
-def describe(plan: Plan) -> list[str]:
-    """The steps of a job in words, as far as its checkpoints depend on them.
-
-    Functions may change between two runs; what is kept, by what, and where rows go may not.
-    """
-    return [
-        *(f"read {stage.source.kind} into {stage.output.name}" for stage in plan.sources),
-        *(line for stage in plan.stages for line in _describe(stage)),
-    ]
-
-
-def _describe(stage: Stage) -> Iterator[str]:
-    for link in stage.inputs:
-        yield f"key_by {', '.join(link.columns)}" if link.columns else "write without a key"
-    operator = stage.operator
-    if isinstance(operator, Fold):
-        yield f"{_window(operator)}{_fold(operator)}"
-    elif operator is not None:
-        yield f"join within {operator.within_us} us" if operator.times else "join"
-    output = stage.output
-    yield f"into {output.name}" if isinstance(output, Link) else f"write {output.kind}"
+def _combiner(fold: Fold, key: tuple[str, ...]) -> steps.Function | None:
+    """A function that shrinks batches before the exchange, if ``fold`` does not need every row."""
+    reduction, window = fold.reduction, fold.window
+    if fold.ttl or isinstance(window, steps.Session) or fold.late != (None,):
+        return None
+    if isinstance(reduction, Ranking):
+        return reduction.partial if fold.by == key else None
+    if not isinstance(reduction, Aggregates) or reduction.distinct:
+        return None
+    if not isinstance(window, Window):
+        return reduction.partial
+    return None if WINDOW in key else partial(pane_partials, reduction, Grid(window))
 
 
-def _fold(fold: Fold) -> str:
-    if isinstance(fold.function, Aggregates):
-        return f"aggregate {fold.function.describe()}"
-    return f"fold {', '.join(f'{field.name} {field.type}' for field in fold.state)}"
-
-
-def _window(fold: Fold) -> str:
-    window = fold.window
-    if isinstance(window, Window):
-        return f"window {window.length_us} us every {window.every_us} us: "
-    return "" if window is None else "at the end: "
+def _add_dead_letters(plan: Plan) -> None:
+    """Route undecodable messages to their sinks. Not numbered, so a resumed job can add them."""
+    routed: set[int] = set()
+    for stage in plan.sources:
+        sink = getattr(stage.source, "dead_letters", None)
+        if sink is None:
+            continue
+        decode = Map(decoded_rows)
+        stage.outputs = [replace(it, operations=(decode, *it.operations)) for it in stage.outputs]
+        if id(stage.source) not in routed:
+            routed.add(id(stage.source))
+            link = Link(f"dead-letters-{stage.name}", ())
+            plan.links.append(link)
+            stage.outputs.append(Branch(link.name, (Map(dead_letter_rows),)))
+            plan.stages.append(Stage(link.name, (link,), None, [Branch(link.name, (), sink)]))

@@ -1,193 +1,138 @@
-"""``Stream``: the builder of a dataflow job. It makes a graph of steps and runs nothing.
+"""The job builder. It records a graph of steps and runs nothing.
 
-Invariant: a stream is a value. Every method returns a new one; the one before can be used again.
+Streams are immutable: every method returns a new one, and any stream can be used again.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Mapping
+import warnings
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from datetime import timedelta
-from typing import TYPE_CHECKING, TypeAlias
+from typing import Final, Literal, SupportsFloat, TypeAlias
 
 import pyarrow as pa
-import pyarrow.compute as pc
 
 from laminar.errors import ConfigError
+from laminar.flow import steps
 from laminar.flow.connectors.sinks import Sink
 from laminar.flow.connectors.sources import Source
 from laminar.flow.operators.aggregates import Aggregate, Aggregates, checked
+from laminar.flow.operators.ranking import Ranking
+from laminar.flow.operators.windows import check_timezone
+from laminar.flow.steps import WINDOW, WINDOW_END, Condition, FoldFunction, Function, Step
 from laminar.partition.partitioner import key_names
-from laminar.shuffle.arrow.codec import ArrowData
-
-if TYPE_CHECKING:
-    from laminar.state.keyed_state import KeyedState
-
-Function: TypeAlias = Callable[[pa.RecordBatch], ArrowData | None]
-"""Rows in, rows out: anything that speaks Arrow, or None for no rows."""
-
-Condition: TypeAlias = pc.Expression | Callable[[pa.RecordBatch], object]
-"""``pc.field("price") > 100``, or a function that returns a boolean array."""
-
-FoldFunction: TypeAlias = "Callable[[KeyedState, pa.RecordBatch], ArrowData | None]"
-"""Changes the state by the rows of a batch, and returns rows to pass on."""
 
 Duration: TypeAlias = timedelta | float
-"""A number is seconds."""
+"""A number means seconds."""
 
-
-@dataclass(frozen=True, slots=True)
-class Read:
-    """The first step."""
-
-    source: Source
-
-
-@dataclass(frozen=True, slots=True)
-class Map:
-    """Rows to other rows."""
-
-    function: Function
-
-
-@dataclass(frozen=True, slots=True)
-class Filter:
-    """Keeps some rows."""
-
-    condition: Condition
-
-
-@dataclass(frozen=True, slots=True)
-class EventTime:
-    """Says when rows happened, and how late they may come."""
-
-    column: str
-    lateness_us: int
-
-
-@dataclass(frozen=True, slots=True)
-class KeyBy:
-    """Brings rows of equal keys to one worker."""
-
-    columns: tuple[str, ...]
-
-
-@dataclass(frozen=True, slots=True)
-class Window:
-    """Spans of event time: ``length_us`` long, one beginning every ``every_us``."""
-
-    column: str
-    length_us: int
-    every_us: int
-    late: Sink | None = None
-    """Where rows go that come too late."""
-
-
-@dataclass(frozen=True, slots=True)
-class Whole:
-    """All of the input, as one span."""
-
-
-@dataclass(frozen=True, slots=True)
-class Fold:
-    """Keeps state by key; with a window, passes it on when the window is over."""
-
-    by: tuple[str, ...]
-    function: FoldFunction | Aggregates
-    state: pa.Schema
-    """The columns of the state beside the key; aggregates know theirs."""
-    window: Window | Whole | None = None
-
-
-@dataclass(frozen=True, slots=True)
-class Join:
-    """Pairs of rows with equal keys, of two streams."""
-
-    by: tuple[str, ...]
-    times: tuple[str, str] | None
-    """The columns of event time of the two streams, if the pairs are bounded in time."""
-    within_us: int | None
-
-
-@dataclass(frozen=True, slots=True)
-class Write:
-    """The last step."""
-
-    sink: Sink
-
-
-Operation: TypeAlias = Read | Map | Filter | EventTime | KeyBy | Fold | Join | Write
-
-
-@dataclass(frozen=True, slots=True, eq=False)
-class Step:
-    """One operation, and the steps whose rows it gets."""
-
-    operation: Operation
-    inputs: tuple[Step, ...] = ()
+DURATION_MAX_S: Final = 10**12
+"""Sums of timestamps and durations must fit 64 bits of microseconds."""
 
 
 @dataclass(frozen=True, slots=True)
 class Job:
-    """A whole job: what :func:`laminar.flow.run` runs."""
+    """A complete job, for :func:`laminar.flow.run`."""
 
     last: Step
+    others: tuple[Step, ...] = ()
+    """Further writes, added by :func:`combine`."""
 
 
 @dataclass(frozen=True, slots=True)
 class Stream:
-    """Rows on their way, in batches. Begins with :func:`laminar.flow.read`."""
+    """A stream of record batches. Start one with :func:`laminar.flow.read`."""
 
     step: Step
     time: str | None = None
-    """The column that says when a row happened."""
+    """The event-time column."""
 
     def map(self, function: Function) -> Stream:
-        """Turn each batch into other rows, with any library.
+        """Transform each batch.
 
-        ``function`` takes a ``pyarrow.RecordBatch`` and returns anything that speaks Arrow (of
-        pyarrow, polars, pandas, DuckDB), or None for no rows. It runs in a thread and may take
-        its time; after a failure it gets the same rows again, maybe in other batches.
+        ``function`` takes a ``pyarrow.RecordBatch`` and returns Arrow-compatible data (pyarrow,
+        polars, pandas, DuckDB), or None for no rows. It runs in a thread and may block. After a
+        failure it receives the same rows again, possibly in different batches.
         """
-        return self._then(Map(function))
+        return self._then(steps.Map(function))
 
     def filter(self, condition: Condition) -> Stream:
-        """Keep the rows for which ``condition`` is true: an expression of Arrow, or a function."""
-        return self._then(Filter(condition))
+        """Keep the rows for which ``condition``, an Arrow expression or a function, is true."""
+        return self._then(steps.Filter(condition))
 
-    def event_time(self, column: str, *, lateness: Duration = 0) -> Stream:
-        """Take the timestamps in ``column`` for the time at which rows happened.
+    def union(self, *others: Stream) -> Stream:
+        """Merge streams that have the same columns, keeping duplicates."""
+        for other in others:
+            if not isinstance(other, Stream):
+                raise ConfigError(f"union takes streams before key_by, got {type(other).__name__}")
+            if other.time != self.time:
+                raise ConfigError(
+                    f"the streams of a union need the same event-time column, got {self.time!r} "
+                    f"and {other.time!r}"
+                )
+        return replace(self, step=Step(steps.Union(), tuple(it.step for it in (self, *others))))
 
-        A row may come up to ``lateness`` behind a later one of its source; windows wait so long.
-        Said before the first :meth:`key_by`, where rows are still in the order of their source.
+    def event_time(
+        self,
+        column: str,
+        *,
+        lateness: Duration = 0,
+        idle_timeout: Duration | None = None,
+        max_future: Duration | None = None,
+    ) -> Stream:
+        """Use the timestamps in ``column`` as event time. Call it before the first :meth:`key_by`.
+
+        The watermark of a split is its latest timestamp minus ``lateness``. A split without rows
+        for ``idle_timeout`` stops holding the watermark back. Timestamps more than ``max_future``
+        ahead of the wall clock do not advance it; setting this also resets a checkpointed
+        watermark that is beyond the bound.
         """
-        if _is_keyed(self.step):
-            raise ConfigError(
-                "event_time comes before the first key_by, where rows are in their source's order"
-            )
-        return replace(self._then(EventTime(column, _micros(lateness, "lateness"))), time=column)
+        idle_us = None if idle_timeout is None else _positive(idle_timeout, "idle_timeout")
+        future_us = None if max_future is None else micros(max_future, "max_future")
+        lateness_us = micros(lateness, "lateness")
+        return self._timed(steps.EventTime(column, lateness_us, idle_us, future_us))
+
+    def processing_time(self, column: str = "processing_time") -> Stream:
+        """Set ``column`` to the UTC time at which each row is read, and use it as event time.
+
+        The watermark follows the wall clock, also without rows. No row is late.
+        """
+        return self._timed(steps.EventTime(column, processing=True))
 
     def key_by(self, *columns: str) -> KeyedStream:
-        """Bring all rows with equal values in ``columns`` to one worker."""
+        """Send all rows with equal values in ``columns`` to the same worker."""
         names = key_names(columns)
-        return KeyedStream(self._then(KeyBy(names)), names)
+        return KeyedStream(self._then(steps.KeyBy(names)), names)
 
     def write(self, sink: Sink) -> Job:
-        """Write the rows, each exactly once, and complete the job."""
+        """Write each row exactly once. For several sinks, see :func:`laminar.flow.combine`."""
         _check_sink(sink)
-        return Job(Step(Write(sink), (self.step,)))
+        return Job(Step(steps.Write(sink), (self.step,)))
 
-    def _then(self, operation: Operation) -> Stream:
+    def _timed(self, time: steps.EventTime) -> Stream:
+        if _is_keyed(self.step):
+            raise ConfigError(
+                "call event_time or processing_time before the first key_by, where rows are still "
+                "in source order"
+            )
+        return replace(self._then(time), time=time.column)
+
+    def _then(self, operation: steps.Operation) -> Stream:
         return replace(self, step=Step(operation, (self.step,)))
 
 
 @dataclass(frozen=True, slots=True)
 class KeyedStream:
-    """Rows of which all with equal keys are at one worker."""
+    """A stream that is partitioned by key.
+
+    Choose when results are emitted (after every batch, or by :meth:`window`, :meth:`session` or
+    :meth:`at_end`), then what is computed (:meth:`aggregate`, :meth:`top` or :meth:`fold`).
+    """
 
     stream: Stream
     columns: tuple[str, ...]
-    spans: Window | Whole | None = None
+    spans: steps.Window | steps.Session | steps.Whole | None = None
+    expiry: steps.Ttl | None = None
 
     def window(
         self,
@@ -195,127 +140,312 @@ class KeyedStream:
         every: Duration | None = None,
         *,
         late: Sink | None = None,
+        timezone: str | None = None,
     ) -> KeyedStream:
-        """Keep state by key and span of event time, and pass it on when the span is over.
+        """Group by tumbling windows of ``length``, or hopping ones that start every ``every``.
 
-        Spans are ``length`` long and begin every ``every``: tumbling without it, hopping with
-        it. What follows gets one row for each key and span, with the span's begin in the column
-        ``window``. Rows that come later than they may are counted, and have no effect but that they
-        are written to ``late``, if that is given.
+        Each window is emitted once, with its start in the column ``window``. Late rows are counted
+        and written to ``late``, if given. Windows are aligned to midnight of 1970-01-01 in
+        ``timezone`` (an IANA name; default UTC).
 
-        Behind another window, rows that are keyed by ``window`` have their span: leave ``length``
-        out.
+        To regroup the results of another window, key them by ``window`` and omit ``length``.
         """
         if late is not None:
             _check_sink(late)
-        if self.stream.time is None:
-            raise ConfigError("a window needs times: say .event_time(column) before .key_by")
+        time = self._time("a window")
         if (length is None) != (WINDOW in self.columns):
-            raise ConfigError(
-                "a window has a length, but for rows that are keyed by the `window` they are of"
-            )
+            raise ConfigError("pass a window length, or key by `window` and omit it")
         if length is None:
-            return replace(self, spans=Window(self.stream.time, 1, 1, late))
-        length_us = _micros(length, "length")
-        every_us = length_us if every is None else _micros(every, "every")
+            if time == WINDOW_END:
+                raise ConfigError("sessions cannot be regrouped by `window`: pass a window length")
+            return replace(self, spans=steps.Window(time, 1, 1, late))
+        length_us = micros(length, "length")
+        every_us = length_us if every is None else micros(every, "every")
         if not 0 < every_us <= length_us or length_us % every_us:
             raise ConfigError(
-                f"the length of a window is a multiple of `every`, got {length} and {every}"
+                f"the window length must be a multiple of `every`, got {length} and {every}"
             )
-        return replace(self, spans=Window(self.stream.time, length_us, every_us, late))
+        if timezone is not None:
+            check_timezone(timezone, every_us)
+        return replace(self, spans=steps.Window(time, length_us, every_us, late, timezone))
+
+    def session(self, gap: Duration, *, late: Sink | None = None) -> KeyedStream:
+        """Group each key's rows into sessions, which end after ``gap`` without a row.
+
+        Results have the first timestamp as ``window``, and the last one plus ``gap`` as
+        ``window_end``, their event time. Rows behind the watermark are late.
+        """
+        if late is not None:
+            _check_sink(late)
+        if {WINDOW, WINDOW_END} & set(self.columns):
+            raise ConfigError("a session adds `window` and `window_end`: rename the key column")
+        session = steps.Session(self._time("a session"), _positive(gap, "gap"), late)
+        return replace(self, spans=session)
 
     def at_end(self) -> KeyedStream:
-        """Keep state by key, and pass it on once, when all input has been read."""
-        return replace(self, spans=Whole())
+        """Emit each key's result once, when all input has been read."""
+        return replace(self, spans=steps.Whole())
 
-    def fold(self, function: FoldFunction, state: Mapping[str, pa.DataType]) -> Stream:
-        """Keep state by key, with a function of your own.
+    def ttl(self, duration: Duration) -> KeyedStream:
+        """Drop a key's running state when the watermark is ``duration`` past its latest row.
 
-        ``function(state, batch)`` looks up with ``state.get(keys)`` and changes with
-        ``state.put(rows)`` what is kept for the keys in ``batch``, in whole columns, and returns
-        rows to pass on, or None. ``state`` are the columns that it keeps beside the key.
-        Under :meth:`window` the key has the column ``window`` too, and ``batch`` has it.
+        Keys expire in batches, up to an eighth of ``duration`` later.
         """
-        self._check_apart(state)
-        return self._fold(function, pa.schema(dict(state)))
+        return replace(self, expiry=steps.Ttl(self._time("a ttl"), _positive(duration, "ttl")))
+
+    def fold(
+        self,
+        function: FoldFunction,
+        state: Mapping[str, pa.DataType],
+        *,
+        timer: str | None = None,
+        on_timer: FoldFunction | None = None,
+    ) -> Stream:
+        """Keep custom state by key, with the columns ``state`` beside the key.
+
+        ``function(state, batch)`` reads with ``state.get(keys)``, writes with ``state.put(rows)``
+        and returns rows to emit, or None. In a window, the key and ``batch`` include the column
+        ``window``, and the state itself is emitted when the window closes.
+
+        ``timer`` names a timestamp column of the state. When the watermark reaches a key's value,
+        it is set to null and ``on_timer(state, due)`` is called with the state rows that were due.
+        """
+        self._check_names(state)
+        schema = pa.schema(dict(state))
+        if timer is None and on_timer is None:
+            return self._fold(steps.Custom(function, schema))
+        if timer is None or on_timer is None:
+            raise ConfigError("pass both timer and on_timer")
+        if timer not in state or not pa.types.is_timestamp(schema.field(timer).type):
+            raise ConfigError(f"timer must name a timestamp column of the state, got {timer!r}")
+        self._time("a timer")
+        self._check_running("a timer")
+        return self._fold(steps.Custom(function, schema, (timer, on_timer)))
 
     def aggregate(self, **columns: Aggregate) -> Stream:
-        """Count, add up, and find extremes by key.
+        """Aggregate by key: ``aggregate(clicks="count", spent=("price", "sum"))``.
 
-        ``aggregate(clicks="count", spent=("price", "sum"))``: the functions are ``count``,
-        ``sum``, ``min`` and ``max``. Passes on the new values of the keys in each batch; under
-        :meth:`window`, the values of each span once it is over.
+        The functions are ``count``, ``count_distinct``, ``sum``, ``mean``, ``min``, ``max``,
+        ``first`` and ``last`` (by event time, if the stream has one). All ignore nulls. Without a
+        window, the updated values of the keys in each batch are emitted.
         """
-        self._check_apart(columns)
-        return self._fold(Aggregates(self._state_key, checked(columns)), pa.schema([]))
+        self._check_names(columns)
+        wanted, time = checked(columns), self.stream.time
+        if _emits_updates(self.stream.step):
+            time = None  # updates have no timestamp, and arrive in order
+            if any(function in ("count", "sum", "mean") for _, _, function in wanted):
+                _warn_of_updates("aggregate")
+        return self._fold(Aggregates(self._state_key, wanted, time))
 
-    def join(self, other: KeyedStream, *, within: Duration | None = None) -> Stream:
-        """Pair the rows of both streams that have equal keys; an inner join.
+    def top(
+        self,
+        n: int,
+        by: str | Sequence[str],
+        *,
+        descending: bool | Sequence[bool] = True,
+        ties: bool = False,
+        rank: str | None = None,
+    ) -> Stream:
+        """Keep the first ``n`` rows of each key, sorted by the columns ``by``; nulls sort last.
 
-        With ``within``, only rows that happened at most so far apart: state is dropped as time goes
-        on. Without it, all rows are kept. Pairs have the keys first; columns of ``other`` whose
-        names are taken get the suffix ``_right``.
+        ``ties`` also keeps rows equal to the last one, like SQL's ``rank()``. ``rank`` names a
+        column to add, which counts from 1. Without a window, the whole ranking of the keys in each
+        batch is emitted.
         """
+        names = [by] if isinstance(by, str) else list(by)
+        directions = [descending] * len(names) if isinstance(descending, bool) else descending
+        if not isinstance(n, int) or n < 1:
+            raise ConfigError(f"n must be a positive integer, got {n!r}")
+        if not names or len(names) != len(directions):
+            raise ConfigError("top needs at least one sort column, and one `descending` for each")
+        if _emits_updates(self.stream.step):
+            _warn_of_updates("top")
+        order = tuple(zip(names, directions, strict=True))
+        return self._fold(Ranking(self._state_key, n, order, ties, rank))
+
+    def deduplicate(self) -> Stream:
+        """Emit the first row that arrives for each key. Bound the state with :meth:`ttl`."""
+        self._check_running("deduplicate")
+        return self._fold(steps.Deduplicate())
+
+    def join(
+        self,
+        other: KeyedStream,
+        *,
+        within: Duration | None = None,
+        how: Literal["inner", "left"] = "inner",
+        right_columns: Mapping[str, pa.DataType] | None = None,
+        late: tuple[Sink | None, Sink | None] = (None, None),
+    ) -> Stream:
+        """Pair the rows of both streams that have equal, non-null keys.
+
+        With ``within``, rows match if their event times are at most that far apart, and old state
+        is dropped; without it all rows are kept. Results have the keys first; a column of ``other``
+        whose name is taken gets the suffix ``_right``.
+
+        ``how="left"`` also emits a left row, padded with nulls, once it can no longer match. It
+        requires ``right_columns``: the names and types of the columns to take from ``other``.
+        ``late`` is a sink for the late rows of each stream.
+        """
+        return self._join(other, within, how, right_columns, late, asof=False)
+
+    def join_asof(
+        self,
+        other: KeyedStream,
+        *,
+        within: Duration | None = None,
+        how: Literal["inner", "left"] = "inner",
+        right_columns: Mapping[str, pa.DataType] | None = None,
+        late: tuple[Sink | None, Sink | None] = (None, None),
+    ) -> Stream:
+        """Pair each row with the latest row of ``other`` that has its key and is not after it.
+
+        A row is emitted when the watermark passes it. ``within`` limits the age of the match; the
+        other arguments are those of :meth:`join`.
+        """
+        return self._join(other, within, how, right_columns, late, asof=True)
+
+    def _join(
+        self,
+        other: KeyedStream,
+        within: Duration | None,
+        how: str,
+        right_columns: Mapping[str, pa.DataType] | None,
+        late: tuple[Sink | None, Sink | None],
+        *,
+        asof: bool,
+    ) -> Stream:
         if self.columns != other.columns:
             mine, others = ", ".join(self.columns), ", ".join(other.columns)
-            raise ConfigError(f"both streams of a join have the same keys: {mine} is not {others}")
-        if self.spans or other.spans:
-            raise ConfigError("a join takes `within`; a window is for fold and aggregate")
+            raise ConfigError(f"both streams of a join need the same keys: {mine} is not {others}")
+        if self.spans or other.spans or self.expiry or other.expiry:
+            raise ConfigError("a join takes `within`, not a window or a ttl")
+        if how not in ("inner", "left"):
+            raise ConfigError(f"how must be 'inner' or 'left', got {how!r}")
+        if how == "left" and right_columns is None:
+            raise ConfigError(
+                "a left join needs right_columns={name: type}, because it may have to emit nulls "
+                "before any right row has arrived"
+            )
         times = None
-        if within is not None:
+        if within is not None or asof:
             if self.stream.time is None or other.stream.time is None:
-                raise ConfigError("a join within some time needs .event_time on both streams")
+                raise ConfigError("an interval or as-of join needs .event_time on both streams")
             times = (self.stream.time, other.stream.time)
-        within_us = None if within is None else _micros(within, "within")
-        inputs = (self.stream.step, other.stream.step)
-        time = self.stream.time if times else None  # rows of any age may still find a partner
-        return Stream(Step(Join(self.columns, times, within_us), inputs), time)
+        _check_late_pair(late, timed=times is not None)
+        within_us = None if within is None else micros(within, "within")
+        schema = None if right_columns is None else pa.schema(dict(right_columns))
+        join = steps.Join(self.columns, times, within_us, asof, how == "left", schema, tuple(late))
+        time = self.stream.time if times else None  # otherwise rows of any age can still match
+        return Stream(Step(join, (self.stream.step, other.stream.step)), time)
 
-    def _check_apart(self, columns: Iterable[str]) -> None:
+    def _time(self, feature: str) -> str:
+        if self.stream.time is None:
+            raise ConfigError(
+                f"{feature} needs timestamps: call .event_time(column) or .processing_time() "
+                "before .key_by"
+            )
+        return self.stream.time
+
+    def _check_running(self, feature: str) -> None:
+        if self.spans is not None:
+            raise ConfigError(f"{feature} cannot be combined with window, session or at_end")
+
+    def _check_names(self, columns: Iterable[str]) -> None:
+        added = (WINDOW_END,) if isinstance(self.spans, steps.Session) else ()
         for name in columns:
-            if name in self._state_key:
-                raise ConfigError(f"{name!r} is a key: what is kept beside it has another name")
+            if name in (*self._state_key, *added):
+                raise ConfigError(f"{name!r} is a key or window column: choose another name")
 
-    def _fold(self, function: FoldFunction | Aggregates, state: pa.Schema) -> Stream:
-        fold = Fold(self._state_key, function, state, self.spans)
-        time = {Window: WINDOW, Whole: None}.get(type(self.spans), self.stream.time)
+    def _fold(self, reduction: steps.Reduction) -> Stream:
+        if self.expiry is not None:
+            self._check_running("a ttl")
+        fold = steps.Fold(self._state_key, reduction, self.spans, self.expiry)
+        times = {steps.Window: WINDOW, steps.Session: WINDOW_END, steps.Whole: None}
+        time = times.get(type(self.spans), self.stream.time)
         return Stream(Step(fold, (self.stream.step,)), time)
 
     @property
     def _state_key(self) -> tuple[str, ...]:
-        if not isinstance(self.spans, Window) or WINDOW in self.columns:
+        if not isinstance(self.spans, steps.Window | steps.Session) or WINDOW in self.columns:
             return self.columns
         return (*self.columns, WINDOW)
 
 
-WINDOW = "window"
-"""The column with the begin of a row's span."""
-
-
 def read(source: Source) -> Stream:
-    """Begin a job with the rows of ``source``."""
+    """Start a job with the rows of ``source``."""
     if not isinstance(source, Source):
         raise ConfigError(
-            f"{type(source).__name__} cannot be read again after a failure: give flow.files(…), "
-            "flow.folder(…), or flow.batches(function) with a function that begins anywhere"
+            f"{type(source).__name__} cannot be read again after a failure: pass flow.files(…), "
+            "flow.folder(…), or flow.batches(function) with a function that can start anywhere"
         )
-    return Stream(Step(Read(source)))
+    return Stream(Step(steps.Read(source)))
+
+
+def combine(*jobs: Job) -> Job:
+    """One job with the sinks of all ``jobs``. Streams that they share are computed once."""
+    if not jobs or not all(isinstance(job, Job) for job in jobs):
+        raise ConfigError("combine takes one or more jobs: end each stream with .write(sink)")
+    writes = [step for job in jobs for step in (job.last, *job.others)]
+    operations = [step.operation for step in writes]
+    if any(operations.count(write) > 1 for write in operations):
+        raise ConfigError("two streams write to the same sink: use a.union(b).write(sink)")
+    return Job(writes[0], tuple(writes[1:]))
 
 
 def _check_sink(sink: object) -> None:
     if not isinstance(sink, Sink):
         raise ConfigError(
-            f"{type(sink).__name__} is no sink: give flow.parquet(…), or an object with kind, "
+            f"{type(sink).__name__} is not a sink: pass flow.parquet(…), or an object with kind, "
             "planned, begin, commit and abandon, as help(flow.Sink) describes them"
         )
 
 
+def _check_late_pair(late: object, *, timed: bool) -> None:
+    if not isinstance(late, Sequence) or len(late) != 2 or (late[0] and late[0] == late[1]):
+        raise ConfigError(
+            "a join takes late=(left_sink, right_sink): two different sinks, or None for either"
+        )
+    for sink in late:
+        if sink is not None:
+            _check_sink(sink)
+            if not timed:
+                raise ConfigError("a join without `within` has no late rows: remove late=")
+
+
 def _is_keyed(step: Step) -> bool:
-    return isinstance(step.operation, KeyBy | Join) or any(map(_is_keyed, step.inputs))
+    return isinstance(step.operation, steps.KeyBy) or any(map(_is_keyed, step.inputs))
 
 
-def _micros(duration: Duration, what: str) -> int:
-    seconds = duration.total_seconds() if isinstance(duration, timedelta) else duration
-    if not 0 <= seconds < float("inf"):
-        raise ConfigError(f"{what} is a number of seconds or a timedelta, got {duration!r}")
-    return round(seconds * 1_000_000)
+def _emits_updates(step: Step) -> bool:
+    """Whether a row of this step may replace an earlier one."""
+    fold = step.operation
+    if isinstance(fold, steps.Fold):
+        return fold.window is None and isinstance(fold.reduction, Aggregates | Ranking)
+    return any(map(_emits_updates, step.inputs))
+
+
+def _warn_of_updates(method: str) -> None:
+    warnings.warn(
+        f"{method}() follows a running aggregate or top, which emits a row for every update of a "
+        "key, so keys are counted more than once: add window(), session() or at_end() to the "
+        "first one",
+        stacklevel=3,
+    )
+
+
+def micros(duration: Duration, what: str) -> int:
+    """A validated duration in microseconds; ``what`` names the argument in the error."""
+    seconds: object = duration.total_seconds() if isinstance(duration, timedelta) else duration
+    if not isinstance(seconds, SupportsFloat) or not 0 <= float(seconds) <= DURATION_MAX_S:
+        raise ConfigError(
+            f"{what} is a number of seconds from 0 to {DURATION_MAX_S:.0e} or a timedelta, "
+            f"got {duration!r}"
+        )
+    return round(float(seconds) * 1_000_000)
+
+
+def _positive(duration: Duration, what: str) -> int:
+    if value := micros(duration, what):
+        return value
+    raise ConfigError(f"{what} must be positive, got {duration!r}")

@@ -5,10 +5,10 @@ import pytest
 
 from laminar import flow
 from laminar.errors import ConfigError
-from laminar.flow.execution_plan import describe, make_plan
 
 SOURCE = flow.read(flow.batches(lambda start: iter(())))
 TIMED = SOURCE.event_time("at", lateness=timedelta(seconds=2))
+KEYED = TIMED.key_by("a")
 SINK = flow.parquet("out")
 
 
@@ -25,11 +25,11 @@ def test_a_stream_can_be_used_again():
         (lambda: flow.batches(iter([])), "cannot be read again after a failure"),
         (lambda: flow.batches(lambda start: iter([]), splits=0), "splits must be 1 or more"),
         (flow.batches(lambda start: iter([1])).planned, "does not use `start`"),
-        (lambda: SOURCE.write("out/"), "str is no sink"),
-        (lambda: TIMED.key_by("a").window(1, late="late/"), "str is no sink"),
+        (lambda: SOURCE.write("out/"), "str is not a sink"),
+        (lambda: TIMED.key_by("a").window(1, late="late/"), "str is not a sink"),
         (SOURCE.key_by, "at least one key column"),
         (lambda: SOURCE.key_by("a").window(10), "a window needs times"),
-        (lambda: TIMED.key_by("a").window(), "a window has a length"),
+        (lambda: TIMED.key_by("a").window(), "pass a window length"),
         (lambda: TIMED.key_by("a").window(10, 3), "a multiple of `every`"),
         (lambda: TIMED.key_by("a").window(-1), "length is a number of seconds"),
         (
@@ -37,15 +37,33 @@ def test_a_stream_can_be_used_again():
             "before the fir",
         ),
         (lambda: SOURCE.key_by("a").aggregate(), "name what to aggregate"),
-        (lambda: SOURCE.key_by("a").aggregate(n="median"), "is no aggregate"),
-        (lambda: SOURCE.key_by("a").aggregate(n=("b", "median")), "is no aggregate"),
-        (lambda: SOURCE.key_by("a").aggregate(n="sum"), "is no aggregate"),
+        (lambda: SOURCE.key_by("a").aggregate(n="median"), "is not an aggregate"),
+        (lambda: SOURCE.key_by("a").aggregate(n=("b", "median")), "is not an aggregate"),
+        (lambda: SOURCE.key_by("a").aggregate(n="sum"), "is not an aggregate"),
         (lambda: SOURCE.key_by("a").join(SOURCE.key_by("b")), "the same keys: a is not b"),
         (
             lambda: SOURCE.key_by("a").join(SOURCE.key_by("a"), within=1),
             "needs .event_time on both",
         ),
         (lambda: TIMED.key_by("a").join(TIMED.key_by("a").window(1)), "a join takes `within`"),
+        (lambda: KEYED.window("1h"), "length is a number of seconds"),
+        (lambda: KEYED.window(60, timezone="Berlin"), "unknown time zone 'Berlin'"),
+        (lambda: KEYED.window(5400, timezone="UTC"), "a divisor or a multiple of one hour"),
+        (lambda: KEYED.session(0), "gap must be positive"),
+        (lambda: KEYED.ttl(5).window(5).aggregate(n="count"), "a ttl cannot be combined"),
+        (lambda: SOURCE.key_by("a").ttl(5), "a ttl needs timestamps"),
+        (KEYED.window(5).deduplicate, "deduplicate cannot be combined"),
+        (lambda: KEYED.top(0, "b"), "positive integer"),
+        (lambda: KEYED.top(1, ["b", "c"], descending=[True]), "one `descending` for each"),
+        (lambda: KEYED.fold(print, {"t": pa.int64()}, timer="t"), "both timer and on_timer"),
+        (lambda: KEYED.fold(print, {}, timer="t", on_timer=print), "a timestamp column"),
+        (lambda: KEYED.join(KEYED, how="left"), "needs right_columns"),
+        (lambda: KEYED.join(KEYED, how="outer"), "'inner' or 'left'"),
+        (lambda: KEYED.join(KEYED, within=1, late=SINK), "left_sink, right_sink"),
+        (lambda: KEYED.join(KEYED, late=(SINK, None)), "has no late rows"),
+        (lambda: SOURCE.union(TIMED), "the same event-time column"),
+        (lambda: flow.combine(SOURCE), "end each stream with .write"),
+        (lambda: flow.combine(SOURCE.write(SINK), TIMED.write(SINK)), "the same sink"),
         (flow.files, "name at least one input"),
         (lambda: flow.files("in", columns="a"), "write \\['a'\\]"),
         (lambda: flow.parquet("s3://bucket/out"), "a local folder, not a URI"),
@@ -56,40 +74,26 @@ def test_jobs_that_cannot_be_are_refused_at_once(build, reason):
         build()
 
 
-def test_stages_are_cut_where_rows_change_the_worker():
-    job = (
-        TIMED.map(lambda batch: batch)
-        .key_by("user")
-        .window(10, 5)
-        .aggregate(n="count")
-        .filter(lambda batch: batch["n"])
-        .key_by("window")
-        .window()
-        .fold(lambda state, batch: None, {"most": pa.int64()})
-        .write(SINK)
-    )
-    plan = make_plan(job)
-    assert [link.columns for link in plan.links] == [("window",), ("user",)]
-    assert [len(stage.functions) for stage in plan.stages] == [0, 1]
-    assert [len(stage.timed_functions) for stage in plan.sources] == [1]
-    assert describe(plan) == [
-        "read batches into 1",
-        "key_by window",
-        "window 1 us every 1 us: fold most int64",
-        "write parquet",
-        "key_by user",
-        "window 10000000 us every 5000000 us: aggregate n=count",
-        "into 0",
-    ]
+RUNNING = TIMED.key_by("a").aggregate(n="count")
 
 
-def test_a_job_without_keys_has_a_stage_for_its_sink():
-    plan = make_plan(SOURCE.map(lambda batch: batch).write(SINK))
-    assert [link.columns for link in plan.links] == [()]
-    assert plan.stages[0].output is SINK
+@pytest.mark.parametrize(
+    "updates",
+    [
+        RUNNING,
+        RUNNING.map(print),
+        TIMED.union(RUNNING),
+        KEYED.top(1, "n"),
+        KEYED.join(RUNNING.key_by("a")),
+    ],
+)
+def test_an_aggregate_of_updates_warns_at_the_line_that_builds_it(updates):
+    with pytest.warns(UserWarning, match="counted more than once") as caught:
+        updates.key_by("b").aggregate(total=("n", "sum"))
+    assert caught[0].filename == __file__
 
 
-def test_both_streams_of_a_join_have_a_source():
-    plan = make_plan(SOURCE.key_by("a").join(SOURCE.key_by("a")).write(SINK))
-    assert [stage.output.name for stage in plan.sources] == ["0", "1"]
-    assert [link.name for link in plan.stages[0].inputs] == ["0", "1"]
+def test_an_aggregate_that_updates_cannot_inflate_does_not_warn(recwarn):
+    final = RUNNING.key_by("a").at_end().aggregate(n=("n", "last"), most=("n", "max"))
+    final.key_by("n").aggregate(keys="count")
+    assert not recwarn

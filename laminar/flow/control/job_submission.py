@@ -4,29 +4,28 @@ from __future__ import annotations
 
 import json
 import sys
+import time
 from collections.abc import Awaitable, Callable, Mapping
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
 from functools import partial
-from itertools import zip_longest
 from pathlib import Path
-from typing import Final, TypedDict, TypeVar
+from typing import TypeVar
 
 import anyio
-import msgspec
 
 from laminar.checkpoint.history import read_history
 from laminar.checkpoint.log import StoreLog
 from laminar.config import WORKERS_MAX, JobConfig
 from laminar.error_groups import root_cause
-from laminar.errors import ConfigError, CorruptObjectError, InputError
+from laminar.errors import ConfigError, InputError
 from laminar.flow.connectors.file_sources import Files, Folder
-from laminar.flow.connectors.sinks import Sink
 from laminar.flow.connectors.sources import ResumableSource
 from laminar.flow.control.failover import LoadedHost, Outcome, run_in_turn
+from laminar.flow.control.plan_record import FORMAT, START_OVER, read_record, write_record
 from laminar.flow.control.progress_display import Terminal, outcome
 from laminar.flow.control.supervisor import Progress, Supervisor
-from laminar.flow.execution_plan import Plan, describe, make_plan
+from laminar.flow.execution_plan import Branch, Plan, make_plan
 from laminar.flow.stream import Job
 from laminar.hosting.cores import default_workers
 from laminar.hosting.host import Host
@@ -37,18 +36,7 @@ from laminar.state.snapshot import Json
 from laminar.storage.opening import open_store
 from laminar.storage.store import Store, check_name
 
-FORMAT: Final = 2
-_START_OVER: Final = "use another job name or store to start over"
-
 _T = TypeVar("_T")
-
-
-class _Facts(TypedDict):
-    """What has to stay the same for a job to go on from a checkpoint."""
-
-    format: int
-    steps: list[str]
-    inputs: dict[str, Json]
 
 
 def run(
@@ -94,9 +82,9 @@ def run(
     def begin(host: Host) -> Callable[[], Supervisor] | None:
         history = read_history(log)
         begun = history.finished or history.checkpoint is not None
-        plan = prepared(make_plan(job), opened, name, resuming=begun)
+        plan = prepared(job, opened, name, resuming=begun)
         if history.finished:
-            say(f"the job {name!r} is finished already: another name or store begins anew")
+            say(f"the job {name!r} is finished already: {START_OVER}")
             return None
         settings = JobConfig(checkpoint_every_s=checkpoint_every_s)
         show = on_progress or terminal.show
@@ -144,72 +132,45 @@ def _in_loop(work: Callable[[], Awaitable[_T]]) -> _T:
         return thread.submit(anyio.run, work).result()
 
 
-def prepared(plan: Plan, store: Store, name: str, *, resuming: bool) -> Plan:
-    """Look at inputs and outputs, and compare the job with the one that has the checkpoint.
+def prepared(job: Job, store: Store, name: str, *, resuming: bool) -> Plan:
+    """Plan ``job``, inspect its inputs and outputs, and compare it with its checkpoint.
 
-    Raises :class:`~laminar.errors.ConfigError` when its steps were others, and
-    :class:`~laminar.errors.InputError` when its inputs were.
+    Raises :class:`~laminar.errors.ConfigError` when its steps have changed, and
+    :class:`~laminar.errors.InputError` when its inputs have.
     """
-    sources, inputs = [], {}
-    known = _recorded(store, name)["inputs"] if resuming else {}
-    for stage in plan.sources:
-        source = stage.source
-        if stage.name in known and isinstance(source, Files | Folder):
-            source = source.as_recorded(known[stage.name])
-        source, facts = source.planned()
-        if stage.name in known and isinstance(source, ResumableSource):
-            facts = known[stage.name]
-            source = source.resumed(facts)
-        sources.append(replace(stage, source=source))
-        inputs[stage.name] = facts
-    stages = [
-        replace(
-            stage,
-            output=stage.output.planned(resuming=resuming)
-            if isinstance(stage.output, Sink)
-            else stage.output,
-            late=stage.late and stage.late.planned(resuming=resuming),
-        )
-        for stage in plan.stages
-    ]
-    planned = Plan(sources, stages, plan.links)
-    _compare(
-        store, name, {"format": FORMAT, "steps": describe(planned), "inputs": inputs}, resuming
-    )
-    return planned
+    record = read_record(store, name) if resuming else None
+    plan = make_plan(job, shared=record is None or record.shared)
+    plan.submitted_us = time.time_ns() // 1000
+    inputs = {}
+    for reading in plan.sources:
+        if record and reading.name in record.inputs and isinstance(reading.source, Files | Folder):
+            reading.source = reading.source.as_recorded(record.inputs[reading.name])
+        reading.source, inputs[reading.name] = reading.source.planned()
+    for stage in plan.stages:
+        stage.outputs = [_with_planned_sink(branch, resuming) for branch in stage.outputs]
+        stage.late = {side: _with_planned_sink(it, resuming) for side, it in stage.late.items()}
+    if record is None:
+        write_record(store, name, plan, inputs)
+        return plan
+    record.check(plan, name)
+    for reading in plan.sources:
+        known = record.inputs[reading.name]
+        if isinstance(reading.source, ResumableSource):
+            reading.source = reading.source.resumed(known)
+        else:
+            _compare_inputs(known, json.loads(json.dumps(inputs[reading.name])))
+    if record.format < FORMAT:  # older releases would misread the state that this one writes
+        write_record(store, name, plan, record.inputs)
+    return plan
 
 
-def _recorded(store: Store, name: str) -> _Facts:
-    """The facts of the job's first run."""
-    try:
-        return msgspec.json.decode(store.read(f"{name}/plan").to_pybytes(), type=_Facts)
-    except msgspec.MsgspecError as error:
-        raise CorruptObjectError(
-            f"{store}/{name}/plan is truncated or was altered: restore it, or {_START_OVER}"
-        ) from error
+def _with_planned_sink(branch: Branch, resuming: bool) -> Branch:
+    if branch.sink is None:
+        return branch
+    return replace(branch, sink=branch.sink.planned(resuming=resuming))
 
 
-def _compare(store: Store, name: str, facts: _Facts, resuming: bool) -> None:
-    """Raise unless ``facts`` are those of the checkpoint; without one, remember them."""
-    record = f"{name}/plan"
-    if not resuming:
-        store.delete(record)  # of a run that never got to a checkpoint
-        store.create(record, json.dumps(facts).encode())
-        return
-    known, anew = _recorded(store, name), _START_OVER
-    if known["format"] != facts["format"]:
-        raise ConfigError(f"the checkpoints of {name!r} are of another version of Laminar: {anew}")
-    for number, (before, now) in enumerate(zip_longest(known["steps"], facts["steps"])):
-        if before != now:
-            raise ConfigError(
-                f"the job {name!r} has other steps than its checkpoint: number {number + 1} was "
-                f"{before!r}, and is {now!r}. Change it back, or {anew}"
-            )
-    for source, before in known["inputs"].items():
-        _compare_inputs(before, json.loads(json.dumps(facts["inputs"][source])), anew)
-
-
-def _compare_inputs(before: Json, now: Json, anew: str) -> None:
+def _compare_inputs(before: Json, now: Json) -> None:
     if before == now:
         return
     what = f"{before} is now {now}"
@@ -222,5 +183,5 @@ def _compare_inputs(before: Json, now: Json, anew: str) -> None:
         )
         what = f"{changed[0]} {how}"
     raise InputError(
-        f"the input is another one than at the last checkpoint: {what}. Restore it, or {anew}"
+        f"the input changed since the last checkpoint: {what}. Restore it, or {START_OVER}"
     )

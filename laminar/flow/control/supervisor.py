@@ -24,7 +24,7 @@ from laminar.errors import LaminarError
 from laminar.flow.connectors.sources import AcknowledgingSource
 from laminar.flow.control.worker_pool import JobWorkers
 from laminar.flow.execution_plan import Plan
-from laminar.flow.runtime.source_reader import AT
+from laminar.flow.runtime.source_positions import AT
 from laminar.flow.runtime.worker import Assignment
 from laminar.hosting.host import Host, WorkerNetwork
 from laminar.node.config import NodeConfig

@@ -1,146 +1,208 @@
-"""Running aggregates by key: counts, sums and extremes of each batch, merged into keyed state."""
+"""Aggregate functions as mergeable accumulators.
+
+Rows become partial aggregates (:meth:`Aggregates.partial`), which are merged in any grouping and
+turned into results (:meth:`Aggregates.final`). Accumulator columns are stored in checkpoints, so
+their names and types are a stored format.
+"""
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Any, Final, TypeAlias
+from typing import Any, Final, TypeAlias
 
+import numpy as np
 import pyarrow as pa
 import pyarrow.compute as pc
 
 from laminar.errors import ConfigError, InputError
-from laminar.partition.partitioner import column_index
-
-if TYPE_CHECKING:
-    from laminar.state.keyed_state import KeyedState
+from laminar.flow.operators.grouping import Groups, Ints, column, group, integers, with_column
+from laminar.partition.gather import array_of, gather, valid_rows
+from laminar.state.keyed_state import kept_values
 
 Aggregate: TypeAlias = str | tuple[str, str]
 """``"count"`` of rows, or a column and a function: ``("price", "sum")``."""
 
-# pyarrow's stubs know few of its functions.
-_compute: Any = pc
+Specification: TypeAlias = tuple[str, str | None, str]
+"""The name of a result, its input column (None: whole rows) and its function."""
 
-
+FUNCTIONS: Final = ("count", "count_distinct", "sum", "mean", "min", "max", "first", "last")
 SUM_MAX: Final = 2**63
 SUM_DIGITS: Final = {128: 38, 256: 76}
-"""Of a sum of decimals, by their bits."""
+"""The precision of a sum of decimals, by bit width."""
 
-
-def _plus(one: Any, other: Any) -> Any:
-    return _compute.coalesce(_compute.add_checked(one, other), one, other)
-
-
-_MERGE: Final[dict[str, Callable[[Any, Any], Any]]] = {
-    "count": _plus,
-    "sum": _plus,
-    "min": _compute.min_element_wise,
-    "max": _compute.max_element_wise,
-}
-"""How what was known of a key and what a batch adds become one value."""
+_INT64: Final = np.iinfo(np.int64)
+_compute: Any = pc  # pyarrow's stubs lack most of its functions
 
 
 @dataclass(frozen=True, slots=True)
 class Aggregates:
-    """A fold function: aggregates by ``by``. Nulls count for nothing, as in SQL."""
+    """Aggregates grouped by ``by``. Nulls are ignored, as in SQL."""
 
     by: tuple[str, ...]
-    columns: tuple[tuple[str, str | None, str], ...]
-    """Of each result: its name, the column it is of (None: of whole rows), and the function."""
-    partials: bool = False
-    """Whether batches are what :meth:`partial` made of others."""
+    columns: tuple[Specification, ...]
+    time: str | None = None
+    """The column that orders rows for ``first`` and ``last``; None for arrival order."""
 
-    def __call__(self, state: KeyedState, batch: pa.RecordBatch) -> pa.Table:
-        """Take the rows of ``batch``; returns the new values of the keys in it."""
-        return self.merge(state, self.partial(batch))
+    @property
+    def distinct(self) -> dict[str, str]:
+        """The input column of each distinct count, by result name.
 
-    def merge(self, state: KeyedState, fresh: pa.Table) -> pa.Table:
-        """Merge aggregates by key into ``state``; returns the new values of their keys."""
-        before = state.get(fresh.select(self.by))
-        for name, _, function in self.columns:
-            kind = fresh[name].type
-            one, other = (values.cast(_merged_as(kind)) for values in (before[name], fresh[name]))
-            try:
-                merged = _MERGE[function](one, other).cast(kind)
-            except pa.ArrowInvalid as error:
-                raise InputError(
-                    f"{name!r} does not fit {kind} any more: give its column a wider type first"
-                ) from error
-            fresh = fresh.set_column(fresh.schema.get_field_index(name), name, merged)
-        state.put(fresh)
-        return fresh
-
-    def partial(self, batch: pa.RecordBatch) -> pa.Table:
-        """The aggregates of one batch: a row for each key in it.
-
-        Raises :class:`~laminar.errors.InputError` when a sum does not fit its type, or there is
-        no such aggregate of a type.
+        These cannot be merged. The caller adds a column ``NAME#new`` that is null for every value
+        it has seen before.
         """
-        columns = self.columns
-        if self.partials:  # numbers of rows, and sums, add up
-            columns = tuple((n, n, "sum" if f == "count" else f) for n, _, f in columns)
-        for name in (*self.by, *filter(None, (column for _, column, _ in columns))):
-            column_index(batch.schema, name)
-        one_or_more = pc.ScalarAggregateOptions(min_count=1)
-        wanted: list[Any] = [
-            ([], "count_all")
-            if column is None
-            else (column, function, None if function == "count" else one_or_more)
-            for _, column, function in columns
-        ]
-        for _, column, function in columns:
-            if column is not None and function == "sum":
-                _check_sum(batch, self.by, column)
-        table = pa.table(batch)
-        for name in {column for _, column, function in columns if column and function != "count"}:
-            if name not in self.by:
-                place = table.schema.get_field_index(name)
-                table = table.set_column(place, name, _plain(table[name]))
-        try:
-            grouped = table.group_by(list(self.by), use_threads=False).aggregate(wanted)
-        except pa.ArrowNotImplementedError as error:
-            used = {column for _, column, _ in columns if column}
-            types = ", ".join(
-                f"{field.name} is {field.type}" for field in table.schema if field.name in used
-            )
-            raise InputError(
-                f"cannot aggregate {self.describe()}, where {types}: convert it in a map() before "
-                f"({error})"
-            ) from None
-        return grouped.rename_columns([*self.by, *(name for name, _, _ in columns)])
+        return {n: c for n, c, f in self.columns if c is not None and f == "count_distinct"}
 
-    def describe(self) -> str:
-        """``clicks=count, spent=sum(price)``."""
-        each = [(n, f if c is None else f"{f}({c})") for n, c, f in self.columns]
-        return ", ".join(f"{name}={what}" for name, what in each)
+    def partial(self, batch: pa.RecordBatch) -> pa.RecordBatch:
+        """The accumulators of each key in a batch of input rows.
 
-    def values(self, schema: pa.Schema) -> pa.Schema:
-        """The columns of the state beside the key, for batches of ``schema``."""
-        nothing = pa.RecordBatch.from_pylist([], schema=schema)
-        return pa.schema(list(self.partial(nothing).schema)[len(self.by) :])
+        Raises :class:`~laminar.errors.InputError` when a sum overflows or a function does not
+        support the type of its column.
+        """
+        return self._reduce(batch, partials=False)
+
+    def combine(self, partials: pa.RecordBatch) -> pa.RecordBatch:
+        """Merge the accumulators of equal keys."""
+        return self._reduce(partials, partials=True)
+
+    def merge(self, earlier: pa.RecordBatch, later: pa.RecordBatch) -> pa.RecordBatch:
+        """Merge accumulators row by row; other columns are those of ``later``."""
+        for name, _, function in self._accumulators():
+            if function in ("first", "last"):
+                later = _merge_ordered(name, function, earlier, later)
+            else:
+                later = with_column(later, name, _merge(name, function, earlier[name], later[name]))
+        return later
+
+    def final(self, partials: pa.RecordBatch) -> pa.RecordBatch:
+        """The keys and results."""
+        for name, _, function in self.columns:
+            if function == "mean":
+                mean = _compute.divide(partials[name], partials[f"{name}#count"])
+                partials = with_column(partials, name, mean)
+        return partials.select([*self.by, *(name for name, _, _ in self.columns)])
+
+    def _accumulators(self) -> Iterator[Specification]:
+        for name, source, function in self.columns:
+            if function == "count_distinct":
+                yield name, f"{name}#new", "count"
+            else:
+                yield name, source, function
+            if function == "mean":
+                yield f"{name}#count", source, "count"
+
+    def _reduce(self, batch: pa.RecordBatch, *, partials: bool) -> pa.RecordBatch:
+        groups = group(batch, self.by)
+        result = {name: gather(batch[name], groups.first) for name in self.by}
+        for name, source, function in self._accumulators():
+            used = name if partials else source
+            values: Any = None if used is None else kept_values(column(batch, used))
+            if function in ("first", "last"):
+                order = _order(batch, f"{name}#at" if partials else self.time, function)
+                rows = _pick(values, order, groups, function)
+                result[name], result[f"{name}#at"] = gather(values, rows), array_of(order[rows])
+            elif function == "count" and not partials:
+                ids = groups.ids if values is None else groups.ids[valid_rows(values)]
+                result[name] = array_of(np.bincount(ids, minlength=len(groups.first)))
+            else:
+                try:
+                    result[name] = _reduce(str(used), function, _computable(values), groups)
+                except pa.ArrowNotImplementedError as error:
+                    raise InputError(
+                        f"cannot aggregate {name}={function}({source}), where {source} is "
+                        f"{values.type}: convert it in a map() first ({error})"
+                    ) from None
+        return pa.record_batch(list(result.values()), list(result))
 
 
-def checked(columns: Mapping[str, Aggregate]) -> tuple[tuple[str, str | None, str], ...]:
-    """What was asked for. Raises :class:`~laminar.errors.ConfigError` when it is no aggregate."""
+def checked(columns: Mapping[str, Aggregate]) -> tuple[Specification, ...]:
+    """Parse the arguments of ``aggregate``. Raises :class:`~laminar.errors.ConfigError`."""
     if not columns:
         raise ConfigError('name what to aggregate: aggregate(clicks="count")')
     wanted = []
     for name, aggregate in columns.items():
-        column, function = (None, aggregate) if isinstance(aggregate, str) else aggregate
-        if function not in _MERGE or (column is None and function != "count"):
+        source, function = (None, aggregate) if isinstance(aggregate, str) else aggregate
+        if function not in FUNCTIONS or (source is None and function != "count"):
             raise ConfigError(
-                f'{name}={aggregate!r} is no aggregate: write "count", or (column, function) with '
-                f"one of {', '.join(_MERGE)}"
+                f'{name}={aggregate!r} is not an aggregate: use "count", or (column, function) '
+                f"with one of {', '.join(FUNCTIONS)}"
             )
-        wanted.append((name, column, function))
+        wanted.append((name, source, function))
     return tuple(wanted)
 
 
-def _plain(values: Any) -> Any:
-    """Text of polars, categories and narrow decimals as Arrow can compute with them."""
+def _reduce(name: str, function: str, values: Any, groups: Groups) -> Any:
+    """The extreme of each group for ``min`` and ``max``, otherwise its sum."""
+    if function in ("min", "max"):
+        return _arrow_reduce(function, values, groups)
+    if function == "mean" and (
+        pa.types.is_integer(values.type) or pa.types.is_decimal(values.type)
+    ):
+        values = values.cast(pa.float64(), safe=False)
+    _check_sum(name, values, groups)
+    if pa.types.is_signed_integer(values.type) and not values.null_count:
+        sums = np.zeros(len(groups.first), np.int64)
+        np.add.at(sums, groups.ids, integers(values))
+        return array_of(sums)
+    total = _arrow_reduce("sum", values, groups)
+    return total.cast(pa.float64()) if function == "mean" else total
+
+
+def _arrow_reduce(function: str, values: Any, groups: Groups) -> Any:
+    table: Any = pa.table([array_of(groups.ids), values], ["id", "value"])
+    reduced = table.group_by("id", use_threads=False).aggregate([("value", function)])
+    rows = np.empty(len(groups.first), np.int64)
+    rows[integers(reduced["id"])] = np.arange(len(rows))
+    return gather(reduced[f"value_{function}"].combine_chunks(), rows)
+
+
+def _merge(name: str, function: str, earlier: Any, later: Any) -> Any:
+    kind = later.type
+    one, other = (values.cast(_merged_as(kind)) for values in (earlier, later))
+    if function in ("min", "max"):
+        return _compute.call_function(f"{function}_element_wise", [one, other]).cast(kind)
+    try:
+        return _compute.coalesce(_compute.add_checked(one, other), one, other).cast(kind)
+    except pa.ArrowInvalid as error:
+        raise InputError(
+            f"{name!r} does not fit {kind} any more: cast its column to a wider type first"
+        ) from error
+
+
+def _order(batch: pa.RecordBatch, time: str | None, function: str) -> Ints:
+    """The sort key for ``first`` or ``last``. A row without a timestamp loses to any other."""
+    if time is None:
+        return np.zeros(batch.num_rows, np.int64)
+    return integers(column(batch, time), _INT64.max if function == "first" else _INT64.min)
+
+
+def _pick(values: Any, order: Ints, groups: Groups, function: str) -> Ints:
+    """The row with the first or last non-null value of each group; ties go by arrival."""
+    best, worst = (np.minimum, _INT64.max) if function == "first" else (np.maximum, _INT64.min)
+    rows = np.flatnonzero(valid_rows(values))
+    extremes, picked = np.full((2, len(groups.first)), worst)
+    best.at(extremes, groups.ids[rows], order[rows])
+    rows = rows[order[rows] == extremes[groups.ids[rows]]]
+    best.at(picked, groups.ids[rows], rows)
+    return np.where(picked == worst, groups.first, picked)
+
+
+def _merge_ordered(
+    name: str, function: str, earlier: pa.RecordBatch, later: pa.RecordBatch
+) -> pa.RecordBatch:
+    before, after = integers(earlier[f"{name}#at"]), integers(later[f"{name}#at"])
+    wins = after < before if function == "first" else after >= before
+    wins = ~valid_rows(earlier[name]) | (valid_rows(later[name]) & wins)
+    rows = np.arange(len(wins)) + wins * len(wins)
+    for each in (name, f"{name}#at"):
+        both = pa.concat_arrays([earlier[each], later[each]])
+        later = with_column(later, each, gather(both, rows))
+    return later
+
+
+def _computable(values: Any) -> Any:
+    """String views and narrow decimals as types that Arrow has kernels for."""
     kind = values.type
-    if pa.types.is_dictionary(kind):
-        return _plain(values.cast(kind.value_type))
     if pa.types.is_string_view(kind):
         return values.cast(pa.large_string())
     if pa.types.is_decimal(kind) and kind.bit_width < 128:
@@ -149,17 +211,16 @@ def _plain(values: Any) -> Any:
 
 
 def _merged_as(kind: pa.DataType) -> pa.DataType:
-    """The type in which Arrow merges two columns of values of type ``kind``."""
-    if pa.types.is_decimal(kind):  # a sum has a digit more, and may have 76
+    """The type in which Arrow merges two columns of type ``kind``."""
+    if pa.types.is_decimal(kind):  # a sum needs one more digit, and 76 is the maximum
         return pa.decimal256(75, kind.scale)
-    if pa.types.is_timestamp(kind):  # it knows no time zones there
+    if pa.types.is_timestamp(kind):  # the element-wise kernels reject time zones
         return pa.int64()
     return pa.int8() if pa.types.is_boolean(kind) else kind
 
 
-def _check_sum(batch: pa.RecordBatch, by: Sequence[str], column: str) -> None:
-    """Raise when the sum of a group does not fit its type: Arrow does not look."""
-    values = _plain(batch[column])
+def _check_sum(name: str, values: Any, groups: Groups) -> None:
+    """Raise when the sum of a group overflows, which neither Arrow nor numpy detects."""
     if pa.types.is_integer(values.type):
         limit, room, wider = SUM_MAX, "64 bits", "a double or a decimal"
     elif pa.types.is_decimal(values.type):
@@ -170,7 +231,6 @@ def _check_sum(batch: pa.RecordBatch, by: Sequence[str], column: str) -> None:
     extremes = [value for value in _compute.min_max(values).as_py().values() if value is not None]
     if max(map(abs, extremes), default=0) * len(values) < limit:
         return
-    doubles = pa.table(batch.select(by)).append_column("#", values.cast(pa.float64(), safe=False))
-    sums: Any = doubles.group_by(list(by), use_threads=False).aggregate([("#", "sum")])["#_sum"]
+    sums = _arrow_reduce("sum", values.cast(pa.float64(), safe=False), groups)
     if _compute.max(_compute.abs(sums)).as_py() >= limit:
-        raise InputError(f"a sum of {column!r} does not fit {room}: make the column {wider} first")
+        raise InputError(f"a sum of {name!r} does not fit {room}: make the column {wider} first")

@@ -1,166 +1,117 @@
-"""Keyed folds: running state by key, and state by key and span of event time. Pure."""
+"""Keyed operators without time windows: running state with timers and a TTL, and final totals."""
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Sequence
-from typing import Any, Protocol, TypeAlias
+from typing import Final
 
+import numpy as np
 import pyarrow as pa
-import pyarrow.compute as pc
 
-from laminar.flow.operators.aggregates import Aggregates
-from laminar.flow.operators.watermarks import END_OF_TIME
-from laminar.flow.operators.windows import Spans
-from laminar.flow.stream import WINDOW, Fold, Window
-from laminar.partition.partitioner import column_index
+from laminar.errors import ConfigError
+from laminar.flow.operators.base import (
+    BEGIN_OF_TIME,
+    END_OF_TIME,
+    Batches,
+    Keep,
+    Operator,
+    remove,
+    rows_before,
+    times_of,
+    timestamps,
+)
+from laminar.flow.operators.grouping import group, integers, plain, with_column
+from laminar.flow.operators.reducers import Reducer, matching, reducer_of
+from laminar.flow.steps import Custom, Fold, FoldFunction, Ttl
+from laminar.partition.gather import gather_rows
 from laminar.shuffle.arrow.codec import batches_of
 from laminar.state.keyed_state import KeyedState
 
-Keep: TypeAlias = Callable[[str, Sequence[str]], KeyedState]
-"""Gives the state of a name, by these columns. It is in every checkpoint, and restored from it."""
+LATEST: Final = "#latest"
+SCANS_PER_TTL: Final = 8
 
 
-class Operator(Protocol):
-    """Keeps state by key. Called by one thread at a time."""
-
-    @property
-    def output_watermark(self) -> int:
-        """No earlier row is passed on any more, by the event time of what is passed on."""
-
-    @property
-    def late_rows(self) -> int:
-        """How many rows came too late to count."""
-
-    def late(self) -> Iterator[pa.RecordBatch]:
-        """The late rows since the last call, where somebody wants them."""
-
-    def process(self, side: int, batch: pa.RecordBatch) -> Iterator[pa.RecordBatch]:
-        """Take rows of one input, and pass rows on."""
-
-    def advance(self, watermark: int) -> Iterator[pa.RecordBatch]:
-        """No earlier row follows in any input: pass on what has waited for that."""
-
-
-class Kept:
-    """The state of a fold."""
-
-    def __init__(self, fold: Fold, keep: Keep) -> None:
-        self._fold = fold
-        self._state = keep("state", fold.by)
-        self._expected: pa.Schema | None = None
-
-    def late(self) -> Iterator[pa.RecordBatch]:
-        """See :class:`Operator`."""
-        return iter(())
-
-    def _expect(self, schema: pa.Schema) -> None:
-        """Get ready for batches of ``schema``."""
-        if schema != self._expected:
-            self._state.expect(state_schema(self._fold, schema))
-            self._expected = schema
-
-
-class Folding(Kept):
-    """State by key, which goes on for ever."""
-
-    late_rows = 0
+class Running(Operator):
+    """Emits results after every batch."""
 
     def __init__(self, fold: Fold, watermark: int, keep: Keep) -> None:
-        super().__init__(fold, keep)
-        self.output_watermark = watermark
+        super().__init__(watermark)
+        self._reducer = reducer_of(fold, keep)
+        self._timer = fold.reduction.timer if isinstance(fold.reduction, Custom) else None
+        self._expiry = None if fold.ttl is None else _Expiry(fold.ttl, keep("ttl", fold.by))
 
-    def process(self, side: int, batch: pa.RecordBatch) -> Iterator[pa.RecordBatch]:
+    def process(self, side: int, batch: pa.RecordBatch) -> Batches:
         """See :class:`Operator`."""
-        self._expect(batch.schema)
-        result = self._fold.function(self._state, batch)
-        if result is not None:
-            yield from batches_of(result)
+        if self._expiry is not None:
+            self._expiry.refresh(batch, self.watermark)
+        result = self._reducer.update(batch)
+        return () if result is None else batches_of(result)
 
-    def advance(self, watermark: int) -> Iterator[pa.RecordBatch]:
+    def fire(self) -> Batches:
         """See :class:`Operator`."""
-        self.output_watermark = watermark
-        return iter(())
+        if self._timer is not None:
+            yield from self._fire_timers(*self._timer)
+        if self._expiry is not None:
+            self._expiry.evict(self._reducer, self.watermark)
+
+    def _fire_timers(self, timer: str, callback: FoldFunction) -> Batches:
+        state, previous = self._reducer.state, None
+        while (due := rows_before(state, timer, self.watermark + 1)).num_rows:
+            earliest = integers(due[timer]).min()
+            if previous is not None and earliest <= previous:
+                raise ConfigError(
+                    f"on_timer set {timer!r} to a time that has already fired: set a later time, "
+                    "or null for no timer"
+                )
+            previous = earliest
+            state.put(with_column(due, timer, pa.nulls(due.num_rows, due[timer].type)))
+            if (result := callback(state, due)) is not None:
+                yield from batches_of(result)
+            if self.watermark == END_OF_TIME:  # a periodic timer would never stop
+                remove(state, rows_before(state, timer, END_OF_TIME))
+                return
 
 
-class Totalling(Folding):
-    """State by key, which is passed on and forgotten at the end of the input."""
+class _Expiry:
+    """Tracks the latest timestamp of each key."""
 
-    def process(self, side: int, batch: pa.RecordBatch) -> Iterator[pa.RecordBatch]:
+    def __init__(self, ttl: Ttl, latest: KeyedState) -> None:
+        self._ttl = ttl
+        self._latest = latest
+        self._evicted_to = BEGIN_OF_TIME
+
+    def refresh(self, batch: pa.RecordBatch, watermark: int) -> None:
+        ids, first = group(batch, self._latest.by)
+        keys = gather_rows(batch.select(self._latest.by), first)
+        latest = np.full(len(first), watermark)
+        if len(self._latest):
+            latest = np.maximum(latest, integers(self._latest.get(keys)[LATEST], watermark))
+        np.maximum.at(latest, ids, times_of(batch, self._ttl.column))
+        self._latest.put(keys.append_column(LATEST, timestamps(latest)))
+
+    def evict(self, reducer: Reducer, watermark: int) -> None:
+        step = max(1, self._ttl.length_us // SCANS_PER_TTL)
+        limit = (watermark - self._ttl.length_us) // step * step
+        if limit > self._evicted_to:
+            self._evicted_to = limit
+            expired = remove(self._latest, rows_before(self._latest, LATEST, limit))
+            if expired.num_rows:
+                reducer.pop(matching(expired.select(self._latest.by)))
+
+
+class AtEnd(Operator):
+    """Emits each key once, when the input ends."""
+
+    def __init__(self, fold: Fold, watermark: int, keep: Keep) -> None:
+        super().__init__(watermark)
+        self._reducer = reducer_of(fold, keep)
+
+    def process(self, side: int, batch: pa.RecordBatch) -> Batches:
         """See :class:`Operator`."""
-        for _ in super().process(side, batch):
-            pass  # what it is by now
-        return iter(())
+        self._reducer.update(batch)
+        return ()
 
-    def advance(self, watermark: int) -> Iterator[pa.RecordBatch]:
+    def fire(self) -> Batches:
         """See :class:`Operator`."""
-        yield from super().advance(watermark)
-        if watermark == END_OF_TIME and len(self._state):
-            rows = self._state.rows()
-            self._state.delete(rows.select(self._fold.by))
-            yield from rows.to_batches()
-
-
-class Windowing(Kept):
-    """State by key and span, which is passed on and forgotten when the span is over."""
-
-    def __init__(self, fold: Fold, window: Window, watermark: int, keep: Keep) -> None:
-        super().__init__(fold, keep)
-        self._spans = Spans(window, watermark)
-        self._restored = False
-
-    def late(self) -> Iterator[pa.RecordBatch]:
-        """See :class:`Operator`."""
-        late, self._spans.late = self._spans.late, []
-        return iter(late)
-
-    @property
-    def late_rows(self) -> int:
-        """See :class:`Operator`."""
-        return self._spans.late_rows
-
-    @property
-    def output_watermark(self) -> int:
-        """See :class:`Operator`."""
-        return self._spans.output_watermark
-
-    def process(self, side: int, batch: pa.RecordBatch) -> Iterator[pa.RecordBatch]:
-        """See :class:`Operator`."""
-        function = self._fold.function
-        batch = self._spans.newest(batch)
-        self._expect(batch.schema)
-        if not isinstance(function, Aggregates):
-            for part in self._spans.spread(batch):
-                function(self._state, part)
-            return
-        for part in batches_of(function.partial(batch)):  # before a row is in several spans
-            for spread in self._spans.spread(part):
-                function.merge(self._state, pa.table(spread))
-        yield from ()
-
-    def advance(self, watermark: int) -> Iterator[pa.RecordBatch]:
-        """See :class:`Operator`."""
-        self._look_at_restored()
-        last = self._spans.advance(watermark)
-        if last is None:
-            return
-        column = self._state.schema.field(WINDOW)
-        over = self._state.scan(pc.field(WINDOW) <= pa.scalar(last).cast(column.type))
-        self._state.delete(over.select(self._fold.by))
-        yield from over.to_batches()
-
-    def _look_at_restored(self) -> None:
-        """Spans that a checkpoint had are open here."""
-        if not self._restored:
-            self._restored = True
-            if len(self._state):
-                begins: Any = self._state.rows()[WINDOW]
-                self._spans.open.update(pc.unique(begins).cast(pa.int64()).to_pylist())
-
-
-def state_schema(fold: Fold, batch: pa.Schema) -> pa.Schema:
-    """The columns that a fold keeps of batches like this: the key, and its own."""
-    keys = [batch.field(column_index(batch, name)) for name in fold.by]
-    values = fold.state
-    if isinstance(fold.function, Aggregates):
-        values = fold.function.values(batch)
-    return pa.schema([*keys, *values])
+        if self.watermark < END_OF_TIME:
+            return ()
+        return self._reducer.pop(lambda state: plain(state.rows()))

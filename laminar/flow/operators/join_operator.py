@@ -1,225 +1,189 @@
-"""Stream-stream join: pairs of rows with equal keys, found when the later of the two comes. Pure.
+"""Stream-stream joins: unbounded, interval and as-of; inner and left.
 
-The rows of a side are kept under their key and a number, from ``first`` up to ``next``, which a
-second state knows for each key. So a batch finds all its partners with two look-ups.
+The event time of a result is that of its left row. A null key matches nothing, as in SQL.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
-from typing import Any, Final
+from typing import Final
 
 import numpy as np
-import numpy.typing as npt
 import pyarrow as pa
-import pyarrow.compute as pyarrow_compute
 
-from laminar.errors import ConfigError
-from laminar.flow.operators.fold_operators import Keep
-from laminar.flow.operators.watermarks import BEGIN_OF_TIME, END_OF_TIME, times_of
-from laminar.flow.stream import Join
-from laminar.state.keyed_state import kept_values
+from laminar.errors import SchemaError
+from laminar.flow.operators.base import BEGIN_OF_TIME, END_OF_TIME, Batches, Keep, Operator
+from laminar.flow.operators.grouping import (
+    Flags,
+    column,
+    group,
+    integers,
+    plain,
+    run_starts,
+    where,
+    with_column,
+)
+from laminar.flow.operators.row_buffer import NUMBER, RowBuffer
+from laminar.flow.steps import Join
+from laminar.partition.gather import array_of, gather_rows, valid_rows
+from laminar.shuffle.arrow.codec import concat
 
-pc: Any = pyarrow_compute  # its stubs know few kinds of arguments
-
-NUMBER: Final = "#"
-FIRST: Final = "#first"
-NEXT: Final = "#next"
-PAIRS_MAX: Final = 1 << 20
-"""Pairs that are made at once; one row with more partners makes them all."""
-
-EVICTIONS: Final = 8
-"""Rows are looked over for old ones so many times while one could get old."""
-
-Indices = npt.NDArray[np.int64]
+LEFT: Final = 0
+MATCHED: Final = "#matched"
+SCANS_PER_INTERVAL: Final = 8
+"""How often state is scanned for expired rows while the watermark advances by ``within``."""
 
 
-class Joining:
-    """Both sides of a join. An :class:`~laminar.flow.operators.fold_operators.Operator`."""
+class _Join(Operator):
+    """Buffers both inputs and builds output rows."""
 
     def __init__(self, join: Join, watermark: int, keep: Keep) -> None:
+        super().__init__(watermark)
         self._join = join
-        self._watermark = watermark
         left, right = join.times or (None, None)
-        self._sides = [Side("left", join.by, left, keep), Side("right", join.by, right, keep)]
-        self._evicted_to = BEGIN_OF_TIME
-        self.late_rows = 0
+        self._left = RowBuffer("left", join.by, left, keep)
+        self._right = RowBuffer("right", join.by, right, keep)
+
+    def _accept(self, side: int, batch: pa.RecordBatch) -> tuple[pa.RecordBatch, Flags]:
+        """The rows that are not late, with the key columns first, and which have no null key."""
+        join = self._join
+        if join.times is not None:
+            batch = self._on_time(batch, join.times[side], self.watermark)
+        names = batch.schema.names
+        if side != LEFT and join.right_columns is not None:
+            batch = _cast(batch, join.right_columns)
+            names = [*join.right_columns.names, *(join.times or ())[1:]]
+        batch = plain(batch.select(list(dict.fromkeys([*join.by, *names]))))
+        return batch, np.logical_and.reduce([valid_rows(batch[name]) for name in join.by])
+
+    def _pairs(self, left: pa.RecordBatch, right: pa.RecordBatch) -> pa.RecordBatch:
+        internal = (NUMBER, MATCHED) if self._join.left else (NUMBER,)
+        names = [name for name in left.schema.names if name not in internal]
+        pairs, declared = left.select(names), self._join.right_columns
+        for name in (right.schema if declared is None else declared).names:
+            if name not in (*self._join.by, NUMBER):
+                pairs = pairs.append_column(f"{name}_right" if name in names else name, right[name])
+        return pairs
+
+    def _unmatched(self, left: pa.RecordBatch) -> Batches:
+        """In a left join, ``left`` with nulls for the right columns."""
+        declared = self._join.right_columns
+        if self._join.left and declared is not None and left.num_rows:
+            nulls = [pa.nulls(left.num_rows, kind) for kind in declared.types]
+            yield self._pairs(left, plain(pa.record_batch(nulls, declared.names)))
+
+
+class IntervalJoin(_Join):
+    """Emits a pair when its second row arrives, and an unmatched left row when it expires."""
+
+    _evicted_to = BEGIN_OF_TIME
 
     @property
     def output_watermark(self) -> int:
-        """See :class:`~laminar.flow.operators.fold_operators.Operator`.
+        """See :class:`Operator`."""
+        if self.watermark in (BEGIN_OF_TIME, END_OF_TIME):
+            return self.watermark
+        return self._expiry() if self._join.left else self.watermark - (self._join.within_us or 0)
 
-        A pair happens when its left row did.
-        """
-        if self._watermark in (BEGIN_OF_TIME, END_OF_TIME):
-            return self._watermark
-        return self._watermark - (self._join.within_us or 0)
-
-    def late(self) -> Iterator[pa.RecordBatch]:
-        """See :class:`~laminar.flow.operators.fold_operators.Operator`."""
-        return iter(())
-
-    def process(self, side: int, batch: pa.RecordBatch) -> Iterator[pa.RecordBatch]:
-        """See :class:`~laminar.flow.operators.fold_operators.Operator`."""
-        batch = self._on_time(side, self._as_kept(batch))
-        own, other = self._sides[side], self._sides[1 - side]
-        for indices, found in other.partners(batch):
-            pair = (batch.take(_array(indices)), found)
-            yield from self._joined(*(pair if side == 0 else pair[::-1]))
+    def process(self, side: int, batch: pa.RecordBatch) -> Batches:
+        """See :class:`Operator`."""
+        batch, has_key = self._accept(side, batch)
+        if side == LEFT:
+            yield from self._unmatched(where(batch, ~has_key))
+        batch = where(batch, has_key)
+        own, other = (self._left, self._right) if side == LEFT else (self._right, self._left)
+        times, within = own.times(batch), self._join.within_us or 0
+        matched = np.zeros(batch.num_rows, np.int8)
+        for rows, found in other.between(batch, times - within, times + within):
+            if side == LEFT:
+                matched[rows] = 1
+                yield self._pairs(gather_rows(batch, rows), found)
+            else:
+                self._mark_matched(found)
+                yield self._pairs(found, gather_rows(batch, rows))
+        if side == LEFT and self._join.left:
+            batch = batch.append_column(MATCHED, array_of(matched))
         own.add(batch)
 
-    def advance(self, watermark: int) -> Iterator[pa.RecordBatch]:
-        """See :class:`~laminar.flow.operators.fold_operators.Operator`.
+    def fire(self) -> Batches:
+        """See :class:`Operator`."""
+        limit = self._expiry()
+        if limit > self._evicted_to:
+            self._evicted_to = limit
+            self._right.pop_before(limit)
+            expired = self._left.pop_before(limit)
+            if self._join.left and expired.num_rows:
+                yield from self._unmatched(where(expired, integers(expired[MATCHED]) == 0))
 
-        Forgets the rows whose partners would be late.
-        """
-        self._watermark = watermark
+    def _expiry(self) -> int:
+        """Rows earlier than this can only match late rows."""
         within = self._join.within_us
-        if within is not None:
-            limit = watermark - within if watermark > BEGIN_OF_TIME + within else BEGIN_OF_TIME
-            if limit > self._evicted_to + within // EVICTIONS:
-                self._evicted_to = limit
-                for side in self._sides:
-                    side.evict(limit)
-        yield from ()
+        if self.watermark == END_OF_TIME:
+            return END_OF_TIME
+        if within is None:
+            return BEGIN_OF_TIME
+        step = max(1, within // SCANS_PER_INTERVAL)
+        return (self.watermark - within) // step * step
 
-    def _as_kept(self, batch: pa.RecordBatch) -> pa.RecordBatch:
-        """The columns as they come out of the state: either row of a pair may be from there."""
-        by = self._join.by
-        names = [*by, *(name for name in batch.schema.names if name not in by)]
-        return pa.record_batch([kept_values(batch[name]) for name in names], names)
-
-    def _on_time(self, side: int, batch: pa.RecordBatch) -> pa.RecordBatch:
-        """The rows that can have partners: with a key, and not late."""
-        keep: Any = pa.array(np.ones(batch.num_rows, np.bool_))
-        for name in self._join.by:
-            keep = pc.and_(keep, batch[name].is_valid())
-        if self._join.times is not None:
-            times = times_of(batch, self._join.times[side])
-            on_time = pc.fill_null(pc.greater_equal(times, self._watermark), False)
-            self.late_rows += batch.num_rows - (pc.sum(on_time).as_py() or 0)
-            keep = pc.and_(keep, on_time)
-        return batch.filter(keep)
-
-    def _joined(self, left: pa.RecordBatch, right: pa.RecordBatch) -> Iterator[pa.RecordBatch]:
-        if self._join.times is not None and self._join.within_us is not None:
-            times = [times_of(*it) for it in zip((left, right), self._join.times, strict=True)]
-            near = pc.less_equal(pc.abs(pc.subtract(*times)), self._join.within_us)
-            left, right = left.filter(near), right.filter(near)
-        if not left.num_rows:
-            return
-        names, columns = list(left.schema.names), list(left.columns)
-        for name, column in zip(right.schema.names, right.columns, strict=True):
-            if name not in self._join.by:
-                names.append(f"{name}_right" if name in left.schema.names else name)
-                columns.append(column)
-        yield pa.record_batch(columns, names)
+    def _mark_matched(self, left: pa.RecordBatch) -> None:
+        if self._join.left and (new := where(left, integers(left[MATCHED]) == 0)).num_rows:
+            self._left.state.put(with_column(new, MATCHED, array_of(np.ones(len(new), np.int8))))
 
 
-class Side:
-    """The rows of one input."""
+class AsofJoin(_Join):
+    """Matches a left row with the latest right row up to its time, once the watermark passes it."""
 
-    def __init__(self, name: str, by: Sequence[str], time: str | None, keep: Keep) -> None:
-        self._by = list(by)
-        self._time = time
-        self.rows = keep(f"{name}-rows", [*by, NUMBER])
-        self.counts = keep(f"{name}-counts", by)
+    _compacted_size = 0
 
-    def add(self, batch: pa.RecordBatch) -> None:
-        """Keep rows."""
-        if not batch.num_rows:
-            return
-        self._expect(batch.schema)
-        keys = pa.table(batch.select(self._by))
-        known = self.counts.get(keys)
-        numbers = _fill(known[NEXT]) + _ranks(keys)
-        kept = pa.table(batch).append_column(NUMBER, pa.array(numbers))
-        self.rows.put(kept)
-        counts = keys.append_column(FIRST, pa.array(_fill(known[FIRST])))
-        counts = counts.append_column(NEXT, pa.array(numbers + 1))
-        grouped = counts.group_by(self._by, use_threads=False)
-        counted = grouped.aggregate([(FIRST, "min"), (NEXT, "max")])
-        self.counts.put(counted.rename_columns([*self._by, FIRST, NEXT]))
+    def process(self, side: int, batch: pa.RecordBatch) -> Batches:
+        """See :class:`Operator`."""
+        batch, has_key = self._accept(side, batch)
+        if side == LEFT:
+            self._left.add(batch)
+        else:
+            self._right.add(where(batch, has_key))
+        return ()
 
-    def partners(self, batch: pa.RecordBatch) -> Iterator[tuple[Indices, pa.RecordBatch]]:
-        """Rows kept here with the keys of rows in ``batch``, and the indices of those."""
-        if not len(self.counts):
-            return
-        keys = pa.table(batch.select(self._by))
-        known = self.counts.get(keys)
-        first, after = _fill(known[FIRST]), _fill(known[NEXT])
-        ends = np.cumsum(after - first)
-        start = 0
-        while start < batch.num_rows:
-            done = ends[start - 1] if start else 0
-            stop = max(start + 1, int(np.searchsorted(ends, done + PAIRS_MAX, "right")))
-            span = np.arange(start, stop)
-            indices, _, found = self._find(keys, span, first[start:stop], after[start:stop])
-            if len(indices):
-                yield indices, found.drop_columns([NUMBER]).combine_chunks().to_batches()[0]
-            start = stop
+    def fire(self) -> Batches:
+        """See :class:`Operator`."""
+        left = self._left.pop_before(self.watermark)
+        if left.num_rows:
+            yield from self._match(left)
+        if len(self._right.state) > 2 * self._compacted_size:  # amortises the scan
+            self._compact()
+            self._compacted_size = len(self._right.state)
 
-    def _find(
-        self, keys: pa.Table, span: Indices, first: Indices, after: Indices
-    ) -> tuple[Indices, Indices, pa.Table]:
-        """The rows of the keys at ``span``: which key each has, its number, and itself."""
-        counts = after - first
-        indices = np.repeat(span, counts)
-        numbers = np.arange(len(indices)) - np.repeat(np.cumsum(counts) - counts - first, counts)
-        wanted = keys.take(_array(indices)).append_column(NUMBER, pa.array(numbers))
-        found = self.rows.get(wanted)
-        if self._time is not None:  # some may have been evicted
-            there = found[self._time].is_valid()
-            kept = there.to_numpy()
-            found, indices, numbers = found.filter(there), indices[kept], numbers[kept]
-        return indices, numbers, found
+    def _match(self, left: pa.RecordBatch) -> Batches:
+        times, within = self._left.times(left), self._join.within_us
+        low = np.full(len(times), BEGIN_OF_TIME) if within is None else times - within
+        matched, parts = np.zeros(len(times), np.bool_), []
+        for rows, found in self._right.latest(left, low, times):
+            matched[rows] = True
+            parts.append(self._pairs(gather_rows(left, rows), found))
+        parts += self._unmatched(where(left, ~matched))
+        if parts:
+            results = concat(parts)
+            yield gather_rows(results, np.argsort(self._left.times(results), kind="stable"))
 
-    def evict(self, limit: int) -> None:
-        """Forget the rows that happened before ``limit``."""
-        if self._time is None or not len(self.rows):
-            return
-        column = self.rows.schema.field(self._time)
-        edge = pa.scalar(limit, pa.timestamp("us", column.type.tz)).cast(column.type, safe=False)
-        old = self.rows.scan(pc.field(self._time) < edge)
-        if not old.num_rows:
-            return
-        self.rows.delete(old.select([*self._by, NUMBER]))
-        keys = old.select(self._by).group_by(self._by, use_threads=False).aggregate([])
-        known = self.counts.get(keys)
-        first, after = _fill(known[FIRST]), _fill(known[NEXT])
-        left = after.copy()
-        indices, numbers, _ = self._find(keys, np.arange(keys.num_rows), first, after)
-        np.minimum.at(left, indices, numbers)
-        gone = left == after
-        self.counts.delete(keys.filter(pa.array(gone)))
-        rest = keys.append_column(FIRST, pa.array(left)).append_column(NEXT, pa.array(after))
-        self.counts.put(rest.filter(pa.array(~gone)))
-
-    def _expect(self, schema: pa.Schema) -> None:
-        reserved = [name for name in (NUMBER, FIRST, NEXT) if name in schema.names]
-        if reserved:
-            raise ConfigError(f"a join keeps a column {reserved[0]!r} of its own: rename that one")
-        self.rows.expect(schema.append(pa.field(NUMBER, pa.int64())))
-        keys = [schema.field(name) for name in self._by]
-        counts = [pa.field(name, pa.int64()) for name in (FIRST, NEXT)]
-        self.counts.expect(pa.schema([*keys, *counts]))
+    def _compact(self) -> None:
+        """Evict the right rows that are superseded, or too old, for every future left row."""
+        rows = self._right.before(self.watermark)
+        if rows.num_rows:
+            ids, times = group(rows, self._join.by).ids, self._right.times(rows)
+            order = np.lexsort((times, ids))[::-1]
+            obsolete = ~run_starts(ids[order])
+            if self._join.within_us is not None:
+                obsolete |= times[order] < self.watermark - self._join.within_us
+            self._right.evict(gather_rows(rows, order[obsolete]))
 
 
-def _fill(column: Any) -> Indices:
-    numbers: Indices = pc.fill_null(column, 0).to_numpy()
-    return numbers
-
-
-def _ranks(keys: pa.Table) -> Indices:
-    """How many rows with the same key are before each."""
-    import polars as pl  # only programs with joins pay for the import
-
-    frame: Any = pl.from_arrow(keys)
-    ranks: Indices = (
-        frame.select(pl.int_range(pl.len()).over(keys.column_names)).to_series().to_numpy()
-    )
-    return ranks
-
-
-def _array(indices: Indices) -> Any:
-    return pa.array(indices)
+def _cast(batch: pa.RecordBatch, declared: pa.Schema) -> pa.RecordBatch:
+    for field in declared:
+        values = column(batch, field.name)
+        try:
+            batch = with_column(batch, field.name, values.cast(field.type))
+        except (pa.ArrowInvalid, pa.ArrowNotImplementedError) as error:
+            raise SchemaError(
+                f"right_columns declares {field.name!r} as {field.type}, but the right stream has "
+                f"{values.type}: correct the declaration, or convert it in a map() ({error})"
+            ) from None
+    return batch

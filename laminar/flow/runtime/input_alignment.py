@@ -1,4 +1,4 @@
-"""Barrier alignment of the two inputs of a join."""
+"""Barrier alignment of the inputs of a join or a union."""
 
 from __future__ import annotations
 

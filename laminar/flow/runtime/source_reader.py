@@ -1,103 +1,187 @@
-"""One worker's share of a source: which splits it reads, and what it sends of them."""
+"""One worker's share of a source: turns what it reads into rows, positions and watermarks. Pure."""
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
-from dataclasses import dataclass
-from typing import Final
+import logging
+from collections.abc import Iterable, Sequence
+from dataclasses import dataclass, field
 
 import pyarrow as pa
 
-from laminar.flow.execution_plan import SourceStage
-from laminar.flow.operators.row_functions import apply
-from laminar.flow.operators.watermarks import BEGIN_OF_TIME, END_OF_TIME, Clock
-from laminar.flow.runtime.read_ahead import ReadAhead
+from laminar.flow.connectors.sources import GrowingSource, Item
+from laminar.flow.execution_plan import Branch, Plan, SourceStage
+from laminar.flow.operators.base import BEGIN_OF_TIME, END_OF_TIME
+from laminar.flow.operators.row_functions import Evaluation
+from laminar.flow.runtime.source_positions import AT, SavedPositions, sent_entry, time_field
+from laminar.flow.runtime.watermarks import Clock, Report, Reports, format_time
+from laminar.flow.steps import EventTime
 from laminar.state.snapshot import Json
 
-AT: Final = "at"
-TIME: Final = "time"
+_log = logging.getLogger(__name__)
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(slots=True)
 class Turn:
-    """What came of reading once: rows, the positions behind them, and the watermark."""
+    """What to send, by link, in the same checkpoint as ``positions``."""
 
-    batch: pa.RecordBatch | None = None
-    positions: Mapping[str, Json] | None = None
-    """By split; None when there was nothing to read."""
-    watermark: int = BEGIN_OF_TIME
+    batches: dict[str, pa.RecordBatch] = field(default_factory=dict)
+    watermarks: dict[str, int] = field(default_factory=dict)
+    positions: dict[str, Json] = field(default_factory=dict)
     rows: int = 0
-    """How many were read; functions may have made others of them."""
-    ended: bool = False
+    """The number of rows read, before any function."""
+
+
+def initial_reports(plan: Plan, workers: int) -> Reports:
+    """The reports to assume until each worker has sent its own."""
+    return {name: [Report()] * workers for name, group in plan.time_groups().items() if group}
 
 
 class SourceReader:
-    """Reads some splits, and applies the functions that come before the first exchange.
+    """Applies the stateless operations of a source stage and generates its watermarks.
 
-    ``saved`` are the positions of the checkpoint to go on from, of all splits.
+    It writes this worker's entries of ``reports``; the caller keeps the others up to date.
     """
 
     def __init__(
-        self, stage: SourceStage, splits: Sequence[str], saved: Mapping[str, Json]
+        self,
+        plan: Plan,
+        stage: SourceStage,
+        saved: SavedPositions,
+        reports: Reports,
+        worker: int,
+        workers: int,
     ) -> None:
-        self._stage = stage
-        known = {split: saved.get(self._name(split)) or {} for split in splits}
-        self._at: dict[str, Json] = {split: each.get(AT) for split, each in known.items()}
-        self._clock: Clock | None = None
-        if stage.event_time is not None:
-            promised = {split: each.get(TIME) for split, each in known.items()}
-            self._clock = Clock(stage.event_time, promised, ordered=stage.source.ordered)
-        self._items = ReadAhead(stage.source.read(dict(self._at)))
+        self.stage = stage
+        self._reports, self._groups = reports, plan.time_groups()
+        self._worker, self._workers = worker, workers
+        known = saved.splits(stage)
+        entries = {split: known.get(split, {}) for split in self._share(known)}
+        self.positions: dict[str, Json] = {split: it.get(AT) for split, it in entries.items()}
+        """The position of each split that this worker reads."""
+        self.sent: dict[str, int] = {}
+        """The latest watermark of each link."""
+        self.ended = False
+        self._restored = [split for split in entries if split in known]
+        self._clocks: dict[str, Clock] = {}
+        for output, branch in enumerate(stage.outputs):
+            if branch.event_time is not None:
+                times = {s: it.get(time_field(output), BEGIN_OF_TIME) for s, it in entries.items()}
+                self._add_clock(branch, branch.event_time, times, saved)
 
-    def read(self) -> Turn:
-        """Take the next rows, if there are any now. What takes long is in the functions."""
-        try:
-            item = next(self._items)
-        except StopIteration:
-            return Turn(positions=self._ended(), watermark=END_OF_TIME, ended=True)
-        if item is None:
-            return Turn(watermark=self.watermark)
-        split, position, batch = item
-        rows = batch.num_rows
-        self._at[split] = position
-        result = apply(self._stage.functions, batch)
-        if result is not None and self._clock is not None:
-            self._clock.see(split, result)
-            result = apply(self._stage.timed_functions, result)
-        return Turn(result, self._positions(split), self.watermark, rows)
+    def start(self) -> Turn:
+        """The restored watermarks, which must be sent before the first barrier."""
+        return self._complete(Turn(), self._restored)
 
-    def close(self) -> None:
-        """Read no more."""
-        self._items.close()
+    def take(self, item: Item | None, now_us: int, elapsed_us: int) -> Turn:
+        """Process the result of polling the source for ``elapsed_us``."""
+        for clock in self._clocks.values():
+            clock.tick(elapsed_us)
+            if clock.time.processing and clock.watermark < END_OF_TIME:
+                now_us = max(now_us, clock.watermark)  # the wall clock can go back
+        turn, changed = Turn(), []
+        if item is not None:
+            split, self.positions[split], batch = item
+            turn = Turn(self._evaluate(split, batch, now_us), rows=batch.num_rows)
+            shared_time = self.stage.source.ordered and self._clocks
+            changed = list(self.positions) if shared_time else [split]
+        for name, clock in self._clocks.items():
+            if clock.time.processing:
+                clock.advance_to(now_us)
+                continue
+            same = [it for n, it in enumerate(self._reports.get(name, ())) if n != self._worker]
+            others = self._reports_of(self._groups[name] - {name})
+            clock.advance(same, others)
+            if self._groups[name]:
+                clock.warn_if_held([*same, *others])
+        return self._complete(turn, changed)
 
-    @property
-    def watermark(self) -> int:
-        """No earlier row follows."""
-        return BEGIN_OF_TIME if self._clock is None else self._clock.watermark
+    def advance_to(self, watermark: int) -> Turn:
+        """Raise all watermarks; :data:`END_OF_TIME` when the source has ended."""
+        self.ended = watermark == END_OF_TIME
+        for clock in self._clocks.values():
+            clock.advance_to(watermark)
+        return self._complete(Turn(), list(self.positions) if self.ended else [])
 
-    def _positions(self, split: str) -> dict[str, Json]:
-        """What has changed: the position of one split, and maybe the time that holds for all."""
-        if self._clock is None:
-            return {self._name(split): {AT: self._at[split]}}
-        changed = self._at if self._stage.source.ordered else (split,)
-        return {
-            self._name(each): {AT: self._at[each], TIME: self._clock.promise(each)}
-            for each in changed
-        }
+    def should_pause(self) -> bool:
+        """Whether to wait for a source that is behind in event time."""
+        ahead = [
+            clock.is_ahead(self._reports_of(self._groups[name] - self._clocks.keys()))
+            for name, clock in self._clocks.items()
+        ]
+        if any(ahead):  # nobody waits for a paused source, which rules out a deadlock
+            for name in self._clocks.keys() & self._reports.keys():
+                reports = self._reports[name]
+                reports[self._worker] = reports[self._worker]._replace(advancing=False)
+        return any(ahead)
 
-    def _ended(self) -> dict[str, Json]:
-        return {self._name(split): {AT: at, TIME: END_OF_TIME} for split, at in self._at.items()}
+    def _share(self, checkpointed: Iterable[str]) -> list[str]:
+        source = self.stage.source
+        planned = source.splits()
+        own = list(planned[self._worker :: self._workers])
+        if isinstance(source, GrowingSource):
+            added = sorted(set(checkpointed) - set(planned))
+            own += [split for split in added if source.parent(split) in own]
+        return own
 
-    def _name(self, split: str) -> str:
-        return f"{self._stage.name}/{split}"
+    def _add_clock(
+        self, branch: Branch, time: EventTime, times: dict[str, int], saved: SavedPositions
+    ) -> None:
+        floor = saved.watermarks[branch.name]
+        times = {split: floor if saved.too_far(branch, at) else at for split, at in times.items()}
+        if self.stage.source.ordered and times:
+            times = {"": min(times.values())}
+        self._clocks[branch.name] = Clock(time, times, floor, self._describe)
+        if branch.name in saved.discarded and self._worker == 0:
+            _log.warning(
+                "reset the watermark of %r, which was %s and beyond max_future. Windows that it "
+                "closed early are emitted again with the rows that arrive from now on",
+                time.column,
+                format_time(saved.discarded[branch.name]),
+            )
 
+    def _evaluate(
+        self, split: str, batch: pa.RecordBatch, now_us: int
+    ) -> dict[str, pa.RecordBatch]:
+        evaluation, batches = Evaluation(batch, now_us), {}
+        for branch in self.stage.outputs:
+            if clock := self._clocks.get(branch.name):
+                place = [id(each) for each in branch.operations].index(id(clock.time))
+                timed = evaluation.after(branch.operations[: place + 1])
+                clock.see(self._clock_split(split), timed, now_us)
+            if (result := evaluation.after(branch.operations)) is not None:
+                batches[branch.name] = result
+        return batches
 
-def share(splits: Sequence[str], node: str, nodes: Sequence[str]) -> Sequence[str]:
-    """The splits that ``node`` reads when ``nodes`` share them."""
-    return splits[sorted(nodes).index(node) :: len(nodes)]
+    def _complete(self, turn: Turn, splits: Sequence[str]) -> Turn:
+        """Add the entries of ``splits`` and the watermarks that have advanced."""
+        entries = {split: {AT: self.positions[split]} for split in splits}
+        for output, branch in enumerate(self.stage.outputs):
+            watermark = END_OF_TIME if self.ended else BEGIN_OF_TIME
+            if clock := self._clocks.get(branch.name):
+                for split, entry in entries.items():
+                    known = clock.splits[self._clock_split(split)]
+                    entry[time_field(output)] = END_OF_TIME if self.ended else known
+                watermark = clock.watermark
+                if branch.name in self._reports:
+                    self._reports[branch.name][self._worker] = clock.report()
+            if watermark != self.sent.get(branch.name):
+                self.sent[branch.name] = turn.watermarks[branch.name] = watermark
+                turn.positions |= sent_entry(branch, self._worker, self._workers, watermark)
+        turn.positions |= {f"{self.stage.name}/{split}": it for split, it in entries.items()}
+        return turn
 
+    def _reports_of(self, links: Iterable[str]) -> list[Report]:
+        return [report for name in links for report in self._reports[name]]
 
-def restored_watermark(stage: SourceStage, saved: Mapping[str, Json]) -> int:
-    """The watermark of a source when the checkpoint was taken: what was over then stays so."""
-    known = [saved.get(f"{stage.name}/{split}") or {} for split in stage.source.splits()]
-    return min((each.get(TIME, BEGIN_OF_TIME) for each in known), default=END_OF_TIME)
+    def _clock_split(self, split: str) -> str:
+        """A worker reads the splits of an ordered source in time order, so they count as one."""
+        return "" if self.stage.source.ordered else split
+
+    def _describe(self, split: str) -> str:
+        source = self.stage.source
+        name = f"source {self.stage.name} ({source.kind})"
+        if source.ordered:
+            return f"the share of {name} on worker {self._worker + 1} of {self._workers}"
+        if isinstance(source, GrowingSource):
+            return source.describe(split)
+        return f"split {split!r} of {name}"

@@ -1,62 +1,18 @@
-"""Where the rows of a stage go: to the next stage, or to a sink in transactions."""
+"""Writes the output of a stage to a sink, in transactions."""
 
 from __future__ import annotations
 
 import secrets
 from collections import Counter
-from collections.abc import Iterator, Sequence
-from typing import Protocol
+from collections.abc import Sequence
 
 import pyarrow as pa
 
 from laminar.checkpoint.epoch import JobEpoch
-from laminar.checkpoint.exchange import JobExchange
 from laminar.flow.connectors.sinks import AttachableSink, Sink, SinkContext, Transaction
 from laminar.model import BarrierFlags
 from laminar.state.snapshot import Json
 from laminar.wire.messages import Barrier
-
-
-class Rows(Protocol):
-    """Makes rows, in a thread."""
-
-    def __call__(self) -> Iterator[pa.RecordBatch]:
-        """The rows, as they are made."""
-
-
-class Output(Protocol):
-    """Where the rows of a stage go."""
-
-    def take(self, rows: Rows) -> pa.Table | None:
-        """Make the rows and see to them; in a thread. Returns those that are to be sent."""
-
-    async def send(self, rows: pa.Table) -> None:
-        """Send what :meth:`take` has returned."""
-
-    async def watermark(self, timestamp: int) -> None:
-        """No earlier row follows."""
-
-    async def barrier(self, barrier: Barrier) -> None:
-        """All before belongs to this checkpoint."""
-
-    async def end(self) -> None:
-        """Nothing follows."""
-
-
-class ToExchange:
-    """Sends rows to the next stage."""
-
-    def __init__(self, exchange: JobExchange) -> None:
-        self._exchange = exchange
-        self.send = exchange.send
-        self.watermark = exchange.watermark
-        self.barrier = exchange.barrier
-        self.end = exchange.end
-
-    def take(self, rows: Rows) -> pa.Table | None:
-        """See :class:`Output`."""
-        made = list(rows())
-        return pa.Table.from_batches(made) if made else None
 
 
 class ToSink:
@@ -80,28 +36,18 @@ class ToSink:
         self._transaction = self._begin()
         self._transactions = epoch.sink(name, self._commit)
 
-    def take(self, rows: Rows) -> None:
-        """See :class:`Output`."""
-        for batch in rows():
-            self._transaction.write(batch)
-            self._counts["written"] += batch.num_rows
-
-    async def send(self, rows: pa.Table) -> None:
-        """There is nothing to send."""
-
-    async def watermark(self, timestamp: int) -> None:
-        """Nobody asks."""
+    def write(self, batch: pa.RecordBatch) -> None:
+        """Add rows to the current transaction. Blocks."""
+        self._transaction.write(batch)
+        self._counts["written"] += batch.num_rows
 
     async def barrier(self, barrier: Barrier) -> None:
-        """See :class:`Output`."""
+        """Prepare the current transaction for this checkpoint, and begin the next."""
         done, self._transaction = self._transaction, self._begin()
         prepare = done.prepare
         if BarrierFlags.STOP in barrier.barrier.flags:
             prepare = getattr(done, "finish", prepare)
         self._transactions.prepare(barrier, prepare)
-
-    async def end(self) -> None:
-        """The last transaction was prepared at the last barrier."""
 
     def _begin(self) -> Transaction:
         self._begun += 1

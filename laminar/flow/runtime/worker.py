@@ -30,6 +30,7 @@ from laminar.error_groups import root_cause
 from laminar.errors import LaminarError
 from laminar.flow.execution_plan import Plan
 from laminar.flow.operators.aggregates import Aggregates
+from laminar.flow.operators.reducers import AggregateReducer
 from laminar.flow.runtime.job_executor import Runtime
 from laminar.hosting.host import WorkerNetwork
 from laminar.node.config import NodeConfig
@@ -87,11 +88,9 @@ def main() -> NoReturn:
 
 def warm_up() -> None:
     """Have libraries load what they do at the first use: who stands by is to be quick."""
-    key, count = pa.field("key", pa.int64()), pa.field("rows", pa.int64())
-    state = KeyedState([key.name])
-    state.expect(pa.schema([key, count]))
-    rows = pa.record_batch({key.name: [0]})
-    Aggregates((key.name,), ((count.name, None, "count"),))(state, rows)
+    count = Aggregates(("key",), (("rows", None, "count"),))
+    reducer = AggregateReducer(count, lambda _, by: KeyedState(by), "state", combined=False)
+    reducer.update(pa.record_batch({"key": [0]}))
 
 
 async def serve(assignment: Assignment, out: BinaryIO) -> None:

@@ -18,7 +18,6 @@ import pytest
 from laminar import flow
 from laminar.errors import ConfigError, CorruptObjectError, InputError, JobError, OutputError
 from laminar.flow.control.job_submission import _in_loop, prepared
-from laminar.flow.execution_plan import make_plan
 from laminar.storage.local.folder_store import FolderStore
 
 
@@ -46,7 +45,7 @@ def test_a_job_runs_once(numbers):
     again = flow.run(counting(numbers), workers=2, store=numbers / "state", on_event=said.append)
     assert again is None
     assert "finished already" in said[0]
-    with pytest.raises(ConfigError, match="other steps than its checkpoint"):
+    with pytest.raises(ConfigError, match="changed since its checkpoint"):
         flow.run(counting(numbers, sum=("n", "sum")), workers=2, store=numbers / "state")
     pq.write_table(pa.table({"n": [1]}), numbers / "in" / "b.parquet")
     with pytest.raises(InputError, match=r"b\.parquet is new"):
@@ -66,13 +65,13 @@ def test_an_error_of_a_function_ends_the_job_with_its_reason(numbers):
 
 
 def prepare(folder: Path, job: flow.Job, *, resuming: bool) -> None:
-    prepared(make_plan(job), FolderStore(folder / "state"), "job", resuming=resuming)
+    prepared(job, FolderStore(folder / "state"), "job", resuming=resuming)
 
 
 def test_a_job_goes_on_as_it_was(numbers):
     prepare(numbers, counting(numbers), resuming=False)
     prepare(numbers, counting(numbers), resuming=True)
-    with pytest.raises(ConfigError, match=r"other steps than its checkpoint.*count=count"):
+    with pytest.raises(ConfigError, match=r"changed since its checkpoint: step 3 .*'count'"):
         prepare(numbers, counting(numbers, sum=("n", "sum")), resuming=True)
 
 

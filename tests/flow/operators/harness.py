@@ -1,49 +1,42 @@
-"""Runs the operator of a job without workers: each batch at once, as they are given."""
+"""Shorthands for operator tests. Times are seconds since 1970."""
 
-from __future__ import annotations
-
-from collections.abc import Iterable, Sequence
+from datetime import UTC, datetime
 
 import pyarrow as pa
 
-from laminar.flow.execution_plan import make_plan
-from laminar.flow.operators.fold_operators import Operator
-from laminar.flow.operators.row_functions import apply
-from laminar.flow.operators.watermarks import BEGIN_OF_TIME
-from laminar.flow.runtime.stage_executor import operator_of
-from laminar.flow.stream import Job
-from laminar.state.keyed_state import KeyedState
+from laminar import flow
 
-Event = tuple[int, pa.RecordBatch] | int
-"""Rows for one side, or a watermark."""
+LEFT, RIGHT = flow.files("left"), flow.files("right")
+OUT, LATE = flow.parquet("out"), flow.parquet("late")
+
+# With this lateness, only advance_watermark() moves the watermark.
+TIMED, OTHER = (flow.read(it).event_time("at", lateness=1e10).key_by("key") for it in (LEFT, RIGHT))
 
 
-def operator_with_state(
-    job: Job, watermark: int = BEGIN_OF_TIME
-) -> tuple[Operator, dict[str, KeyedState]]:
-    """What does the last stage with state, and its state by name."""
-    states: dict[str, KeyedState] = {}
-
-    def keep(name: str, by: Sequence[str]) -> KeyedState:
-        return states.setdefault(name, KeyedState(by))
-
-    operator = operator_of(make_plan(job).stages[0].operator, watermark, keep)
-    assert operator is not None
-    return operator, states
+def at(seconds):
+    return None if seconds is None else datetime.fromtimestamp(seconds, UTC)
 
 
-def outputs(job: Job, events: Iterable[Event]) -> list[dict[str, object]]:
-    """The rows that the last stage with state makes of ``events``."""
-    operator, _ = operator_with_state(job)
-    plan = make_plan(job)
-    before = {stage.output: stage.functions for stage in plan.sources}
-    made: list[dict[str, object]] = []
-    for event in events:
-        if isinstance(event, int):
-            batches = operator.advance(event)
-        else:
-            side, rows = event
-            sent = apply(before.get(plan.stages[0].inputs[side], ()), rows)
-            batches = operator.process(side, sent) if sent is not None else iter(())
-        made += [row for batch in batches for row in batch.to_pylist()]
-    return made
+def rows(*pairs, **columns):
+    times = pa.array([at(seconds) for _, seconds in pairs], pa.timestamp("us"))
+    return pa.record_batch({"key": [key for key, _ in pairs], "at": times, **columns})
+
+
+def start(stream, **options):
+    return flow.JobTester(stream.write(OUT), **options)
+
+
+def tuples(test, sink=None):
+    def plain(value):
+        if isinstance(value, datetime):
+            return value.replace(tzinfo=value.tzinfo or UTC).timestamp()
+        return value
+
+    return [tuple(map(plain, row.values())) for row in test.output(sink).to_pylist()]
+
+
+def outputs(job, batches):
+    test = flow.JobTester(job)
+    for batch in batches:
+        test.send(batch)
+    return test.output().to_pylist()

@@ -2,12 +2,12 @@ from datetime import UTC, datetime, timedelta
 from decimal import Decimal
 
 import pyarrow as pa
+import pyarrow.compute as pc
 import pytest
 
 from laminar import flow
 from laminar.errors import ConfigError, InputError, UnsupportedKeyError
-from laminar.flow.operators.watermarks import END_OF_TIME
-from tests.flow.operators.harness import outputs
+from tests.flow.operators.harness import TIMED, at, outputs, rows, start, tuples
 
 KEYED = flow.read(flow.batches(lambda start: iter(()))).key_by("user")
 SINK = flow.parquet("out")
@@ -17,7 +17,7 @@ DAY = timedelta(days=1)
 
 
 def batch(**columns):
-    return 0, pa.record_batch(columns)
+    return pa.record_batch(columns)
 
 
 def test_aggregates_go_on_over_batches_and_skip_nulls():
@@ -77,10 +77,12 @@ def test_what_cannot_be_aggregated_is_named():
 
 def test_at_the_end_of_the_input_each_key_comes_once():
     job = KEYED.at_end().aggregate(n="count").write(SINK)
-    events = [batch(user=["a", "b"]), 5, batch(user=["a"])]
-    assert outputs(job, events) == []
-    made = outputs(job, [*events, END_OF_TIME])
-    assert sorted((row["user"], row["n"]) for row in made) == [("a", 2), ("b", 1)]
+    test = flow.JobTester(job)
+    test.send({"user": ["a", "b"]})
+    test.send({"user": ["a"]})
+    assert tuples(test) == []
+    test.finish()
+    assert sorted(tuples(test)) == [("a", 2), ("b", 1)]
 
 
 def test_a_fold_of_ones_own_keeps_what_it_likes():
@@ -101,3 +103,83 @@ def test_columns_that_do_not_fit_are_named():
         KEYED.fold(lambda state, rows: None, {"user": pa.int64()})
     with pytest.raises(UnsupportedKeyError, match="'user'"):
         outputs(KEYED.aggregate(n="count").write(SINK), [batch(person=["a"])])
+
+
+def test_a_fold_that_groups_with_arrow_sees_one_zero():
+    def count(state, batch):
+        return pa.table(batch).group_by("user").aggregate([([], "count_all")])
+
+    test = start(KEYED.fold(count, {}))
+    test.send({"user": [-0.0, 0.0, float("nan"), -float("nan"), None]})
+    assert sorted(map(str, tuples(test))) == ["(0.0, 2)", "(None, 1)", "(nan, 2)"]
+
+
+def test_first_and_last_go_by_arrival_without_event_time():
+    test = start(KEYED.aggregate(first=("v", "first"), last=("v", "last")))
+    test.send({"user": [1, 1, 1], "v": [None, "a", "b"]})
+    test.send({"user": [1, 1], "v": ["c", None]})
+    assert tuples(test) == [(1, "a", "b"), (1, "a", "c")]
+
+
+def test_a_running_top_emits_the_ranking_of_each_updated_key():
+    test = start(KEYED.top(2, "v", rank="rank"))
+    test.send({"user": [1, 1, 2], "v": [5, 3, 9]})
+    test.send({"user": [1], "v": [4]})
+    assert tuples(test) == [(1, 5, 1), (1, 3, 2), (2, 9, 1), (1, 5, 1), (1, 4, 2)]
+
+
+def test_a_ttl_forgets_only_keys_without_recent_rows():
+    test = start(TIMED.ttl(8).deduplicate())
+    test.send(rows(("a", 0), ("b", 0), ("b", 5)))
+    test.restart(2)
+    test.advance_watermark(at(9))
+    test.send(rows(("a", 10), ("b", 10)))
+    assert tuples(test) == [("a", 0), ("b", 0), ("a", 10)]
+    test.advance_watermark(at(19))
+    assert test.state_rows == 0
+
+
+def test_a_ttl_drops_distinct_values_with_their_key():
+    test = start(TIMED.ttl(8).aggregate(n=("v", "count_distinct")))
+    test.send(rows(("a", 0), ("a", 0), ("b", 5), v=[1, 2, 1]))
+    test.advance_watermark(at(9))
+    test.send(rows(("a", 10), ("b", 10), v=[1, 1]))
+    assert tuples(test) == [("a", 2), ("b", 1), ("a", 1), ("b", 1)]
+
+
+def with_timer(period_s):
+    def ring(state, due):
+        if period_s is not None:
+            later = pc.add(due["at"], timedelta(seconds=period_s))
+            state.put(pa.table({"key": due["key"], "at": later}))
+        return due
+
+    columns = {"at": pa.timestamp("us")}
+    return start(TIMED.fold(flow.KeyedState.put, columns, timer="at", on_timer=ring))
+
+
+def test_a_timer_fires_once_can_be_moved_and_survives_rescaling():
+    test = with_timer(None)
+    test.send(rows(("a", 5), ("b", 5), ("c", 5)))
+    test.send(rows(("b", 20), ("c", None)))
+    test.advance_watermark(at(5))
+    assert tuples(test) == [("a", 5)]
+    test.restart(3)
+    test.finish()
+    assert tuples(test) == [("a", 5), ("b", 20)]
+
+
+def test_a_periodic_timer_catches_up_and_stops_at_the_end_of_input():
+    test = with_timer(10)
+    test.send(rows(("a", 5)))
+    test.advance_watermark(at(30))
+    test.finish()
+    test.restart()
+    assert tuples(test) == [("a", 5), ("a", 15), ("a", 25), ("a", 35)]
+
+
+def test_a_timer_that_would_fire_forever_is_an_error():
+    test = with_timer(0)
+    test.send(rows(("a", 5)))
+    with pytest.raises(ConfigError, match="already fired"):
+        test.advance_watermark(at(5))

@@ -1,116 +1,110 @@
-"""Windows, by what a job with one makes of batches and watermarks."""
+"""When windows close and which rows are late. Values are checked in test_random_jobs.py."""
 
-from datetime import datetime
+from collections import Counter
+from zoneinfo import ZoneInfo
 
 import pyarrow as pa
+import pytest
 
 from laminar import flow
-from laminar.flow.operators.watermarks import BEGIN_OF_TIME, END_OF_TIME
-from tests.flow.operators.harness import operator_with_state, outputs
-
-S = 1_000_000
-SOURCE = flow.read(flow.batches(lambda start: iter(()))).event_time("at")
+from tests.flow.operators.harness import LATE, LEFT, TIMED, at, rows, start, tuples
 
 
-def rows(*pairs: tuple[str, float | None]) -> tuple[int, pa.RecordBatch]:
-    times = pa.array([None if at is None else round(at * S) for _, at in pairs], pa.int64())
-    return 0, pa.record_batch(
-        {"key": [key for key, _ in pairs], "at": times.cast(pa.timestamp("us"))}
-    )
+def counts(*arguments, **options):
+    return TIMED.window(*arguments, **options).aggregate(n="count")
 
 
-def begin(row: dict[str, object]) -> float:
-    return (row["window"] - datetime(1970, 1, 1)).total_seconds()  # noqa: DTZ001
+def test_a_window_is_emitted_when_the_watermark_reaches_its_end():
+    test = start(counts(10))
+    test.send(rows(("a", 1), ("b", 9.9), ("a", 10), ("a", 3)))
+    test.advance_watermark(at(9.999999))
+    assert tuples(test) == []
+    test.advance_watermark(at(10))
+    assert sorted(tuples(test)) == [("a", 0, 2), ("b", 0, 1)]
+    test.finish()
+    assert tuples(test)[2:] == [("a", 10, 1)]
 
 
-def spans(made: list[dict[str, object]]) -> list[tuple[object, float, object]]:
-    return sorted((row["key"], begin(row), row["n"]) for row in made)
+@pytest.mark.parametrize("late", [None, LATE])
+@pytest.mark.parametrize("function", ["count", "count_distinct"])
+def test_a_row_counts_in_its_open_windows_and_is_late_if_there_is_none(late, function, caplog):
+    test = start(TIMED.window(10, 5, late=late).aggregate(n=("at", function)))
+    test.advance_watermark(at(12))
+    test.send(rows(("a", 3), ("a", 4), ("a", 8), ("a", None), ("a", 13)))
+    assert test.late_rows == 3
+    test.finish()
+    assert tuples(test) == [("a", 5, 2), ("a", 10, 1)]
+    if late:
+        assert tuples(test, LATE) == [("a", 3), ("a", 4), ("a", None)]
+    else:
+        assert "dropped 3 late rows" in caplog.text
 
 
-def counts(length: float, every: float | None = None) -> flow.Job:
-    return SOURCE.key_by("key").window(length, every).aggregate(n="count").write(flow.parquet("o"))
+def test_hopping_state_does_not_grow_with_the_overlap():
+    test = start(counts(1000, 1))
+    test.send(rows(*(("a", second) for second in range(300))))
+    assert test.state_rows == 300
+    test.finish()
+    assert tuples(test) == [("a", w, min(w + 1000, 300) - max(w, 0)) for w in range(-999, 300)]
 
 
-def test_a_span_is_passed_on_when_the_watermark_reaches_its_end():
-    job = counts(10)
-    events = [rows(("a", 1), ("b", 9.9), ("a", 10), ("a", 3))]
-    assert outputs(job, [*events, 10 * S - 1]) == []
-    assert spans(outputs(job, [*events, 10 * S])) == [("a", 0.0, 2), ("b", 0.0, 1)]
-    assert spans(outputs(job, [*events, 10 * S, END_OF_TIME])) == [
-        ("a", 0.0, 2),
-        ("a", 10.0, 1),
-        ("b", 0.0, 1),
-    ]
+def test_results_can_be_regrouped_as_soon_as_their_window_closes():
+    test = start(counts(10, 5).key_by("window").window().aggregate(most=("n", "max")), workers=2)
+    test.send(rows(("a", 6), ("b", 7), ("b", 12)))
+    test.advance_watermark(at(17))
+    assert sorted(tuples(test)) == [(0, 1), (5, 2)]
 
 
-def test_hopping_spans_share_rows():
-    made = outputs(counts(10, 5), [rows(("a", 1), ("a", 7)), END_OF_TIME])
-    assert spans(made) == [("a", -5.0, 1), ("a", 0.0, 2), ("a", 5.0, 1)]
+def test_a_fold_sees_each_window_of_a_row():
+    test = start(TIMED.window(10, 5).fold(flow.KeyedState.put, {"at": pa.timestamp("us")}))
+    test.send(rows(("a", 1), ("b", 7)))
+    test.finish()
+    assert sorted(tuples(test)) == [("a", -5, 1), ("a", 0, 1), ("b", 0, 7), ("b", 5, 7)]
 
 
-def test_late_rows_are_counted_and_have_no_effect():
-    operator, _ = operator_with_state(counts(10, 5))
-    list(operator.advance(12 * S))
-    # Of the first row all spans are over, of the second the older one; the third has no time.
-    list(operator.process(*rows(("a", 4), ("a", 8), ("a", None), ("a", 13))))
-    assert operator.late_rows == 2
-    assert spans([row for batch in operator.advance(END_OF_TIME) for row in batch.to_pylist()]) == [
-        ("a", 5.0, 2),
-        ("a", 10.0, 1),
-    ]
+@pytest.mark.parametrize("hours", [1, 24])
+@pytest.mark.parametrize("zone", ["Europe/Berlin", "Asia/Kathmandu", "America/Santiago"])
+def test_windows_follow_the_local_clock_through_daylight_saving_time(zone, hours):
+    def local_start(second):
+        local = at(second).astimezone(ZoneInfo(zone)).replace(minute=0, second=0)
+        return (local if hours == 1 else local.replace(hour=0, fold=0)).timestamp()
+
+    year = range(1_704_067_200, 1_735_689_600, 3000)
+    test = start(counts(3600 * hours, timezone=zone))
+    test.send(rows(*(("a", second) for second in year)))
+    expected = [("a", *each) for each in sorted(Counter(map(local_start, year)).items())]
+    test.advance_watermark(at(expected[200][1]))
+    assert test.output().num_rows == 200
+    test.finish()
+    assert tuples(test) == expected
+    assert test.output()["window"].type.tz == zone
 
 
-def test_what_follows_a_window_knows_which_spans_are_complete():
-    operator, _ = operator_with_state(counts(10, 5))
-    assert operator.output_watermark == BEGIN_OF_TIME
-    list(operator.advance(17 * S))  # [5, 15) is over, [10, 20) is not
-    assert operator.output_watermark == 10 * S
-    list(operator.advance(END_OF_TIME))
-    assert operator.output_watermark == END_OF_TIME
+def test_hopping_days_include_the_short_one():
+    saturday = 1_711_753_200  # 2024-03-30 00:00 in Berlin
+    test = start(counts(2 * 86_400, 86_400, timezone="Europe/Berlin"))
+    test.send(rows(*(("a", saturday + 3600 * hour) for hour in range(71))))
+    test.finish()
+    assert [n for *_, n in tuples(test)] == [24, 47, 47, 24]
 
 
-def test_rows_keyed_by_their_span_are_folded_until_it_is_complete():
-    job = (
-        SOURCE.key_by("key")
-        .window(10)
-        .aggregate(n="count")
-        .key_by("window")
-        .window()
-        .aggregate(most=("n", "max"))
-        .write(flow.parquet("o"))
-    )
-    at = pa.array([0, 0, 10 * S]).cast(pa.timestamp("us"))
-    counted = pa.record_batch({"key": ["a", "b", "a"], "window": at, "n": [3, 5, 1]})
-    assert [row["most"] for row in outputs(job, [(0, counted), 0])] == []
-    assert [row["most"] for row in outputs(job, [(0, counted), 10 * S])] == [5]
+def test_a_row_out_of_order_bridges_two_sessions():
+    test = start(TIMED.session(10).aggregate(n="count"))
+    test.send(rows(("a", 0), ("a", 15), ("a", 25)))
+    test.advance_watermark(at(5))
+    test.send(rows(("a", 8)))
+    test.advance_watermark(at(24))
+    assert tuples(test) == []
+    test.advance_watermark(at(25))
+    assert tuples(test) == [("a", 0, 3, 25)]
 
 
-def test_spans_that_a_checkpoint_had_are_passed_on():
-    before, saved = operator_with_state(counts(10))
-    after, states = operator_with_state(counts(10), 5 * S)
-    list(before.process(*rows(("a", 1))))
-    states["state"].expect(saved["state"].schema)
-    states["state"].put(saved["state"].rows())
-    made = [row for batch in after.advance(10 * S) for row in batch.to_pylist()]
-    assert spans(made) == [("a", 0.0, 1)]
-
-
-def test_a_function_of_the_user_sees_the_span():
-    def total(state, batch):
-        keys = pa.table(batch.select(["key", "window"])).group_by(["key", "window"]).aggregate([])
-        assert state.get(keys)["seen"].null_count == keys.num_rows
-        state.put(keys.append_column("seen", pa.array([True] * keys.num_rows)))
-
-    stream = SOURCE.key_by("key").window(10, 5).fold(total, {"seen": pa.bool_()})
-    made = outputs(stream.write(flow.parquet("o")), [rows(("a", 1), ("b", 7)), END_OF_TIME])
-    assert sorted(begin(row) for row in made if row["key"] == "b") == [0.0, 5.0]
-
-
-def test_late_rows_are_kept_for_whoever_wants_them():
-    stream = SOURCE.key_by("key").window(10, late=flow.parquet("late")).aggregate(n="count")
-    operator, _ = operator_with_state(stream.write(flow.parquet("o")))
-    list(operator.advance(12 * S))
-    late = rows(("a", 4), ("b", None))[1]
-    list(operator.process(0, pa.concat_batches([late, rows(("a", 13))[1]])))
-    assert pa.Table.from_batches(operator.late()) == pa.table(late)
-    assert list(operator.late()) == []
+def test_a_processing_time_window_closes_without_further_rows():
+    stream = flow.read(LEFT).processing_time().key_by("key").window(10).aggregate(n="count")
+    test = start(stream, now=at(103), workers=2, splits=2)
+    test.send({"key": ["a"]})
+    test.advance_clock(6)
+    test.send({"key": ["a"]})
+    assert tuples(test) == []
+    test.advance_clock(1)
+    assert tuples(test) == [("a", 100, 2)]

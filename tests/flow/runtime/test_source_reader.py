@@ -1,84 +1,193 @@
-"""What a worker reads of a source, and what it may promise about event time."""
+"""Positions and watermarks of sources: resuming, idleness, future timestamps and pausing."""
 
 import pyarrow as pa
 import pytest
 
 from laminar import flow
 from laminar.errors import InputError
+from laminar.flow.connectors.sources import Batches
 from laminar.flow.execution_plan import make_plan
-from laminar.flow.operators.watermarks import BEGIN_OF_TIME, END_OF_TIME
-from laminar.flow.runtime import source_reader
-from laminar.flow.runtime.source_reader import SourceReader, restored_watermark, share
+from laminar.flow.operators.base import BEGIN_OF_TIME
+from laminar.flow.runtime import watermarks
+from laminar.flow.runtime.source_positions import SavedPositions
+from laminar.flow.runtime.source_reader import SourceReader, initial_reports
+from tests.flow.operators.harness import LEFT, OUT, RIGHT, at, rows, start, tuples
 
 S = 1_000_000
+NOW, FUTURE = 1000, 2_000_000_000
 
 
-@pytest.fixture(autouse=True)
-def _each_batch_by_itself(monkeypatch):
-    monkeypatch.setattr(source_reader, "ReadAhead", lambda items: items)
+class Worker:
+    """The readers of one worker, and the positions that a checkpoint would hold."""
+
+    def __init__(self, stream, positions=(), worker=0, workers=1):
+        plan = make_plan(stream.write(OUT))
+        plan.submitted_us = NOW * S
+        self.positions = dict(positions)
+        saved, reports = SavedPositions(plan, dict(positions)), initial_reports(plan, workers)
+        self.restored = saved.watermarks
+        self.readers = [
+            SourceReader(plan, s, saved, reports, worker, workers) for s in plan.sources
+        ]
+        for reader in self.readers:
+            self.positions |= reader.start().positions
+
+    def read(self, *seconds, split="0", source=0, batch=None):
+        """Returns the watermark."""
+        batch = rows(*(("a", second) for second in seconds)) if batch is None else batch
+        self.positions |= self.readers[source].take((split, 1, batch), NOW * S, 0).positions
+        return self.readers[source].sent[str(source)]
 
 
-def at(*seconds: int, unit: str = "us", number: int = S) -> pa.RecordBatch:
-    times = pa.array([second * number for second in seconds]).cast(pa.timestamp(unit))
-    return pa.record_batch({"at": times})
+def timed(splits=1, **options):
+    return flow.read(flow.batches(iter, splits=splits)).event_time("at", **options)
 
 
-def stage(function, splits=1, lateness=0):
-    """Of a source of batches with event time."""
-    source = flow.batches(function, splits=splits)
-    stream = flow.read(source).event_time("at", lateness=lateness)
-    return make_plan(stream.write(flow.parquet("out"))).sources[0]
+def counts(stream):
+    return stream.key_by("key").window(10).aggregate(n="count")
 
 
-def turns(reader: SourceReader):
-    made = []
-    while not made or not made[-1].ended:
-        made.append(reader.read())
-    return made
+def test_the_watermark_is_the_latest_time_minus_the_lateness():
+    worker = Worker(timed(lateness=1))
+    assert [worker.read(3, 1), worker.read(2), worker.read(9, None)] == [2 * S, 2 * S, 8 * S]
 
 
-def test_the_watermark_is_the_latest_time_less_the_lateness():
-    plan = stage(lambda start: iter([at(3, 1), at(2), at(9)][start:]), lateness=1)
-    made = turns(SourceReader(plan, ["0"], {}))
-    assert [turn.watermark for turn in made] == [2 * S, 2 * S, 8 * S, END_OF_TIME]
+def test_the_slowest_split_holds_the_watermark():
+    worker = Worker(timed(2))
+    assert [worker.read(100), worker.read(1, split="1")] == [BEGIN_OF_TIME, S]
 
 
-def test_what_was_promised_before_a_failure_still_holds():
-    plan = stage(lambda start: iter([at(9), at(5), at(10)][start:]))
-    first = SourceReader(plan, ["0"], {}).read()
-    assert restored_watermark(plan, {}) == BEGIN_OF_TIME
-    assert restored_watermark(plan, first.positions) == 9 * S
-    again = SourceReader(plan, ["0"], first.positions)
-    assert [turn.watermark for turn in turns(again)] == [9 * S, 10 * S, END_OF_TIME]
+@pytest.mark.parametrize("splits", [1, 2])
+def test_the_watermark_does_not_go_back_on_resume_even_with_a_new_split(splits):
+    before = Worker(timed())
+    before.read(9)
+    after = Worker(timed(splits), before.positions)
+    assert after.restored == {"0": 9 * S}
+    assert after.read(5) == 9 * S
 
 
-def test_splits_that_are_read_side_by_side_each_have_their_time():
-    data = {0: [at(100), at(101)], 1: [at(1), at(2)]}
-    plan = stage(lambda start, split: iter(data[split][start:]), splits=2)
-    made = turns(SourceReader(plan, ["0", "1"], {}))
-    assert [turn.watermark for turn in made][:4] == [BEGIN_OF_TIME, S, S, 2 * S]
+def test_a_split_that_appears_is_resumed_by_the_worker_of_its_parent():
+    class Growing(Batches):
+        def parent(self, split):
+            return "1"
+
+        def describe(self, split):
+            return split
+
+    stream = flow.read(Growing(iter, 2)).event_time("at")
+    before = Worker(stream)
+    before.read(split="new")
+    before.read(9)
+    assert [before.read(9, split="1"), before.read(4, split="new")] == [BEGIN_OF_TIME, 4 * S]
+    shares = [Worker(stream, before.positions, n, 2).readers[0].positions for n in range(2)]
+    assert shares == [{"0": 1}, {"1": 1, "new": 1}]
 
 
-def test_a_filter_that_keeps_nothing_still_moves_on():
-    source = flow.batches(lambda start: iter([at(1), at(2)][start:]))
-    stream = flow.read(source).filter(lambda batch: [False] * len(batch))
-    plan = make_plan(stream.write(flow.parquet("out"))).sources[0]
-    first = SourceReader(plan, ["0"], {}).read()
-    assert (first.batch, first.rows, first.positions) == (None, 1, {"0/0": {"at": 1}})
+def test_a_filter_that_keeps_nothing_still_advances_the_position():
+    worker = Worker(flow.read(flow.batches(iter)).filter(lambda batch: [False]))
+    worker.read(1)
+    assert worker.positions["0/0"] == {"at": 1}
 
 
-@pytest.mark.parametrize(("unit", "number"), [("s", 1), ("ms", 1000), ("ns", 10**9)])
-def test_every_unit_of_time_will_do(unit, number):
-    plan = stage(lambda start: iter([at(3, unit=unit, number=number)][start:]))
-    assert SourceReader(plan, ["0"], {}).read().watermark == 3 * S
+@pytest.mark.parametrize(("unit", "ticks"), [("s", 1), ("ms", 1000), ("ns", 10**9)])
+def test_every_timestamp_unit_is_supported(unit, ticks):
+    batch = pa.record_batch({"at": pa.array([3 * ticks], pa.timestamp(unit))})
+    assert Worker(timed()).read(batch=batch) == 3 * S
 
 
-def test_what_is_no_timestamp_is_refused():
-    plan = stage(lambda start: iter([pa.record_batch({"at": [1]})]))
-    with pytest.raises(InputError, match="'at' is int64, not a timestamp"):
-        SourceReader(plan, ["0"], {}).read()
+@pytest.mark.parametrize(
+    ("kind", "reason"),
+    [(pa.int64(), "int64, not a timestamp"), (pa.timestamp("s"), "out of range")],
+)
+def test_an_invalid_event_time_is_refused(kind, reason):
+    with pytest.raises(InputError, match=reason):
+        Worker(timed()).read(batch=pa.record_batch({"at": pa.array([10**18], kind)}))
 
 
-def test_workers_share_the_splits():
-    shares = [share(range(7), node, ["b", "a"]) for node in ("a", "b")]
-    assert [list(each) for each in shares] == [[0, 2, 4, 6], [1, 3, 5]]
+@pytest.mark.parametrize("workers", [1, 2, 3])
+def test_an_idle_split_stops_holding_the_watermark_until_it_has_rows_again(workers):
+    test = start(counts(timed(idle_timeout=30)), splits=2, workers=workers)
+    test.advance_clock(29)
+    test.send(rows(("a", 1), ("a", 15)))
+    assert tuples(test) == []
+    test.advance_clock(1)
+    assert tuples(test) == [("a", 0, 1)]
+    test.restart()
+    test.send(rows(("a", 2), ("a", 16)), split=1)
+    test.send(rows(("a", 50)))
+    assert (tuples(test), test.late_rows) == ([("a", 0, 1)], 1)
+    test.advance_clock(30)  # all splits are idle
+    assert tuples(test) == [("a", 0, 1), ("a", 10, 2)]
+
+
+def test_an_idle_source_follows_the_other_input():
+    left, right = (flow.read(it).event_time("at", idle_timeout=5) for it in (LEFT, RIGHT))
+    test = start(counts(left.union(right)))
+    test.advance_clock(5)
+    test.send(rows(("a", 1), ("a", 15)), LEFT)
+    assert tuples(test) == [("a", 0, 1)]
+
+
+@pytest.mark.parametrize("workers", [1, 3])
+def test_the_split_that_holds_the_watermark_is_named_once(workers, caplog):
+    test = start(counts(timed()), splits=3, workers=workers)
+    for split, second in enumerate([50, 5, 20]):
+        test.send(rows(("a", second)), split=split)
+    test.advance_clock(19)
+    assert caplog.messages == []
+    test.advance_clock(1)
+    test.advance_clock(60)
+    (message,) = caplog.messages
+    assert "held back by split '1' of source 0" in message
+
+
+def test_a_future_timestamp_is_reported_and_the_rows_it_makes_late_are_counted(caplog):
+    test = start(counts(timed()), now=at(NOW))
+    test.send(rows(("a", FUTURE)))
+    test.send(rows(("a", 1), ("a", 2)))
+    assert test.late_rows == 2
+    assert "future timestamp 2033-05-18T03:33:20Z" in caplog.text
+
+
+def test_max_future_keeps_the_row_but_ignores_its_time():
+    test = start(counts(timed(max_future=60)), now=at(NOW))
+    test.send(rows(("a", 1), ("a", FUTURE)))
+    test.send(rows(("a", 2)))
+    test.finish()
+    assert tuples(test) == [("a", 0, 2), ("a", FUTURE, 1)]
+
+
+def test_max_future_resets_a_checkpointed_watermark_once(caplog):
+    broken = Worker(timed())
+    broken.read(FUTURE)
+    old_format = {"0/0": broken.positions["0/0"]}
+    for positions in (broken.positions, old_format):
+        assert Worker(timed(), positions).restored == {"0": FUTURE * S}
+        fixed = Worker(timed(max_future=60), positions)
+        assert Worker(timed(max_future=60), fixed.positions).read(7) == fixed.read(7) == 7 * S
+    assert caplog.text.count("reset the watermark of 'at'") == 2
+
+
+def test_a_reset_keeps_the_watermark_that_another_source_held():
+    broken = Worker(counts(timed().union(timed())))
+    broken.read(FUTURE)
+    broken.read(30, source=1)
+    fixed = Worker(counts(timed(max_future=60).union(timed())), broken.positions)
+    assert fixed.restored == {"0": 30 * S, "1": 30 * S}
+
+
+def test_a_source_that_runs_ahead_is_paused_while_the_other_advances(monkeypatch):
+    monkeypatch.setattr(watermarks, "AHEAD_ROWS_MAX", 3)
+    worker = Worker(timed().key_by("key").join(timed(lateness=500).key_by("key"), within=1))
+    fast, slow = worker.readers
+    worker.read(10, 20)
+    assert not fast.should_pause()
+    worker.read(30, 40)
+    worker.read(1, 2, 3, 4, source=1)
+    assert (fast.should_pause(), slow.should_pause()) == (True, False)
+    worker.read(20, source=1)
+    assert not fast.should_pause()
+    worker.read(50)
+    assert fast.should_pause()
+    slow.take(None, NOW * S, watermarks.STALLED_US)
+    assert not fast.should_pause()

@@ -1,0 +1,165 @@
+"""Grouping by key, and the batch helpers that operators share.
+
+Invariant: two rows are in one group exactly when :mod:`laminar.partition.equality` calls their keys
+equal. Operators never pass keys to Arrow's ``group_by``, which compares floats by their bits.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from typing import Any, Final, NamedTuple, TypeAlias
+
+import numpy as np
+import numpy.typing as npt
+import pyarrow as pa
+import pyarrow.types as pat
+
+from laminar.partition.equality import equal_values
+from laminar.partition.gather import array_of, gather, gather_rows, ranges, valid_rows
+from laminar.partition.hashing import check_key_type, hash_array
+from laminar.partition.partitioner import column_index
+from laminar.shuffle.arrow.codec import single_batch
+from laminar.state.keyed_state import kept_type, kept_values
+
+Ints: TypeAlias = npt.NDArray[np.int64]
+Flags: TypeAlias = npt.NDArray[np.bool_]
+
+EXPANDED_ROWS_MAX: Final = 1 << 18
+"""Rows that :func:`expand` yields at once, unless a single range is longer."""
+
+_SPARSITY_MAX: Final = 4
+"""Codes index a table directly while it has at most this many entries per row."""
+
+_RUN_LENGTH_MIN: Final = 16
+
+
+class Groups(NamedTuple):
+    """The groups of a batch, in no particular order."""
+
+    ids: Ints
+    """The group of each row."""
+    first: Ints
+    """The first row of each group."""
+
+
+def group(batch: pa.RecordBatch, by: Sequence[str]) -> Groups:
+    """Group the rows of ``batch`` by the columns ``by``."""
+    columns = [column(batch, name) for name in by]
+    for name, values in zip(by, columns, strict=True):
+        check_key_type(values.type, name)
+    if not batch.num_rows:
+        return Groups(np.zeros(0, np.int64), np.zeros(0, np.int64))
+    codes, size = _codes(columns[0])
+    for values in columns[1:]:
+        more, more_size = _codes(values)
+        codes, size = codes * more_size + more, size * more_size
+        if size > _SPARSITY_MAX * len(codes):
+            codes, size = _encode(array_of(codes))
+    first = _first_rows(codes, size)
+    used = first >= 0
+    return Groups(codes if used.all() else (np.cumsum(used) - 1).take(codes), first[used])
+
+
+def _codes(values: Any) -> tuple[Ints, int]:
+    """An integer for each value, equal for equal values, and an exclusive upper bound."""
+    kind = values.type
+    if not values.null_count and (pat.is_signed_integer(kind) or pat.is_timestamp(kind)):
+        return _integer_codes(integers(values))
+    if pat.is_integer(kind) or pat.is_string(kind) or pat.is_large_string(kind):
+        return _encode(values)
+    codes, size = _encode(array_of(hash_array(values)))
+    while True:  # separate the values whose hashes collide
+        equal = equal_values(values, gather(values, _first_rows(codes, size).take(codes)))
+        if equal.all():
+            return codes, size
+        codes, size = _encode(array_of(codes * 2 + equal))
+
+
+def _integer_codes(values: Ints) -> tuple[Ints, int]:
+    low, high = int(values.min()), int(values.max())
+    if high - low < _SPARSITY_MAX * len(values):
+        return values - low, high - low + 1
+    starts = run_starts(values)
+    if np.count_nonzero(starts) * _RUN_LENGTH_MIN > len(values):
+        return _encode(array_of(values))
+    heads = np.flatnonzero(starts)  # long runs, such as the windows of an ordered stream
+    codes, size = _encode(array_of(values[heads]))
+    return np.repeat(codes, np.diff(heads, append=len(values))), size
+
+
+def _encode(values: Any) -> tuple[Ints, int]:
+    encoded = values.dictionary_encode(null_encoding="encode")
+    return integers(encoded.indices), len(encoded.dictionary)
+
+
+def _first_rows(codes: Ints, size: int) -> Ints:
+    first = np.full(size, len(codes), np.int64)
+    np.minimum.at(first, codes, np.arange(len(codes)))
+    first[first == len(codes)] = -1
+    return first
+
+
+def canonical_keys(batch: pa.RecordBatch, by: Sequence[str]) -> pa.RecordBatch:
+    """``batch`` with one bit pattern for zero and one for NaN in its float key columns.
+
+    User functions and sinks may compare keys by their bits or their text.
+    """
+    for name in by:
+        values = column(batch, name)
+        if pat.is_floating(kept_type(values.type)):
+            values = kept_values(values)
+            numbers = values.to_numpy(zero_copy_only=False).copy()
+            numbers[numbers == 0] = 0
+            numbers[np.isnan(numbers)] = np.nan
+            batch = with_column(batch, name, pa.array(numbers, mask=~valid_rows(values)))
+    return batch
+
+
+def run_starts(values: Ints) -> Flags:
+    """Which values differ from their predecessor; the first one does."""
+    starts = np.ones(len(values), np.bool_)
+    np.not_equal(values[1:], values[:-1], out=starts[1:])
+    return starts
+
+
+def run_heads(starts: Flags) -> Ints:
+    """For each row, the index of the row that starts its run."""
+    heads: Ints = np.maximum.accumulate(np.where(starts, np.arange(len(starts)), 0))
+    return heads
+
+
+def expand(starts: Ints, counts: Ints) -> Iterator[tuple[Ints, Ints]]:
+    """All numbers in the given ranges, in bounded chunks: the range of each, and the number."""
+    owners = np.flatnonzero(counts > 0)
+    chunks = np.cumsum(counts[owners]) // EXPANDED_ROWS_MAX
+    for part in np.split(owners, np.flatnonzero(run_starts(chunks)))[1:]:
+        yield np.repeat(part, counts[part]), ranges(starts[part], counts[part])
+
+
+def column(batch: pa.RecordBatch, name: str) -> Any:
+    """The column ``name``; the error for a missing one lists the columns."""
+    return batch.column(column_index(batch.schema, name))
+
+
+def integers(values: Any, null: int = 0) -> Ints:
+    """An Arrow column as ``int64``, with ``null`` in place of nulls."""
+    values = values.cast(pa.int64())
+    numbers: Ints = (values.fill_null(null) if values.null_count else values).to_numpy()
+    return numbers
+
+
+def where(batch: pa.RecordBatch, keep: Flags) -> pa.RecordBatch:
+    """The rows for which ``keep`` is true."""
+    return batch if keep.all() else gather_rows(batch, np.flatnonzero(keep))
+
+
+def with_column(batch: pa.RecordBatch, name: str, values: Any) -> pa.RecordBatch:
+    """``batch`` with the column ``name`` replaced or appended."""
+    index = batch.schema.get_field_index(name)
+    return batch.append_column(name, values) if index < 0 else batch.set_column(index, name, values)
+
+
+def plain(rows: pa.Table | pa.RecordBatch) -> pa.RecordBatch:
+    """One batch of nullable, decoded columns: the same schema before and after keyed state."""
+    batch = single_batch(rows)
+    return pa.record_batch([kept_values(values) for values in batch.columns], batch.schema.names)

@@ -1,0 +1,92 @@
+"""Top-N: the best rows of each key in a batch."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from typing import Any
+
+import numpy as np
+import pyarrow as pa
+import pyarrow.compute as pc
+
+from laminar.errors import InputError
+from laminar.flow.operators.grouping import (
+    Flags,
+    Groups,
+    Ints,
+    column,
+    group,
+    integers,
+    run_heads,
+    run_starts,
+    where,
+)
+from laminar.partition.equality import equal_values
+from laminar.partition.gather import array_of, gather, gather_rows
+from laminar.state.keyed_state import kept_values
+
+
+@dataclass(frozen=True, slots=True)
+class Ranking:
+    """The first ``n`` rows of each key. NaN and nulls sort last; equal rows keep arrival order."""
+
+    by: tuple[str, ...]
+    n: int
+    order: tuple[tuple[str, bool], ...]
+    """Each sort column, and whether it is descending."""
+    ties: bool = False
+    rank: str | None = None
+    """The name of the output column for the rank, if any."""
+
+    def partial(self, batch: pa.RecordBatch) -> pa.RecordBatch:
+        """The rows of ``batch`` that can still be among the best."""
+        return self.best(batch)[0]
+
+    def best(self, batch: pa.RecordBatch) -> tuple[pa.RecordBatch, Ints, Ints]:
+        """The best rows, sorted within each key, with their group ids and their ranks from 1."""
+        groups = group(batch, self.by)
+        candidates = self._candidates(batch, groups)
+        batch, ids = where(batch, candidates), groups.ids[candidates]
+        columns = [_sortable(column(batch, name)) for name, _ in self.order]
+        order = self._sort(ids, columns)
+        new_key = run_starts(ids[order])
+        places = np.arange(len(order))
+        if self.ties:
+            new_value = new_key.copy()
+            for values in columns:
+                ordered = gather(values, order)
+                new_value[1:] |= ~equal_values(ordered[1:], ordered[:-1])
+            places = run_heads(new_value)
+        ranks = places - run_heads(new_key) + 1
+        kept = ranks <= self.n
+        return gather_rows(batch, order[kept]), ids[order[kept]], ranks[kept]
+
+    def _candidates(self, batch: pa.RecordBatch, groups: Groups) -> Flags:
+        """The rows that need sorting: for a top 1 by an integer, only each key's extremes."""
+        name, descending = self.order[0]
+        values = column(batch, name)
+        integral = pa.types.is_signed_integer(values.type) or pa.types.is_timestamp(values.type)
+        if self.n > 1 or values.null_count or not integral:
+            return np.ones(batch.num_rows, np.bool_)
+        numbers = integers(values)
+        extremes = numbers[groups.first]
+        (np.maximum if descending else np.minimum).at(extremes, groups.ids, numbers)
+        candidates: Flags = numbers == extremes.take(groups.ids)
+        return candidates
+
+    def _sort(self, ids: Ints, columns: list[Any]) -> Ints:
+        directions = [False, *(descending for _, descending in self.order)]
+        keys: Any = [(str(n), "descending" if d else "ascending") for n, d in enumerate(directions)]
+        batch = pa.record_batch([array_of(ids), *columns], [name for name, _ in keys])
+        try:
+            return integers(pc.sort_indices(batch, keys))
+        except (pa.ArrowTypeError, pa.ArrowNotImplementedError) as error:
+            names = ", ".join(name for name, _ in self.order)
+            raise InputError(
+                f"top() cannot sort by {names}: convert the column in a map() first ({error})"
+            ) from None
+
+
+def _sortable(values: Any) -> Any:
+    values = kept_values(values)
+    return values.cast(pa.large_string()) if pa.types.is_string_view(values.type) else values

@@ -1,0 +1,95 @@
+"""Drives the sources of one worker in one epoch, and shares their progress with other workers."""
+
+from __future__ import annotations
+
+import time
+from collections import Counter
+from collections.abc import Mapping, Sequence
+from contextlib import closing
+from typing import Final
+
+import anyio
+import anyio.to_thread
+import numpy as np
+import pyarrow as pa
+
+from laminar.checkpoint.exchange import JobExchange, Source
+from laminar.flow.operators.base import END_OF_TIME
+from laminar.flow.runtime.read_ahead import ReadAhead
+from laminar.flow.runtime.source_reader import SourceReader, Turn
+from laminar.flow.runtime.watermarks import Report, Reports
+from laminar.partition.gather import array_of
+from laminar.wire.messages import Data
+
+PAUSE_S: Final = 0.01
+REPORT_INTERVAL_S: Final = 0.05
+
+TURN_MAX_S: Final = 0.25
+"""One poll counts at most this much towards idleness, so that backpressure makes no split idle."""
+
+
+class SourceRun:
+    """Reads a source into its exchanges."""
+
+    def __init__(
+        self, reader: SourceReader, links: Mapping[str, JobExchange], counts: Counter[str]
+    ) -> None:
+        self._reader = reader
+        self._links = links
+        self._counts = counts
+        self._polled_at = time.monotonic()
+
+    async def run(self) -> None:
+        """Run until the source has ended and the last barrier is sent."""
+        reader = self._reader
+        first, *others = (self._links[branch.name] for branch in reader.stage.outputs)
+        with closing(ReadAhead(reader.stage.source.read(dict(reader.positions)))) as items:
+            async with first.source(*others) as source:
+                await self._send(source, reader.start())
+                while not reader.ended:
+                    if reader.should_pause():
+                        await anyio.sleep(PAUSE_S)
+                    else:
+                        await self._send(source, await anyio.to_thread.run_sync(self._poll, items))
+
+    def _poll(self, items: ReadAhead) -> Turn:
+        try:
+            item = next(items)
+        except StopIteration:
+            return self._reader.advance_to(END_OF_TIME)
+        before, self._polled_at = self._polled_at, time.monotonic()
+        elapsed_s = min(self._polled_at - before, TURN_MAX_S)
+        return self._reader.take(item, time.time_ns() // 1000, round(elapsed_s * 1e6))
+
+    async def _send(self, source: Source, turn: Turn) -> None:
+        self._counts["read"] += turn.rows
+        async with source.atomic(turn.positions):
+            for name, batch in turn.batches.items():
+                await self._links[name].send(batch)
+            for name, watermark in turn.watermarks.items():
+                await self._links[name].watermark(watermark)
+
+
+async def send_reports(
+    exchange: JobExchange, reports: Reports, worker: int, readers: Sequence[SourceReader]
+) -> None:
+    """Broadcast this worker's reports, a column for each link, until its sources have ended."""
+    sent, ended = None, False
+    async with exchange.source() as source:
+        while not ended:
+            await anyio.sleep(REPORT_INTERVAL_S)
+            ended = all(min(reader.sent.values(), default=0) == END_OF_TIME for reader in readers)
+            if (own := [each[worker] for each in reports.values()]) != sent:
+                sent = own
+                columns = [array_of(np.array(report, np.int64)) for report in own]
+                await source.send(pa.record_batch(columns, list(reports)), {})
+
+
+async def receive_reports(
+    exchange: JobExchange, reports: Reports, worker: int, nodes: Sequence[str]
+) -> None:
+    """Keep the reports of the other workers up to date."""
+    async for peer, message in exchange:
+        if isinstance(message, Data) and peer != nodes[worker]:
+            for name, fields in message.batch.to_pydict().items():
+                reports[name][nodes.index(peer)] = Report(*fields)

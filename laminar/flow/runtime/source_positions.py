@@ -1,0 +1,82 @@
+"""The layout of source positions and watermarks in a checkpoint. Pure.
+
+``SOURCE/SPLIT`` holds the split's position and its watermark for each output of the source.
+``watermark:LINK:WORKER`` holds the watermark that a worker had sent before the barrier; the minimum
+over the workers is exactly what the receiving operator had acted on.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Final
+
+from laminar.flow.execution_plan import Branch, Plan, SourceStage
+from laminar.flow.operators.base import BEGIN_OF_TIME, END_OF_TIME
+from laminar.state.snapshot import Json
+
+AT: Final = "at"
+
+
+def time_field(output: int) -> str:
+    """The field of a split's entry that holds its watermark for this output of the source."""
+    return f"time{output or ''}"
+
+
+def sent_entry(branch: Branch, worker: int, workers: int, watermark: int) -> dict[str, Json]:
+    """The entry that records a sent watermark."""
+    entry = {"time": watermark, "workers": workers, "max_future_us": _bound(branch)}
+    return {_sent_key(branch, worker): entry}
+
+
+class SavedPositions:
+    """The positions of the checkpoint that an epoch resumes from."""
+
+    def __init__(self, plan: Plan, saved: Mapping[str, Json]) -> None:
+        self._plan = plan
+        self._saved = saved
+        self.exact = not saved or _sent_key(plan.sources[0].outputs[0], 0) in saved
+        """False for a checkpoint of Laminar 0.1, whose watermarks may not have been sent yet."""
+        self.watermarks: dict[str, int] = {}
+        """By source link."""
+        self.discarded: dict[str, int] = {}
+        """The watermarks that were reset because they are beyond a new ``max_future``."""
+        for source in plan.sources:
+            for branch in source.outputs:
+                watermark = self._sent(source, branch)
+                target = self.discarded if self.too_far(branch, watermark) else self.watermarks
+                target[branch.name] = watermark
+        # An operator that another source held back must keep the watermark it has acted on.
+        held = {name: time for name, time in self.watermarks.items() if time < END_OF_TIME}
+        for name in self.discarded:
+            others = plan.time_groups()[name] & held.keys()
+            self.watermarks[name] = max(map(held.__getitem__, others), default=BEGIN_OF_TIME)
+
+    def splits(self, source: SourceStage) -> dict[str, Json]:
+        """The entries of a source, by split."""
+        prefix = f"{source.name}/"
+        return {k.removeprefix(prefix): v for k, v in self._saved.items() if k.startswith(prefix)}
+
+    def too_far(self, branch: Branch, watermark: int) -> bool:
+        """Whether a saved watermark is beyond a bound that did not apply when it was saved."""
+        bound = _bound(branch)
+        if bound is None or bound == self._saved.get(_sent_key(branch, 0), {}).get("max_future_us"):
+            return False
+        return self._plan.submitted_us + bound < watermark < END_OF_TIME
+
+    def _sent(self, source: SourceStage, branch: Branch) -> int:
+        if first := self._saved.get(_sent_key(branch, 0)):
+            entries = [self._saved[_sent_key(branch, n)] for n in range(first["workers"])]
+        elif self.exact:
+            return BEGIN_OF_TIME
+        else:
+            known = self.splits(source)
+            entries = [known.get(split, {}) for split in source.source.splits()]
+        return min((entry.get("time", BEGIN_OF_TIME) for entry in entries), default=END_OF_TIME)
+
+
+def _sent_key(branch: Branch, worker: int) -> str:
+    return f"watermark:{branch.name}:{worker}"
+
+
+def _bound(branch: Branch) -> int | None:
+    return None if branch.event_time is None else branch.event_time.max_future_us

@@ -1,0 +1,182 @@
+"""Watermark generation for one source link on one worker: idleness, future times, alignment. Pure.
+
+An exchange takes the minimum over all workers, so a worker whose splits are all idle has to follow
+the others. Workers therefore broadcast a :class:`Report`. A stale report is only ever behind.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections import deque
+from collections.abc import Callable, Collection, Mapping
+from typing import Final, NamedTuple, TypeAlias
+
+import numpy as np
+import pyarrow as pa
+
+from laminar.flow.operators.base import BEGIN_OF_TIME, END_OF_TIME, times_of
+from laminar.flow.steps import EventTime
+
+HELD_WARNING_US: Final = 20 * 10**6
+FUTURE_WARNING_US: Final = 86_400 * 10**6
+WARNING_INTERVAL_US: Final = 600 * 10**6
+
+AHEAD_ROWS_MAX: Final = 500_000
+"""A source is paused when this many of its rows are ahead of another source in event time."""
+
+STALLED_US: Final = 2 * 10**6
+"""Other sources do not wait for one whose watermark has not advanced for this long."""
+
+_log = logging.getLogger(__name__)
+
+
+class Report(NamedTuple):
+    """The event-time progress of one link on one worker."""
+
+    watermark: int = BEGIN_OF_TIME
+    highest: int = BEGIN_OF_TIME
+    """The watermark of the split that is farthest ahead."""
+    lateness_us: int = 0
+    active: bool = True
+    """False when every split is idle or has ended."""
+    advancing: bool = True
+
+
+Reports: TypeAlias = dict[str, list[Report]]
+"""By link, then by worker index."""
+
+
+class Clock:
+    """Tracks the watermark of each split; ``floor`` is the restored watermark of the link."""
+
+    def __init__(
+        self,
+        time: EventTime,
+        splits: Mapping[str, int],
+        floor: int,
+        describe: Callable[[str], str],
+    ) -> None:
+        self.time = time
+        self.splits = dict(splits)
+        self.watermark = floor
+        self._describe = describe
+        self._elapsed_us = self._advanced_at = 0
+        self._seen_at = dict.fromkeys(splits, 0)
+        self._warned_at: dict[str, int] = {}
+        self._ahead: deque[tuple[int, int]] = deque()
+        """The progress after each recent batch, and the total number of rows by then."""
+        self._rows = self._rows_caught_up = 0
+
+    def tick(self, elapsed_us: int) -> None:
+        """Count time in which the source was being polled."""
+        self._elapsed_us += elapsed_us
+
+    def see(self, split: str, batch: pa.RecordBatch | None, now_us: int) -> None:
+        """Record rows of ``split``, which may be new."""
+        self.splits.setdefault(split, self.watermark)
+        self._seen_at.setdefault(split, self._elapsed_us)
+        if batch is None:
+            return
+        self._seen_at[split] = self._elapsed_us
+        self._rows += batch.num_rows
+        times, bound = times_of(batch, self.time.column), self.time.max_future_us
+        latest = int(times.max())
+        if latest > now_us + (FUTURE_WARNING_US if bound is None else bound):
+            self._warn_of_future(split, latest)
+            if bound is not None:
+                latest = int(times[times <= now_us + bound].max(initial=BEGIN_OF_TIME))
+        # The greatest timestamp, which some systems use for infinity, must not end the stream.
+        latest = min(latest, END_OF_TIME - 1)
+        self.splits[split] = max(self.splits[split], latest - self.time.lateness_us)
+
+    def advance(self, same: Collection[Report], others: Collection[Report]) -> None:
+        """Update the watermark from the reports of this link's other workers and other links."""
+        if active := self._active():
+            self.advance_to(min(active.values()))
+        elif min(self.splits.values(), default=END_OF_TIME) == END_OF_TIME:
+            self.advance_to(END_OF_TIME)
+        else:
+            self.advance_to(_followed([self.report(), *same]))
+            self.advance_to(_followed([self.report(), *same, *others]))
+
+    def advance_to(self, watermark: int) -> None:
+        """Raise the watermark, which never goes back."""
+        if watermark > self.watermark:
+            self.watermark, self._advanced_at = watermark, self._elapsed_us
+
+    def report(self) -> Report:
+        """The progress to broadcast."""
+        known = [each for each in self.splits.values() if each < END_OF_TIME]
+        active = self.watermark < END_OF_TIME and bool(self._active())
+        advancing = active and self._elapsed_us - self._advanced_at < STALLED_US
+        highest = max(known, default=BEGIN_OF_TIME)
+        return Report(self.watermark, highest, self.time.lateness_us, active, advancing)
+
+    def is_ahead(self, others: Collection[Report]) -> bool:
+        """Whether too many rows are waiting in state for other sources to catch up."""
+        if not self._ahead or self._ahead[-1][1] < self._rows:
+            self._ahead.append((self.watermark + self.time.lateness_us, self._rows))
+        slowest = min(
+            (it.watermark + it.lateness_us for it in others if it.advancing), default=None
+        )
+        while self._ahead and (slowest is None or self._ahead[0][0] <= slowest):
+            self._rows_caught_up = self._ahead.popleft()[1]
+        return self._rows - self._rows_caught_up >= AHEAD_ROWS_MAX
+
+    def warn_if_held(self, peers: Collection[Report]) -> None:
+        """Name the split that holds the watermark back, if it has long had no rows."""
+        if self.time.idle_timeout_us is not None or not (active := self._active()):
+            return
+        split = min(active, key=active.__getitem__)
+        quiet_us = self._elapsed_us - self._seen_at[split]
+        if (
+            quiet_us >= HELD_WARNING_US
+            and all(self.watermark <= it.watermark for it in peers)
+            and any(self.watermark < it.highest for it in (self.report(), *peers))
+            and self._may_warn("held")
+        ):
+            _log.warning(
+                "the watermark is held back by %s: no rows for %d s, so windows and joins are "
+                "waiting. Set event_time(idle_timeout=) to skip idle splits",
+                self._describe(split),
+                quiet_us // 10**6,
+            )
+
+    def _active(self) -> dict[str, int]:
+        timeout = self.time.idle_timeout_us or END_OF_TIME
+        return {
+            split: watermark
+            for split, watermark in self.splits.items()
+            if watermark < END_OF_TIME and self._elapsed_us - self._seen_at[split] < timeout
+        }
+
+    def _warn_of_future(self, split: str, latest: int) -> None:
+        if self._may_warn("future"):
+            effect = "it is beyond max_future and does not advance the watermark"
+            if self.time.max_future_us is None:
+                effect = "it can make all later rows late. Restart with event_time(max_future=)"
+            _log.warning(
+                "column %r of %s has the future timestamp %s: %s",
+                self.time.column,
+                self._describe(split),
+                format_time(latest),
+                effect,
+            )
+
+    def _may_warn(self, kind: str) -> bool:
+        last = self._warned_at.get(kind)
+        if last is not None and self._elapsed_us - last < WARNING_INTERVAL_US:
+            return False
+        self._warned_at[kind] = self._elapsed_us
+        return True
+
+
+def _followed(reports: Collection[Report]) -> int:
+    """The watermark for an idle worker: the slowest active one, or the highest if all are idle."""
+    active = [it.watermark for it in reports if it.active]
+    return min(active) if active else max(it.highest for it in reports)
+
+
+def format_time(micros: int) -> str:
+    """A time for messages; unlike ``datetime``, this handles any year."""
+    return "none yet" if micros == BEGIN_OF_TIME else f"{np.datetime64(micros // 10**6, 's')}Z"

@@ -1,0 +1,180 @@
+"""The logical graph of a job: the operations that the builder records."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import dataclass
+from typing import TYPE_CHECKING, Final, TypeAlias
+
+import pyarrow as pa
+import pyarrow.compute as pc
+
+from laminar.flow.connectors.sinks import Sink
+from laminar.flow.connectors.sources import Source
+from laminar.flow.operators.aggregates import Aggregates
+from laminar.flow.operators.ranking import Ranking
+from laminar.shuffle.arrow.codec import ArrowData
+
+if TYPE_CHECKING:
+    from laminar.state.keyed_state import KeyedState
+
+WINDOW: Final = "window"
+"""The column that holds the start of a row's window."""
+
+WINDOW_END: Final = "window_end"
+"""The column that holds the end of a session."""
+
+Function: TypeAlias = Callable[[pa.RecordBatch], ArrowData | None]
+"""Transforms a batch into any Arrow-compatible data, or None for no rows."""
+
+Condition: TypeAlias = pc.Expression | Callable[[pa.RecordBatch], object]
+"""``pc.field("price") > 100``, or a function that returns a boolean array."""
+
+FoldFunction: TypeAlias = "Callable[[KeyedState, pa.RecordBatch], ArrowData | None]"
+"""Updates the state from a batch and returns the rows to emit."""
+
+
+@dataclass(frozen=True, slots=True)
+class Read:
+    """Reads a source."""
+
+    source: Source
+
+
+@dataclass(frozen=True, slots=True)
+class Map:
+    """Transforms batches."""
+
+    function: Function
+
+
+@dataclass(frozen=True, slots=True)
+class Filter:
+    """Keeps the rows that satisfy a condition."""
+
+    condition: Condition
+
+
+@dataclass(frozen=True, slots=True)
+class EventTime:
+    """Generates watermarks from a timestamp column."""
+
+    column: str
+    lateness_us: int = 0
+    idle_timeout_us: int | None = None
+    max_future_us: int | None = None
+    processing: bool = False
+    """Whether the column is added from the wall clock."""
+
+
+@dataclass(frozen=True, slots=True)
+class Union:
+    """Merges its inputs."""
+
+
+@dataclass(frozen=True, slots=True)
+class KeyBy:
+    """Partitions rows by key."""
+
+    columns: tuple[str, ...]
+
+
+@dataclass(frozen=True, slots=True)
+class Window:
+    """Windows that are ``length_us`` long and start every ``every_us``."""
+
+    column: str
+    length_us: int
+    every_us: int
+    late: Sink | None = None
+    timezone: str | None = None
+
+
+@dataclass(frozen=True, slots=True)
+class Session:
+    """Windows that end after ``gap_us`` without a row."""
+
+    column: str
+    gap_us: int
+    late: Sink | None = None
+
+
+@dataclass(frozen=True, slots=True)
+class Whole:
+    """One window over the whole input."""
+
+
+@dataclass(frozen=True, slots=True)
+class Custom:
+    """A user's fold function, with the state columns it keeps beside the key."""
+
+    function: FoldFunction
+    state: pa.Schema
+    timer: tuple[str, FoldFunction] | None = None
+    """The state column that holds each key's timer, and the callback."""
+
+
+@dataclass(frozen=True, slots=True)
+class Deduplicate:
+    """Keeps the first row of each key."""
+
+
+@dataclass(frozen=True, slots=True)
+class Ttl:
+    """Expires a key ``length_us`` after the latest timestamp in ``column`` of its rows."""
+
+    column: str
+    length_us: int
+
+
+Reduction: TypeAlias = Custom | Aggregates | Ranking | Deduplicate
+
+
+@dataclass(frozen=True, slots=True)
+class Fold:
+    """Keeps state by ``by``: the key and, in a window, the column ``window``."""
+
+    by: tuple[str, ...]
+    reduction: Reduction
+    window: Window | Session | Whole | None = None
+    ttl: Ttl | None = None
+    combined: bool = False
+    """Whether the input is partial aggregates, computed before the exchange."""
+
+    @property
+    def late(self) -> tuple[Sink | None, ...]:
+        """The sink for the late rows of each input."""
+        return (self.window.late if isinstance(self.window, Window | Session) else None,)
+
+
+@dataclass(frozen=True, slots=True)
+class Join:
+    """Matches the rows of two inputs by key."""
+
+    by: tuple[str, ...]
+    times: tuple[str, str] | None
+    """The event-time column of each input, if the join depends on time."""
+    within_us: int | None
+    asof: bool = False
+    left: bool = False
+    right_columns: pa.Schema | None = None
+    late: tuple[Sink | None, ...] = (None, None)
+
+
+@dataclass(frozen=True, slots=True)
+class Write:
+    """Writes to a sink."""
+
+    sink: Sink
+
+
+Stateless: TypeAlias = Map | Filter | EventTime
+Operation: TypeAlias = Read | Stateless | Union | KeyBy | Fold | Join | Write
+
+
+@dataclass(frozen=True, slots=True, eq=False)
+class Step:
+    """One operation and its inputs."""
+
+    operation: Operation
+    inputs: tuple[Step, ...] = ()

@@ -1,0 +1,39 @@
+"""Groups agree with keyed state on which keys are equal."""
+
+import numpy as np
+import pyarrow as pa
+import pytest
+
+from laminar import flow
+from laminar.flow.operators import grouping
+
+NAN = float("nan")
+
+
+@pytest.mark.parametrize("collide", [False, True])
+@pytest.mark.parametrize(
+    "keys",
+    [
+        pa.array([0.0, NAN, None, -0.0, -NAN]),
+        pa.array([[0.0], [NAN], [], [-0.0], [-NAN]]),
+        pa.array([{"x": x} for x in (0.0, NAN, None, -0.0, -NAN)]),
+        pa.DictionaryArray.from_arrays([0, 1, 2, 3, None], ["a", None, "b", "a"]),
+        pa.array([-(2**63), 2**63 - 1, 0, -(2**63), 2**63 - 1]),
+        pa.array([2**64 - 1, 1, 0, 2**64 - 1, 1], pa.uint64()),
+    ],
+    ids=lambda keys: str(keys.type),
+)
+def test_equal_keys_are_one_group_even_if_hashes_collide(keys, collide, monkeypatch):
+    if collide:
+        monkeypatch.setattr(grouping, "hash_array", lambda values: np.zeros(len(values), np.uint64))
+    batch, state = pa.record_batch({"k": keys}), flow.KeyedState(["k"])
+    ids, first = grouping.group(batch, ["k"])
+    assert first[ids].tolist() == [0, 1, 2, 0, 1]
+    state.put(batch)
+    assert len(state) == 3
+
+
+def test_long_runs_of_sparse_keys_are_grouped():
+    batch = pa.record_batch({"k": np.repeat([10**9, 5, 10**9], 50), "odd": np.arange(150) % 2})
+    ids, first = grouping.group(batch, ["k", "odd"])
+    assert first[ids].tolist() == [0, 1] * 25 + [50, 51] * 25 + [0, 1] * 25
