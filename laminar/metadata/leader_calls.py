@@ -20,6 +20,7 @@ from laminar.metadata.messages import (
     Follow,
     LeaderQuestion,
     NotLeading,
+    Renew,
     decode_answer,
     encode,
 )
@@ -30,6 +31,9 @@ from laminar.net.tasks import leave
 
 _ATTEMPT_S: Final = 1.0
 """How long to wait for an answer before the question is asked again."""
+
+_RENEWAL_ATTEMPT_S: Final = 0.25
+"""The same for a lease renewal, which has to find a new leader before the lease expires."""
 
 _PAUSE_S: Final = 0.01, 0.2
 """First and longest pause before that, when somebody has answered."""
@@ -47,7 +51,8 @@ class _Asked:
         self.over = anyio.Event()
 
     def give(self, peer: NodeId, answer: Answer | None) -> None:
-        self.peer, self.answer = peer, answer
+        if self.answer is None or isinstance(self.answer, NotLeading):  # keep the leader's reply
+            self.peer, self.answer = peer, answer
         self.over.set()
 
 
@@ -84,7 +89,7 @@ class LeaderCalls:
 
     async def ask(self, question: LeaderQuestion) -> tuple[Answer, bool]:
         """See :class:`~laminar.metadata.client.Calls`. It waits for as long as nobody leads."""
-        patience_s = _ATTEMPT_S
+        patience_s = _RENEWAL_ATTEMPT_S if isinstance(question, Renew) else _ATTEMPT_S
         if isinstance(question, Follow) and question.waits:
             patience_s += FOLLOW_S
         number = next(self._numbers)

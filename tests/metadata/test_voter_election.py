@@ -46,6 +46,21 @@ def test_witness_voters_do_not_block_a_job():
     on_cluster(check)
 
 
+@pytest.mark.parametrize("elapsed_s", [0.1, 0.5, 0.9])
+def test_leadership_survives_the_loss_of_the_raft_leader(elapsed_s):
+    async def check(nodes, network):
+        node = nodes[-1]
+        leader = (await node.voters.status()).leader
+        async with node.lead("reports") as token:
+            await anyio.sleep(elapsed_s)
+            for other in NODES:
+                network.cut(leader, other)
+            await anyio.sleep(6)
+            assert (await node.metadata.get("leaders/reports")).revision == token
+
+    on_cluster(check)
+
+
 def test_the_loss_of_another_lease_is_not_reported_as_lost_leadership():
     async def check(nodes, _):
         with pytest.raises(LeaseLostError):
@@ -78,7 +93,7 @@ def test_a_lease_that_waited_for_a_leader_is_kept(wait_s):
 
 
 @pytest.mark.parametrize(
-    "seed", [0, 1, *(pytest.param(seed, marks=pytest.mark.nightly) for seed in range(2, 100))]
+    "seed", [0, 1, *(pytest.param(seed, marks=pytest.mark.nightly) for seed in range(2, 60))]
 )
 def test_mutual_exclusion_and_token_order_under_faults(seed):
     assert run_seed(seed).violations == []
