@@ -30,7 +30,10 @@ def test_stored_versions_are_read(version):
     stored = Manifest.decode(Path(__file__).with_name(f"manifest-v{version}").read_bytes(), "left")
     stored.check_options(SPEC)
     stored.check_plan(dataclasses.replace(PLAN, notes=("a reworded note",)))
-    assert stored.request(SPEC, "left") == PlanRequest(SPEC, True, "left", FILES, "schema")
+    division = tuple((split.source, split.pieces, split.size_bytes) for split in PLAN.splits)
+    assert stored.request(SPEC, "left") == PlanRequest(
+        SPEC, True, "left", FILES, "schema", division, legacy=version == 2
+    )
     assert (stored.received, stored.rows) == (RECEIVED, {0: 10, 2: 10})
     with pytest.raises(OutputError, match="--partitions was 16 and is 4"):
         stored.check_options(dataclasses.replace(SPEC, partitions=4))

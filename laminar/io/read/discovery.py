@@ -31,6 +31,7 @@ ANY_DEPTH: Final = "**"
 ICEBERG_METADATA: Final = ".metadata.json"
 ICEBERG_VERSION_HINT: Final = "version-hint.text"
 
+_ICEBERG_VERSION: Final = re.compile(r"v?\d.*\.metadata\.json(\.gz)?")
 _KNOWN: Final = " ".join(EXTENSIONS)
 
 Listing: TypeAlias = LocalListing | FixedListing
@@ -88,6 +89,8 @@ class _Place:
     filesystem: pafs.FileSystem
     name_of: Callable[[str], str]
     """The name of a path as users write it."""
+    root: str | None = None
+    """Of a remote listing. Only the folders above it need further requests."""
 
 
 _LOCAL: Final = _Place(LocalListing(), pafs.LocalFileSystem(), str)
@@ -171,14 +174,16 @@ class _Search:
 
     def table_above(self, place: _Place, path: str) -> tuple[str, str] | None:
         """The kind and name of the innermost table whose root is above a path."""
-        local = isinstance(place.filesystem, pafs.LocalFileSystem)
+        local = place.root is None
         folder = os.path.realpath(path) if local else path
         if place.listing.entry(os.path.join(path, DELTA_LOG)):
             return None
         while (parent := os.path.dirname(folder)) not in ("", folder):
             folder, name = parent, parent if local else place.name_of(parent)
             if name not in self._table_kinds:
-                self._table_kinds[name] = self._table_kind(place, folder, (DELTA_LOG, "metadata"))
+                listed = place.root is not None and len(folder) >= len(place.root)
+                names = place.listing.entries(folder) if listed else (DELTA_LOG, "metadata")
+                self._table_kinds[name] = self._table_kind(place, folder, names)
             if kind := self._table_kinds[name]:
                 return kind, name
         return None
@@ -189,7 +194,7 @@ class _Search:
         if DELTA_LOG in candidates and names(DELTA_LOG):
             return "Delta"
         metadata = names("metadata") if "metadata" in candidates else []
-        if not any(name.endswith(ICEBERG_METADATA) for name in metadata):
+        if not any(map(_ICEBERG_VERSION.fullmatch, metadata)):
             return None
         if ICEBERG_VERSION_HINT not in metadata:
             raise InputError(
@@ -242,7 +247,8 @@ def _names_in(filesystem: pafs.FileSystem, parent: str, name: str) -> list[str]:
     """The names in a folder; none if it is missing or credentials only cover another prefix."""
     folder = os.path.join(parent, name)
     if isinstance(filesystem, pafs.LocalFileSystem):
-        return os.listdir(folder) if os.path.isdir(folder) else []
+        unrelated = name != DELTA_LOG and not os.access(folder, os.R_OK)
+        return os.listdir(folder) if os.path.isdir(folder) and not unrelated else []
     try:
         found = filesystem.get_file_info(pafs.FileSelector(folder, allow_not_found=True))
     except OSError as error:
@@ -291,7 +297,11 @@ def _uri_start(given: str) -> tuple[_Place, str, Sequence[str]]:
         return f"{scheme}://{above}{question}{query}"
 
     pattern = [unquote(part) for part in rest[len(base) :].split("/") if part]
-    return _Place(listing, filesystem, name_of), root, pattern
+    return (
+        _Place(listing, filesystem, name_of, None if filesystem is _LOCAL.filesystem else root),
+        root,
+        pattern,
+    )
 
 
 def _matches(listing: Listing, path: str, pattern: Sequence[str]) -> Iterator[str]:

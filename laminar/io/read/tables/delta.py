@@ -31,8 +31,7 @@ def delta_files(table: str) -> Iterator[SourceFile]:
         return
     vectors = _deletion_vectors(opened)
     partitions = opened.metadata().partition_columns
-    stored = {field.name: field.stored_names[0] for field in fields}
-    texts = [actions[f"partition.{stored.get(it, it)}"].cast(pa.string()) for it in partitions]
+    texts = [actions[f"partition.{it}"].cast(pa.string()) for it in partitions]
     root = unquote(opened.table_uri).rstrip("/")
     rows: Any = actions.select(["path", "size_bytes"]).to_pylist()
     for row, *values in zip(rows, *texts, strict=True):

@@ -64,6 +64,9 @@ def _option_for(name: str, text: Any, types: Types | None) -> str | None:
         rest = values.filter(compute.not_equal(values, null))
         if len(rest) < len(values) and _has_type(rest):
             return f"--csv-null {quote(null)}"
+    others = values.filter(compute.invert(compute.match_substring_regex(values, r"^-?[\d.]+$")))
+    if 0 < 2 * len(others) < len(values):  # as with a total row, or #DIV/0!
+        return f"correcting values like {others[0].as_py()[:40]!r}, or --csv-types with --bad-rows,"
     return None
 
 

@@ -169,3 +169,7 @@ def test_nesting_limit(load, form):
     for depth in (49, 200_000):
         with pytest.raises(InputError, match=r"line 1: .*more than 48 levels"):
             load("jsonl", nested(depth))
+
+
+def test_value_that_keeps_a_column_of_numbers_from_a_type_is_noted(load):
+    assert "values like 'Total'" in load("csv", CLEAN + "Total,,,5123.65,\n")[1].notes[0]
