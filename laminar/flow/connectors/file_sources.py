@@ -10,7 +10,8 @@ import logging
 import os
 import zlib
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from contextlib import suppress
+from contextlib import contextmanager, suppress
+from contextvars import ContextVar
 from dataclasses import dataclass, replace
 from functools import partial
 from hashlib import file_digest
@@ -22,7 +23,6 @@ import pyarrow as pa
 from laminar.errors import ConfigError, InputError
 from laminar.flow.connectors.folder_watcher import FolderWatcher
 from laminar.flow.connectors.sources import Item, Source
-from laminar.formats import check_version
 from laminar.io.dialects.spark import with_calendar
 from laminar.io.dialects.variant import unshredded
 from laminar.io.hive import Keys, columns_of, keys_of, outer_keys
@@ -51,9 +51,22 @@ LANES: Final = 64
 
 BUDGET: Final = divide(1 << 30, 1)
 
-FORMAT: Final = 2
-"""Of what a job records about a file source. Version 1, of release 0.1, has no ``format`` key; its
-jobs keep that release's file order and types, on which their positions and keys depend."""
+_FIRST_RUN: Final[ContextVar[tuple[Json, bool]]] = ContextVar("first_run", default=(None, False))
+
+
+@contextmanager
+def as_first_run(facts: Json, *, legacy: bool) -> Iterator[None]:
+    """Plan file sources by the rules of the run that recorded ``facts``.
+
+    A ``legacy`` job was started by release 0.1; its positions and keys depend on that release's
+    file order and types. This is a context, not an argument, so that it also reaches a file source
+    to which a user's source delegates.
+    """
+    token = _FIRST_RUN.set((facts, legacy))
+    try:
+        yield
+    finally:
+        _FIRST_RUN.reset(token)
 
 
 @dataclass(frozen=True, slots=True)
@@ -68,16 +81,12 @@ class Files:
     kind: str = "files"
     ordered: bool = True
     options: InputOptions = InputOptions()  # noqa: RUF009 - a value that never changes
-    legacy: bool = False
-
-    def as_recorded(self, facts: Json) -> Files:
-        """This source, to be planned by the rules of the run that recorded ``facts``."""
-        return replace(self, legacy=_is_legacy(facts))
 
     def planned(self) -> tuple[Source, Json]:
         """See :class:`~laminar.flow.connectors.sources.Source`."""
         options, kinds = self.options, Kinds(self.options.format)
-        sources = find_sources(self.inputs, kinds, legacy=self.legacy)
+        _, legacy = _FIRST_RUN.get()
+        sources = find_sources(self.inputs, kinds, legacy=legacy)
         check_report_path(options.bad_rows, (*self.inputs, *(file.name for file in sources)))
         facts = inspect_all(sources, partial(_inspect, options), options.bad_rows)
         facts = unify(facts, None, options.folder_types, self.columns or ())
@@ -89,7 +98,7 @@ class Files:
         row_bytes = max(fact.row_bytes for fact in facts)
         planned = replace(self, pieces=pieces, schema=schema, row_bytes=row_bytes)
         recorded = {fact.source.name: fact.fingerprint for fact in facts} | _recorded(options)
-        return planned, recorded if self.legacy else {**recorded, "format": FORMAT}
+        return planned, recorded
 
     def splits(self) -> Sequence[str]:
         """See :class:`~laminar.flow.connectors.sources.Source`."""
@@ -122,27 +131,22 @@ class Folder:
     ordered: bool = True
     options: InputOptions = InputOptions()  # noqa: RUF009 - a value that never changes
     legacy: bool = False
-    text_keys: tuple[str, ...] | None = None
+    text_keys: tuple[str, ...] = ()
     """The partition columns that were text when the job first started; they stay text."""
-
-    def as_recorded(self, facts: Json) -> Folder:
-        """This source, to be planned by the rules of the run that recorded ``facts``."""
-        legacy = _is_legacy(facts)
-        return replace(
-            self, legacy=legacy, text_keys=() if legacy else tuple(facts.get("text", ()))
-        )
 
     def planned(self) -> tuple[Source, Json]:
         """See :class:`~laminar.flow.connectors.sources.Source`."""
         if not os.path.isdir(self.path):
             raise InputError(f"{self.path}: not a folder")
-        path, text = os.path.abspath(self.path), self.text_keys
+        path, (facts, legacy) = os.path.abspath(self.path), _FIRST_RUN.get()
         check_report_path(self.options.bad_rows, [path])
-        if text is None:
+        if facts is None and not legacy:
             text = _text_keys(FolderWatcher(path, self.options.format).poll())
-        recorded = {"format": FORMAT, path: "folder", "text": text, **_recorded(self.options)}
-        unchanged = self.legacy and not _recorded(self.options)
-        return replace(self, path=path, text_keys=text), path if unchanged else recorded
+        else:
+            text = tuple(facts.get("text", ())) if isinstance(facts, Mapping) else ()
+        more = _recorded(self.options) | ({"text": text} if text else {})
+        planned = replace(self, path=path, text_keys=text, legacy=legacy)
+        return planned, {path: "folder", **more} if more else path
 
     def splits(self) -> Sequence[str]:
         """See :class:`~laminar.flow.connectors.sources.Source`."""
@@ -193,7 +197,7 @@ class Folder:
         orders = DATE_ORDERS.values()
         fitting = tuple(of and tuple(it for it in of if it not in orders) for of in fact.fitting)
         keys = {key for key, _ in keys_of(name) if file.keys is None} - {*fact.schema.names}
-        types = dict.fromkeys(keys.intersection(self.text_keys or ()), "text")
+        types = dict.fromkeys(keys.intersection(self.text_keys), "text")
         types.update(options.folder_types)
         return unify([replace(fact, fitting=fitting)], None, types, self.columns or ())[0]
 
@@ -331,12 +335,6 @@ def _recorded(options: InputOptions) -> dict[str, Json]:
     changed = {f"option csv.{name}": csv[name] for name in csv if csv[name] != default[name]}
     changed["option folder_types"] = options.folder_types
     return {name: value for name, value in changed.items() if value not in (False, {})}
-
-
-def _is_legacy(facts: Json) -> bool:
-    version: int = facts.get("format", 1) if isinstance(facts, Mapping) else 1
-    check_version("file source", "the job's checkpoint", version, FORMAT)
-    return version == 1
 
 
 def check_columns(columns: Sequence[str] | None, schema: pa.Schema, name: str) -> None:

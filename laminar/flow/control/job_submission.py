@@ -19,7 +19,7 @@ from laminar.checkpoint.log import StoreLog
 from laminar.config import WORKERS_MAX, JobConfig
 from laminar.error_groups import root_cause
 from laminar.errors import ConfigError, InputError
-from laminar.flow.connectors.file_sources import Files, Folder
+from laminar.flow.connectors.file_sources import as_first_run
 from laminar.flow.connectors.sources import ResumableSource
 from laminar.flow.control.failover import LoadedHost, Outcome, run_in_turn
 from laminar.flow.control.plan_record import FORMAT, START_OVER, read_record, write_record
@@ -143,9 +143,9 @@ def prepared(job: Job, store: Store, name: str, *, resuming: bool) -> Plan:
     plan.submitted_us = time.time_ns() // 1000
     inputs = {}
     for reading in plan.sources:
-        if record and reading.name in record.inputs and isinstance(reading.source, Files | Folder):
-            reading.source = reading.source.as_recorded(record.inputs[reading.name])
-        reading.source, inputs[reading.name] = reading.source.planned()
+        facts = record.inputs.get(reading.name) if record else None
+        with as_first_run(facts, legacy=not plan.shared):  # only release 0.1 did not share
+            reading.source, inputs[reading.name] = reading.source.planned()
     for stage in plan.stages:
         stage.outputs = [_with_planned_sink(branch, resuming) for branch in stage.outputs]
         stage.late = {side: _with_planned_sink(it, resuming) for side, it in stage.late.items()}

@@ -7,6 +7,7 @@ from deltalake import DeltaTable, write_deltalake
 
 from laminar import CsvOptions, flow
 from laminar.errors import InputError
+from laminar.flow.connectors.file_sources import as_first_run
 
 pytestmark = pytest.mark.parametrize("make", [flow.files, flow.folder])
 
@@ -37,3 +38,14 @@ def test_folder_inside_a_table_has_no_deleted_rows(tmp_path, make):
     write_deltalake(tmp_path, pa.table({"n": [1, 2], "day": [1, 1]}), partition_by=["day"])
     DeltaTable(tmp_path).delete("n = 1")
     assert rows_now(make(tmp_path / "day=1")) == [{"n": 2, "day": 1}]
+
+
+@pytest.mark.parametrize(("legacy", "values"), [(False, ["007", True]), (True, [7, "TRUE"])])
+def test_resumed_source_keeps_the_types_of_its_first_run(tmp_path, make, legacy, values):
+    (tmp_path / "zip=007").mkdir()
+    (tmp_path / "zip=007/x.csv").write_text("n\nTRUE\n")
+    with as_first_run(None, legacy=legacy):
+        _, facts = make(tmp_path).planned()
+    with as_first_run(facts, legacy=legacy):
+        assert make(tmp_path).planned()[1] == facts
+        assert rows_now(make(tmp_path)) == [{"zip": values[0], "n": values[1]}]
