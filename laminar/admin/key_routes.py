@@ -5,10 +5,11 @@ from __future__ import annotations
 import logging
 import secrets
 from contextlib import nullcontext
-from typing import Final, Self
+from typing import Final
 
 import anyio
 from aiohttp import web
+from anyio.streams.memory import MemoryObjectSendStream
 
 from laminar.admin.middleware import json_response
 from laminar.admin.node_interface import ServedNode
@@ -18,11 +19,13 @@ from laminar.cluster.gossip.agent import GossipAgent
 from laminar.compat.key_messages import Stage
 from laminar.compat.key_methods import ADVICE, require
 from laminar.config import KEY_BYTES_TYPICAL
-from laminar.errors import ClosedError, KeyRotationError, LaminarError
+from laminar.errors import KeyRotationError, LaminarError
 from laminar.security.keyring import key_id
 
 POLL_INTERVAL_S: Final = 0.1
 LACKING_MAX: Final = 100
+
+_Lines = MemoryObjectSendStream[object]
 
 _log = logging.getLogger(__name__)
 
@@ -49,12 +52,13 @@ def key_routes(node: ServedNode, watchers: Watchers) -> list[web.RouteDef]:
         skip_dead = flag(parameters_of(request, "skip_dead"), "skip_dead")
         if request.can_read_body:
             raise web.HTTPBadRequest(reason="this route takes no body; its option is ?skip_dead")
-        rotation = _Rotation(node.gossip)
+        agent = node.gossip
+        send, lines = anyio.create_memory_object_stream[object]()
         _log.warning("rotating the cluster key; POST /keys/rotate is deprecated: %s", ADVICE)
         try:
-            async with anyio.create_task_group() as tasks:
-                tasks.start_soon(rotation.run, skip_dead)
-                response = await watchers.serve(request, nullcontext(rotation))
+            async with send, lines, anyio.create_task_group() as tasks:
+                tasks.start_soon(_rotate, agent, skip_dead, send)
+                response = await watchers.serve(request, nullcontext(lines))
                 tasks.cancel_scope.cancel()
         except ExceptionGroup as group:  # the middleware turns plain exceptions into responses
             raise group.exceptions[0] from None
@@ -63,51 +67,42 @@ def key_routes(node: ServedNode, watchers: Watchers) -> list[web.RouteDef]:
     return [web.get("/keys", keys, allow_head=False), web.post("/keys/rotate", rotate)]
 
 
-class _Rotation:
-    """Iterates over the progress of one rotation; the last item has ``key`` or ``failed``."""
-
-    def __init__(self, agent: GossipAgent) -> None:
-        self._agent = agent
-        self._key = secrets.token_bytes(KEY_BYTES_TYPICAL)
-        self._outcome: dict[str, object] | None = None
-        self._reported: dict[str, object] = {}
-
-    async def run(self, skip_dead: bool) -> None:
+async def _rotate(agent: GossipAgent, skip_dead: bool, lines: _Lines) -> None:
+    """Rotate the key and send the progress. The last line has ``key`` or ``failed``."""
+    key = secrets.token_bytes(KEY_BYTES_TYPICAL)
+    outcome: dict[str, object]
+    async with anyio.create_task_group() as tasks:
         try:
-            change = await require(self._agent.key_driver).coordinate(
-                Stage.REMOVE, key_id(self._key), None, skip_dead, key=self._key
-            )
+            driver = require(agent.key_driver)
+            tasks.start_soon(_report_progress, agent, key_id(key), lines)
+            change = await driver.coordinate(Stage.REMOVE, key_id(key), None, skip_dead, key=key)
         except KeyRotationError as error:
-            self._outcome = {"failed": error.what, "lacking": error.lacking}
+            outcome = {"failed": error.what, "lacking": error.lacking}
         except LaminarError as error:
-            self._outcome = {"failed": str(error), "lacking": {}}
+            outcome = {"failed": str(error), "lacking": {}}
         else:
-            self._outcome = {
+            outcome = {
                 "key": change.identity.hex(),
                 "members": sorted(change.members),
                 "skipped": sorted(change.skipped),
             }
+        tasks.cancel_scope.cancel()
+    await lines.send(outcome)
+    lines.close()
 
-    def __aiter__(self) -> Self:
-        return self
 
-    async def __anext__(self) -> dict[str, object]:
-        if self._reported is self._outcome:
-            raise ClosedError("the rotation has ended")
-        await anyio.lowlevel.checkpoint()
-        while (latest := self._outcome or self._progress()) == self._reported:  # noqa: ASYNC110
-            await anyio.sleep(POLL_INTERVAL_S)
-        self._reported = latest
-        return latest
-
-    def _progress(self) -> dict[str, object]:
-        driver, new = require(self._agent.key_driver), key_id(self._key)
-        present = {node for node, it in self._agent.members().items() if not it.state.gone}
+async def _report_progress(agent: GossipAgent, new: bytes, lines: _Lines) -> None:
+    driver, previous = require(agent.key_driver), None
+    while True:
+        present = {node for node, it in agent.members().items() if not it.state.gone}
         reports = [it for node, it in driver.rotation.reports.items() if node in present]
-        return {
+        progress = {
             "members": len(present),
             "installed": sum(new in report.ids for report in reports),
             "using": sum(report.primary == new for report in reports),
             "removed": sum(report.ids == (new,) for report in reports),
             "lacking": dict(sorted(driver.waits_for().items())[:LACKING_MAX]),
         }
+        if progress != previous:
+            await lines.send(previous := progress)
+        await anyio.sleep(POLL_INTERVAL_S)

@@ -89,7 +89,7 @@ class Watchers:
                 try:
                     change = msgspec.json.encode(await anext(changes))
                     line = framing.before + change + framing.after
-                except ClosedError:
+                except (ClosedError, StopAsyncIteration):
                     return  # the node was closed, or there is nothing more
             with anyio.move_on_after(self._config.watch_stall_s) as patience:
                 await response.write(line)
