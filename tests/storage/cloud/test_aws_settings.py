@@ -9,7 +9,7 @@ from laminar.storage.cloud.object_store import ObjectStore
 
 @pytest.fixture(autouse=True)
 def config(monkeypatch, tmp_path):
-    for name in [name for name in os.environ if name.startswith("AWS_")]:
+    for name in [name for name in os.environ if name.startswith("AWS_") and "METADATA" not in name]:
         monkeypatch.delenv(name)
     file = tmp_path / "config"
     file.write_text("[profile p]\nendpoint_url = https://profile\naws_access_key_id = 100%\n")
