@@ -43,6 +43,8 @@ def _convert(array: Any, kind: Any) -> Any:
         return pa.nulls(len(array), kind)
     if pa.types.is_dictionary(array.type) and not pa.types.is_dictionary(kind):
         array = array.dictionary_decode()  # Arrow casts dictionaries to some types only
+    if pa.types.is_dictionary(kind) and not pa.types.is_dictionary(array.type):
+        array = array.cast(kind.value_type).dictionary_encode()
     if is_variant(kind) and "typed_value" in children(array.type).keys() - children(kind).keys():
         array = unshred(array)
     if is_list(array.type) and pa.types.is_large_list(kind) and array.type.id != kind.id:

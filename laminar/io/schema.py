@@ -24,6 +24,7 @@ import pyarrow as pa
 
 from laminar.errors import InputError
 from laminar.io.cast import cast
+from laminar.io.dialects.categories import wide_index
 from laminar.io.dialects.logical_types import name_of
 from laminar.io.nested import leaves
 
@@ -76,9 +77,7 @@ def _physical_field(field: pa.Field[Any]) -> pa.Field[Any]:
 
 
 def _physical_dictionary(logical: Any) -> Any:
-    index = logical.index_type
-    if index.bit_width < 32:
-        index = pa.int32()
+    index = wide_index(logical)
     return pa.dictionary(index, physical_type(logical.value_type), ordered=logical.ordered)
 
 

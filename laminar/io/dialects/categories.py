@@ -31,11 +31,19 @@ def open_columns(schema: pa.Schema) -> list[str]:
     return list(dict.fromkeys(path[0] for path, field in walk(schema) if is_open(field)))
 
 
+def wide_index(kind: Any) -> Any:
+    """An index type of at least 32 bits for a dictionary type. polars reads only unsigned ones."""
+    if kind.index_type.bit_width >= 32:
+        return kind.index_type
+    return pa.int32() if pa.types.is_signed_integer(kind.index_type) else pa.uint32()
+
+
 def widened(field: Field) -> Field:
     """A leaf with indices of at least 32 bits, unless its categories are fixed."""
-    if not is_open(field) or field.type.index_type.bit_width >= 32:
+    if not is_open(field):
         return field
-    return field.with_type(pa.dictionary(pa.int32(), field.type.value_type, field.type.ordered))
+    kind = field.type
+    return field.with_type(pa.dictionary(wide_index(kind), kind.value_type, kind.ordered))
 
 
 def declared(field: Field) -> tuple[str, ...]:
@@ -92,7 +100,7 @@ def common_type(name: str, kinds: Sequence[Any], files: Mapping[str, Any]) -> An
                 "files the same categories, or omit the column with --select"
             ) from None
     fits = len(_union(list(arrays.values()), kind)) <= _capacity(kind)
-    index = kind.index_type if fits else pa.int32()
+    index = kind.index_type if fits else wide_index(kind)
     return pa.dictionary(index, kind.value_type, ordered and other is None)
 
 

@@ -82,6 +82,11 @@ def unreadable(source_name: str, kind: str, error: BaseException) -> InputError:
             f"{source_name} has a 128-bit integer column, which Arrow cannot read: "
             "cast it to Decimal or String before writing the file"
         )
+    if kind == "Parquet" and "Length spanned by list offsets" in str(error):
+        return InputError(
+            f"{source_name}: Arrow cannot decode a list column ({reason(error)}). If DuckDB wrote "
+            "it from a fixed-size ARRAY with nulls, cast that column to a LIST first"
+        )
     if isinstance(error, MemoryError):
         return InputError(f"{source_name}: {OUT_OF_MEMORY}: {reason(error)}")
     return InputError(f"{source_name}: not readable as {kind}: {reason(error)}")

@@ -8,12 +8,14 @@ from itertools import accumulate, islice
 from typing import Any, Final
 
 import pyarrow as pa
+import pyarrow.compute as pc
 import pyarrow.parquet as pq
 
 from laminar.errors import ColumnTypeError, InputError
 from laminar.io.dialects import categories, int96, logical_types, spark
 from laminar.io.dialects.pandas import range_index
 from laminar.io.nested import leaf_arrays, leaves
+from laminar.io.read.pages import page_header
 from laminar.io.schema import STORED_SCHEMA_KEY, unpack_schema
 
 INSPECTED_ROWS: Final = 16_384
@@ -26,6 +28,8 @@ class ParquetInput:
     def __init__(self, name: str, raw: pa.NativeFile, metadata: Any = None, **options: Any) -> None:
         """Read from ``raw``; ``options`` are those of ``pyarrow.parquet.ParquetFile``."""
         self._name = name
+        self._raw = raw
+        self._encoded = frozenset(options.get("read_dictionary") or ())
         self._open = partial(pq.ParquetFile, raw, **options)
         self._file = self._open(metadata=metadata, coerce_int96_timestamp_unit="us")
         self.metadata: Any = self._file.metadata
@@ -77,7 +81,7 @@ class ParquetInput:
         precise = [name for name in self._precise if name in used]
         nanos = _read(self._nanos, group, rows, precise) if precise else None
         is_rebased = any(self._calendars.values()) and not spark.is_julian(target.metadata or {})
-        for batch in _read(self._file, group, rows, columns):
+        for batch in self._decoded(group, rows, columns):
             if is_rebased:
                 self._check_calendar(batch, used)
             yield batch if nanos is None else self._exact(batch, next(nanos), precise, target)
@@ -96,6 +100,40 @@ class ParquetInput:
     @cached_property
     def _nanos(self) -> pq.ParquetFile:
         return self._open(metadata=self.metadata, coerce_int96_timestamp_unit="ns")
+
+    def _decoded(self, group: int, rows: int, columns: Any) -> Iterator[pa.RecordBatch]:
+        batches = _read(self._file, group, rows, columns)
+        first = next(batches, None)
+        if first is not None and self._has_shifted_indices(group, first):
+            options: Any = {"read_dictionary": None, "coerce_int96_timestamp_unit": "us"}
+            batches = _read(self._open(metadata=self.metadata, **options), group, rows, columns)
+        elif first is not None:
+            yield first
+        del first
+        yield from batches
+
+    def _has_shifted_indices(self, group: int, first: pa.RecordBatch) -> bool:
+        """Arrow removes duplicates from a dictionary page, but does not adjust the indices.
+
+        DuckDB writes such pages: every unused value of an ENUM is an empty string. Page headers
+        are read only where necessary, since each is a request to object storage.
+        """
+        writer = self.metadata.created_by
+        if writer.startswith(("parquet-cpp", "parquet-mr")):
+            return False
+        sizes = {}
+        for name in self._encoded.intersection(first.schema.names):
+            values = getattr(first[name], "dictionary", None)
+            if values is None:
+                continue
+            if not (writer.startswith("DuckDB") and pc.min(pc.binary_length(values)).as_py()):
+                sizes[name] = len(values)
+        chunks = map(self.metadata.row_group(group).column, range(self.metadata.num_columns))
+        return bool(sizes) and any(
+            page_header(self._raw, it.dictionary_page_offset).values != sizes[it.path_in_schema]
+            for it in chunks
+            if it.path_in_schema in sizes and it.has_dictionary_page
+        )
 
     def _scan(self, file: pq.ParquetFile, names: Sequence[str]) -> Iterator[pa.RecordBatch]:
         for group in range(self.metadata.num_row_groups):

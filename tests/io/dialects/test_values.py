@@ -108,6 +108,13 @@ def test_a_polars_enum_sorts_in_its_declared_order(source, out):
     assert pl.read_parquet(out)["c"].to_list() == order
 
 
+def test_a_duckdb_enum_with_unused_values(source, out):
+    rows = duckdb.sql("select 1 id, unnest(['c', 'd', 'e'])::enum('a', 'b', 'c', 'd', 'e') x")
+    rows.to_parquet(f"{source}/0.parquet")
+    copy(source, out)
+    assert pq.read_table(out)["x"].to_pylist() == ["c", "d", "e"]
+
+
 def test_128_bit_integers_are_refused_with_a_remedy(source, out):
     pl.DataFrame({"id": pl.Series([1], dtype=pl.Int128)}).write_parquet(source / "0.parquet")
     with pytest.raises(InputError, match=r"128-bit integer column.*Decimal"):
