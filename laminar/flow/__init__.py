@@ -19,6 +19,7 @@ from laminar.flow.connectors.file_sources import files, folder
 from laminar.flow.connectors.parquet_sink import parquet
 from laminar.flow.connectors.sinks import Sink, Transaction
 from laminar.flow.connectors.sources import Source, batches
+from laminar.flow.connectors.table_sink import delta, iceberg
 from laminar.flow.control.job_submission import run
 from laminar.flow.control.supervisor import Progress
 from laminar.flow.stream import Job, KeyedStream, Stream, combine, read
@@ -37,8 +38,10 @@ __all__ = [
     "Transaction",
     "batches",
     "combine",
+    "delta",
     "files",
     "folder",
+    "iceberg",
     "parquet",
     "read",
     "run",

@@ -62,10 +62,17 @@ def numbered(state, batch):
     )
 
 
+SINKS = {
+    "parquet": flow.parquet(FOLDER / "out"),
+    "rolled": flow.parquet(FOLDER / "out", file_age_s=0.7),
+    "delta": flow.delta(FOLDER / "table", file_age_s=0.5),
+    "iceberg": flow.iceberg("lake.shop.t"),
+}
+
 job = (
     flow.read(flow.files(FOLDER / "in"))
     .map(slowly)
     .key_by("user")
     .fold(numbered, {"seen": pa.int64()})
-    .write(flow.parquet(FOLDER / "out"))
+    .write(SINKS[os.environ.get("KILLED_JOB_SINK", "parquet")])
 )

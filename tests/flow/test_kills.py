@@ -2,11 +2,18 @@
 
 import random
 import subprocess
+import time
 
+import pyarrow as pa
+import pyarrow.parquet as pq
 import pytest
+from deltalake import DeltaTable
 
 from tests.flow.killing import VICTIMS, KilledJob, kill_until_finished
 from tests.hosts import lan
+from tests.iceberg_catalog import catalog
+
+__all__ = ["catalog"]
 
 
 @pytest.mark.timeout(300)
@@ -28,6 +35,33 @@ def test_a_hundred_times(tmp_path, seed):
         kill_until_finished(job, ["pause", *victims], rng, pause_s_max=60)
     else:
         kill_until_finished(job, victims, rng)
+    assert job.difference() == (0, 0)
+
+
+@pytest.mark.nightly
+@pytest.mark.timeout(600)
+@pytest.mark.parametrize("seed", range(3))
+@pytest.mark.parametrize("sink", ["rolled", "delta", "iceberg"])
+def test_rolled_files_and_tables(tmp_path, monkeypatch, catalog, sink, seed):
+    monkeypatch.setenv("KILLED_JOB_SINK", sink)
+    monkeypatch.setenv("KILLED_JOB_PAUSE_S", "0.05")
+    table = catalog.create_table("shop.t", pa.schema({"user": pa.int64(), "number": pa.int64()}))
+    table.update_spec().add_field("user", "bucket[2]", "bucket").commit()
+    job = KilledJob(tmp_path / "job", rows=150_000, seed=seed)
+    with job.run(workers=3) as process:  # killed once it publishes, to resume with other workers
+        while not any(tmp_path.rglob("*-*.parquet")):
+            assert process.poll() is None, process.stderr.read()
+            time.sleep(0.05)
+    job.wait_for_the_end_of_workers()
+    kill_until_finished(job, ["worker", "all"], random.Random(seed))
+    if sink != "rolled":
+        is_delta = sink == "delta"
+        rows = (
+            DeltaTable(job.folder / "table").scan()
+            if is_delta
+            else table.refresh().scan().to_arrow()
+        )
+        pq.write_to_dataset(pa.table(rows), job.folder / "out")
     assert job.difference() == (0, 0)
 
 

@@ -66,7 +66,7 @@ def test_a_stream_can_be_used_again():
         (lambda: flow.combine(SOURCE.write(SINK), TIMED.write(SINK)), "the same sink"),
         (flow.files, "name at least one input"),
         (lambda: flow.files("in", columns="a"), "write \\['a'\\]"),
-        (lambda: flow.parquet("s3://bucket/out"), "a local folder, not a URI"),
+        (lambda: flow.parquet("out", file_age_s=-1), "file_age_s is a number of seconds"),
     ],
 )
 def test_jobs_that_cannot_be_are_refused_at_once(build, reason):

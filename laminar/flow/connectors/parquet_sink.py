@@ -1,176 +1,361 @@
-"""Parquet files as a sink: written under hidden names, published by renaming.
+"""The Parquet sink: two-phase commit of hidden segments, in a folder or a bucket.
 
-Invariant: a file that can be seen is whole, on disk, and part of a committed checkpoint.
+Invariant: a visible file is complete, durable, and part of a committed checkpoint. Every other row
+of a committed checkpoint is in a segment that this checkpoint lists, and a recovery publishes it.
 """
 
 from __future__ import annotations
 
+import math
 import os
-from collections.abc import Sequence
-from contextlib import suppress
-from dataclasses import dataclass, replace
-from pathlib import Path
-from typing import Any, Final, Literal, TypeAlias
+import secrets
+import time
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
+from dataclasses import dataclass, field, replace
+from itertools import chain, count
+from typing import Final, Literal, TypeAlias, get_args
 
+import msgspec
 import pyarrow as pa
 
-from laminar.durable import replace_file, sync_folder
 from laminar.errors import ConfigError, OutputError
 from laminar.flow.connectors.sinks import Sink, Transaction
-from laminar.io.location import is_uri
-from laminar.io.write.parquet_writer import ParquetWriter
-from laminar.io.write.writers import SAMPLE_ROWS, Encoding, dictionary_columns, parquet_writer
+from laminar.formats import check_version
+from laminar.io.commit.delta_schema import delta_partition
+from laminar.io.dialects.categories import widened
+from laminar.io.dialects.metadata import for_file
+from laminar.io.hive import check_folders
+from laminar.io.location import is_uri, location, shown
+from laminar.io.nested import map_fields
+from laminar.io.output_options import OutputOptions
+from laminar.io.read.sources import reason
+from laminar.io.schema import check_columns, conform, without
+from laminar.io.write.derived import derive, with_derived
+from laminar.io.write.segments import RollingPolicy, Segment, SegmentStore, SegmentWriter
+from laminar.io.write.staged_folder import COPY_BYTES_MAX, StagedFolder
 from laminar.state.snapshot import Json
 
 Codec: TypeAlias = Literal["snappy", "zstd", "lz4", "gzip", "brotli", "none"]
 
 HIDDEN: Final = ".flow-"
-ROW_GROUP_ROWS: Final = 1 << 20
+FORMAT: Final = 2
 
 
-@dataclass(frozen=True, slots=True)
+class Prepared(msgspec.Struct, frozen=True):
+    """What a checkpoint stores of a transaction. Format 1 is only the name of its one file."""
+
+    name: str
+    """``EPOCH-WRITER-NUMBER``."""
+    files: list[Segment]
+    """To publish."""
+    merged: list[str] = []
+    """Segments whose rows are in ``files``: to delete."""
+    pending: list[list[Segment]] = []
+    """The segments of the writer's files that are not rolled yet."""
+    slot: str = ""
+    """For a table: a name of the writer that is the same in every epoch."""
+    version: int = FORMAT
+
+    @property
+    def writer(self) -> str:
+        """Identifies one worker in one epoch."""
+        return self.name.rpartition("-")[0]
+
+    @property
+    def number(self) -> int:
+        """Increases with each transaction of the writer."""
+        return int(self.name.rpartition("-")[2])
+
+    def encode(self) -> Json:
+        """The oldest format that holds it; None if there is nothing to commit."""
+        if not (self.files or self.pending):
+            return None
+        if [it[:2] for it in self.files] == [(self.name, "")] and not (self.pending or self.slot):
+            return self.name
+        return msgspec.json.decode(msgspec.json.encode(self))
+
+    @classmethod
+    def decode(cls, stored: Json) -> Prepared:
+        """The inverse of :meth:`encode`."""
+        if isinstance(stored, str):
+            return cls(stored, [Segment(stored, "", 0, 0)])
+        check_version("file sink", "the checkpoint", stored["version"], FORMAT)
+        return msgspec.convert(stored, cls)
+
+
+@dataclass(frozen=True)
 class ParquetFolder:
-    """A folder that gets files at every checkpoint."""
+    """See :func:`parquet` and :class:`~laminar.flow.connectors.sinks.Sink`."""
 
     path: str
     compression: Codec
     kind: str = "parquet"
+    writing: OutputOptions = field(default_factory=OutputOptions)
+    file_age_s: float = 0.0
+    _policies: dict[str, RollingPolicy] = field(default_factory=dict, init=False, compare=False)
+
+    def __post_init__(self) -> None:
+        if self.compression.lower() not in get_args(Codec):
+            raise ConfigError(f"compression is one of {get_args(Codec)}, got {self.compression!r}")
+        if not (isinstance(self.file_age_s, int | float) and self.file_age_s >= 0):
+            raise ConfigError(f"file_age_s is a number of seconds, got {self.file_age_s!r}")
 
     def planned(self, *, resuming: bool) -> Sink:
-        """See :class:`~laminar.flow.connectors.sinks.Sink`."""
-        folder = os.path.abspath(self.path)
-        try:
-            os.makedirs(folder, exist_ok=True)
-            seen = [name for name in os.listdir(folder) if not name.startswith(HIDDEN)]
-        except OSError as error:
-            raise OutputError(f"cannot write to {self.path}: {error.strerror}") from error
-        if seen and not resuming:
-            raise OutputError(
-                f"{self.path} is not empty, and this job begins anew: give it an empty folder, or "
-                "the store with which it began to go on"
-            )
-        return replace(self, path=folder)
+        """Check that the folder is writable, and empty for a new job."""
+        with self.errors():
+            files = self._writable()
+            if not resuming and any(not name.startswith(HIDDEN) for name in files.names()):
+                raise OutputError(
+                    f"{self} is not empty, and this job has no checkpoint: use an empty folder, "
+                    "or the job's original store to resume it"
+                )
+        return replace(self, path=absolute(self.path))
 
     def begin(self, epoch: int, name: str) -> Transaction:
-        """See :class:`~laminar.flow.connectors.sinks.Sink`."""
-        return ParquetFile(Path(self.path), f"{epoch:06}-{name}", self.compression)
+        """Begin a transaction; ``name`` ends with its number."""
+        name = f"{epoch:06}-{name}"
+        policy = RollingPolicy(self.file_bytes, self.file_age_s)
+        if self.file_age_s:
+            policy = self._policies.setdefault(name.rpartition("-")[0], policy)
+        return FileTransaction(self, name, policy)
 
     def commit(self, prepared: Sequence[Json]) -> None:
-        """See :class:`~laminar.flow.connectors.sinks.Sink`."""
-        folder = Path(self.path)
-        for name in prepared:
-            hidden, shown = folder / f"{HIDDEN}{name}", folder / f"{name}.parquet"
-            mark, number = folder / mark_of(name), int(name.rpartition("-")[2])
-            try:
-                if hidden.exists() and _published(mark) < number:
-                    replace_file(mark, str(number).encode())  # first: readers may take the file
-                os.rename(hidden, shown)
-            except FileNotFoundError:
-                if not shown.exists() and _published(mark) < number:
-                    raise OutputError(
-                        f"{hidden} is gone, which has rows of a committed checkpoint: the "
-                        "output lacks them. Was it deleted, or did the job write to another folder?"
-                    ) from None
-            except OSError as error:
-                raise OutputError(f"cannot publish {shown}: {error.strerror}") from error
-        sync_folder(folder)
+        """Publish the files that were rolled."""
+        with self.errors():
+            for transaction in _in_order(prepared):
+                if transaction.files:
+                    self._publish(self.store(), transaction)
 
     def abandon(self, epoch: int, prepared: Sequence[Json]) -> None:
-        """See :class:`~laminar.flow.connectors.sinks.Sink`."""
-        kept = {f"{HIDDEN}{name}" for name in prepared} | set(map(mark_of, prepared))
-        for name in os.listdir(self.path):
-            if name.startswith(HIDDEN) and name not in kept and epoch_of(name) < epoch:
-                with suppress(FileNotFoundError):  # another worker did it
-                    os.unlink(os.path.join(self.path, name))
+        """Publish the pending files of former writers, and delete uncommitted segments."""
+        transactions = _in_order(prepared)
+        with self.errors():
+            store = self.store()
+            for last in {one.writer: one for one in transactions}.values():
+                if last.pending:
+                    files = [_recover(store, segments, epoch) for segments in last.pending]
+                    # Under another name, because other workers commit `last` concurrently.
+                    name, slot = f"{last.writer}.recovered-{last.number}", f"{last.slot}.recovered"
+                    transactions.append(Prepared(name, files, slot=slot))
+                    self._publish(store, transactions[-1])
+            kept = {file.name for one in transactions for file in one.files}
+            kept.update(map(_mark, transactions))
+            listed = store.files.names(store.prefix.removesuffix(HIDDEN))
+            hidden = {name.removeprefix(HIDDEN) for name in listed if name.startswith(HIDDEN)}
+            store.files.delete(store.prefix + it for it in hidden - kept if epoch_of(it) < epoch)
+
+    def __str__(self) -> str:
+        return shown(location(self.path))
+
+    @property
+    def file_bytes(self) -> float:
+        """The size at which a file is rolled."""
+        limit = COPY_BYTES_MAX if is_uri(self.path) else math.inf
+        return min(limit, self.writing.file_bytes or limit)
+
+    @property
+    def slot(self) -> str:
+        """See :attr:`Prepared.slot`."""
+        return ""
+
+    def store(self) -> SegmentStore:
+        """Open the place of the segments."""
+        return SegmentStore(StagedFolder(self.path), HIDDEN, self.compression, for_table=False)
+
+    def stored_schema(self, schema: pa.Schema) -> pa.Schema:
+        """The schema in which rows of ``schema`` are stored, with the derived columns."""
+        return for_file(self._partitioned(schema))
+
+    @contextmanager
+    def errors(self) -> Iterator[None]:
+        """Turn I/O and Arrow errors into :class:`~laminar.errors.OutputError`."""
+        try:
+            yield
+        except (OSError, pa.ArrowException) as error:
+            raise OutputError(f"cannot write to {self}: {reason(error)}") from error
+
+    def _partitioned(self, schema: pa.Schema) -> pa.Schema:
+        # Each batch may have its own categories.
+        schema = map_fields(schema, lambda _, leaf: widened(leaf))
+        schema = with_derived(schema, self.writing.derived, f"the stream to {self}")
+        check_columns(schema, self.writing.partition_by, f"the stream to {self}")
+        check_folders(schema, self.writing.partition_by)
+        return schema
+
+    def _writable(self) -> StagedFolder:
+        files, probe = StagedFolder(self.path), f"{HIDDEN}0-probe-{secrets.token_hex(4)}"
+        files.create(probe).close()
+        files.delete([probe])
+        return files
+
+    def _publish(self, store: SegmentStore, transaction: Prepared) -> None:
+        files, mark = store.files, store.prefix + _mark(transaction)
+        moves = {store.prefix + file.name: published_name(file) for file in transaction.files}
+        hidden = [name for name in moves if files.size(name) is not None]
+        gone = [name for name in moves.keys() - hidden if files.size(moves[name]) is None]
+        # The mark is written before the moves and read after looking: consumers may take files.
+        if _marked(files, mark) < transaction.number:
+            if gone:
+                raise OutputError(
+                    f"{self}/{gone[0]} is missing. It had rows of a committed checkpoint, and the "
+                    "output lacks them: restore it, or use the folder that the job wrote to before"
+                )
+            files.replace(mark, str(transaction.number).encode())
+        for name in hidden:
+            files.move(name, moves[name])
+        files.sync(moves.values(), content=False)
+        files.delete(store.prefix + name for name in transaction.merged)
 
 
-class ParquetFile:
-    """One file; it does not exist while there are no rows."""
+class FileTransaction:
+    """The rows of one worker between two checkpoints."""
 
-    def __init__(self, folder: Path, name: str, compression: Codec) -> None:
-        self._folder = folder
+    def __init__(self, sink: ParquetFolder, name: str, policy: RollingPolicy) -> None:
+        self._sink = sink
         self._name = name
-        self._compression = compression
-        self._writer: ParquetWriter | None = None
-        self._file: Any = None
-        self._held: list[pa.RecordBatch] = []
-        self._rows = 0
-        self._schema: pa.Schema | None = None
+        self._policy = policy
+        """Shared with the previous transaction, so only :meth:`prepare` may use it."""
+        self._names = chain([name], (f"{name}_{number:05}" for number in count(1)))
+        self._received: pa.Schema | None = None
+        self._writer: SegmentWriter
+        self._source: pa.Schema
+        """The writer's physical schema without the derived columns."""
+        self._segments: list[tuple[Segment, pa.Schema]] = []
+        self._since_s = math.inf
 
     def write(self, batch: pa.RecordBatch) -> None:
-        """See :class:`.Transaction`. Rows are gathered into row groups."""
-        self._schema = self._schema or batch.schema
-        if batch.schema != self._schema:
-            raise OutputError(
-                f"rows for {self._folder} had the columns {_columns(self._schema)}, and now have "
-                f"{_columns(batch.schema)}: have functions return the same for all batches"
-            )
-        self._held.append(batch)
-        self._rows += batch.num_rows
-        if self._rows >= ROW_GROUP_ROWS:
-            self._flush()
+        """Buffer rows, and write full row groups."""
+        if not batch.num_rows:
+            return
+        with self._sink.errors():
+            if self._received is None or not batch.schema.equals(self._received, True):
+                self._adopt(batch.schema)
+            if not batch.schema.equals(self._source):
+                batch = conform(batch, self._source)
+            self._writer.write(derive(batch, self._sink.writing.derived, self._writer.physical))
 
     def prepare(self) -> Json:
-        """See :class:`~laminar.flow.connectors.sinks.Transaction`."""
-        self._flush()
-        if self._writer is None:
-            return None
-        try:
-            self._writer.close()
-            os.fsync(self._file.fileno())
-            self._file.close()
-            sync_folder(self._folder)
-        except OSError as error:
-            raise OutputError(f"cannot write to {self._folder}: {error}") from error
-        return self._name
+        """Make all rows durable, and merge the segments of files that are due."""
+        return self._prepare(time.monotonic())
 
-    def _flush(self) -> None:
-        if not self._held:
-            return
-        table = pa.Table.from_batches(self._held)
-        self._held, self._rows = [], 0
-        try:
-            if self._writer is None:
-                path = self._folder / f"{HIDDEN}{self._name}"
-                path.touch(exist_ok=False)  # Arrow would overwrite that of another transaction
-                self._file = pa.OSFile(str(path), "wb")
-                encoding = Encoding(
-                    table.schema,
-                    table.schema,
-                    "parquet",
-                    self._compression,
-                    dictionaries=dictionary_columns(table[:SAMPLE_ROWS]),
+    def finish(self) -> Json:
+        """Like :meth:`prepare` at the last checkpoint, when all files are due."""
+        return self._prepare(math.inf)
+
+    def _adopt(self, schema: pa.Schema) -> None:
+        sink = self._sink
+        stored = sink.stored_schema(schema)
+        if self._received is None or not stored.equals(self._writer.schema, check_metadata=True):
+            if self._received and stored != self._writer.schema and not sink.writing.table:
+                raise OutputError(
+                    f"rows for {sink} had the columns {_columns(self._received)}, and now have "
+                    f"{_columns(schema)}: return the same schema for every batch"
                 )
-                self._writer = parquet_writer(self._file, encoding)
-            self._writer.write(table)
-        except OSError as error:
-            raise OutputError(f"cannot write to {self._folder}: {error}") from error
+            self._close()
+            folders = sink.writing.partition_by
+            self._writer = SegmentWriter(
+                sink.store(), self._names, stored, folders, sink.file_bytes
+            )
+            self._source = without(self._writer.physical, [it.name for it in sink.writing.derived])
+        self._received, self._since_s = schema, min(self._since_s, time.monotonic())
+
+    def _close(self) -> None:
+        if self._received is not None:
+            self._segments += [(segment, self._writer.schema) for segment in self._writer.close()]
+
+    def _prepare(self, now_s: float) -> Json:
+        files, merged = [], []
+        with self._sink.errors():
+            self._close()
+            for segment, schema in self._segments:
+                if self._sink.kind == "delta":  # fail before the checkpoint, not in its commit
+                    delta_partition(segment.folder, schema)
+                self._policy.add(segment, schema, self._since_s)
+            for segments in self._policy.take_rolled(now_s):
+                if len(segments) == 1:
+                    files += segments
+                else:
+                    files.append(self._sink.store().merge(segments, f"{segments[-1].name}m"))
+                    merged += [segment.name for segment in segments]
+        return Prepared(self._name, files, merged, self._policy.pending, self._sink.slot).encode()
+
+
+def _recover(store: SegmentStore, segments: Sequence[Segment], epoch: int) -> Segment:
+    """Merge a pending file. Every recovery from one checkpoint gives the same result."""
+    if len(segments) == 1:
+        return segments[0]
+    files, parts = store.files, [store.prefix + segment.name for segment in segments]
+    whole = Segment(f"{segments[-1].name}r", segments[0].folder, sum(it.rows for it in segments), 0)
+    hidden = store.prefix + whole.name
+    if all(map(files.size, parts)):
+        merged = store.merge(segments, f"{epoch:06}-{secrets.token_hex(6)}")
+        files.move(store.prefix + merged.name, hidden)
+        files.sync([hidden], content=False)
+        files.delete(parts)  # before publishing, so that no later recovery merges them again
+    return whole._replace(size_bytes=files.size(hidden) or files.size(published_name(whole)) or 0)
+
+
+def _in_order(prepared: Sequence[Json]) -> list[Prepared]:
+    return sorted(map(Prepared.decode, prepared), key=lambda it: (epoch_of(it.name), it.number))
 
 
 def _columns(schema: pa.Schema) -> str:
     return ", ".join(f"{it.name} {it.type}{'' if it.nullable else ' not null'}" for it in schema)
 
 
-def mark_of(name: str) -> str:
-    """The file with the number of the newest transaction that its writer has published."""
-    return f"{HIDDEN}{name.rpartition('-')[0]}.published"
+def _mark(transaction: Prepared) -> str:
+    """The file with the number of the last transaction that its writer has published."""
+    return f"{transaction.writer}.published"
 
 
-def _published(mark: Path) -> int:
-    return int(mark.read_bytes()) if mark.exists() else -1
+def _marked(files: StagedFolder, mark: str) -> int:
+    try:
+        with files.open(mark) as file:
+            return int(file.read())
+    except FileNotFoundError:
+        return -1
 
 
-def epoch_of(hidden: str) -> int:
-    """The epoch in which a hidden file was begun: transactions are named ``EPOCH-…``."""
-    return int(hidden.removeprefix(HIDDEN).partition("-")[0])
+def published_name(segment: Segment) -> str:
+    """The path of a published file in the output."""
+    return f"{segment.folder}{segment.name}.parquet"
 
 
-def parquet(path: str | os.PathLike[str], *, compression: Codec = "snappy") -> Sink:
-    """Write Parquet files into a folder: every row once, and only whole files can be seen.
+def epoch_of(name: str) -> int:
+    """The epoch in which a transaction or segment was begun."""
+    return int(name.partition("-")[0])
 
-    Each worker adds one at every checkpoint, if it has rows. The folder must be empty when the job
-    begins.
+
+def absolute(path: str) -> str:
+    """A path or URI that means the same in every working directory."""
+    return path if is_uri(path) else os.path.abspath(path)
+
+
+def file_options(
+    partition_by: str | Sequence[str], file_bytes: int | None, table: str | None = None
+) -> OutputOptions:
+    """The validated arguments that all file sinks share."""
+    if file_bytes is not None and not (isinstance(file_bytes, int) and file_bytes > 0):
+        raise ConfigError(f"file_bytes is a positive number of bytes, got {file_bytes!r}")
+    folders = (partition_by,) if isinstance(partition_by, str) else tuple(partition_by)
+    return OutputOptions(partition_by=folders, file_bytes=file_bytes, table=table)
+
+
+def parquet(
+    path: str | os.PathLike[str],
+    *,
+    compression: Codec = "snappy",
+    partition_by: str | Sequence[str] = (),
+    file_bytes: int | None = None,
+    file_age_s: float = 0.0,
+) -> Sink:
+    """Write Parquet files to a folder or an ``s3://``, ``gs://`` or ``az://`` URI, exactly once.
+
+    ``partition_by`` names columns, or expressions such as ``"date(ts) as day"``, whose values
+    become Hive-style folders. A file is published by the first checkpoint at which it is
+    ``file_age_s`` seconds old or has about ``file_bytes``; by default, by the next one. The folder
+    must be empty when the job first starts.
     """
-    if is_uri(os.fspath(path)):
-        raise ConfigError(f"the output is a local folder, not a URI: {path}")
-    return ParquetFolder(os.fspath(path), compression)
+    writing = file_options(partition_by, file_bytes)
+    return ParquetFolder(os.fspath(path), compression, "parquet", writing, file_age_s)

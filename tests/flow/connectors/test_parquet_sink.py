@@ -1,11 +1,16 @@
 import os
+from itertools import takewhile
+from types import SimpleNamespace
 
+import duckdb
+import pandas as pd
 import pyarrow as pa
 import pyarrow.parquet as pq
 import pytest
 
 from laminar import flow
-from laminar.errors import OutputError
+from laminar.errors import NewerFormatError, OutputError
+from laminar.flow.connectors import parquet_sink
 
 
 def rows(*numbers):
@@ -100,7 +105,7 @@ def test_a_job_that_begins_anew_needs_an_empty_folder(tmp_path, sink):
     transaction.write(rows(1))
     sink.commit([transaction.prepare()])
     flow.parquet(sink.path).planned(resuming=True)
-    with pytest.raises(OutputError, match="is not empty, and this job begins anew"):
+    with pytest.raises(OutputError, match="is not empty, and this job has no checkpoint"):
         flow.parquet(sink.path).planned(resuming=False)
     (tmp_path / "file").touch()
     with pytest.raises(OutputError, match="cannot write to"):
@@ -138,3 +143,86 @@ def test_a_prepared_file_is_never_overwritten(sink):
         second.prepare()
     sink.commit([prepared])
     assert pq.read_table(sink.path)["n"].to_pylist() == [1]
+
+
+def checkpoint(sink, number, *batches, last=False):
+    transaction = sink.begin(1, f"a-{number}")
+    for batch in batches:
+        transaction.write(batch)
+    sink.commit([transaction.finish() if last else transaction.prepare()])
+
+
+def contents(sink):
+    return [pq.read_table(f"{sink.path}/{name}")["n"].to_pylist() for name in shown(sink)]
+
+
+def test_a_file_spans_checkpoints_until_it_is_old_enough(tmp_path, monkeypatch):
+    clock = SimpleNamespace(monotonic=lambda: 0)
+    monkeypatch.setattr(parquet_sink, "time", clock)
+    sink = flow.parquet(tmp_path, file_age_s=60).planned(resuming=False)
+    checkpoint(sink, 1, rows(1))
+    checkpoint(sink, 2, rows(2))
+    assert contents(sink) == []
+    clock.monotonic = lambda: 60
+    checkpoint(sink, 3)
+    checkpoint(sink, 4, rows(3))
+    assert contents(sink) == [[1, 2]]
+    checkpoint(sink, 5, rows(4), last=True)
+    assert contents(sink) == [[1, 2], [3, 4]]
+    assert [path.suffix for path in tmp_path.glob(".*")] == [".published"]
+
+
+def test_files_are_rolled_by_size(tmp_path):
+    sink = flow.parquet(tmp_path, file_bytes=20_000, file_age_s=3600).planned(resuming=False)
+    numbers = [pow(3, n, 2**61 - 1) for n in range(21_000)]
+    checkpoint(sink, 1, rows(*numbers))
+    sizes = [path.stat().st_size for path in tmp_path.glob("*.parquet")]
+    assert 20_000 <= min(sizes) <= max(sizes) < 45_000
+    checkpoint(sink, 2, last=True)
+    assert [n for file in contents(sink) for n in file] == numbers
+
+
+def test_one_file_for_each_derived_folder(tmp_path, monkeypatch):
+    monkeypatch.setattr("laminar.io.write.segments.ROW_GROUP_ROWS", 1)
+    sink = flow.parquet(tmp_path, partition_by="date(t) as day").planned(resuming=False)
+    batch = pa.record_batch({"t": pa.array(range(0, 20 * 86400, 86400), pa.timestamp("s"))})
+    checkpoint(sink, 1, batch, batch)
+    query = f"select count(*), count(distinct filename) from '{tmp_path}/*/*.parquet' where day=t"
+    assert duckdb.sql(query).fetchall() == [(40, 20)]
+
+
+def test_an_impossible_folder_fails_before_the_checkpoint(tmp_path):
+    transaction = flow.parquet(tmp_path, partition_by="p").begin(1, "a-1")
+    transaction.write(pa.record_batch({"n": [1], "p": ["x" * 300]}))
+    with pytest.raises(OutputError, match="is too long"):
+        transaction.prepare()
+
+
+def test_a_newer_format_is_refused(sink):
+    with pytest.raises(NewerFormatError, match="file sink format version 3"):
+        sink.abandon(2, [{"version": 3}])
+
+
+def watched(folder):
+    source, _ = flow.folder(folder).planned()
+    items = takewhile(bool, source.read(dict.fromkeys(source.splits())))
+    return [item[2] for item in items]
+
+
+def test_categories_and_indexes_of_watched_files(sink, tmp_path):
+    (tmp_path / "in").mkdir()
+    frame = pd.DataFrame({"c": map(str, range(400))}).rename_axis("row")
+    for n, part in enumerate((frame[:100], frame[100:200], frame[200:])):
+        part.astype("category").to_parquet(tmp_path / f"in/{n}.parquet")
+    checkpoint(sink, 1, *watched(tmp_path / "in"))
+    pd.testing.assert_frame_equal(pd.read_parquet(sink.path).astype(str).sort_index(), frame)
+
+
+def test_variants_of_watched_files_survive_merging(tmp_path):
+    (tmp_path / "in").mkdir()
+    for name in "ab":
+        duckdb.sql(f"select {{{name}: 1}}::variant v").to_parquet(f"{tmp_path}/in/{name}.parquet")
+    sink = flow.parquet(tmp_path / "out", file_age_s=3600).planned(resuming=False)
+    checkpoint(sink, 1, *watched(tmp_path / "in"))
+    checkpoint(sink, 2, *watched(tmp_path / "in"), last=True)
+    assert duckdb.sql(f"from '{sink.path}/*.parquet'").fetchall() == [({"a": 1},), ({"b": 1},)] * 2

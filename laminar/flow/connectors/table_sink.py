@@ -1,0 +1,158 @@
+"""Delta and Iceberg sinks: the Parquet sink, followed by an idempotent commit to the table.
+
+Invariant: a table commit atomically records its writer's slot and a version that increases over
+all epochs, and is skipped if the table already has that version or a later one.
+"""
+
+from __future__ import annotations
+
+import os
+import random
+import time
+from collections.abc import Sequence
+from dataclasses import dataclass, replace
+from functools import cached_property
+from threading import Lock
+from typing import Final
+
+import pyarrow as pa
+
+from laminar.errors import ConfigError, OutputError
+from laminar.flow.connectors.parquet_sink import (
+    HIDDEN,
+    Codec,
+    ParquetFolder,
+    Prepared,
+    absolute,
+    epoch_of,
+    file_options,
+    published_name,
+)
+from laminar.flow.connectors.sinks import Sink, SinkContext
+from laminar.io.commit.tables import Table, as_stored, load_table, table_errors
+from laminar.io.output_options import OutputOptions
+from laminar.io.target import File, Target
+from laminar.io.write.segments import SegmentStore
+from laminar.io.write.staged_folder import StagedFolder
+
+COMMIT_ATTEMPTS_MAX: Final = 100
+"""Each failed attempt means that another writer has committed."""
+
+
+class _Connection:
+    """One worker's table during one epoch, shared by the threads that write and commit."""
+
+    def __init__(self, writing: OutputOptions, context: SinkContext) -> None:
+        self._writing = writing
+        self.context = context
+        self.lock = Lock()
+        self.fitted: tuple[pa.Schema, pa.Schema] | None = None
+        """The last schema of the stream, and how it is stored."""
+
+    @cached_property
+    def identity(self) -> str:
+        return self.context.identity()
+
+    @cached_property
+    def table(self) -> Table:
+        # An Iceberg spec may have evolved since planning; files of the earlier one stay valid.
+        is_delta = str(self._writing.table).startswith("delta:")
+        return load_table(self._writing if is_delta else OutputOptions(table=self._writing.table))
+
+
+@dataclass(frozen=True)
+class TableSink(ParquetFolder):
+    """See :func:`delta` and :func:`iceberg`."""
+
+    connection: _Connection | None = None
+
+    def planned(self, *, resuming: bool) -> Sink:
+        """Check that the table is writable, and adopt its partitioning."""
+        table = load_table(self.writing)
+        sink = replace(self, path=table.folder, writing=table.writing)
+        with sink.errors():
+            sink._writable()
+        return sink
+
+    def attached(self, context: SinkContext) -> Sink:
+        """See :class:`~laminar.flow.connectors.sinks.AttachableSink`."""
+        return replace(self, connection=_Connection(self.writing, context))
+
+    @property
+    def _attached(self) -> _Connection:
+        if self.connection is None:
+            raise ConfigError("a sink that wraps a table sink must forward attached()")
+        return self.connection
+
+    @property
+    def slot(self) -> str:
+        """See :attr:`.Prepared.slot`."""
+        return f"laminar.{self._attached.identity}.{self._attached.context.worker}"
+
+    def store(self) -> SegmentStore:
+        """Open this job's own staging folder: several jobs may write to one table."""
+        prefix = f"_laminar-{self._attached.identity}/{HIDDEN}"
+        return SegmentStore(StagedFolder(self.path), prefix, self.compression, for_table=True)
+
+    def stored_schema(self, schema: pa.Schema) -> pa.Schema:
+        """``schema`` with the types of the table, which is created if necessary."""
+        own = self._attached
+        if own.fitted is None or not own.fitted[0].equals(schema, check_metadata=True):
+            columns = self._partitioned(schema).remove_metadata()
+            with own.lock, table_errors(self.writing):
+                own.table.create(columns)
+                target = Target(out=self.path, writing=self.writing)
+                own.fitted = schema, as_stored(columns, own.table, target)
+        return own.fitted[1]
+
+    def _publish(self, store: SegmentStore, transaction: Prepared) -> None:
+        super()._publish(store, transaction)
+        files = [
+            File(published_name(it), 0, it.rows, it.size_bytes, "") for it in transaction.files
+        ]
+        version = epoch_of(transaction.name) << 36 | transaction.number
+        for attempt in range(COMMIT_ATTEMPTS_MAX):
+            with self._attached.lock, table_errors(self.writing):
+                if self._attached.table.add_once(files, transaction.slot, version):
+                    return
+            time.sleep(random.uniform(0, min(2, 0.02 * 2**attempt)))
+        raise OutputError(
+            f"cannot commit to {self}: {COMMIT_ATTEMPTS_MAX} conflicts with other writers; "
+            "raise file_age_s to commit less often, and run the job again"
+        )
+
+
+def delta(
+    path: str | os.PathLike[str],
+    *,
+    compression: Codec = "snappy",
+    partition_by: str | Sequence[str] = (),
+    file_bytes: int | None = None,
+    file_age_s: float = 0.0,
+) -> Sink:
+    """Append to the Delta table at a path or URI, exactly once. Requires the extra ``delta``.
+
+    A missing table is created from the first rows, partitioned by ``partition_by``; an existing
+    one keeps its types and partitioning. The other arguments are those of :func:`parquet`.
+    """
+    place = absolute(os.fspath(path))
+    writing = file_options(partition_by, file_bytes, f"delta:{place}")
+    return TableSink(place, compression, "delta", writing, file_age_s)
+
+
+def iceberg(
+    table: str,
+    *,
+    compression: Codec = "snappy",
+    file_bytes: int | None = None,
+    file_age_s: float = 0.0,
+) -> Sink:
+    """Append to an existing Iceberg table, exactly once. Requires the extra ``iceberg``.
+
+    ``table`` is ``CATALOG.NAMESPACE.TABLE``, with a catalog of PyIceberg's settings. Rows are
+    partitioned by the table's spec. The other arguments are those of :func:`parquet`.
+    """
+    if not isinstance(table, str) or table.count(".") < 2:
+        raise ConfigError(f"an Iceberg table is named CATALOG.NAMESPACE.TABLE, got {table!r}")
+    writing = file_options((), file_bytes, f"iceberg:{table}")
+    return TableSink(table, compression, "iceberg", writing, file_age_s)

@@ -1,0 +1,93 @@
+"""A folder or bucket prefix in which files are written under hidden names, then published.
+
+Locally a file is published by renaming it, in a bucket by a server-side copy. Any process can do
+it, repeatedly. All methods raise ``OSError``.
+"""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Iterable
+from contextlib import suppress
+from pathlib import Path
+from typing import Any, Final
+
+import pyarrow.fs as pafs
+
+from laminar.durable import replace_file, sync_file, sync_folder
+from laminar.io.read.sources import locate
+
+COPY_BYTES_MAX: Final = 4 << 30
+"""Files in a bucket are rolled at this size, as S3 copies at most 5 GiB in one request."""
+
+
+class StagedFolder:
+    """Names are paths relative to the folder. Keep it briefly: credentials may expire."""
+
+    def __init__(self, place: str) -> None:
+        self._files, self._root = locate(place)
+        self.is_local = isinstance(self._files, pafs.LocalFileSystem)
+
+    def names(self, folder: str = "") -> list[str]:
+        """The entries directly in ``folder``."""
+        if self.is_local:  # Arrow would also look at each entry, while others rename them
+            return os.listdir(self._path(folder)) if os.path.exists(self._path(folder)) else []
+        selector = pafs.FileSelector(self._path(folder), allow_not_found=True)
+        return [entry.base_name for entry in self._files.get_file_info(selector)]
+
+    def size(self, name: str) -> int | None:
+        """The size of a file in bytes; None if there is none."""
+        return self._files.get_file_info(self._path(name)).size
+
+    def create(self, name: str) -> Any:
+        """A new file to write to. It is durable once it is closed and passed to :meth:`sync`."""
+        if self.is_local:
+            self._with_parent(name).touch(exist_ok=False)  # Arrow would overwrite
+        return self._files.open_output_stream(self._path(name), compression=None)
+
+    def open(self, name: str) -> Any:
+        """A file to read."""
+        return self._files.open_input_file(self._path(name))
+
+    def replace(self, name: str, content: bytes) -> None:
+        """Write a small file atomically and durably."""
+        if self.is_local:
+            replace_file(self._with_parent(name), content)
+            return
+        with self.create(name) as file:
+            file.write(content)
+
+    def move(self, name: str, target: str) -> None:
+        """Make ``target`` appear whole; do nothing if another process has moved the file."""
+        try:
+            if self.is_local:
+                os.rename(self._path(name), self._with_parent(target))
+            else:
+                self._files.copy_file(self._path(name), self._path(target))
+                self.delete([name])
+        except OSError:
+            if self.size(name) is not None:
+                raise
+
+    def delete(self, names: Iterable[str]) -> None:
+        """Delete those of the files that exist."""
+        for name in names:
+            with suppress(FileNotFoundError):
+                self._files.delete_file(self._path(name))
+
+    def sync(self, names: Iterable[str], *, content: bool) -> None:
+        """Make the names of files durable, and optionally their ``content``."""
+        paths = list(map(Path, names)) if self.is_local else []
+        for path in paths if content else ():
+            sync_file(self._root / path)
+        for parent in {parent for path in paths for parent in path.parents}:
+            with suppress(FileNotFoundError):  # a consumer took the partition away
+                sync_folder(self._root / parent)
+
+    def _path(self, name: str) -> str:
+        return f"{self._root.rstrip('/')}/{name}".rstrip("/")
+
+    def _with_parent(self, name: str) -> Path:
+        path = Path(self._root, name)
+        path.parent.mkdir(parents=True, exist_ok=True)
+        return path
