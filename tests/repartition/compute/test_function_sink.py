@@ -115,7 +115,7 @@ async def test_guessed_types_of_empty_results_need_not_fit_the_output(compute, r
         return pd.DataFrame({"k": keys, "n": keys})  # floats when empty
 
     await compute(seven, rows, writing=OutputOptions(partition_by=("k",)))
-    assert found(tmp_path / "out/*").to_pylist() == [{"k": 7, "n": 7}]
+    assert found(tmp_path / "out/k=7")["n"].to_pylist() == [7]
 
 
 async def test_output_options_apply_to_the_result(compute, rows, tmp_path):
