@@ -271,7 +271,7 @@ def _as_before(
     if not needed <= before <= pieces.keys():
         return splits  # the manifest reports what has changed
     return tuple(
-        split_of(files.file(name), [pieces[name, index] for index in indices])
+        split_of(files[name], [pieces[name, index] for index in indices])
         for name, indices, _ in division
     )
 
