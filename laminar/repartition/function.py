@@ -53,7 +53,7 @@ class PackedFunction:
 
 
 @contextmanager
-def user_code(failure: str) -> Iterator[None]:
+def user_code(failure: str, function: object = None) -> Iterator[None]:
     """Report an error of the user's code with its traceback, instead of losing the worker."""
     try:
         yield
@@ -65,6 +65,8 @@ def user_code(failure: str) -> Iterator[None]:
             trace = trace.tb_next
         if trace is None and isinstance(error, LaminarError):
             raise
+        if isinstance(function, Query):  # the frames are DuckDB's, not the user's
+            raise FunctionError(f"{failure}: {error}") from error
         text = "".join(traceback.format_exception(type(error), error, trace))
         raise FunctionError(f"{failure}:\n{text.rstrip()}") from error
 

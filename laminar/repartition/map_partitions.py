@@ -60,6 +60,8 @@ def map_partitions(  # type: ignore[misc] # the overloads take these options and
     union_by_name: PerInput[bool] = False,
     input_format: PerInput[SourceFormat | None] = None,
     csv: PerInput[CsvOptions] = CsvOptions(),  # noqa: B008 - immutable
+    folder_types: Mapping[str, Mapping[str, str]] | None = None,
+    bad_rows: PerInput[Name | None] = None,
     sort_by: Columns = (),
     partition_by: Columns = (),
     row_group_rows: int | None = None,
@@ -116,6 +118,8 @@ def map_partitions(  # type: ignore[misc] # the overloads take these options and
         union_by_name=union_by_name,
         format=input_format,
         csv=csv,
+        folder_types=folder_types or {},
+        bad_rows=bad_rows,
     )
     writing = OutputOptions(
         sort_by=column_names(sort_by),
@@ -175,7 +179,12 @@ def named_inputs(
         }
         if own.get("select") is not None:
             own["select"] = column_names(own["select"])
+        if own.get("bad_rows") is not None:
+            own["bad_rows"] = os.fspath(own["bad_rows"])
         inputs.append(NamedInput(name, files, key, replace(reading, **own)))
+    reports = [os.path.realpath(one.reading.bad_rows) for one in inputs if one.reading.bad_rows]
+    if len(set(reports)) < len(reports):
+        raise ConfigError("each input requires its own path for bad rows")
     keyed = [one for one in inputs if one.by]
     if not keyed:
         raise ConfigError("at least one input must have a key (by)")

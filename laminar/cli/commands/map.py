@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import argparse
 from collections.abc import Sequence
+from dataclasses import replace
 
 from laminar.cli.arguments import columns, utf8
 from laminar.cli.commands import shuffle
@@ -27,11 +28,17 @@ def job_spec(arguments: argparse.Namespace) -> JobSpec:
     if len({name.lower() for name in sources}) < len(sources):
         raise ConfigError("--input names must differ in more than case, which SQL ignores")
     conditions = _by_name(arguments.named_where, "--where")
+    reports = _by_name(arguments.named_bad_rows, "--bad-rows")
+    csv_types = _types(arguments.named_csv_types, "--csv-types")
+    reading = input_options(arguments)
     inputs = named_inputs(
         sources,
         _columns(arguments.named_by, "--by"),
         [utf8(name, "--broadcast") for name in arguments.named_broadcast],
-        input_options(arguments),
+        reading,
+        csv={name: replace(reading.csv, types=types) for name, types in csv_types.items()},
+        folder_types=_types(arguments.named_folder_types, "--folder-types"),
+        bad_rows={name: paths[-1] for name, paths in reports.items()},
         select=_columns(arguments.named_select, "--select"),
         where={name: " and ".join(map("({})".format, parts)) for name, parts in conditions.items()},
     )
@@ -57,6 +64,17 @@ def _by_name(given: Sequence[str], option: str) -> dict[str, tuple[str, ...]]:
             raise ConfigError(f"{option} takes NAME=VALUE with the name of an input, got {text!r}")
         values[name] = (*values.get(name, ()), value)
     return values
+
+
+def _types(given: Sequence[str], option: str) -> dict[str, dict[str, str]]:
+    types: dict[str, dict[str, str]] = {}
+    for name, texts in _by_name(given, option).items():
+        for text in texts:
+            column, _, kind = text.rpartition("=")
+            if not (column and kind):
+                raise ConfigError(f"{option} takes NAME=COL=TYPE, got {name}={text}")
+            types.setdefault(name, {})[column] = kind
+    return types
 
 
 def _columns(given: Sequence[str], option: str) -> dict[str, list[str]]:

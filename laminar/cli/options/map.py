@@ -37,10 +37,11 @@ def register(add_parser: Adder) -> None:
         description=DESCRIPTION,
         epilog=EXAMPLES,
         formatter_class=argparse.RawDescriptionHelpFormatter,
-        conflict_handler="resolve",  # --select and --where are per input here
+        conflict_handler="resolve",  # some input options are per input here
     )
     add_input_options(parser)
-    parser.set_defaults(select=None, where=None, dry_run=False, split_hot_keys=False)
+    parser.set_defaults(select=None, where=None, csv_types=None, folder_types=None, bad_rows=None)
+    parser.set_defaults(dry_run=False, split_hot_keys=False)
     add = parser.add_argument
     add("--sql", required=True, metavar="QUERY", help="the query; each input is a table")
     for option, metavar, text in (
@@ -49,10 +50,13 @@ def register(add_parser: Adder) -> None:
         ("broadcast", "NAME", "a small input without a key, which every partition sees whole"),
         ("select", "NAME=COL[,COL]", "read and shuffle only these columns of an input"),
         ("where", "NAME=SQL", "filter an input before the shuffle"),
+        ("csv-types", "NAME=COL=TYPE", "the type of a CSV column, like orders=zip=text"),
+        ("folder-types", "NAME=COL=TYPE", "the type of a column that partition folders define"),
+        ("bad-rows", "NAME=PATH", "skip the malformed rows of an input and list them at PATH"),
     ):
         add(
             f"--{option}",
-            dest=f"named_{option}",
+            dest=f"named_{option.replace('-', '_')}",
             action="append",
             default=[],
             required=option in ("input", "by"),

@@ -402,7 +402,9 @@ class _Run:
                 lost=tuple(self._losses.progress),
                 losses=tuple(self._losses.told),
                 rows_saved=self._saves.rows,
-                computed=self._compute and (len(self._results.by_partition), self._spec.partitions),
+                computed=(len(self._results.by_partition), self._spec.partitions)
+                if self._compute
+                else None,
             )
         )
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import math
 from collections.abc import Iterable
 from contextlib import closing
+from dataclasses import replace
 from typing import Final
 
 import pyarrow as pa
@@ -13,6 +14,7 @@ from laminar.errors import ConfigError, InputError, UnsupportedKeyError
 from laminar.io.memory_budget import MIB
 from laminar.io.naming import hash_of, partition_of
 from laminar.io.read.discovery import find_sources
+from laminar.io.read.inspection import check_report_path
 from laminar.io.read.plan import Layout, Plan, Split
 from laminar.io.read.sources import Kinds
 from laminar.io.schema import pack_schema, physical_schema, selected, unpack_schema
@@ -43,13 +45,8 @@ def plan_compute(spec: JobSpec, compute: Compute, *, cautious: bool = False) -> 
     Raises what :func:`~laminar.repartition.planner.planning.make_plan` raises.
     """
     specs = spec.input_specs
+    files = _input_files(spec, specs)
     plans = {name: _plan_input(name, one, cautious) for name, one in specs.items()}
-    # Not from the splits: files that are empty or filtered out have none.
-    files = {
-        name: [source.name for source in find_sources(one.inputs, Kinds(one.reading.format))]
-        for name, one in specs.items()
-    }
-    check_apart(spec, [file for names in files.values() for file in names])
     stored = {
         name: physical_schema(
             selected(unpack_schema(plan.layout.schema), specs[name].reading.select), ()
@@ -111,6 +108,21 @@ def default_partitions(size_bytes: float, workers: int, memory_limit_bytes: int)
     return min(PARTITIONS_MAX, workers * max(1, math.ceil(size_bytes / target / workers)))
 
 
+def _input_files(spec: JobSpec, specs: dict[str, JobSpec]) -> dict[str, list[str]]:
+    """List the files of each input, and refuse a job that would overwrite any of them."""
+    # Not from the splits: files that are empty or filtered out have none.
+    files = {
+        name: [source.name for source in find_sources(one.inputs, Kinds(one.reading.format))]
+        for name, one in specs.items()
+    }
+    every_file = [file for names in files.values() for file in names]
+    check_apart(spec, every_file)
+    for report in filter(None, (one.reading.bad_rows for one in specs.values())):
+        check_report_path(report, (*spec.inputs, *every_file))
+        check_apart(replace(spec, reading=replace(spec.reading, bad_rows=report)), ())
+    return files
+
+
 def _plan_input(name: str, spec: JobSpec, cautious: bool) -> Plan:
     try:
         return make_plan(spec, whole_csv=cautious)
@@ -123,7 +135,7 @@ def _check_function(compute: Compute, schemas: dict[str, pa.Schema]) -> None:
     function = compute.function.load()
     if isinstance(function, Query):
         empty = {name: pa.RecordBatchReader.from_batches(one, []) for name, one in schemas.items()}
-        with user_code("the query is invalid"):
+        with user_code("the query is invalid", function):
             if function(**empty) is None:
                 raise ConfigError("--sql must end with a query that returns rows")
 

@@ -100,7 +100,7 @@ class FunctionSink:
         spilled = sum(one.buffer.spilled_bytes for one in self.inputs)
         readers = {one.name: one.reader(partition) for one in self.inputs}
         try:
-            batches = result_batches(lambda: function(**readers), partition)
+            batches = result_batches(function, readers, partition)
             return self._writer.write(Computed(partition, shuffled, spilled), batches)
         finally:
             for one in self.inputs:
@@ -108,10 +108,12 @@ class FunctionSink:
                     raise one.error
 
 
-def result_batches(call: Callable[[], object], partition: int) -> Iterator[pa.RecordBatch]:
-    """The result of ``call`` as batches; an empty result with columns yields an empty batch."""
-    with user_code(f"the function failed on partition {partition}"):
-        result: Any = call()
+def result_batches(
+    function: Callable[..., object], readers: dict[str, pa.RecordBatchReader], partition: int
+) -> Iterator[pa.RecordBatch]:
+    """Call ``function`` and yield its rows, then an empty batch that carries the schema."""
+    with user_code(f"the function failed on partition {partition}", function):
+        result: Any = function(**readers)
         is_single = hasattr(result, "__arrow_c_stream__") or not isinstance(result, Iterator | list)
         empty: list[pa.RecordBatch] = []
         for part in [result] if is_single else result:

@@ -10,7 +10,7 @@ import pyarrow as pa
 import pyarrow.parquet as pq
 import pytest
 
-from laminar import HashPartitioner, map_partitions
+from laminar import HashPartitioner, LaminarError, map_partitions
 from laminar.errors import ConfigError, FunctionError, InputError, UnsupportedKeyError
 from laminar.io.input_options import InputOptions
 from laminar.io.memory_budget import MIB, divide
@@ -104,6 +104,18 @@ async def test_any_arrow_data_is_a_result(compute, rows, tmp_path, function):
     assert found(tmp_path / "out") == pa.table({"k": range(20)})
 
 
+@pytest.mark.parametrize(
+    ("path", "why"), [("rows.parquet", "part of the input"), ("out/bad", "inside the output")]
+)
+def test_a_bad_rows_report_replaces_no_other_input_or_output(rows, tmp_path, path, why):
+    (tmp_path / "a.csv").write_text("k\n1\n")
+    sources = {"a": (str(tmp_path / "a.csv"),), "b": (str(rows["rows"]),)}
+    named = named_inputs(sources, "k", (), InputOptions(), bad_rows={"a": tmp_path / path})
+    spec = compute_spec(Query("from a"), named, 1, 1, out=tmp_path / "out")
+    with pytest.raises(LaminarError, match=why):
+        plan_compute(spec, spec.compute)
+
+
 async def test_none_writes_nothing(compute, rows, tmp_path):
     results = await compute(lambda rows: None, rows)
     assert (len(results.by_partition), list(tmp_path.glob("out/*"))) == (3, [])
@@ -138,7 +150,7 @@ async def test_output_options_apply_to_the_result(compute, rows, tmp_path):
             lambda rows: pa.table({f"c{rows.read_all()['k'][0]}": [1]}),
             r"partition 0 has 'c\d+' \(int64\) where partition 1 has 'c\d+'",
         ),
-        (Query("select nope from rows"), "(?s)the query is invalid.*nope"),
+        (Query("select nope from rows"), "^the query is invalid: Binder Error.*nope"),
         (Query("select error('late' || k) from rows"), "(?s)failed on partition 0.*late"),
     ],
 )
@@ -231,6 +243,7 @@ def test_the_default_partition_count_follows_size_and_memory(size, limit, count)
         ({"broadcast": ["a", "b"]}, "at least one input must have a key"),
         ({"broadcast": {"c": "c/"}}, r"one argument per input \(a, b, c\)"),
         ({"function": lambda a, b, lock=threading.Lock(): None}, "cannot send the function"),  # noqa: B008
+        ({"bad_rows": "bad.jsonl"}, "its own path"),
         ({"inputs": "a/"}, "inputs must map"),
         ({"partition_by": "k"}, "require out"),
     ],

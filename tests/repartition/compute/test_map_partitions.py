@@ -51,11 +51,12 @@ def test_a_join_survives_a_worker_that_dies_in_the_function(inputs, tmp_path):
 
 def test_the_command_equals_duckdb(inputs, tmp_path):
     (tmp_path / "names.csv").write_text(
-        "query,wanted\n" + "".join(f"{q},1\n{q},0\n" for q in QUERIES)
+        "query,wanted\n" + "".join(f"{q},1\n{q},0\n" for q in QUERIES) + "too,many,fields\n"
     )
     command = f"""map --input orders={inputs["orders"]} --by orders=id
         --input items={inputs["items"]} --by items=order_id
         --input names=names.csv --broadcast names --where 'names=wanted = 1' --select names=query
+        --bad-rows names=bad.jsonl --csv-types names=query=text
         --out out --partitions 3 --workers 1 --json --dashboard
         --sql "from ({ALL}) join names using (query)" """
     run = subprocess.run(
@@ -68,6 +69,7 @@ def test_the_command_equals_duckdb(inputs, tmp_path):
     assert run.returncode == 0, run.stderr
     assert found(tmp_path / "out") == expected(inputs)
     assert json.loads(run.stdout)["partitions"] == 3
+    assert "too,many,fields" in (tmp_path / "bad.jsonl").read_text()
     assert "3 of 3 partitions computed" in run.stderr
 
 
@@ -134,6 +136,25 @@ def test_results_are_added_to_a_partitioned_delta_table(tmp_path):
     map_partitions(lambda rows: rows, {"rows": rows}, by="k", out=tmp_path / "run", **options)
     stored = DeltaTable(tmp_path).to_pyarrow_table(engine="datafusion").sort_by("k")
     assert stored.to_pydict() == rows.to_pydict() | {"day": [date(2026, 1, 1), date(2026, 1, 2)]}
+
+
+@pytest.mark.nightly
+def test_results_follow_the_field_ids_and_buckets_of_an_iceberg_table(tmp_path, monkeypatch):
+    from pyiceberg import catalog
+    from pyiceberg.utils.config import Config
+
+    monkeypatch.setenv("PYICEBERG_CATALOG__LAKE__URI", f"sqlite:///{tmp_path}/catalog.db")
+    monkeypatch.setenv("PYICEBERG_CATALOG__LAKE__WAREHOUSE", tmp_path.as_uri())
+    monkeypatch.setattr(catalog, "_ENV_CONFIG", Config())
+    with catalog.load_catalog("lake") as lake:
+        lake.create_namespace("db")
+        table = lake.create_table("db.t", pa.schema({"k": pa.int64(), "n": pa.int64()}))
+        table.update_spec().add_field("k", "bucket[3]").commit()
+        query, rows = Query("select -k as n, k from rows"), pa.table({"k": range(20)})
+        options = {"table": "iceberg:lake.db.t", "partitions": 2, "workers": 1}
+        map_partitions(query, {"rows": rows}, by="k", out=tmp_path / "run", **options)
+        assert table.refresh().scan().count() == 20
+        assert table.scan("k = 7").to_arrow().to_pylist() == [{"k": 7, "n": -7}]
 
 
 @pytest.fixture(scope="module")
