@@ -86,7 +86,8 @@ def run(
         if history.finished:
             say(f"the job {name!r} is finished already: {START_OVER}")
             return None
-        settings = JobConfig(checkpoint_every_s=checkpoint_every_s)
+        # Commits are sequential, so queued checkpoints would only add latency.
+        settings = JobConfig(checkpoint_every_s=checkpoint_every_s, checkpoints_in_flight_max=1)
         show = on_progress or terminal.show
         return partial(
             Supervisor, name, plan, opened, host, settings, admin=admin, show=show, say=say
