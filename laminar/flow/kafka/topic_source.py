@@ -86,7 +86,10 @@ class Topic:
                 split: [ends[split] if offset < 0 else offset, ids[split]]
                 for split, offset in self._offsets(consumer, list(ids), first).items()
             }
-        facts = {"version": FORMAT, "topics": self.topics, "starts": starts}
+        facts: Json = {"version": FORMAT, "topics": self.topics, "starts": starts}
+        if self.start == "earliest" and not self.more_topics:
+            # Behind a user's delegating source the facts must stay equal to those of version 1.
+            facts = [self.topic, len(ends)]
         return replace(self, ends=ends, starts=starts), facts
 
     def _topic_ids(self) -> dict[str, str | None]:

@@ -27,7 +27,8 @@ def test_round_trip_on_the_mock_cluster_of_librdkafka(tmp_path):
     sink = kafka.sink(servers, "t", waiting=tmp_path).planned(resuming=False)
     sink.commit([prepare(sink, 1, key=["k"] * 2, value=["1", None])])
     assert pickle.loads(pickle.dumps(sink)) == sink
-    source, _ = kafka.source(servers, "t", endless=False).planned()
+    source, facts = kafka.source(servers, "t", endless=False).planned()
+    assert facts == ["t", 4]
     items = filter(None, source.read(dict.fromkeys(source.splits())))
     rows = pa.Table.from_batches(batch for *_, batch in items)
     assert rows.drop(["timestamp"]).to_pydict() == {"key": [b"k"] * 2, "value": [b"1", None]}
