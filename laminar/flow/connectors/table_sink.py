@@ -28,7 +28,8 @@ from laminar.flow.connectors.parquet_sink import (
     file_options,
     published_name,
 )
-from laminar.flow.connectors.sinks import Sink, SinkContext
+from laminar.flow.connectors.sink_context import SinkContext
+from laminar.flow.connectors.sinks import Sink
 from laminar.io.commit.tables import Table, as_stored, load_table, table_errors
 from laminar.io.output_options import OutputOptions
 from laminar.io.target import File, Target

@@ -17,7 +17,8 @@ from typing import Any, Final, Literal
 from confluent_kafka import KafkaError, KafkaException
 
 from laminar.errors import ConfigError, OutputError
-from laminar.flow.connectors.sinks import Sink, SinkContext, Transaction
+from laminar.flow.connectors.sink_context import SinkContext
+from laminar.flow.connectors.sinks import Sink, Transaction
 from laminar.flow.kafka.clients import (
     REQUEST_TIMEOUT_S,
     UNKNOWN_TOPIC,

@@ -9,7 +9,8 @@ from collections.abc import Sequence
 import pyarrow as pa
 
 from laminar.checkpoint.epoch import JobEpoch
-from laminar.flow.connectors.sinks import AttachableSink, Sink, SinkContext, Transaction
+from laminar.flow.connectors.sink_context import AttachableSink, SinkContext
+from laminar.flow.connectors.sinks import Sink, Transaction
 from laminar.model import BarrierFlags
 from laminar.state.snapshot import Json
 from laminar.wire.messages import Barrier

@@ -15,7 +15,7 @@ from deltalake import DeltaTable
 from laminar import flow
 from laminar.errors import OutputError
 from laminar.flow.connectors import parquet_sink
-from laminar.flow.connectors.sinks import SinkContext
+from laminar.flow.connectors.sink_context import SinkContext
 from laminar.io.write.staged_folder import StagedFolder
 from laminar.storage.opening import open_store
 from tests.iceberg_catalog import catalog

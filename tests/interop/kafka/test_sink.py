@@ -11,7 +11,7 @@ import pytest
 
 from laminar.errors import InputError, NewerFormatError, OutputError
 from laminar.flow import kafka
-from laminar.flow.connectors.sinks import SinkContext
+from laminar.flow.connectors.sink_context import SinkContext
 from laminar.flow.kafka import clients, commit_log, pending, publisher, topic_reader
 from laminar.storage.local.folder_store import FolderStore
 from tests.interop.kafka.broker import until
