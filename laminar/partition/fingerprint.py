@@ -37,9 +37,6 @@ _NAMES_MAX: Final = 128
 _KINDS: Final = {
     HashPartitioner: "hash",
     RangePartitioner: "range",
-    RoundRobinPartitioner: "round robin",
-    BroadcastPartitioner: "broadcast",
-    SinglePartitioner: "single",
     CustomPartitioner: "custom",
 }
 
@@ -108,6 +105,11 @@ def fingerprint(partitioner: Partitioner) -> Fingerprint:
 
 
 def _describe(partitioner: Partitioner) -> Iterator[tuple[str, object]]:
+    if isinstance(partitioner, BroadcastPartitioner):
+        return  # its rows meet every key, as in a broadcast join
+    if isinstance(partitioner, RoundRobinPartitioner | SinglePartitioner):
+        yield "kind", "keyless"  # no key can be split, so each sender may choose its own nodes
+        return
     nodes = partitioner.nodes
     yield from (("kind", name) for kind, name in _KINDS.items() if isinstance(partitioner, kind))
     yield "nodes", f"[{', '.join(sorted(nodes))}]"

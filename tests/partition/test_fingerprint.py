@@ -45,8 +45,7 @@ def compare(ours, theirs):
         (ranges(), ranges(nodes=BA), "node order"),
         (ranges(), ranges(by={"k": "descending"}), "sort order"),
         (ranges(), ranges(nulls="at_start"), "sort order"),
-        (BroadcastPartitioner(AB), RoundRobinPartitioner(AB), "kind"),
-        (SinglePartitioner("a"), SinglePartitioner("b"), "nodes"),
+        (Hash(["k"], AB), RoundRobinPartitioner(AB), "kind: hash on a, keyless on b"),
         (CustomPartitioner(len, AB), CustomPartitioner(len, BA), "node order"),
     ],
 )
@@ -102,3 +101,9 @@ def test_key_types_are_learned_from_values_only():
     assert agreement.learn(pa.record_batch({"k": [1]}))
     with pytest.raises(PartitionerMismatchError, match="key 1: integer on a, then float on a"):
         agreement.learn(pa.record_batch({"k": [1.0]}))
+
+
+def test_partitioners_that_cannot_split_a_key_may_differ():
+    keyless = [SinglePartitioner("a"), SinglePartitioner("b"), RoundRobinPartitioner(AB)]
+    assert [fingerprint(each) for each in keyless] == [{"kind": "keyless"}] * 3
+    assert fingerprint(BroadcastPartitioner(AB)) == {}
