@@ -86,6 +86,14 @@ class Stage:
             return bool(timer or operator.ttl or windowed)
         return operator is not None and operator.times is not None
 
+    @property
+    def window_ranking(self) -> Ranking | None:
+        """The ranking by window that all output goes straight into, if there is one."""
+        match self.outputs:
+            case [Branch(operations=[Map(Ranking() as ranking)])] if ranking.by == (WINDOW,):
+                return ranking
+        return None
+
 
 @dataclass(slots=True)
 class Plan:
@@ -207,7 +215,7 @@ def _combiner(fold: Fold, key: tuple[str, ...]) -> steps.Function | None:
     if fold.ttl or isinstance(window, steps.Session) or fold.late != (None,):
         return None
     if isinstance(reduction, Ranking):
-        return reduction.partial if fold.by == key else None
+        return reduction if fold.by == key else None
     if not isinstance(reduction, Aggregates) or reduction.distinct:
         return None
     if not isinstance(window, Window):

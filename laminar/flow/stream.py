@@ -21,13 +21,15 @@ from laminar.flow.operators.aggregates import Aggregate, Aggregates, checked
 from laminar.flow.operators.ranking import Ranking
 from laminar.flow.operators.windows import check_timezone
 from laminar.flow.steps import WINDOW, WINDOW_END, Condition, FoldFunction, Function, Step
-from laminar.partition.partitioner import key_names
+from laminar.partition.partitioner import column_index, key_names
 
 Duration: TypeAlias = timedelta | float
 """A number means seconds."""
 
 DURATION_MAX_S: Final = 10**12
-"""Sums of timestamps and durations must fit 64 bits of microseconds."""
+"""Longer durations, such as ``timedelta.max``, are capped so that sums of times fit 64 bits."""
+
+_ORDER: Final = "#order"
 
 
 @dataclass(frozen=True, slots=True)
@@ -235,7 +237,12 @@ class KeyedStream:
             time = None  # updates have no timestamp, and arrive in order
             if any(function in ("count", "sum", "mean") for _, _, function in wanted):
                 _warn_of_updates("aggregate")
-        return self._fold(Aggregates(self._state_key, wanted, time))
+        keyed = self
+        if time == WINDOW and any(function in ("first", "last") for _, _, function in wanted):
+            # A new window overwrites the column that orders the rows.
+            time, rows = _ORDER, replace(self.stream, step=self.stream.step.inputs[0])
+            keyed = replace(self, stream=rows.map(_keep_order).key_by(*self.columns).stream)
+        return keyed._fold(Aggregates(self._state_key, wanted, time))
 
     def top(
         self,
@@ -413,6 +420,10 @@ def _check_late_pair(late: object, *, timed: bool) -> None:
                 raise ConfigError("a join without `within` has no late rows: remove late=")
 
 
+def _keep_order(batch: pa.RecordBatch) -> pa.RecordBatch:
+    return batch.append_column(_ORDER, batch.column(column_index(batch.schema, WINDOW)))
+
+
 def _is_keyed(step: Step) -> bool:
     return isinstance(step.operation, steps.KeyBy) or any(map(_is_keyed, step.inputs))
 
@@ -437,12 +448,9 @@ def _warn_of_updates(method: str) -> None:
 def micros(duration: Duration, what: str) -> int:
     """A validated duration in microseconds; ``what`` names the argument in the error."""
     seconds: object = duration.total_seconds() if isinstance(duration, timedelta) else duration
-    if not isinstance(seconds, SupportsFloat) or not 0 <= float(seconds) <= DURATION_MAX_S:
-        raise ConfigError(
-            f"{what} is a number of seconds from 0 to {DURATION_MAX_S:.0e} or a timedelta, "
-            f"got {duration!r}"
-        )
-    return round(float(seconds) * 1_000_000)
+    if not isinstance(seconds, SupportsFloat) or not 0 <= float(seconds) < float("inf"):
+        raise ConfigError(f"{what} is a number of seconds or a timedelta, got {duration!r}")
+    return round(min(float(seconds), DURATION_MAX_S) * 1_000_000)
 
 
 def _positive(duration: Duration, what: str) -> int:

@@ -148,7 +148,9 @@ class JobTester:
                 self._apply(worker, reader.advance_to(END_OF_TIME))
 
     def _states(self) -> Iterator[tuple[str, KeyedState]]:
-        return (item for cores in self._cores for core in cores for item in core.states.items())
+        for core in (core for cores in self._cores for core in cores):
+            core.operator.flush()
+            yield from core.states.items()
 
     def _restore(
         self, states: Sequence[tuple[str, KeyedState]], worker: int, name: str, empty: KeyedState

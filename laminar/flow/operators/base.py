@@ -10,13 +10,16 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from laminar.errors import InputError
-from laminar.flow.operators.grouping import Flags, Ints, column, integers, plain, where
+from laminar.flow.operators.grouping import Ints, column, integers, plain, where
 from laminar.partition.gather import array_of, valid_rows
 from laminar.state.keyed_state import KeyedState
 
 BEGIN_OF_TIME: Final = -(2**63)
 END_OF_TIME: Final = 2**63 - 1
 """The watermark of a source that has ended. Times are microseconds since 1970."""
+
+_FINITE_US: Final = 2**62
+"""Times beyond this stand for infinity, and adding a duration to them would overflow."""
 
 _TICKS_PER_SECOND: Final = {"s": 1, "ms": 10**3, "us": 10**6, "ns": 10**9}
 
@@ -50,9 +53,13 @@ class Operator(ABC):
     def fire(self) -> Batches:
         """Emit and evict what is due, after :attr:`watermark` has advanced."""
 
+    def flush(self) -> None:  # noqa: B027 - most operators buffer nothing
+        """Move buffered updates into keyed state, before it is captured."""
+
     def _on_time(self, batch: pa.RecordBatch, time: str, limit: int) -> pa.RecordBatch:
-        """The rows with a timestamp of ``limit`` or later; the others are late."""
-        keep: Flags = times_of(batch, time) >= max(limit, BEGIN_OF_TIME + 1)
+        """The rows with a finite timestamp of ``limit`` or later; the others are late."""
+        times = times_of(batch, time)
+        keep = (times >= max(limit, -_FINITE_US)) & (times < _FINITE_US)
         if not keep.all():
             self.late.append(where(batch, ~keep))
         return where(batch, keep)
@@ -81,6 +88,15 @@ def times_of(batch: pa.RecordBatch, name: str) -> Ints:
     if times.null_count:
         micros[~valid_rows(times)] = BEGIN_OF_TIME
     return micros
+
+
+def latest_of(batch: pa.RecordBatch, name: str) -> int:
+    """The greatest of :func:`times_of`, without converting the others."""
+    times = column(batch, name)
+    if pa.types.is_timestamp(times.type) and not times.null_count:
+        latest = array_of(integers(times).max(keepdims=True)).view(times.type)
+        batch = pa.record_batch([latest], [name])
+    return int(times_of(batch, name).max())
 
 
 def timestamps(micros: Ints, timezone: str | None = None) -> Any:

@@ -52,7 +52,8 @@ def group(batch: pa.RecordBatch, by: Sequence[str]) -> Groups:
     codes, size = _codes(columns[0])
     for values in columns[1:]:
         more, more_size = _codes(values)
-        codes, size = codes * more_size + more, size * more_size
+        codes, size = codes * more_size, size * more_size
+        codes += more
         if size > _SPARSITY_MAX * len(codes):
             codes, size = _encode(array_of(codes))
     first = _first_rows(codes, size)
@@ -63,7 +64,7 @@ def group(batch: pa.RecordBatch, by: Sequence[str]) -> Groups:
 def _codes(values: Any) -> tuple[Ints, int]:
     """An integer for each value, equal for equal values, and an exclusive upper bound."""
     kind = values.type
-    if not values.null_count and (pat.is_signed_integer(kind) or pat.is_timestamp(kind)):
+    if is_integral(values):
         return _integer_codes(integers(values))
     if pat.is_integer(kind) or pat.is_string(kind) or pat.is_large_string(kind):
         return _encode(values)
@@ -141,9 +142,16 @@ def column(batch: pa.RecordBatch, name: str) -> Any:
     return batch.column(column_index(batch.schema, name))
 
 
+def is_integral(values: Any) -> bool:
+    """Whether :func:`integers` preserves the equality and order of ``values``."""
+    kind = values.type
+    return not values.null_count and (pat.is_signed_integer(kind) or pat.is_timestamp(kind))
+
+
 def integers(values: Any, null: int = 0) -> Ints:
     """An Arrow column as ``int64``, with ``null`` in place of nulls."""
-    values = values.cast(pa.int64())
+    if values.type != pa.int64():
+        values = values.cast(pa.int64())
     numbers: Ints = (values.fill_null(null) if values.null_count else values).to_numpy()
     return numbers
 

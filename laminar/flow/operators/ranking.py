@@ -17,6 +17,7 @@ from laminar.flow.operators.grouping import (
     column,
     group,
     integers,
+    is_integral,
     run_heads,
     run_starts,
     where,
@@ -38,7 +39,7 @@ class Ranking:
     rank: str | None = None
     """The name of the output column for the rank, if any."""
 
-    def partial(self, batch: pa.RecordBatch) -> pa.RecordBatch:
+    def __call__(self, batch: pa.RecordBatch) -> pa.RecordBatch:
         """The rows of ``batch`` that can still be among the best."""
         return self.best(batch)[0]
 
@@ -61,12 +62,33 @@ class Ranking:
         kept = ranks <= self.n
         return gather_rows(batch, order[kept]), ids[order[kept]], ranks[kept]
 
+    def contenders(self, rows: pa.RecordBatch, low: Ints, high: Ints) -> Flags:
+        """Which rows may rank anywhere, if each is in all the groups numbered ``[low, high)``."""
+        name, descending = self.order[0]
+        everything = np.ones(len(low), np.bool_)
+        if not len(low) or name not in rows.schema.names or not is_integral(rows[name]):
+            return everything
+        low, high = low - low.min(), high - low.min()
+        if (size := int(high.max()) + 1) > len(low):
+            return everything
+
+        def members(starts: Ints, stops: Ints) -> Ints:
+            changes = np.bincount(starts, minlength=size) - np.bincount(stops, minlength=size)
+            return np.minimum(np.cumsum(changes), self.n)
+
+        scores = ~integers(rows[name]) if descending else integers(rows[name])
+        needed = members(low, high)
+        for place in (len(scores) // 128, len(scores) // 8):
+            best: Flags = scores <= np.partition(scores, place)[place]
+            if np.array_equal(members(low[best], high[best]), needed):
+                return best
+        return everything
+
     def _candidates(self, batch: pa.RecordBatch, groups: Groups) -> Flags:
         """The rows that need sorting: for a top 1 by an integer, only each key's extremes."""
         name, descending = self.order[0]
         values = column(batch, name)
-        integral = pa.types.is_signed_integer(values.type) or pa.types.is_timestamp(values.type)
-        if self.n > 1 or values.null_count or not integral:
+        if self.n > 1 or not is_integral(values):
             return np.ones(batch.num_rows, np.bool_)
         numbers = integers(values)
         extremes = numbers[groups.first]

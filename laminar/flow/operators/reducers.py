@@ -139,6 +139,8 @@ class TopReducer(Reducer):
         return self._with_ranks(rows, ranks)
 
     def _results(self, rows: pa.RecordBatch) -> pa.RecordBatch:
+        if self._ranking.rank is None:
+            return _flatten(rows)
         rows, _, ranks = self._ranking.best(_flatten(rows))
         return self._with_ranks(rows, ranks)
 

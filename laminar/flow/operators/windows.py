@@ -23,7 +23,6 @@ from laminar.flow.operators.base import (
     Batches,
     Keep,
     Operator,
-    remove,
     rows_before,
     times_of,
     timestamps,
@@ -31,18 +30,13 @@ from laminar.flow.operators.base import (
 from laminar.flow.operators.grouping import (
     Ints,
     column,
-    expand,
-    group,
     integers,
-    plain,
-    run_starts,
     where,
     with_column,
 )
-from laminar.flow.operators.reducers import AggregateReducer, reducer_of
+from laminar.flow.operators.reducers import reducer_of
 from laminar.flow.steps import WINDOW, Fold, Window
 from laminar.partition.gather import array_of, gather_rows, valid_rows
-from laminar.shuffle.arrow.codec import concat
 
 ROWS: Final = "#rows"
 """The number of input rows in a partial aggregate, needed to count it if it is late."""
@@ -88,18 +82,28 @@ class Grid:
             return watermark
         return int(self.start(self.pane(np.array([watermark])) - self.panes + 1 + skip)[0])
 
-    def label(self, batch: pa.RecordBatch) -> pa.RecordBatch:
-        """``batch`` with the start of each row's pane as ``window``; null without a timestamp."""
+    def numbers(self, batch: pa.RecordBatch) -> Any:
+        """The pane of each row, as an Arrow array; null without a timestamp."""
         times, original = times_of(batch, self._window.column), column(batch, self._window.column)
         if original.null_count:
             times = np.where(valid_rows(original), times, 0)
-        starts = timestamps(self.start(self.pane(times)), self._window.timezone or original.type.tz)
-        if original.null_count:
-            starts = _compute.if_else(original.is_valid(), starts, None)
-        return with_column(batch, WINDOW, starts)
+        return _with_nulls_of(original, array_of(self.pane(times)))
+
+    def labels(self, numbers: Any, batch: pa.RecordBatch) -> Any:
+        """The start of each of these panes of ``batch``, as an Arrow array of timestamps."""
+        zone = self._window.timezone or column(batch, self._window.column).type.tz
+        return _with_nulls_of(numbers, timestamps(self.start(integers(numbers)), zone))
+
+    def label(self, batch: pa.RecordBatch) -> pa.RecordBatch:
+        """``batch`` with the start of each row's pane as ``window``."""
+        return with_column(batch, WINDOW, self.labels(self.numbers(batch), batch))
 
     def _local(self, times: Ints) -> Ints:
         return integers(_compute.local_timestamp(timestamps(times, self._zone)))
+
+
+def _with_nulls_of(model: Any, values: Any) -> Any:
+    return _compute.if_else(model.is_valid(), values, None) if model.null_count else values
 
 
 def check_timezone(timezone: str, every_us: int) -> None:
@@ -120,7 +124,11 @@ def check_timezone(timezone: str, every_us: int) -> None:
 def pane_partials(aggregates: Aggregates, grid: Grid, batch: pa.RecordBatch) -> pa.RecordBatch:
     """Pre-aggregate ``batch`` by key and pane, before the exchange."""
     counting = replace(aggregates, columns=(*aggregates.columns, (ROWS, None, "count")))
-    return counting.partial(grid.label(batch))
+    if any(source == WINDOW for _, source, _ in aggregates.columns):
+        return counting.partial(grid.label(batch))
+    # Pane numbers are dense, so they group faster than timestamps.
+    partials = counting.partial(with_column(batch, WINDOW, grid.numbers(batch)))
+    return with_column(partials, WINDOW, grid.labels(partials[WINDOW], batch))
 
 
 class Windows(Operator):
@@ -167,91 +175,6 @@ class Windows(Operator):
     def _close(self, limit: int) -> Batches:
         """Emit the windows that start before ``limit``."""
         return map(by_window, self._reducer.pop(partial(rows_before, time=WINDOW, limit=limit)))
-
-
-class PaneWindows(Windows):
-    """Hopping windows of mergeable aggregates: a row updates one pane.
-
-    The inherited per-window state is only filled by checkpoints of Laminar 0.1, which kept no
-    panes. It is merged into the results until those windows have closed.
-    """
-
-    def __init__(
-        self, fold: Fold, aggregates: Aggregates, window: Window, watermark: int, keep: Keep
-    ) -> None:
-        super().__init__(fold, window, watermark, keep)
-        self._aggregates = aggregates
-        self._keys = [name for name in fold.by if name != WINDOW]
-        self._panes = AggregateReducer(aggregates, keep, "panes", combined=fold.combined)
-        self._emitted_to = self.output_watermark
-
-    def _add(self, batch: pa.RecordBatch) -> None:
-        self._panes.update(batch)
-
-    def _close(self, limit: int) -> Batches:
-        state = self._panes.state
-        complete = self._grid.first_open(self.watermark, self._grid.panes - 1)
-        panes = rows_before(state, WINDOW, complete)
-        closed: Batches = ()
-        if panes.num_rows:
-            remove(state, where(panes, integers(panes[WINDOW]) < limit))
-            closed = self._assemble(panes, self._emitted_to, limit)
-        self._emitted_to = limit
-        if not len(whole := self._reducer.state):
-            return map(self._aggregates.final, closed)
-        for partials in closed:
-            whole.put(self._aggregates.merge(plain(whole.get(partials)), partials))
-        return super()._close(limit)
-
-    def _assemble(self, panes: pa.RecordBatch, start: int, stop: int) -> Batches:
-        """The accumulators of the non-empty windows that start in ``[start, stop)``."""
-        grid, length = self._grid, self._grid.panes
-        ids, numbers = group(panes, self._keys).ids, grid.pane(integers(panes[WINDOW]))
-        order = np.lexsort((numbers, ids))
-        panes, numbers = gather_rows(panes, order), numbers[order]
-        # Put all keys on one axis, a window apart, so that one search finds where windows end.
-        gaps = np.minimum(np.diff(numbers, prepend=0), length)
-        gaps[run_starts(ids[order])] = length
-        axis = np.cumsum(gaps)
-        # A pane is the first one of the windows that start after its predecessor.
-        low, high = numbers - gaps + 1, numbers + 1
-        if start > BEGIN_OF_TIME:
-            low = np.maximum(low, grid.pane(np.array([start])))
-        if stop < END_OF_TIME:
-            high = np.minimum(high, grid.pane(np.array([stop])))
-        values = panes.drop_columns(list(self._aggregates.by))
-        for first, windows in expand(low, high - low):
-            ends = np.searchsorted(axis, (axis - numbers + length).take(first) + windows)
-            merged = _merge_ranges(self._aggregates, values, first, ends - first)
-            keys = gather_rows(panes.select(self._keys), first)
-            labels = timestamps(grid.start(windows), column(panes, WINDOW).type.tz)
-            names = [*self._keys, WINDOW, *merged.schema.names]
-            yield pa.record_batch([*keys.columns, labels, *merged.columns], names)
-
-
-def _merge_ranges(
-    aggregates: Aggregates, values: pa.RecordBatch, starts: Ints, counts: Ints
-) -> pa.RecordBatch:
-    """Merge ``counts[i]`` accumulators from row ``starts[i]`` on, for each ``i``.
-
-    A range is split where a segment tree splits it, so overlapping ranges share their parts.
-    """
-    long = np.flatnonzero(counts > 1)
-    if not len(long):
-        return gather_rows(values, starts)
-    wanted = pa.record_batch([array_of(starts[long]), array_of(counts[long])], ["start", "count"])
-    ids, first = group(wanted, ["start", "count"])
-    low = starts[long[first]]
-    last = low + counts[long[first]] - 1
-    shift = np.frexp(low ^ last)[1] - 1  # the highest bit in which the two ends differ
-    middle = last >> shift << shift
-    halves = _merge_ranges(
-        aggregates, values, np.append(low, middle), np.append(middle - low, last + 1 - middle)
-    )
-    merged = aggregates.merge(halves[: len(low)], halves[len(low) :])
-    rows = starts.copy()
-    rows[long] = values.num_rows + ids
-    return gather_rows(concat([values, merged]), rows)
 
 
 def by_window(rows: pa.RecordBatch) -> pa.RecordBatch:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import logging
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field
+from typing import Final
 
 import pyarrow as pa
 
@@ -16,6 +17,11 @@ from laminar.flow.runtime.source_positions import AT, SavedPositions, sent_entry
 from laminar.flow.runtime.watermarks import Clock, Report, Reports, format_time
 from laminar.flow.steps import EventTime
 from laminar.state.snapshot import Json
+
+BACKLOG_ROWS: Final = 32_768
+BACKLOG_WATERMARK_INTERVAL_US: Final = 200_000
+"""After batches of :data:`BACKLOG_ROWS` or more, watermarks are sent only this often, because
+closing many windows at once is cheaper."""
 
 _log = logging.getLogger(__name__)
 
@@ -61,6 +67,7 @@ class SourceReader:
         self.sent: dict[str, int] = {}
         """The latest watermark of each link."""
         self.ended = False
+        self._deferred_us = 0
         self._restored = [split for split in entries if split in known]
         self._clocks: dict[str, Clock] = {}
         for output, branch in enumerate(stage.outputs):
@@ -93,7 +100,11 @@ class SourceReader:
             clock.advance(same, others)
             if self._groups[name]:
                 clock.warn_if_held([*same, *others])
-        return self._complete(turn, changed)
+        self._deferred_us += elapsed_us
+        defer = turn.rows >= BACKLOG_ROWS and self._deferred_us < BACKLOG_WATERMARK_INTERVAL_US
+        if not defer:
+            self._deferred_us = 0
+        return self._complete(turn, changed, defer=defer)
 
     def advance_to(self, watermark: int) -> Turn:
         """Raise all watermarks; :data:`END_OF_TIME` when the source has ended."""
@@ -152,7 +163,7 @@ class SourceReader:
                 batches[branch.name] = result
         return batches
 
-    def _complete(self, turn: Turn, splits: Sequence[str]) -> Turn:
+    def _complete(self, turn: Turn, splits: Sequence[str], *, defer: bool = False) -> Turn:
         """Add the entries of ``splits`` and the watermarks that have advanced."""
         entries = {split: {AT: self.positions[split]} for split in splits}
         for output, branch in enumerate(self.stage.outputs):
@@ -164,7 +175,7 @@ class SourceReader:
                 watermark = clock.watermark
                 if branch.name in self._reports:
                     self._reports[branch.name][self._worker] = clock.report()
-            if watermark != self.sent.get(branch.name):
+            if not defer and watermark != self.sent.get(branch.name):
                 self.sent[branch.name] = turn.watermarks[branch.name] = watermark
                 turn.positions |= sent_entry(branch, self._worker, self._workers, watermark)
         turn.positions |= {f"{self.stage.name}/{split}": it for split, it in entries.items()}

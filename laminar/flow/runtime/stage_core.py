@@ -16,9 +16,10 @@ from laminar.flow.operators.base import BEGIN_OF_TIME, Batches, Keep, Operator
 from laminar.flow.operators.fold_operators import AtEnd, Running
 from laminar.flow.operators.grouping import canonical_keys, integers, plain
 from laminar.flow.operators.join_operator import AsofJoin, IntervalJoin
+from laminar.flow.operators.panes import PaneWindows
 from laminar.flow.operators.row_functions import Evaluation
 from laminar.flow.operators.sessions import Sessions
-from laminar.flow.operators.windows import ROWS, PaneWindows, Windows
+from laminar.flow.operators.windows import ROWS, Windows
 from laminar.flow.runtime.source_positions import SavedPositions
 from laminar.flow.runtime.watermarks import format_time
 from laminar.flow.steps import Fold, Join, Session, Window
@@ -44,12 +45,17 @@ class StageCore:
         """What to include in checkpoints, by name."""
         self._restore = restore
         self._counts = counts
-        self._watermarks = {link.name: watermarks[link.name] for link in stage.inputs}
+        self._watermarks = {link.name: BEGIN_OF_TIME for link in stage.inputs}
+        """Those received in this epoch. A restored one must not fire the operator, because the
+        rows that an unaligned barrier overtook are still to come."""
         self._fired_at = BEGIN_OF_TIME
         self._links_by_side = Counter(link.side for link in stage.inputs)
         self._union_schemas: dict[int, pa.Schema] = {}
         self._next_late_warning = 1
-        self.operator = _operator_of(stage.operator, min(self._watermarks.values()), self._keep)
+        restored = min(watermarks[link.name] for link in stage.inputs)
+        self.operator = _operator_of(stage.operator, restored, self._keep)
+        if isinstance(self.operator, PaneWindows):
+            self.operator.ranking = stage.window_ranking
 
     @property
     def output_watermark(self) -> int:
@@ -72,7 +78,7 @@ class StageCore:
     def advance(self, link: Link, watermark: int) -> bool:
         """Record the watermark of ``link``; returns whether to call :meth:`fire`."""
         self._watermarks[link.name] = max(watermark, self._watermarks[link.name])
-        return min(self._watermarks.values()) > self._fired_at
+        return min(self._watermarks.values()) >= max(self._fired_at + 1, self.operator.watermark)
 
     def fire(self) -> Emitted:
         """Emit what the watermark has completed."""

@@ -105,6 +105,8 @@ class StageRun:
         return outgoing, True
 
     async def _checkpoint(self, barrier: Barrier) -> None:
+        if self._core.states:
+            await anyio.to_thread.run_sync(self._core.operator.flush)
         for name, state in self._core.states.items():
             self._epoch.save(barrier, name, state)
         for output in self._outputs:

@@ -1,7 +1,7 @@
 """Watermark generation for one source link on one worker: idleness, future times, alignment. Pure.
 
 An exchange takes the minimum over all workers, so a worker whose splits are all idle has to follow
-the others. Workers therefore broadcast a :class:`Report`. A stale report is only ever behind.
+the others. Workers therefore broadcast a :class:`Report`.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ from typing import Final, NamedTuple, TypeAlias
 import numpy as np
 import pyarrow as pa
 
-from laminar.flow.operators.base import BEGIN_OF_TIME, END_OF_TIME, times_of
+from laminar.flow.operators.base import BEGIN_OF_TIME, END_OF_TIME, latest_of, times_of
 from laminar.flow.steps import EventTime
 
 HELD_WARNING_US: Final = 20 * 10**6
@@ -79,11 +79,11 @@ class Clock:
             return
         self._seen_at[split] = self._elapsed_us
         self._rows += batch.num_rows
-        times, bound = times_of(batch, self.time.column), self.time.max_future_us
-        latest = int(times.max())
+        latest, bound = latest_of(batch, self.time.column), self.time.max_future_us
         if latest > now_us + (FUTURE_WARNING_US if bound is None else bound):
             self._warn_of_future(split, latest)
             if bound is not None:
+                times = times_of(batch, self.time.column)
                 latest = int(times[times <= now_us + bound].max(initial=BEGIN_OF_TIME))
         # The greatest timestamp, which some systems use for infinity, must not end the stream.
         latest = min(latest, END_OF_TIME - 1)

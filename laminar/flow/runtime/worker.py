@@ -7,6 +7,7 @@ The end of its standard input means that the supervisor is gone: it exits at onc
 
 from __future__ import annotations
 
+import ctypes
 import gc
 import json
 import logging
@@ -39,6 +40,7 @@ from laminar.state.keyed_state import KeyedState
 from laminar.storage.store import Store
 
 REPORT_INTERVAL_S: Final = 0.25
+RETAINED_BYTES: Final = 32 << 20
 OURS: Final = ("laminar", "anyio", "asyncio", "threading", "concurrent")
 """Whose frames say nothing about a function of the user's."""
 
@@ -62,6 +64,7 @@ class Assignment:
 def main() -> NoReturn:
     """The entry point."""
     pa.set_cpu_count(1)
+    retain_freed_memory()
     logging.getLogger("laminar.node").setLevel(logging.ERROR)  # the supervisor sees more
     # It also says why the job has failed.
     logging.getLogger(Job.__module__).addFilter(lambda record: record.levelno < logging.ERROR)
@@ -84,6 +87,17 @@ def main() -> NoReturn:
     except Exception:  # noqa: BLE001 - said by whoever failed, and by the supervisor
         leave(EXIT_FAILED)
     leave(0)
+
+
+def retain_freed_memory() -> None:
+    """Stop glibc from returning numpy's temporary arrays to the kernel after every batch.
+
+    Faulting those pages in again takes about as long as the arithmetic on them.
+    """
+    if sys.platform == "linux" and (mallopt := getattr(ctypes.CDLL(None), "mallopt", None)):
+        m_trim_threshold, m_mmap_threshold = -1, -3
+        mallopt(m_trim_threshold, RETAINED_BYTES)
+        mallopt(m_mmap_threshold, RETAINED_BYTES // 4)
 
 
 def warm_up() -> None:

@@ -3,6 +3,7 @@
 from collections import Counter
 from zoneinfo import ZoneInfo
 
+import numpy as np
 import pyarrow as pa
 import pytest
 
@@ -40,6 +41,14 @@ def test_a_row_counts_in_its_open_windows_and_is_late_if_there_is_none(late, fun
         assert "dropped 3 late rows" in caplog.text
 
 
+@pytest.mark.parametrize("keyed", [TIMED.window(10), TIMED.window(10, 5), TIMED.session(10)])
+def test_infinite_timestamps_are_counted_as_late(keyed):
+    test = start(keyed.aggregate(n="count"))
+    test.send({"key": [1, 1], "at": pa.array([2**63 - 1, 1 - 2**63], pa.timestamp("us"))})
+    test.finish()
+    assert (tuples(test), test.late_rows) == ([], 2)
+
+
 def test_hopping_state_does_not_grow_with_the_overlap():
     test = start(counts(1000, 1))
     test.send(rows(*(("a", second) for second in range(300))))
@@ -53,6 +62,32 @@ def test_results_can_be_regrouped_as_soon_as_their_window_closes():
     test.send(rows(("a", 6), ("b", 7), ("b", 12)))
     test.advance_watermark(at(17))
     assert sorted(tuples(test)) == [(0, 1), (5, 2)]
+
+
+@pytest.mark.parametrize(("n", "descending"), [(1, True), (3, True), (2, False)])
+def test_ranking_hopping_windows_skips_only_results_that_cannot_rank(n, descending):
+    rng = np.random.default_rng(n)
+    pairs = [*zip(rng.zipf(1.2, 3000) % 500, range(3000), strict=True), (7, 4000)]
+    windows = counts(500, 100)
+    best = windows.key_by("window").window().top(n, "n", descending=descending, ties=True)
+    test = start(best)
+    test.send(rows(*pairs))
+    test.advance_watermark(at(2000))
+    test.finish()
+    expected = []
+    for window in range(-400, 4100, 100):
+        totals = Counter(key for key, time in pairs if window <= time < window + 500)
+        ranked = sorted(totals.values(), reverse=descending)[:n]
+        expected += [(key, window, total) for key, total in totals.items() if total in ranked]
+    assert sorted(tuples(test)) == sorted(expected)
+
+
+def test_first_and_last_of_window_results_go_by_their_original_window():
+    keyed = counts(1).map(lambda batch: batch.sort_by("n")).key_by("key")
+    test = start(keyed.window(10).aggregate(first=("n", "first"), last=("n", "last")))
+    test.send(rows(("a", 1), ("a", 1), ("a", 2)))
+    test.finish()
+    assert tuples(test) == [("a", 0, 2, 1)]
 
 
 def test_a_fold_sees_each_window_of_a_row():

@@ -74,6 +74,31 @@ def test_each_row_is_in_its_window_or_late_though_a_worker_is_killed(tmp_path):
     assert sum(n for *_, n in found) + len(rows(f"from '{tmp_path}/late/*.parquet'")) == ROWS
 
 
+def test_a_shared_source_feeds_windows_past_an_idle_worker(tmp_path):
+    class Done(Exception):
+        pass
+
+    def stop(progress):
+        if all(any(tmp_path.glob(f"{name}/*.parquet")) for name in ("raw", "out", "clock")):
+            raise Done
+
+    (tmp_path / "in").mkdir()
+    table = pa.table({"user": [1, 1, 1], "at": pa.array([0, 1, 20_000], pa.timestamp("ms"))})
+    pq.write_table(table, tmp_path / "in/only.parquet")
+    raw = flow.read(flow.folder(tmp_path / "in"))
+    timed = {"out": raw.event_time("at", idle_timeout=0.5), "clock": raw.processing_time()}
+    jobs = [
+        stream.key_by("user").window(1).aggregate(n="count").write(flow.parquet(tmp_path / name))
+        for name, stream in timed.items()
+    ]
+    job = flow.combine(raw.write(flow.parquet(tmp_path / "raw")), *jobs)
+    with pytest.raises(Done):
+        flow.run(job, workers=2, store=tmp_path / "state", checkpoint_every_s=0.2, on_progress=stop)
+    assert rows(f"select count(*) from '{tmp_path}/raw/*.parquet'") == [(3,)]
+    assert rows(f"select n from '{tmp_path}/out/*.parquet'") == [(2,)]
+    assert rows(f"select n from '{tmp_path}/clock/*.parquet'") == [(3,)]
+
+
 def test_metrics_have_the_lag_and_the_checkpoints_of_a_running_job(tmp_path):
     views = events(tmp_path / "views.parquet", np.random.default_rng(3), 1)
     job = views.key_by("user").aggregate(n="count").write(flow.parquet(tmp_path / "out"))

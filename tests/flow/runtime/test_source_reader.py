@@ -8,7 +8,7 @@ from laminar.errors import InputError
 from laminar.flow.connectors.sources import Batches
 from laminar.flow.execution_plan import make_plan
 from laminar.flow.operators.base import BEGIN_OF_TIME
-from laminar.flow.runtime import watermarks
+from laminar.flow.runtime import source_reader, watermarks
 from laminar.flow.runtime.source_positions import SavedPositions
 from laminar.flow.runtime.source_reader import SourceReader, initial_reports
 from tests.flow.operators.harness import LEFT, OUT, RIGHT, at, rows, start, tuples
@@ -50,6 +50,14 @@ def counts(stream):
 def test_the_watermark_is_the_latest_time_minus_the_lateness():
     worker = Worker(timed(lateness=1))
     assert [worker.read(3, 1), worker.read(2), worker.read(9, None)] == [2 * S, 2 * S, 8 * S]
+
+
+def test_a_watermark_deferred_in_a_backlog_is_not_checkpointed_until_it_is_sent(monkeypatch):
+    monkeypatch.setattr(source_reader, "BACKLOG_ROWS", 2)
+    worker = Worker(timed())
+    assert [worker.read(1), worker.read(2, 3)] == [S, S]
+    assert Worker(timed(), worker.positions).restored == {"0": S}
+    assert worker.readers[0].take(None, NOW * S, 0).watermarks == {"0": 3 * S}
 
 
 def test_the_slowest_split_holds_the_watermark():
