@@ -8,7 +8,7 @@ from typing import Any, Final
 
 import msgspec
 from confluent_kafka import KafkaError, KafkaException, TopicPartition
-from confluent_kafka.admin import ConfigResource, NewTopic
+from confluent_kafka.admin import ConfigResource, NewTopic  # type: ignore[attr-defined]
 
 from laminar.errors import OutputError
 from laminar.flow.kafka.clients import REQUEST_TIMEOUT_S, Cluster

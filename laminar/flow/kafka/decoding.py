@@ -11,8 +11,9 @@ from confluent_kafka import Message
 from laminar.errors import ConfigError, InputError
 from laminar.flow.connectors.sources import DEAD_LETTER
 from laminar.flow.kafka.formats import Decoder, Format, required
+from laminar.shuffle.arrow.codec import concat
 
-_HEADERS: Final = pa.list_(pa.struct({"key": pa.string(), "value": pa.binary()}))
+_HEADERS: Final = pa.list_(pa.struct([("key", pa.string()), ("value", pa.binary())]))
 
 FIELDS: Final[dict[str, tuple[Any, Callable[[Any], Any]]]] = {
     "key": (pa.binary(), Message.key),
@@ -31,7 +32,7 @@ class MessageDecoder:
     """Produces the columns of the format, or the raw ones, followed by ``metadata``."""
 
     def __init__(self, form: Format | None, metadata: Sequence[str], *, dead_letters: bool) -> None:
-        self._decode = form and form.decoder()
+        self._decode = None if form is None else form.decoder()
         self._decoded = pa.schema([]) if form is None else required(form.schema)
         self._fields = list(dict.fromkeys([*(() if form else _RAW), *metadata]))
         self._dead_letters = dead_letters
@@ -50,7 +51,7 @@ class MessageDecoder:
         errors: dict[int, str] = {}
         if self._decode is not None:
             parts = list(self._bisect(self._decode, messages, 0, errors))
-            columns = (parts[0] if len(parts) == 1 else pa.concat_batches(parts)).columns
+            columns = (parts[0] if len(parts) == 1 else concat(parts)).columns
         for name in self._fields:
             kind, get = FIELDS[name]
             columns.append(pa.array(list(map(get, messages)), kind))

@@ -29,7 +29,7 @@ class JsonFormat:
         parsed = pa.schema([_map_leaves(field, _parsed_as) for field in schema])
         options = pj.ParseOptions(explicit_schema=parsed, unexpected_field_behavior="ignore")
         try:
-            pj.read_json(pa.BufferReader(b"{}"), parse_options=options)
+            _parse(b"{}", options)
         except pa.ArrowNotImplementedError as error:
             raise ConfigError(f"the schema of kafka.json is not supported: {error}") from error
         return partial(_decode, schema, options)
@@ -43,12 +43,16 @@ def _decode(schema: pa.Schema, options: Any, values: Sequence[Any]) -> pa.Record
     text = _joined(values) or _joined(list(map(_trimmed, values)))
     if text is None:
         raise ValueError("not a JSON object")
-    whole = pj.ReadOptions(use_threads=False, block_size=len(text) + 1)
-    table = pj.read_json(pa.BufferReader(text), whole, options)
+    table = _parse(text, options)
     if table.num_rows != len(values):
         raise ValueError("more than one JSON value in a message")
     table.validate(full=True)  # the parser accepts invalid UTF-8
     return single_batch(table if table.schema == schema else table.cast(schema))
+
+
+def _parse(text: bytes, options: Any) -> pa.Table:
+    whole = pj.ReadOptions(use_threads=False, block_size=len(text) + 1)
+    return pj.read_json(pa.BufferReader(text), whole, options)  # type: ignore[arg-type]
 
 
 def _trimmed(value: bytes | None) -> bytes:

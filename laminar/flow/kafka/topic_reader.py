@@ -99,7 +99,7 @@ class TopicReader:
         """See :meth:`.Source.read`."""
         idle_at = time.monotonic() + IDLE_S
         while self._at:
-            items = [*self._refresh(), *self._poll()]
+            items: list[Item | None] = [*self._refresh(), *self._poll()]
             if items or time.monotonic() >= idle_at:
                 paused_at = time.monotonic()
                 yield from items or [None]

@@ -229,8 +229,8 @@ def sink(
     """
     check_connection(servers, outage_timeout_s)
     check_format(format)
-    if not isinstance(topic, str) or not topic or topic == commit_topic:
-        raise ConfigError(f"topic must be one name, other than commit_topic, got {topic!r}")
+    if not topic or topic == commit_topic:
+        raise ConfigError(f"topic must be a name other than commit_topic, got {topic!r}")
     settings = dict(settings or {})
     if partitioner is not None:
         if partitioner not in PARTITIONERS:

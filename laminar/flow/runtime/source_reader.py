@@ -9,6 +9,7 @@ from typing import Final
 
 import pyarrow as pa
 
+from laminar.errors import InputError
 from laminar.flow.connectors.sources import GrowingSource, Item
 from laminar.flow.execution_plan import Branch, Plan, SourceStage
 from laminar.flow.operators.base import BEGIN_OF_TIME, END_OF_TIME
@@ -87,6 +88,13 @@ class SourceReader:
                 now_us = max(now_us, clock.watermark)  # the wall clock can go back
         turn, changed = Turn(), []
         if item is not None:
+            source = self.stage.source
+            if item[0] not in self.positions and not isinstance(source, GrowingSource):
+                # A recovery would not restore its position, and would repeat its rows.
+                raise InputError(
+                    f"the {source.kind} source yielded the unplanned split {item[0]!r}. A source "
+                    "that wraps another must also delegate parent(), describe() and resumed()"
+                )
             split, self.positions[split], batch = item
             turn = Turn(self._evaluate(split, batch, now_us), rows=batch.num_rows)
             shared_time = self.stage.source.ordered and self._clocks

@@ -60,6 +60,11 @@ def test_a_watermark_deferred_in_a_backlog_is_not_checkpointed_until_it_is_sent(
     assert worker.readers[0].take(None, NOW * S, 0).watermarks == {"0": 3 * S}
 
 
+def test_an_unplanned_split_is_refused_unless_the_source_can_grow():
+    with pytest.raises(InputError, match="unplanned split '7'"):
+        Worker(timed()).read(1, split="7")
+
+
 def test_the_slowest_split_holds_the_watermark():
     worker = Worker(timed(2))
     assert [worker.read(100), worker.read(1, split="1")] == [BEGIN_OF_TIME, S]
