@@ -18,12 +18,16 @@ def test_all_options():
         *("--input-format", "csv"),
         *("--csv-delimiter", "TAB", "--csv-names", "id,x=y", "--csv-null", "NA", "--csv-null", ""),
         *("--csv-types", "x=y=decimal(5,2)", "--csv-types", "id=int", "--csv-all-text"),
+        *("--csv-quote", "'", "--csv-escape", "\\", "--no-csv-trim", "--csv-thousands", " "),
+        *("--csv-date-order", "dmy", "--folder-types", "zip=text", "--bad-rows", "bad.jsonl"),
         *("--csv-skip", "2", "--csv-decimal-comma", "--csv-encoding", "cp1252"),
     )
     assert given == InputOptions(
         select=("id", "a, b", "c"),
         where="id > 3",
         union_by_name=True,
+        folder_types={"zip": "text"},
+        bad_rows="bad.jsonl",
         format="csv",
         csv=CsvOptions(
             delimiter="\t",
@@ -32,6 +36,11 @@ def test_all_options():
             nulls=("NA", ""),
             types={"x=y": "decimal(5,2)", "id": "int"},
             all_text=True,
+            quote="'",
+            escape="\\",
+            trim=False,
+            thousands=" ",
+            date_order="dmy",
             decimal_comma=True,
             encoding="cp1252",
         ),

@@ -66,7 +66,7 @@ class CsvReader:
                 records = list(filter(self._is_row, self._syntax.records(block)))
                 batches = list(bisect(records, parse, self._reject_value))
             if batches:
-                yield batches[0] if len(batches) == 1 else pa.concat_batches(batches)
+                yield from pa.Table.from_batches(batches).combine_chunks().to_batches()
 
     def _read_header(self) -> list[str]:
         options = self._options

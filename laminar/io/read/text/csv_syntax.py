@@ -44,8 +44,9 @@ class Syntax:
         escaped = rb"|%b[\s\S]" % escape if escape else b""
         body = rb"(?:[^%b%b]++|%b%b%b)*+" % (quote, escape, quote, quote, escaped) if quote else b""
         plain, pad = rb"[^%b\r\n]*+" % mark, rb" *+" if self._trim else b""
-        tail = plain if lenient else pad
-        field = rb"%b(?:%b%b%b%b|(?!%b)%b)" % (pad, opening, body, quote, tail, opening, plain)
+        field = rb"%b(?:%b%b%b%b|(?!%b)%b)" % (pad, opening, body, quote, pad, opening, plain)
+        if lenient and quote == b'"' and not escape:  # within one line, so no row is swallowed
+            field = rb'(?>"(?:[^"\r\n]++|"")*+"%b|%b)' % (plain, field)
         record = rb"%b(?:%b%b)*+(?:%b)" % (field, mark, field, LINE_END.pattern)
         self._field = re.compile(rb"(%b)(%b|%b)" % (field, mark, LINE_END.pattern))
         self._record = re.compile(record)

@@ -207,8 +207,17 @@ def fitting(text: Any, among: Types | None = None, *, respell: bool = False) -> 
         among = (*INFERRED, *_decimals(text)) if typeable else ()
         among = (*among, pa.string(), *([ANY_NUMBER, *DATE_ORDERS.values()] if typeable else []))
     first = text.drop_null().slice(0, 1)  # Arrow takes microseconds to refuse each of many values
+    start = first[0].as_py()[:TYPED_BYTES_MAX]
+    among = tuple(kind for kind in among if _may_start(kind, start))
     among = tuple(kind for kind in among if typed(first, kind, respell=respell) is not None)
     return tuple(kind for kind in among if typed(text, kind, respell=respell) is not None)
+
+
+def _may_start(kind: pa.DataType, value: str) -> bool:
+    """A cheap first test. Arrow compiles a pattern in each call, which dominates for tiny files."""
+    if pa.types.is_temporal(kind) or pa.types.is_struct(kind):
+        return re.match(r"\d+[-/.]\d+[-/.]", value) is not None
+    return kind in (pa.string(), pa.bool_()) or re.match(r"-?\d", value) is not None
 
 
 def typed(text: Any, kind: pa.DataType, *, respell: bool = False) -> Any | None:

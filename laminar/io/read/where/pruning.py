@@ -117,8 +117,8 @@ class Pruner:
             return "true"  # the column would be cast or collated, which changes its order
         low, high = f"{identifier(name)}['low']", f"{identifier(name)}['high']"
         operator, value = operator if outcome else _NEGATED[operator], self._engine.render(constant)
-        if operator == "=":
-            return f"({low} <= {value} AND {high} >= {value})"
+        if operator == "=":  # DuckDB's optimiser is quadratic in the number of ANDs within an OR
+            return f"least({low} <= {value}, {high} >= {value})"
         return f"({low} {operator} {value} OR {high} {operator} {value})"
 
 

@@ -6,8 +6,6 @@ import json
 from collections.abc import Iterator
 from typing import Any, Final, TypeAlias
 
-import pyarrow as pa
-
 Node: TypeAlias = dict[str, Any]
 """A node of DuckDB's syntax tree."""
 
@@ -55,12 +53,15 @@ class Engine:
 
     def render(self, node: Node) -> str:
         """The SQL of a syntax tree."""
+        if node.get("literal", {}).get("kind") in ("INTEGER", "STRING"):  # saves a query
+            text = node["literal"]["text"]
+            return _literal(text) if node["literal"]["kind"] == "STRING" else f"({text})"
         self._template["statements"][0]["node"]["select_list"] = [node]
         (sql,) = self._query(f"SELECT json_deserialize_sql({_literal(json.dumps(self._template))})")
         return f"({sql.removeprefix('SELECT ')})"
 
-    def evaluate(self, expression: str, rows: pa.Table) -> Any:
-        """The value of an expression for each row, in order."""
+    def evaluate(self, expression: str, rows: Any) -> Any:
+        """The value of an expression for each row of an Arrow table, in order."""
         try:
             relation = self._connection.from_arrow(rows.__arrow_c_stream__())
             return relation.project(f"{expression} AS value").to_arrow_table()[0]

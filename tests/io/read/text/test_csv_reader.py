@@ -84,3 +84,11 @@ def test_the_first_byte_that_is_not_utf8_is_named(tmp_path):
     (tmp_path / "x.csv").write_bytes(b"a\n" + "ü\n".encode() * 2000 + b"\xfc\n")
     with pytest.raises(InputError, match=r"x\.csv: line 2,002: not UTF-8 text \(byte 0xfc"):
         rows_of(tmp_path / "x.csv", 1000)
+
+
+def test_legacy_rules_allow_text_after_a_quote_but_swallow_no_rows(tmp_path):
+    (tmp_path / "x.csv").write_text('a,b\n1,"x"y\n2,"x\ny"\n')
+    assert rows_of(tmp_path / "x.csv", 8, legacy=True) == [["1", "xy"], ["2", "x\ny"]]
+    (tmp_path / "x.csv").write_text('a,b\n1,"x\n2,"y"\n')
+    with pytest.raises(InputError, match="line 2: a quoted field is not closed"):
+        rows_of(tmp_path / "x.csv", 8, legacy=True)
