@@ -71,7 +71,7 @@ class StageCore:
         yield from self._emit(self.operator.process(link.side, canonical_keys(batch, link.columns)))
         while self.operator.late:
             late = self.operator.late.pop()
-            self._count_late(late)
+            self._count_late(late, dropped=link.side not in self.stage.late)
             if link.side in self.stage.late:
                 yield self.stage.late[link.side], late
 
@@ -101,10 +101,10 @@ class StageCore:
             )
         return batch
 
-    def _count_late(self, late: pa.RecordBatch) -> None:
+    def _count_late(self, late: pa.RecordBatch, *, dropped: bool) -> None:
         combined = isinstance(self.stage.operator, Fold) and self.stage.operator.combined
         self._counts["late"] += int(integers(late[ROWS]).sum()) if combined else late.num_rows
-        if not self.stage.late and self._counts["late"] >= self._next_late_warning:
+        if dropped and self._counts["late"] >= self._next_late_warning:
             self._next_late_warning = 10 * self._counts["late"]
             _log.warning(
                 "this worker has dropped %d late rows, without a timestamp or behind the watermark "
