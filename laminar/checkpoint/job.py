@@ -42,6 +42,7 @@ from laminar.state.snapshot import Capturable, Json
 from laminar.storage.store import Store
 
 _log = logging.getLogger(__name__)
+_stalls = _log.getChild("stalls")
 
 _LOOKS = 30
 """How often a job looks for a stall within ``stall_warning_s``."""
@@ -233,7 +234,9 @@ class Job:
             step, cause = self._waiting_for() or ("", "")
             pending, looks = step, looks + 1 if step == pending else 0
             if step and looks == _LOOKS:
-                _log.warning("job %s: %s has waited %g s for %s", self.name, step, after_s, cause)
+                _stalls.warning(
+                    "job %s: %s has waited %g s for %s", self.name, step, after_s, cause
+                )
 
     def _waiting_for(self) -> tuple[str, str] | None:
         if (driver := self._channel.coordinator_driver) is not None:

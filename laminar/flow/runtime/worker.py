@@ -68,6 +68,8 @@ def main() -> NoReturn:
     logging.getLogger("laminar.node").setLevel(logging.ERROR)  # the supervisor sees more
     # It also says why the job has failed.
     logging.getLogger(Job.__module__).addFilter(lambda record: record.levelno < logging.ERROR)
+    # A standby worker waits for work by design; the supervisor reports real stalls.
+    logging.getLogger(f"{Job.__module__}.stalls").disabled = True
     out = os.fdopen(os.dup(1), "wb")
     os.dup2(2, 1)  # whatever prints must not end up between the messages
     source = sys.stdin.buffer
