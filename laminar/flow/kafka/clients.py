@@ -57,6 +57,8 @@ class Cluster:
 
     servers: str
     settings: Mapping[str, Any] = field(repr=False)
+    verbose: bool = False
+    """Log each failed connection: that explains wrong settings, but floods during an outage."""
 
     def __str__(self) -> str:
         return f"Kafka at {self.servers}"
@@ -84,7 +86,9 @@ class Cluster:
         return Producer({**self._settings({"retry.backoff.ms": 20}), **(required or {})})
 
     def _settings(self, defaults: Mapping[str, Any]) -> dict[str, Any]:
-        common = {"bootstrap.servers": self.servers, "log_level": 3}
+        common = {"bootstrap.servers": self.servers, "log_level": 3 if self.verbose else 2}
+        if "reconnect.backoff.ms" not in self.settings:
+            common["reconnect.backoff.max.ms"] = 2000
         return {**common, **defaults, **self.settings}
 
     @contextmanager

@@ -72,7 +72,7 @@ class TopicSink:
             except OSError as error:
                 raise OutputError(f"cannot write to {self.waiting}: {error.strerror}") from error
         with self._cluster.failing_as(OutputError):
-            admin = self._cluster.admin(auto_create=True)
+            admin = replace(self._cluster, verbose=True).admin(auto_create=True)
             replicas = self._replicas(admin)
             if is_mock(admin.list_topics(self.topic, REQUEST_TIMEOUT_S)):
                 admin.list_topics(self._commit_topic, REQUEST_TIMEOUT_S)  # creates it

@@ -94,7 +94,7 @@ class Topic:
 
     def _topic_ids(self) -> dict[str, str | None]:
         """The topic id of each split."""
-        admin, ids = self.cluster.admin(), {}
+        admin, ids = replace(self.cluster, verbose=True).admin(), {}
         for topic in self.topics:
             try:
                 info = describe_topic(admin, topic, REQUEST_TIMEOUT_S)
