@@ -26,16 +26,21 @@ FEW_ROWS = 100
 
 
 def lineitem(cache: Path, scale: float) -> Path:
-    """The folder that holds lineitem at this scale factor as Parquet (snappy).
+    """See :func:`tpch`."""
+    return tpch(cache, "lineitem", scale)
+
+
+def tpch(cache: Path, table: str, scale: float) -> Path:
+    """The folder that holds a TPC-H table at this scale factor as Parquet (snappy).
 
     Raises :class:`~benchmarks.process.PeerMissing` when the generator is not installed.
     """
-    folder = cache / f"lineitem-sf{scale:g}"
+    folder = cache / f"{table}-sf{scale:g}"
     if not folder.exists():
         aside = cache / f"{folder.name}.unfinished"
         shutil.rmtree(aside, ignore_errors=True)
         aside.mkdir(parents=True)
-        command = [_generator(), "parquet", "--scale-factor", f"{scale:g}", "--tables", "lineitem"]
+        command = [_generator(), "parquet", "--scale-factor", f"{scale:g}", "--tables", table]
         command += ["--compression", "SNAPPY", "--output-dir", str(aside), "--quiet"]
         subprocess.run(command, check=True, timeout=GENERATE_TIMEOUT_SECONDS)
         aside.rename(folder)

@@ -1,4 +1,4 @@
-"""Parquet files to Parquet files, snappy both, by a key into 16: seconds."""
+"""Parquet files to Parquet files, snappy both, partitioned by a key: seconds."""
 
 from __future__ import annotations
 
@@ -6,15 +6,15 @@ import json
 import os
 import shutil
 import time
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
+from dataclasses import replace
 from functools import partial
 from pathlib import Path
 
-import pyarrow.dataset
-
 from benchmarks import data, shapes
+from benchmarks.batch.verify import scan, verify
 from benchmarks.contest import Contest, Contestant, Sample
-from benchmarks.process import Child, ChildError, laminar_command, run_command
+from benchmarks.process import Child, laminar_command, run_command
 from benchmarks.settings import Settings
 
 KEY = "l_orderkey"
@@ -25,40 +25,45 @@ WIDE_ROWS, WIDE_ROWS_QUICK = 100_000, 10_000
 TRIAL_TIMEOUT_SECONDS = 400.0
 OURS = "laminar shuffle"
 DUCKDB, DASK, SPARK = "DuckDB COPY", "Dask to_parquet", "Spark write.parquet"
-TARGETS = {DUCKDB: 1.4, DASK: 4.0, SPARK: 4.0}
+POLARS = "polars sink_parquet"
+ENTRIES = {POLARS: "polars", DUCKDB: "duckdb", DASK: "dask", SPARK: "spark"}
 WITHOUT_START = "without start"
+WRITTEN = "MB written"
 
 
 def contests(settings: Settings) -> Iterator[Contest]:
-    """Laminar against each of three, and against DuckDB with many columns."""
-    yield _lineitem(settings)
+    """Few and many partitions against polars and DuckDB, and many columns against DuckDB."""
+    targets = {POLARS: 1.2, DUCKDB: 1.2}
+    yield lineitem(settings, SCALE, PARTITIONS, targets)
+    yield replace(lineitem(settings, SCALE, 1024, targets), warm_ups=0)  # the caches are warm
     yield _wide(settings)
 
 
-def _lineitem(settings: Settings) -> Contest:
-    scale = SCALE_QUICK if settings.quick else SCALE
-    source = data.lineitem(settings.cache, scale)
-    rows = pyarrow.dataset.dataset(source).count_rows()
+def scaled(settings: Settings, scale: float) -> float:
+    """The scale factor to use instead of ``scale``."""
+    return scale / 100 if settings.quick else scale
+
+
+def lineitem(
+    settings: Settings, scale: float, partitions: int, targets: Mapping[str, float]
+) -> Contest:
+    """Laminar against the peers in ``targets``."""
+    scale = scaled(settings, scale)
+    job = (data.lineitem(settings.cache, scale), KEY, settings, partitions)
     peers = [
-        Contestant.afresh(name, partial(peer_trial, entry, source, KEY, rows, settings))
-        for name, entry in (
-            (DUCKDB, "duckdb:parquet"),
-            (DASK, "dask:parquet"),
-            (SPARK, "spark:parquet"),
-        )
+        Contestant.afresh(name, partial(peer_trial, f"{ENTRIES[name]}:parquet", *job))
+        for name in targets
     ]
-    ours = Contestant.afresh(OURS, partial(our_trial, source, KEY, rows, settings), ours=True)
     return Contest(
-        title=f"Parquet to Parquet: lineitem SF {scale:g} by {KEY} into {PARTITIONS}",
+        title=f"Parquet to Parquet: lineitem SF {scale:g} by {KEY} into {partitions:,}",
         unit="seconds",
         higher_is_better=False,
-        groups=[[ours, peer] for peer in peers],
-        targets={(OURS, peer): times for peer, times in TARGETS.items()},
+        groups=[[Contestant.afresh(OURS, partial(our_trial, *job), ours=True), *peers]],
+        targets={(OURS, peer): times for peer, times in targets.items()},
         remark=(
-            "Whole processes, from their start to their exit; the last column is the time "
-            "without that (Laminar: as its own summary tells, its workers' start included). Two "
-            "threads for DuckDB (COPY ... PARTITION_BY hash(key) % 16), two workers for the "
-            "others. Snappy all. The outputs' rows are counted after each trial."
+            "Whole processes with two threads or workers, until the files are on the disk; "
+            "snappy. Outputs are compared with the input by a checksum of all values, and each "
+            "key must be in one partition."
         ),
     )
 
@@ -66,8 +71,8 @@ def _lineitem(settings: Settings) -> Contest:
 def _wide(settings: Settings) -> Contest:
     rows = WIDE_ROWS_QUICK if settings.quick else WIDE_ROWS
     source = shapes.wide(settings.cache, rows)
-    ours = partial(our_trial, source, shapes.KEY, rows, settings)
-    theirs = partial(peer_trial, "duckdb:parquet", source, shapes.KEY, rows, settings)
+    ours = partial(our_trial, source, shapes.KEY, settings)
+    theirs = partial(peer_trial, "duckdb:parquet", source, shapes.KEY, settings)
     return Contest(
         title=f"Parquet to Parquet: {shapes.COLUMNS} columns, {rows:,} rows into {PARTITIONS}",
         unit="seconds",
@@ -78,14 +83,22 @@ def _wide(settings: Settings) -> Contest:
     )
 
 
-def peer_trial(entry: str, source: Path, by: str, rows: int, settings: Settings) -> Sample:
-    output = _fresh(settings)
-    sample = run_peer(entry, str(source), by, str(output), settings)
-    _check(entry, output, rows)
-    return sample
+def peer_trial(
+    entry: str, source: Path, by: str, settings: Settings, partitions: int = PARTITIONS
+) -> Sample:
+    """One verified run of a peer."""
+    output = fresh_output(settings)
+    sample = run_peer(entry, str(source), by, str(output), settings, partitions)
+    started = time.monotonic()
+    os.sync()  # Laminar's time includes this
+    seconds = sample.value + time.monotonic() - started
+    verify(entry, output, f"from {scan(source)}", by, partitions)
+    return Sample(seconds, {**sample.notes, WRITTEN: _megabytes(output)})
 
 
-def run_peer(entry: str, source: str, by: str, output: str, settings: Settings) -> Sample:
+def run_peer(
+    entry: str, source: str, by: str, output: str, settings: Settings, partitions: int = PARTITIONS
+) -> Sample:
     """Have another system do it: from the start of its process to the end."""
     started = time.monotonic()
     child = Child(
@@ -93,7 +106,7 @@ def run_peer(entry: str, source: str, by: str, output: str, settings: Settings) 
         settings.logs,
         source=source,
         by=by,
-        partitions=PARTITIONS,
+        partitions=partitions,
         workers=WORKERS,
         output=output,
         scratch=str(settings.scratch),
@@ -106,17 +119,21 @@ def run_peer(entry: str, source: str, by: str, output: str, settings: Settings) 
     return Sample(seconds, {WITHOUT_START: inner})
 
 
-def our_trial(source: Path, by: str, rows: int, settings: Settings) -> Sample:
-    output = _fresh(settings)
+def our_trial(
+    source: Path, by: str, settings: Settings, partitions: int = PARTITIONS, workers: int = WORKERS
+) -> Sample:
+    """One verified run of ``laminar shuffle``."""
+    output = fresh_output(settings)
     command = [*laminar_command(), "shuffle", str(source), "--by", by, "--out", str(output)]
-    command += ["--partitions", str(PARTITIONS), "--workers", str(WORKERS)]
+    command += ["--partitions", str(partitions), "--workers", str(workers)]
     command += ["--compression", "snappy", "--json"]
     finished = run_command(command, timeout_seconds=TRIAL_TIMEOUT_SECONDS)
-    _check(OURS, output, rows)
-    return Sample(finished.seconds, {WITHOUT_START: json.loads(finished.stdout)["seconds"]})
+    verify(f"{OURS} with {workers} workers", output, f"from {scan(source)}", by, partitions)
+    inner = json.loads(finished.stdout)["seconds"]
+    return Sample(finished.seconds, {WITHOUT_START: inner, WRITTEN: _megabytes(output)})
 
 
-def _fresh(settings: Settings) -> Path:
+def fresh_output(settings: Settings) -> Path:
     """Room for an output; what the last trial wrote is deleted, and on the disk by now."""
     output = settings.scratch / "parquet"
     shutil.rmtree(output, ignore_errors=True)
@@ -125,7 +142,5 @@ def _fresh(settings: Settings) -> Path:
     return output
 
 
-def _check(name: str, output: Path, rows: int) -> None:
-    found = pyarrow.dataset.dataset(output, format="parquet").count_rows()
-    if found != rows:
-        raise ChildError(f"{name} wrote {found} of {rows} rows")
+def _megabytes(output: Path) -> float:
+    return sum(file.stat().st_size for file in output.rglob("*.parquet")) / 1e6

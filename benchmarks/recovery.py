@@ -7,8 +7,6 @@ import threading
 from collections.abc import Callable, Iterator
 from functools import partial
 
-import pyarrow.dataset
-
 from benchmarks import data
 from benchmarks.contest import Contest, Contestant, Measure, Sample
 from benchmarks.parquet import KEY, PARTITIONS, SCALE, SCALE_QUICK, our_trial, peer_trial
@@ -17,7 +15,7 @@ from benchmarks.settings import Settings
 
 OURS, DASK, SPARK = "laminar shuffle", "Dask to_parquet", "Spark write.parquet"
 WORKERS_OF = {
-    OURS: "laminar.repartition",
+    OURS: "laminar shuffle",
     DASK: "--multiprocessing-fork",
     SPARK: "CoarseGrainedExecutorBackend",
 }
@@ -34,11 +32,10 @@ def contests(settings: Settings) -> Iterator[Contest]:
     """Laminar against each of two that go on when a process dies."""
     scale = SCALE_QUICK if settings.quick else SCALE
     source = data.lineitem(settings.cache, scale)
-    rows = pyarrow.dataset.dataset(source).count_rows()
     trials: dict[str, Callable[[], Sample]] = {
-        OURS: partial(our_trial, source, KEY, rows, settings),
-        DASK: partial(peer_trial, "dask:parquet", source, KEY, rows, settings),
-        SPARK: partial(peer_trial, "spark:parquet_by_processes", source, KEY, rows, settings),
+        OURS: partial(our_trial, source, KEY, settings),
+        DASK: partial(peer_trial, "dask:parquet", source, KEY, settings),
+        SPARK: partial(peer_trial, "spark:parquet_by_processes", source, KEY, settings),
     }
     ours, *peers = (
         Contestant.afresh(name, partial(_trial, name, run), ours=name == OURS)
@@ -77,6 +74,7 @@ def _trial(name: str, run: Callable[[], Sample]) -> Sample:
 
 def _kill_one(mark: str, killed: list[int]) -> None:
     workers = [one for one in descendants(os.getpid()) if mark in " ".join(one.cmdline())]
+    workers = [one for one in workers if one.ppid() != os.getpid()]  # forks share a command line
     for worker in workers[-1:]:
         worker.kill()
         killed.append(worker.pid)

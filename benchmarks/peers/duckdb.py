@@ -14,10 +14,12 @@ def parquet(
 ) -> None:
     """Read, partition and write once."""
     with duckdb.connect(config={"threads": workers, "temp_directory": scratch}) as connection:
+        connection.execute("SET preserve_insertion_order = false")
         started = time.monotonic()
         connection.execute(
             f"COPY (SELECT *, (hash({by}) % {partitions})::INTEGER AS part "
             f"FROM read_parquet('{source}/*.parquet')) TO '{output}' "
-            "(FORMAT parquet, COMPRESSION snappy, PARTITION_BY (part))"
+            "(FORMAT parquet, COMPRESSION snappy, PARTITION_BY (part), "
+            "PARQUET_VERSION V2, WRITE_BLOOM_FILTER false)"
         )
         link.report(seconds=time.monotonic() - started)

@@ -1,0 +1,1 @@
+"""Batch job contests, in modules that can be selected separately."""

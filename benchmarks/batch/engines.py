@@ -1,0 +1,20 @@
+"""Repartitioning and the join against the distributed engines, at scale factor 1."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from dataclasses import replace
+
+from benchmarks.batch.join import join
+from benchmarks.contest import Contest
+from benchmarks.parquet import DASK, PARTITIONS, SPARK, lineitem
+from benchmarks.settings import Settings
+
+
+def contests(settings: Settings) -> Iterator[Contest]:
+    """Without a warm-up, because a trial takes half a minute."""
+    for contest in (
+        lineitem(settings, 1, PARTITIONS, {DASK: 4.0, SPARK: 4.0}),
+        join(settings, 1, {"Dask": 4.0, "Spark": 4.0}),
+    ):
+        yield replace(contest, title=f"{contest.title}, against Dask and Spark", warm_ups=0)
