@@ -97,6 +97,8 @@ class Verdict:
     text: str
     advice: str = ""
     """What to do."""
+    what: str = ""
+    """The step of a probe: ``name``, ``TCP`` or ``UDP``."""
 
 
 ADVICE: Final = {
@@ -161,7 +163,8 @@ def _answered(addr: str, answer: Answer, missing: Collection[NodeId]) -> Iterato
     if answer.reason:
         advice = ADVICE.get(answer.reason, "look at the log of the node there")
         where = "" if addr in answer.detail else f"{addr}: "
-        yield Verdict(Level.WRONG, about, where + answer.detail, advice)
+        what = "name" if answer.reason == "address" else "TCP"
+        yield Verdict(Level.WRONG, about, where + answer.detail, advice, what)
         return
     if missing:
         advice = "see whether its process runs, and whether it advertises an address of its own"
@@ -174,7 +177,9 @@ def _answered(addr: str, answer: Answer, missing: Collection[NodeId]) -> Iterato
         )
     elif not answer.gossips:
         advice = "open its port for UDP too, in both directions: that is how nodes find each other"
-        yield Verdict(Level.WRONG, about, f"{addr}: answers over TCP, but not over UDP", advice)
+        yield Verdict(
+            Level.WRONG, about, f"{addr}: answers over TCP, but not over UDP", advice, "UDP"
+        )
     else:
         yield Verdict(Level.OK, about, f"{addr}: answers")
 

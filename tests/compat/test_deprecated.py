@@ -37,7 +37,7 @@ def deprecation(text):
     return pytest.warns(DeprecationWarning, match=text)
 
 
-@pytest.mark.interop
+@pytest.mark.nightly
 @pytest.mark.timeout(600)
 @pytest.mark.parametrize("commit", RELEASES)
 def test_the_examples_of_a_release_run(commit):
@@ -214,6 +214,11 @@ def test_doctor_takes_seed_and_cluster_from_the_admin_server(gossips, capsys):
     assert (found["cluster"], found["views"]) == ("blue", {"a": {"a": "alive"}})
     assert found.keys() >= {"node", "member", "addr", "version", "seconds", "wrong"}
     assert found["verdicts"][0].keys() >= {"about", "what", "level", "text", "advice"}
+
+
+def test_doctor_names_the_step_that_failed(capsys):
+    assert main(["doctor", "--seed", free_addr(), "--json"]) == 1
+    assert json.loads(capsys.readouterr().out)["verdicts"][0]["what"] == "TCP"
 
 
 @pytest.mark.parametrize(("state", "since"), [("alive", "2023-11-14T22:13:20Z"), ("dead", "-")])

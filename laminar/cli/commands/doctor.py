@@ -119,7 +119,7 @@ def json_object(findings: Findings, verdicts: Sequence[Verdict]) -> dict[str, An
             {
                 "level": verdict.level.value,
                 "about": verdict.about,
-                "what": verdict.about.partition(" ")[0],
+                "what": verdict.what or verdict.about.partition(" ")[0],
                 "text": verdict.text,
                 "advice": verdict.advice,
             }
