@@ -52,6 +52,9 @@ def key_routes(node: ServedNode, watchers: Watchers) -> list[web.RouteDef]:
         skip_dead = flag(parameters_of(request, "skip_dead"), "skip_dead")
         if request.can_read_body:
             raise web.HTTPBadRequest(reason="this route takes no body; its option is ?skip_dead")
+        if (statistics := node.statistics()).jobs and statistics.keys is None:
+            reason = "this is a job's admin server: a new key would lock out replacement workers"
+            raise web.HTTPBadRequest(reason=reason)
         agent = node.gossip
         send, lines = anyio.create_memory_object_stream[object]()
         _log.warning("rotating the cluster key; POST /keys/rotate is deprecated: %s", ADVICE)

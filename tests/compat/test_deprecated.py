@@ -136,7 +136,7 @@ async def test_a_guest_joins_by_greeting_and_is_not_listed_once_gone(crashes):
 
 
 @limited
-async def test_the_admin_server_applies_its_limits(tmp_path):
+async def test_the_admin_server_applies_its_limits():
     limits = laminar.AdminConfig(request_bytes_max=10, idle_timeout_s=0.05)
     async with Node(NodeConfig("a", admin="127.0.0.1:0", admin_server=limits)) as node:
         async with AdminClient(node.admin_addr) as client:
@@ -179,6 +179,15 @@ def test_keys_rotate_needs_the_token_and_replaces_every_key_file(tmp_path, capsy
             assert [it.hex() for it in keyring_file.load(tmp_path / name).ids] == [result["key"]]
             assert anyio.run(reported)[name]["keys"] == [result["key"]]
         assert main(["doctor", "--seed", addr, f"--keys={tmp_path / 'b'}", "--timeout=30"]) == 0
+
+
+@limited
+async def test_the_private_key_of_a_job_is_not_rotated():
+    config = NodeConfig("a", admin="127.0.0.1:0", shuffle=laminar.ShuffleConfig(keys=(OLD,)))
+    async with Node(config) as node, AdminClient(node.admin_addr) as client:
+        node.jobs["job"] = lambda: None
+        with pytest.raises(laminar.AdminRefusedError, match="replacement workers"):
+            await client.change("POST", "/keys/rotate")
 
 
 @pytest.mark.interop
