@@ -79,7 +79,7 @@ BUGS = {
     "damage is taken for an unfinished end": (
         120,
         [
-            (AppendLog.open, "end < synced", "end < synced and not records"),
+            (AppendLog._scan, "end < synced", "end < synced and not records"),
         ],
     ),
     "entries are acknowledged before they are on disk": (
