@@ -261,14 +261,14 @@ class KeyedStream:
         """
         names = [by] if isinstance(by, str) else list(by)
         directions = [descending] * len(names) if isinstance(descending, bool) else descending
-        if not isinstance(n, int) or n < 1:
+        if n < 1 or n != int(n):
             raise ConfigError(f"n must be a positive integer, got {n!r}")
         if not names or len(names) != len(directions):
             raise ConfigError("top needs at least one sort column, and one `descending` for each")
         if _emits_updates(self.stream.step):
             _warn_of_updates("top")
         order = tuple(zip(names, directions, strict=True))
-        return self._fold(Ranking(self._state_key, n, order, ties, rank))
+        return self._fold(Ranking(self._state_key, int(n), order, ties, rank))
 
     def deduplicate(self) -> Stream:
         """Emit the first row that arrives for each key. Bound the state with :meth:`ttl`."""

@@ -103,7 +103,7 @@ def _entries(plan: Plan) -> Iterator[_Entry]:
             yield {"op": "input", "key": link.columns, "side": link.side}
         if isinstance(fold := stage.operator, Fold):
             yield {**_reduction(fold.reduction), **_window(fold), "ttl": bool(fold.ttl) or None}
-        elif stage.operator is not None:
+        elif isinstance(stage.operator, Join):
             yield _join(stage.operator)
         yield from map(_output, stage.outputs)
 

@@ -68,7 +68,7 @@ class _Join(Operator):
         """In a left join, ``left`` with nulls for the right columns."""
         declared = self._join.right_columns
         if self._join.left and declared is not None and left.num_rows:
-            nulls = [pa.nulls(left.num_rows, kind) for kind in declared.types]
+            nulls = [pa.nulls(left.num_rows, field.type) for field in declared]
             yield self._pairs(left, plain(pa.record_batch(nulls, declared.names)))
 
 

@@ -135,7 +135,7 @@ def _spans(ids: Ints, panes: Ints, length: int) -> tuple[Ints, Ints, Ints, Ints]
     axis = np.cumsum(gaps)
     events = np.concatenate([axis - length, axis])
     order = np.argsort(events, kind="stable")
-    events, left = events.take(order), np.cumsum(order[:-1] >= len(axis))
+    events, left = events.take(order), np.cumsum(order[:-1] >= len(axis), dtype=np.int64)
     shift = (panes - axis + 1).take(left)
     return left, np.arange(1, len(events)) - 2 * left, events[:-1] + shift, events[1:] + shift
 

@@ -74,6 +74,7 @@ def test_each_row_is_in_its_window_or_late_though_a_worker_is_killed(tmp_path):
     assert sum(n for *_, n in found) + len(rows(f"from '{tmp_path}/late/*.parquet'")) == ROWS
 
 
+@pytest.mark.nightly
 def test_a_shared_source_feeds_windows_past_an_idle_worker(tmp_path):
     class Done(Exception):
         pass
