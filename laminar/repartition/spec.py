@@ -11,7 +11,6 @@ from typing import TYPE_CHECKING, Final
 
 from laminar.errors import ConfigError
 from laminar.hosting.cores import default_workers
-from laminar.io.commit.tables import Table
 from laminar.io.input_options import InputOptions
 from laminar.io.location import location
 from laminar.io.output_options import ICEBERG, OutputFormat, OutputOptions
@@ -159,11 +158,11 @@ class JobSpec:
             resume=self.resume,
         )
 
-    def for_table(self, table: Table | None) -> JobSpec:
-        """This job with the partitioning of its target table, which is also the default key."""
-        if table is None:
+    def for_table(self, writing: OutputOptions | None) -> JobSpec:
+        """This job with its target table's ``writing``, whose partitions are the default key."""
+        if writing is None:
             return self
-        writing, name = table.writing, self.hash
+        name = self.hash
         if self.compute is None:
             if not (self.by or writing.partition_by):
                 raise ConfigError("--by is required, because the table is not partitioned")

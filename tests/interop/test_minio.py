@@ -12,18 +12,23 @@ import pyarrow.dataset as ds
 import pyarrow.parquet as pq
 import pytest
 from botocore.exceptions import BotoCoreError, ClientError
+from pyiceberg.utils.config import Config
 
 import laminar
+from laminar import flow
 from laminar.repartition.coordinator.job import run_job
 from laminar.repartition.spec import JobSpec
 from laminar.storage.cloud.bucket import open_bucket
-from laminar.storage.cloud.clients import arrow_filesystem, delta_options
+from laminar.storage.cloud.clients import arrow_filesystem, delta_options, iceberg_properties
 from laminar.storage.cloud.object_store import ObjectStore
 from laminar.testing.storage import STORE_CHECKS
+from tests.iceberg_catalog import catalog
 from tests.interop.servers import requires, running
 from tests.repartition.stopping import stop_at_the_first_save
 from tests.storage.aws_profiles import only_profile, sso_profile
 from tests.wiring import free_addr
+
+__all__ = ["catalog"]
 
 pytestmark = [pytest.mark.interop, requires("minio", "minio-server")]
 
@@ -139,3 +144,36 @@ def test_every_client_uses_temporary_credentials_and_s3a(
     store = ObjectStore(f"{lake}/state")
     store.create("a", b"record")
     assert store.read("a") == b"record"
+
+
+def test_parquet_sink_recovers_pending_files(lake):
+    sink = flow.parquet(f"{lake}/out", partition_by="p", file_age_s=3600).planned(resuming=False)
+    prepared = []
+    for number in range(3):
+        transaction = sink.begin(1, f"a-{number}")
+        transaction.write(pa.record_batch({"id": [number], "p": ["a b/%é"]}))
+        prepared.append(transaction.prepare())
+    for epoch in (2, 3):
+        sink.abandon(epoch, [prepared[1]])
+        sink.commit([prepared[1]])
+    assert read(f"{lake}/out")["id"].to_pylist() == [0, 1]
+    assert [name for name in open_bucket(f"{lake}/out").names() if name] == [
+        ".flow-000001-a.recovered.published",
+        "p=a b%2F%25é/000001-a-1r.parquet",
+    ]
+
+
+def test_stream_to_tables(minio, lake, tmp_path, catalog, monkeypatch):
+    # An SQL catalog reads table metadata itself, with its own settings.
+    # Without a region, PyIceberg would ask AWS for that of the bucket.
+    monkeypatch.setenv("PYICEBERG_CATALOG__LAKE__S3__REGION", "us-east-1")
+    monkeypatch.setenv("PYICEBERG_CATALOG__LAKE__S3__ENDPOINT", minio.url)
+    monkeypatch.setattr("pyiceberg.catalog._ENV_CONFIG", Config())
+    catalog.properties |= iceberg_properties(lake) | {"s3.region": "us-east-1"}
+    table = catalog.create_table("shop.t", ROWS.schema, f"{lake}/iceberg")
+    for sink in (flow.delta(f"{lake}/delta", file_age_s=3600), flow.iceberg("lake.shop.t")):
+        job = flow.read(flow.files(f"{lake}/in")).write(sink)
+        flow.run(job, workers=2, store=tmp_path / sink.kind)
+    delta = deltalake.DeltaTable(**delta_options(f"{lake}/delta"))
+    assert pa.table(delta.scan()).sort_by("id") == ROWS
+    assert table.refresh().scan().to_arrow().sort_by("id") == ROWS

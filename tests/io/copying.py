@@ -22,7 +22,7 @@ def copy(source, out, *, select=None, whole=False, output_format="parquet", **wr
         inputs=(str(source),), by=("id",), out=out, output_format=output_format, **options
     )
     table = open_table(spec.target)
-    spec = spec.for_table(table)
+    spec = spec.for_table(table.writing if table else None)
     plan = make_plan(spec, whole_csv=whole)
     reader, files = SplitReader(spec, plan.layout), part_files(out)
     batches = [batch for split in plan.splits for batch in reader.batches(split)]

@@ -98,7 +98,7 @@ class ParquetFolder:
     def __post_init__(self) -> None:
         if self.compression.lower() not in get_args(Codec):
             raise ConfigError(f"compression is one of {get_args(Codec)}, got {self.compression!r}")
-        if not (isinstance(self.file_age_s, int | float) and self.file_age_s >= 0):
+        if not _is_at_least(self.file_age_s, 0):
             raise ConfigError(f"file_age_s is a number of seconds, got {self.file_age_s!r}")
 
     def planned(self, *, resuming: bool) -> Sink:
@@ -296,6 +296,10 @@ def _recover(store: SegmentStore, segments: Sequence[Segment], epoch: int) -> Se
     return whole._replace(size_bytes=files.size(hidden) or files.size(published_name(whole)) or 0)
 
 
+def _is_at_least(value: object, least: int) -> bool:
+    return isinstance(value, int | float) and value >= least
+
+
 def _in_order(prepared: Sequence[Json]) -> list[Prepared]:
     return sorted(map(Prepared.decode, prepared), key=lambda it: (epoch_of(it.name), it.number))
 
@@ -336,7 +340,7 @@ def file_options(
     partition_by: str | Sequence[str], file_bytes: int | None, table: str | None = None
 ) -> OutputOptions:
     """The validated arguments that all file sinks share."""
-    if file_bytes is not None and not (isinstance(file_bytes, int) and file_bytes > 0):
+    if file_bytes is not None and not _is_at_least(file_bytes, 1):
         raise ConfigError(f"file_bytes is a positive number of bytes, got {file_bytes!r}")
     folders = (partition_by,) if isinstance(partition_by, str) else tuple(partition_by)
     return OutputOptions(partition_by=folders, file_bytes=file_bytes, table=table)

@@ -153,7 +153,7 @@ def iceberg(
     ``table`` is ``CATALOG.NAMESPACE.TABLE``, with a catalog of PyIceberg's settings. Rows are
     partitioned by the table's spec. The other arguments are those of :func:`parquet`.
     """
-    if not isinstance(table, str) or table.count(".") < 2:
+    if str(table).count(".") < 2:
         raise ConfigError(f"an Iceberg table is named CATALOG.NAMESPACE.TABLE, got {table!r}")
     writing = file_options((), file_bytes, f"iceberg:{table}")
     return TableSink(table, compression, "iceberg", writing, file_age_s)

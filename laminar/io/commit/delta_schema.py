@@ -36,7 +36,8 @@ _RULES: Final = (
 _FEATURES: Final = frozenset(
     {
         *("appendOnly", "changeDataFeed", "deletionVectors", "timestampNtz", "v2Checkpoint"),
-        *("variantType", "variantType-preview"),
+        *("variantType", "variantType-preview", "inCommitTimestamp"),
+        *("domainMetadata", "vacuumProtocolCheck"),
         *("checkConstraints", "columnMapping", "generatedColumns", "invariants"),  # if unused
     }
 )

@@ -43,7 +43,7 @@ class DeltaTable:
         self._options: dict[str, Any] = {}
         self._partition_by = list(writing.partition_by)
         self._refresh()
-        self._version = None if self._table is None else self._table.version()
+        self._version = self._current_version()
         self.writing = replace(writing, partition_by=tuple(self._partition_by))
 
     def check_folder(self, folder: Path | str) -> None:
@@ -95,6 +95,9 @@ class DeltaTable:
                 raise
             return False
         return True
+
+    def _current_version(self) -> int | None:
+        return None if self._table is None else int(self._table.version())
 
     def _refresh(self) -> None:
         """Load the latest version, with current credentials, and check that it can be written."""

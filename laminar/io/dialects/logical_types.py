@@ -41,12 +41,12 @@ def annotated(schema: pa.Schema, footer: Any) -> pa.Schema:
     footer.write_metadata_file(sink)
     _, elements, _ = thrift.split_footer(sink.getvalue().to_pybytes()[4:])
     tags = []
-    for parent, leaf in _columns(elements):
+    for (parent, leaf), field in zip(_columns(elements), leaves(schema), strict=True):
         is_variant = _name(parent) == VARIANT and leaf[_NAME][1][1:] == b"metadata"
         element = parent if is_variant else leaf
         name = _name(element)
         if name == _ZONED_TIME and footer.created_by.startswith("parquet-cpp"):
-            name = None  # older versions of Arrow set the flag on every time column
+            name = name_of(field)  # older Arrow flags every time column: trust only our own mark
         fields = _storage(element) | _annotation(element)
         tags.append(f"{name}:{thrift.encode([fields]).hex()}".encode() if name else None)
     return map_leaves(schema, lambda number, field: with_tag(field, KEY, tags[number]))

@@ -39,8 +39,8 @@ class RangeIndex(NamedTuple):
         """``batches``, which start at ``row`` of the frame, with the index column."""
         for batch in batches:
             part = self.values[row : row + batch.num_rows]
-            values = pa.py_buffer(part.start + part.step * np.arange(len(part), dtype=np.int64))
-            buffers: Any = [None, values]  # pa.array() would import pandas
+            values: Any = part.start + part.step * np.arange(len(part), dtype=np.int64)
+            buffers: Any = [None, pa.py_buffer(values)]  # pa.array() would import pandas
             column: Any = pa.Array.from_buffers(pa.int64(), len(part), buffers)
             yield batch.append_column(self.column, column)
             row += batch.num_rows

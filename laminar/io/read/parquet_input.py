@@ -34,7 +34,7 @@ class ParquetInput:
         self._file = self._open(metadata=metadata, coerce_int96_timestamp_unit="us")
         self.metadata: Any = self._file.metadata
         entries = dict(self.metadata.metadata or {})
-        self._stored_schema = entries.pop(STORED_SCHEMA_KEY, None)
+        self._stored_schema = entries.pop(STORED_SCHEMA_KEY, b"").decode()
         schema = self._file.schema_arrow
         self.schema_arrow = schema.with_metadata({**(schema.metadata or {}), **entries})
         self._int96 = int96.leaf_numbers(self.metadata)

@@ -70,7 +70,7 @@ def _truncated(array: Any, width: int) -> Any:
         return pc.binary_slice(array, 0, width)
     if pa.types.is_decimal(kind):
         wide = pa.decimal256(50, kind.scale)
-        step = pa.scalar(Decimal(width).scaleb(-kind.scale), wide)
+        step: Any = pa.scalar(Decimal(width).scaleb(-kind.scale), wide)
         return pc.round_to_multiple(array.cast(wide), step, "down").cast(kind)
     numbers = _numpy(array)
     return _with_nulls(numbers - numbers % width, array)  # wraps around at the minimum, as in Java

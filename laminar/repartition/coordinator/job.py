@@ -105,7 +105,7 @@ async def _attempt(
 ) -> Summary:
     run_id = secrets.token_hex(4)
     table = await anyio.to_thread.run_sync(open_table, spec.target)
-    spec = spec.for_table(table)
+    spec = spec.for_table(table.writing if table else None)
     with ExitStack() as stack:
         try:
             async with hire(host, spec.workers, spec.memory_limit_bytes, run_id) as crew:

@@ -13,8 +13,9 @@ from typing import Any, Final
 import pyarrow as pa
 import pyarrow.parquet as pq
 
-from laminar.errors import OutputError
+from laminar.errors import InputError, OutputError
 from laminar.io.commit.outputs import files_in
+from laminar.io.dialects import metadata
 from laminar.io.hive import column, keys_of
 from laminar.io.naming import EXTENSION, hash_of, partition_of
 from laminar.io.read.file_facts import READ_ERRORS
@@ -77,6 +78,7 @@ def check_appendable(spec: JobSpec, schema: pa.Schema) -> None:
                 f"cannot append to {out}: {name} {difference}: make the columns the same, by "
                 "--select or --csv-types or --folder-types"
             )
+        _check_metadata(out, name, found, schema)
         for key, value in keys_of(name):
             kind = schema.field(key).type
             if not _is_spelled_as(kind, value):
@@ -84,6 +86,13 @@ def check_appendable(spec: JobSpec, schema: pa.Schema) -> None:
             rows = rows.append_column(key, column(value, kind, rows.num_rows))
         if hashing and set(hashing.vnodes(rows).tolist()) - {partition_of(name)}:
             raise _unlike(spec, name, "has rows that --by and --partitions put elsewhere")
+
+
+def _check_metadata(out: Path, name: str, found: pa.Schema, added: pa.Schema) -> None:
+    try:
+        metadata.merged(found, [(name, found), ("the input", added)])
+    except InputError as error:
+        raise OutputError(f"cannot append to {out}: {error}") from error
 
 
 def _is_spelled_as(kind: pa.DataType, value: str | None) -> bool:

@@ -44,7 +44,8 @@ def preview(spec: JobSpec) -> Preview:
     Raises the :class:`~laminar.errors.LaminarError` that a run would begin with.
     """
     open_output(spec.target, "0").check()
-    spec = spec.for_table(open_table(spec.target))
+    table = open_table(spec.target)
+    spec = spec.for_table(table.writing if table else None)
     plan = make_plan(spec, dry_run=True)
     read = selected(unpack_schema(plan.layout.schema), spec.reading.select)
     schema = without(read, spec.writing.partition_by)

@@ -5,7 +5,7 @@ import pyarrow as pa
 import pyarrow.parquet as pq
 import pytest
 
-from laminar.errors import InputError
+from laminar.errors import InputError, OutputError
 from laminar.io.dialects import spark
 from tests.io.copying import copy
 
@@ -75,6 +75,15 @@ def test_geoparquet(add, source, out):
         copy(source, out)
     assert "no geometry column" in copy(source, out / "id", select=("id",))
     assert not pq.read_table(out / "id").schema.metadata
+
+
+def test_appended_rows_must_not_contradict_the_output(add, source, out):
+    add({"g": [b""], "p": [1]}, geo())
+    (out / "p=1").mkdir(parents=True)
+    earlier = pa.table({"g": [b""], "id": [0]}, metadata=geo(edges="spherical"))
+    pq.write_table(earlier, out / "p=1/part-00000-ab.parquet")
+    with pytest.raises(OutputError, match=r"cannot append.*a different edge interpolation"):
+        copy(source, out, append=True, partition_by=("p",))
 
 
 def test_other_entries_are_kept_if_true_of_all_files(add, source, out):
