@@ -1,17 +1,28 @@
 """The program of a worker process: ``python -m laminar.repartition NUMBER …``."""
 
 import gc
+from collections.abc import Callable
+from importlib import import_module
 
 
-def main() -> None:
-    """Be a worker, without looking for garbage among what is imported for good."""
+def load() -> Callable[[], None]:
+    """Import the worker and return its entry point. Imports leave no garbage worth collecting."""
     gc.disable()
-    from laminar.repartition.worker.process import main as work
+    try:
+        import anyio
 
-    gc.freeze()
-    gc.enable()
-    work()
+        from laminar.repartition.protocol import prepare_decoding
+        from laminar.repartition.worker.process import main
+
+        # Done on first use otherwise, which is once per forked worker.
+        prepare_decoding()
+        import_module("encodings.idna")
+        anyio.run(anyio.sleep, 0)
+        return main
+    finally:
+        gc.freeze()
+        gc.enable()
 
 
 if __name__ == "__main__":
-    main()
+    load()()

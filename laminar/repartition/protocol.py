@@ -360,6 +360,12 @@ def decode(line: bytes) -> AnyMessage:
     return message
 
 
+def prepare_decoding() -> None:
+    """Have msgspec resolve and cache the annotations of all messages to workers."""
+    for kind in get_args(ToWorker):
+        msgspec.json.Decoder(kind)
+
+
 def packed(numbers: Mapping[int, float]) -> str:
     """Numbers by number, as text that costs little to pass on; see :func:`unpacked`."""
     return json.dumps((list(numbers), list(numbers.values())), separators=(",", ":"))

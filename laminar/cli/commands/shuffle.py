@@ -26,6 +26,7 @@ from laminar.cli.text import count, one_line, preview_lines, summary_lines
 from laminar.errors import ConfigError, LaminarError, ResumeError, WorkerError
 from laminar.hosting.cores import default_workers
 from laminar.hosting.host import Host
+from laminar.hosting.prefork import PreforkHost
 from laminar.repartition.coordinator.job import run_job
 from laminar.repartition.run_shuffle import open_cluster
 from laminar.repartition.spec import JobSpec
@@ -66,6 +67,7 @@ def run_batch_job(
     if host is not None:
         arguments.workers = host.workers
     spec = spec_of(arguments)
+    host = host or PreforkHost(spec.workers, "laminar.repartition")
     display = BestEffort(open_display(sys.stderr, quiet=arguments.quiet), sys.stderr)
     code = anyio.run(_start, arguments, spec, host, display)
     if code > EXIT_SIGNAL:  # a thread may still wait for a slow disk: do not wait with it

@@ -1,6 +1,6 @@
 """A whole `laminar shuffle` run, as a function.
 
-The job's process touches no row, and does not even load Arrow: it has a worker plan, hands out
+The job's process touches no row and needs no Arrow: it has a worker plan, hands out
 splits, adds up what workers report, and publishes the output when every row is accounted for.
 """
 

@@ -1,0 +1,223 @@
+"""A local host whose first workers are forked, so that their libraries are imported only once.
+
+Forking is safe only in a process that Laminar owns, before it has threads or an event loop. In any
+other state, and for replacements, workers start as new interpreters.
+"""
+
+from __future__ import annotations
+
+import codecs
+import gc
+import json
+import locale
+import logging
+import os
+import signal
+import sys
+import traceback
+from collections.abc import Callable, Iterable, Sequence
+from contextlib import suppress
+from importlib import import_module
+from typing import Final, NoReturn
+
+import anyio
+from anyio.abc import ByteReceiveStream, ByteSendStream, Process
+
+from laminar.hosting.local import ENVIRONMENT, ChildProcess, LocalHost
+
+FILES_PER_WORKER: Final = 4
+FILES_SPARE: Final = 64
+
+_log = logging.getLogger(__name__)
+
+
+class PreforkHost(LocalHost):
+    """Hands out forked workers first. Leaving the block kills those that were not used."""
+
+    def __init__(self, workers: int, module: str) -> None:
+        """``module`` is a package whose ``__main__.load()`` returns the worker's entry point."""
+        super().__init__(workers)
+        self._module = module
+        self._idle: list[_Forked] = []
+        if not can_fork(workers):
+            return
+        os.environ.update({**ENVIRONMENT, **os.environ})
+        os.environ["JE_ARROW_MALLOC_CONF"] += ",background_thread:false"  # a fork has one thread
+        # An interrupt in an extension module's import would surface as an unrelated error.
+        mask = signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGINT])
+        try:
+            os.close(os.pidfd_open(os.getpid()))
+            main = import_module(f"{module}.__main__").load()
+            while len(self._idle) < workers and _is_single_threaded():
+                self._idle.append(_fork(main, mask))
+        except (OSError, ImportError, MemoryError) as error:
+            _log.debug("cannot fork workers, starting new interpreters: %s", error)
+        finally:
+            signal.pthread_sigmask(signal.SIG_SETMASK, mask)
+
+    async def __aexit__(self, *_: object) -> None:
+        while self._idle:
+            await ChildProcess("idle worker", self._idle.pop()).aclose()
+
+    async def start(self, name: str, module: str, arguments: Sequence[str] = ()) -> ChildProcess:
+        """See :class:`~laminar.hosting.host.Host`."""
+        if module != self._module or not self._idle:
+            return await super().start(name, module, arguments)
+        child = ChildProcess(name, self._idle.pop(0))
+        with anyio.CancelScope(shield=True):
+            argv = json.dumps([module, *arguments]).encode()
+            await child.write(argv + b"\n" + self.network.encode())
+        return child
+
+
+def can_fork(workers: int) -> bool:
+    """Whether forks of this process would behave like newly started workers."""
+    encodings = (sys.getfilesystemencoding(), locale.getpreferredencoding(False))
+    return (
+        hasattr(os, "pidfd_open")
+        and "pyarrow" not in sys.modules  # it chooses its allocator on import
+        and all(codecs.lookup(name).name == "utf-8" for name in encodings)
+        and signal.getsignal(signal.SIGCHLD) == signal.SIG_DFL  # or exit codes are discarded
+        and FILES_PER_WORKER * workers + FILES_SPARE < os.sysconf("SC_OPEN_MAX")
+        and _is_single_threaded()
+    )
+
+
+def _is_single_threaded() -> bool:
+    """Counts the threads of native libraries too."""
+    return os.path.isdir("/proc/self/task") and len(os.listdir("/proc/self/task")) == 1
+
+
+def _fork(main: Callable[[], None], mask: Iterable[int]) -> _Forked:
+    ends: list[int] = []
+    try:
+        for _ in range(3):
+            ends += os.pipe()
+        gc.freeze()  # a collection would copy every page that holds an object
+        pid = os.fork()
+    except OSError:
+        for end in ends:
+            os.close(end)
+        raise
+    child_in, stdin, stdout, child_out, stderr, child_err = ends
+    if not pid:
+        _run_child(main, (child_in, child_out, child_err), mask)
+    for end in (child_in, child_out, child_err):
+        os.close(end)
+    return _Forked(pid, _Pipe(stdin), _Pipe(stdout), _Pipe(stderr))
+
+
+def _run_child(main: Callable[[], None], streams: Sequence[int], mask: Iterable[int]) -> NoReturn:
+    """Wait for the arguments and run ``main``. Never returns into the parent's stack."""
+    try:
+        os.setsid()
+        for number, end in enumerate(streams):
+            os.dup2(end, number)
+        # A sibling would not see the end of its input while this process holds that pipe.
+        os.closerange(3, 1 + max(map(int, os.listdir("/proc/self/fd"))))
+        sys.stdin, sys.stdout, sys.stderr = (
+            os.fdopen(number, mode, 1, "utf-8", "backslashreplace", closefd=False)
+            for number, mode in enumerate("rww")
+        )
+        signal.pthread_sigmask(signal.SIG_SETMASK, mask)
+        if line := sys.stdin.buffer.readline():
+            sys.argv = json.loads(line)
+            main()
+        os._exit(0)
+    except BaseException:  # noqa: BLE001 - reported as the interpreter would
+        traceback.print_exc()
+    finally:
+        os._exit(1)
+
+
+class _Pipe(ByteReceiveStream, ByteSendStream):
+    """The parent's end of a pipe, on any event loop."""
+
+    def __init__(self, descriptor: int) -> None:
+        os.set_blocking(descriptor, False)
+        self._descriptor: int | None = descriptor
+
+    def fileno(self) -> int:
+        if self._descriptor is None:
+            raise anyio.ClosedResourceError
+        return self._descriptor
+
+    async def receive(self, max_bytes: int = 65536) -> bytes:
+        while True:
+            await anyio.wait_readable(self.fileno())
+            with suppress(BlockingIOError):
+                if data := os.read(self.fileno(), max_bytes):
+                    return data
+                raise anyio.EndOfStream
+
+    async def send(self, item: bytes) -> None:
+        unsent = memoryview(item)
+        while unsent:
+            try:
+                unsent = unsent[os.write(self.fileno(), unsent) :]
+            except BlockingIOError:
+                await anyio.wait_writable(self.fileno())
+            except BrokenPipeError as error:
+                raise anyio.BrokenResourceError from error
+
+    async def aclose(self) -> None:
+        descriptor, self._descriptor = self._descriptor, None
+        if descriptor is not None:
+            anyio.notify_closing(descriptor)
+            os.close(descriptor)
+
+
+class _Forked(Process):
+    """A forked child, with the interface of one that AnyIO has started."""
+
+    def __init__(self, pid: int, *pipes: _Pipe) -> None:
+        self._pid = pid
+        self._pipes = pipes
+        self._code: int | None = None
+
+    @property
+    def pid(self) -> int:
+        return self._pid
+
+    @property
+    def stdin(self) -> _Pipe:
+        return self._pipes[0]
+
+    @property
+    def stdout(self) -> _Pipe:
+        return self._pipes[1]
+
+    @property
+    def stderr(self) -> _Pipe:
+        return self._pipes[2]
+
+    @property
+    def returncode(self) -> int | None:
+        if self._code is None:
+            ended, status = os.waitpid(self._pid, os.WNOHANG)
+            self._code = os.waitstatus_to_exitcode(status) if ended else None
+        return self._code
+
+    async def wait(self) -> int:
+        while (code := self.returncode) is None:
+            descriptor = os.pidfd_open(self._pid)  # one each: several tasks may wait
+            try:
+                await anyio.wait_readable(descriptor)
+            finally:
+                os.close(descriptor)
+        return code
+
+    def send_signal(self, signal: int) -> None:
+        if self.returncode is None:
+            os.kill(self._pid, signal)
+
+    def terminate(self) -> None:
+        self.send_signal(signal.SIGTERM)
+
+    def kill(self) -> None:
+        self.send_signal(signal.SIGKILL)
+
+    async def aclose(self) -> None:
+        for pipe in self._pipes:
+            await pipe.aclose()
+        await self.wait()
