@@ -9,6 +9,7 @@ import traceback
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
+from functools import cache
 from typing import TYPE_CHECKING, Any
 
 from laminar.errors import ConfigError, FunctionError, LaminarError
@@ -79,10 +80,20 @@ class Query:
 
     def __call__(self, /, **inputs: pa.RecordBatchReader) -> Any:
         """Bind the query to one partition; it runs when the result is read."""
-        import duckdb
-
-        settings: Any = {"threads": 1, "python_enable_replacements": False}
-        connection = duckdb.connect(config=settings)
+        connection = _shared_database().cursor()
+        if [one.type.name for one in connection.extract_statements(self.sql)] != ["SELECT"]:
+            connection = _database()  # tables and settings must not reach the next partition
         for name, reader in inputs.items():
             connection.register(name, reader.read_all())  # a query may scan an input twice
         return connection.sql(self.sql)
+
+
+def _database() -> Any:
+    import duckdb
+
+    settings: Any = {"threads": 1, "python_enable_replacements": False}
+    return duckdb.connect(config=settings)
+
+
+_shared_database = cache(_database)
+"""Opening a database and faulting in its memory takes as long as a join of one partition."""

@@ -25,6 +25,9 @@ from laminar.shuffle.buffer.partition_buffer import BufferPool
 
 T = TypeVar("T")
 
+RESULT_BATCH_ROWS: Final = 16_384
+"""DuckDB's default batches are so large that each is allocated from fresh pages."""
+
 WORKING_SET: Final = 4
 """A function is assumed to need this multiple of its input; buffers spill to make room."""
 
@@ -129,6 +132,8 @@ def _as_reader(data: Any, partition: int) -> pa.RecordBatchReader:
     if isinstance(data, pa.RecordBatchReader):
         return data
     library = type(data).__module__.partition(".")[0]
+    if library == "duckdb" and hasattr(data, "to_arrow_reader"):
+        return _as_reader(data.to_arrow_reader(RESULT_BATCH_ROWS), partition)
     if library == "polars" and hasattr(data, "collect"):
         data = data.collect()
     elif library == "pandas" and hasattr(data, "columns"):

@@ -252,3 +252,9 @@ def test_invalid_calls_are_refused(options, why):
     valid = {"function": lambda a, b: None, "inputs": {"a": "a/", "b": "b/"}, "by": "k"}
     with pytest.raises(ConfigError, match=why):
         map_partitions(**valid | options)
+
+
+@pytest.mark.parametrize("sql", ["from rows", "create table copied as from rows; from copied"])
+def test_a_query_sees_nothing_of_other_partitions(sql):
+    results = [Query(sql)(rows=pa.table({"k": [k]}).to_reader()) for k in range(2)]
+    assert [result.fetchall() for result in results] == [[(0,)], [(1,)]]
