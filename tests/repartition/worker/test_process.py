@@ -26,7 +26,7 @@ from laminar.repartition.worker.process import shuffle_config
 BROKEN = """
 import sys
 import laminar.repartition.worker.process as worker
-def make_plan(spec, whole_csv):
+def make_plan(spec, **options):
     raise {error}
 worker.make_plan = make_plan
 sys.argv = ["worker", "0", "1", str(64 << 20), "00ff"]
@@ -63,11 +63,16 @@ def test_a_lack_of_memory_is_reported():
     assert "memory ran out" in failure.message
 
 
-@pytest.mark.parametrize("error", ["ZeroDivisionError('a bug')", "UnicodeError('a bug')"])
+@pytest.mark.parametrize("error", ["TypeError('a bug')", "RuntimeError('a bug')"])
 def test_the_last_word_about_a_bug_is_the_bug(error):
     code, said, last_words = end_of_worker(error)
     assert (code, [type(message) for message in said]) == (1, [Ready])
     assert last_words.splitlines()[-1].endswith("Error: a bug")
+
+
+def test_an_error_caused_by_the_data_is_reported_as_such():
+    code, (_, failure), _ = end_of_worker("UnicodeError('not text')")
+    assert (code, failure) == (1, Failure("input", "cannot process the input: not text"))
 
 
 async def test_workers_exchange_rows_larger_than_the_usual_frame():
