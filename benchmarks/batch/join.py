@@ -11,7 +11,7 @@ from benchmarks import data
 from benchmarks.batch.verify import scan, verify
 from benchmarks.contest import Contest, Contestant, Measure, Sample, Trial
 from benchmarks.parquet import TRIAL_TIMEOUT_SECONDS, WITHOUT_START, fresh_output, scaled
-from benchmarks.peers.joins import DUCKDB_MEMORY, QUERY, WORKER_MEMORY_MIB
+from benchmarks.peers.joins import DUCKDB_MEMORY, QUERY, UNTUNED, WORKER_MEMORY_MIB
 from benchmarks.process import Child, descendants, peak_rss_bytes
 from benchmarks.settings import Settings
 
@@ -23,13 +23,13 @@ POLLS_PER_SEARCH = 25
 
 def contests(settings: Settings) -> Iterator[Contest]:
     """Scale factor 1 has no targets: it fits the memory of every contestant."""
-    yield join(settings, 1, {"DuckDB": None, "polars": None})
+    yield join(settings, 1, {UNTUNED: None, "DuckDB": None, "polars": None})
 
 
 def join(settings: Settings, scale: float, targets: Mapping[str, float | None]) -> Contest:
     """Laminar against the peers in ``targets``."""
     group = [
-        Contestant.afresh(name, trial_of(name, scale, settings), ours=name == OURS)
+        Contestant.afresh(name, trial_of(name, scale, settings), ours=name in (OURS, UNTUNED))
         for name in (OURS, *targets)
     ]
     return Contest(
@@ -43,7 +43,9 @@ def join(settings: Settings, scale: float, targets: Mapping[str, float | None]) 
             "Whole processes with two threads or workers; four columns of each table, snappy. "
             f"Laminar runs DuckDB in map_partitions with {WORKER_MEMORY_MIB} MiB per worker; "
             f"DuckDB alone is limited to {DUCKDB_MEMORY}. Memory is the sum of the peak resident "
-            "sets of all processes. Results are compared by a checksum of all values."
+            "sets of all processes. Results are compared by a checksum of all values. "
+            "The function reuses one database and passes tables; untuned, it connects anew and "
+            "passes the readers."
         ),
     )
 

@@ -19,6 +19,5 @@ def contests(settings: Settings) -> Iterator[Contest]:
         contest,
         groups=[[Contestant.afresh(TENTH, trial_of(OURS, 1, settings)), *contest.groups[0]]],
         targets={**contest.targets, (OURS, TENTH): 1 / 11},
-        remark=f"{contest.remark} Memory should be a third of polars' and not grow with the rows.",
         warm_ups=0,
     )

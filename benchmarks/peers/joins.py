@@ -6,6 +6,7 @@ import os
 import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
+from functools import partial
 from typing import Any
 
 from benchmarks.child import Link
@@ -14,6 +15,7 @@ ORDERS = ["o_orderkey", "o_custkey", "o_orderdate", "o_comment"]
 ITEMS = ["l_orderkey", "l_partkey", "l_extendedprice", "l_shipdate"]
 COLUMNS = [*ORDERS, *ITEMS[1:]]
 QUERY = f"select {', '.join(COLUMNS)} from {{items}} join {{orders}} on l_orderkey = o_orderkey"
+UNTUNED = "Laminar, untuned function"
 WORKERS = 2
 WORKER_MEMORY_MIB = 256
 DUCKDB_MEMORY = "1GB"
@@ -31,14 +33,15 @@ def run(link: Link, *, engine: str, orders: str, items: str, output: str, scratc
         link.report(seconds=time.monotonic() - started)
 
 
-def _laminar(orders: str, items: str, output: str, _: str) -> Started:
+def _laminar(orders: str, items: str, output: str, _: str, *, tuned: bool = True) -> Started:
     from laminar import map_partitions
 
     def join(orders: Any, items: Any) -> Any:
         import duckdb
 
-        connection = duckdb.connect(config={"threads": 1})
-        connection.register("orders", orders).register("items", items)
+        connection = duckdb.cursor().execute("set threads = 1") if tuned else duckdb.connect()
+        for name, reader in {"orders": orders, "items": items}.items():
+            connection.register(name, reader.read_all() if tuned else reader)
         return connection.sql(QUERY.format(orders="orders", items="items"))
 
     yield lambda: map_partitions(
@@ -115,8 +118,9 @@ def _spark(orders: str, items: str, output: str, scratch: str) -> Started:
         yield lambda: spark.sql(query).write.parquet(output, compression="snappy")
 
 
-_ENGINES = {
+_ENGINES: dict[str, Callable[..., Started]] = {
     "Laminar": _laminar,
+    UNTUNED: partial(_laminar, tuned=False),
     "DuckDB": _duckdb,
     "polars": _polars,
     "Dask": _dask,

@@ -33,6 +33,9 @@ COLUMN_BYTES: Final = 64 << 10
 """Batches of many columns are larger, if they may be, so that each column has as much: handling
 one costs as much as copying some kilobytes."""
 
+MANY_PARTITIONS: Final = 32
+"""From this count on, batches are larger: each partition has a fixed cost per batch."""
+
 PAGES_BYTES_MIN: Final = 64 * MIB
 """Part of the fixed part when the limit is small: a page can hardly be smaller than 1 MiB."""
 
@@ -47,7 +50,7 @@ RECORD_COPIES: Final = 16
 BATCH_ROWS_MAX: Final = 131_072
 WINDOW_BYTES_MIN: Final = 64 << 10
 WINDOW_BYTES_MAX: Final = 8 * MIB
-FRAME_BYTES_MAX: Final = MIB
+FRAME_BYTES_MAX: Final = 2 * MIB
 
 
 @dataclass(frozen=True, slots=True)
@@ -82,11 +85,18 @@ def beyond_pages(unit_bytes: int) -> int:
     return max(0, unit_bytes - PAGES_BYTES_MIN)
 
 
-def divide(memory_limit_bytes: int, workers: int, unit_bytes: int = 0, columns: int = 1) -> Budget:
+def divide(
+    memory_limit_bytes: int,
+    workers: int,
+    unit_bytes: int = 0,
+    columns: int = 1,
+    partitions: int = 1,
+) -> Budget:
     """Divide one worker's limit; ``workers`` is the number of all workers of the job.
 
     ``unit_bytes`` is the largest thing of the input that has to be in memory at once: a page
-    of a Parquet column, or a compressed record batch. Rows have so many ``columns``.
+    of a Parquet column, or a compressed record batch. Rows have so many ``columns``, and are
+    split into ``partitions``.
     """
     record = max(RECORD_BYTES_MIN, min(RECORD_BYTES_MAX, memory_limit_bytes // RECORD_COPIES))
     memory_limit_bytes -= beyond_pages(unit_bytes)
@@ -96,11 +106,13 @@ def divide(memory_limit_bytes: int, workers: int, unit_bytes: int = 0, columns: 
     lanes = 2 * max(1, workers - 1) + 1  # out to and in from every other worker, and to itself
     window = max(WINDOW_BYTES_MIN, min(WINDOW_BYTES_MAX, fabric // lanes))
     batch = min(max(BATCH_BYTES_MAX, columns * COLUMN_BYTES), reading // READING_BATCHES)
+    if partitions >= MANY_PARTITIONS:
+        batch = max(batch, min(2 * BATCH_BYTES_MAX, reading // 8))
     return Budget(
         batch_bytes=batch,
         pages_bytes=max(PAGES_BYTES_MIN, memory_limit_bytes // 8, unit_bytes),
         window_bytes=window,
-        frame_bytes=min(FRAME_BYTES_MAX, window // 4),
+        frame_bytes=min(FRAME_BYTES_MAX, max(window // 4, WINDOW_BYTES_MIN // 2)),
         holding_bytes=holding // 2,
         footers_bytes=max(FOOTERS_BYTES_MIN, memory_limit_bytes // 64),
         ahead_bytes=reading - READING_BATCHES * batch,

@@ -6,6 +6,7 @@ piece of field metadata. It is not always what is fast, or possible, to move aro
 * view types have no ``take`` kernel, and a slice of one drags all its buffers along;
 * a text column with a few distinct values is decoded, moved and encoded several times faster
   as dictionary indices;
+* a decimal of up to 18 digits takes half the memory as ``decimal64``;
 * dictionaries with small indices overflow when the dictionaries of two files are merged.
 
 So workers hold rows in the *physical* schema. A Parquet file does not care: both schemas have
@@ -31,16 +32,21 @@ from laminar.io.nested import leaves
 STORED_SCHEMA_KEY: Final = b"ARROW:schema"
 
 
-def physical_schema(logical: pa.Schema, dictionary_columns: Collection[str]) -> pa.Schema:
+def physical_schema(
+    logical: pa.Schema, dictionary_columns: Collection[str], decimal_columns: Collection[str] = ()
+) -> pa.Schema:
     """The schema that workers hold rows in; names, order and nullability stay.
 
-    ``dictionary_columns`` are text columns to be held as dictionary indices.
+    ``dictionary_columns`` are text columns to be held as dictionary indices, and
+    ``decimal_columns`` are decimals to be held in 64 bits.
     """
     fields = []
     for field in logical:
         held = physical_type(field.type)
         if field.name in dictionary_columns and pa.types.is_string(held):
             held = pa.dictionary(pa.int32(), held)
+        elif field.name in decimal_columns:
+            held = pa.decimal64(held.precision, held.scale)
         fields.append(field.with_type(held))
     return pa.schema(fields)
 

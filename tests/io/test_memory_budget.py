@@ -20,7 +20,7 @@ from laminar.repartition.worker.process import shuffle_config
 def test_the_parts_fit_whatever_the_input_is_like(limit, workers, unit_bytes):
     """``unit_bytes`` is what the format wants in memory at once; planning refuses too much."""
     limit += beyond_pages(unit_bytes)
-    budget = divide(limit, workers, unit_bytes)
+    budget = divide(limit, workers, unit_bytes, partitions=4 * workers)
     reading = READING_BATCHES * budget.batch_bytes
     fabric = (2 * (workers - 1) + 1) * budget.window_bytes
     held = 2 * budget.holding_bytes
@@ -34,7 +34,11 @@ def test_the_parts_fit_whatever_the_input_is_like(limit, workers, unit_bytes):
 @given(st.integers(MEMORY_LIMIT_BYTES_MIN, 1 << 40), st.integers(1, WORKERS_MAX))
 def test_the_parts_make_sense(limit, workers):
     budget = divide(limit, workers)
-    assert 0 < budget.frame_bytes * 4 <= budget.window_bytes
+    assert (
+        0
+        < budget.frame_bytes * (2 if budget.window_bytes < 128 << 10 else 4)
+        <= budget.window_bytes
+    )
     assert budget.batch_bytes >= 2 * MIB
 
 

@@ -1,7 +1,7 @@
 """The schema elements of a Parquet footer, in Thrift's compact protocol.
 
 Arrow neither exposes nor writes some logical types. Fields are kept as encoded, so their parameters
-need not be understood. The input is always a footer that Arrow has serialised.
+need not be understood. The input is always a footer that Arrow has parsed or serialised.
 """
 
 from __future__ import annotations
@@ -18,6 +18,7 @@ _BINARY, _LIST, _SET, _STRUCT = 8, 9, 10, 12
 _VARINTS: Final = (4, 5, 6)
 _FIXED_BYTES: Final = {1: 0, 2: 0, 3: 1, 7: 8, 13: 16}
 _SCHEMA_FIELD: Final = 2
+_ENTRIES_FIELD: Final = 5
 
 
 def split_footer(footer: bytes) -> tuple[bytes, list[Struct], bytes]:
@@ -30,6 +31,23 @@ def split_footer(footer: bytes) -> tuple[bytes, list[Struct], bytes]:
     size, _ = _list_header(data)
     before = footer[: data.tell()]
     return before, [_struct(data) for _ in range(size)], data.read()
+
+
+def with_only_entry(footer: bytes, key: bytes, value: bytes) -> bytes:
+    """A ``FileMetaData`` whose key-value metadata is this one entry, for Arrow to read.
+
+    The field is appended, because the last occurrence wins and skipping row groups here is slow.
+    """
+    entry = encode([{1: (_BINARY, _sized(key)), 2: (_BINARY, _sized(value))}])
+    return footer[:-1] + bytes([_LIST, _ENTRIES_FIELD << 1, 1 << 4 | _STRUCT]) + entry + b"\0"
+
+
+def _sized(value: bytes) -> bytes:
+    prefix, size = bytearray(), len(value)
+    while size > 0x7F:
+        prefix.append(size & 0x7F | 0x80)
+        size >>= 7
+    return bytes([*prefix, size]) + value
 
 
 def decode(encoded: bytes) -> Struct:

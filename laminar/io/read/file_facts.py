@@ -67,6 +67,8 @@ class FileFacts:
     date_orders: tuple[tuple[str, str], ...] = ()
     scan: TableScan | None = None
     notes: tuple[str, ...] = ()
+    short_decimals: frozenset[str] = frozenset()
+    """Columns that can be decoded as ``decimal64``."""
 
 
 READ_ERRORS: Final = (pa.ArrowException, OSError, EOFError, ValueError, OverflowError)

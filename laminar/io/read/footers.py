@@ -16,6 +16,7 @@ from laminar.io.dialects import categories
 from laminar.io.dialects.pandas import range_index
 from laminar.io.input_options import CsvOptions
 from laminar.io.memory_budget import PAGES_BYTES_MIN, RECORD_BYTES_MIN
+from laminar.io.read.decoding import short_decimals
 from laminar.io.read.file_facts import (
     READ_ERRORS,
     FileFacts,
@@ -149,6 +150,7 @@ def _inspect_parquet(
             _largest_page(source.name, metadata, read),
             categories={} if legacy else file.categories(read),
             scan=scan,
+            short_decimals=frozenset() if scan else short_decimals(schema, metadata),
         )
 
 

@@ -15,8 +15,12 @@ from laminar.errors import ColumnTypeError, InputError
 from laminar.io.dialects import categories, int96, logical_types, spark
 from laminar.io.dialects.pandas import range_index
 from laminar.io.nested import leaf_arrays, leaves
+from laminar.io.read.decoding import direct_schema, short_decimals, with_stored_schema
 from laminar.io.read.pages import page_header
 from laminar.io.schema import STORED_SCHEMA_KEY, unpack_schema
+
+DIRECT_ROWS_MIN: Final = 4096
+"""Casting fewer rows is cheaper than parsing the footer again."""
 
 INSPECTED_ROWS: Final = 16_384
 """The batch size for columns whose type depends on their values."""
@@ -44,6 +48,18 @@ class ParquetInput:
         """The columns that may have nanoseconds."""
         index = range_index(self.schema_arrow)
         self._index = index if index and len(index.values) == self.metadata.num_rows else None
+
+    def decode_directly(self, decimal_columns: Collection[str]) -> None:
+        """Decode views as plain strings and ``decimal_columns`` in 64 bits, which saves a cast."""
+        if not decimal_columns and self.metadata.num_rows < DIRECT_ROWS_MIN:
+            return
+        narrow = short_decimals(self.schema_arrow, self.metadata).intersection(decimal_columns)
+        wanted = direct_schema(self.schema_arrow, narrow)
+        if wanted != self.schema_arrow:
+            footer = with_stored_schema(self._raw, wanted)
+            file = self._open(metadata=footer, coerce_int96_timestamp_unit="us")
+            if file.schema_arrow == wanted:
+                self._file = file
 
     def close(self) -> None:
         """Close the underlying file."""

@@ -79,6 +79,8 @@ class Layout:
     """Of columns to sort by, those that have an order of their own: see ``category_order``."""
     spread: tuple[int, ...] = ()
     """Partitions that are so large that all workers write them; see ``placement.owners``."""
+    decimal_columns: tuple[str, ...] = ()
+    """Decimals that are held in 64 bits."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -15,6 +15,7 @@ from laminar.io import hive
 from laminar.io.dialects.pandas import range_index
 from laminar.io.input_options import InputOptions
 from laminar.io.memory_budget import PAGES_BYTES_MIN, Budget
+from laminar.io.read.decoding import with_sorted_dictionaries
 from laminar.io.read.file_facts import READ_ERRORS, unreadable
 from laminar.io.read.footers import arrow_columns, is_arrow_stream, selectable
 from laminar.io.read.pages import pages_of
@@ -29,6 +30,7 @@ from laminar.io.read.text.json_reader import JsonReader
 from laminar.io.read.text.records import TextFile
 from laminar.io.read.where.row_filter import RowFilter
 from laminar.io.schema import arranged, conform, selected, without
+from laminar.partition.gather import is_view
 from laminar.shuffle.arrow.codec import size_of
 from laminar.shuffle.buffer.mapped import MappedFile
 from laminar.shuffle.buffer.spill import Spill
@@ -77,6 +79,7 @@ class Reader:
             for one, other in zip(logical, physical, strict=True)
             if pa.types.is_dictionary(other.type) and not pa.types.is_dictionary(one.type)
         ]
+        self._is_physical = not any(map(is_view, physical.types))
         self._open: tuple[str, Any] | None = None
         self._first_rows: dict[str, list[int]] = {}
         """Where each batch starts, for the last Arrow file that had a pandas range index."""
@@ -128,6 +131,7 @@ class Reader:
                     self._options.where, self._logical, "the input", legacy=split.legacy
                 )
             held = self._filter(held, split.source)
+        held = with_sorted_dictionaries(held, self._dictionary_columns)
         return held if self._columns is None else held.select(self._columns)
 
     def close(self) -> None:
@@ -244,6 +248,10 @@ class Reader:
                 buffer_size=max(READ_BUFFER_BYTES_MIN, min(most, shared)),
                 pre_buffer=is_remote and _largest_group(metadata) <= self._budget.ahead_bytes,
             )
+            if self._is_physical:
+                file.decode_directly(
+                    [it.name for it in self._held if pa.types.is_decimal64(it.type)]
+                )
             self._open = (name, file)
         opened: ParquetInput = self._open[1]
         return opened

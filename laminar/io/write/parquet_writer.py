@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 from collections import Counter
 from collections.abc import Iterator
+from functools import partial
 from typing import Any
 
 import pyarrow as pa
@@ -17,36 +18,42 @@ from laminar.io.nested import Field, children, is_list, leaf_arrays, leaves, sto
 from laminar.io.schema import stored_metadata
 
 
+class WriterSetup:
+    """What all files of one schema share: deriving it costs as much as writing a small file."""
+
+    def __init__(
+        self, logical: pa.Schema, physical: pa.Schema, for_table: bool, **options: Any
+    ) -> None:
+        """``options`` are those of ``pyarrow.parquet.ParquetWriter``."""
+        self.logical = for_file(logical)
+        self.metadata = stored_metadata(self.logical)
+        self.table_columns = list(leaves(logical)) if for_table else []
+        self.is_annotated = any(map(logical_types.name_of, leaves(logical)))
+        self.open = partial(pq.ParquetWriter, schema=physical, store_schema=False, **options)
+
+
 class ParquetWriter:
     """Writes rows of a physical schema to ``sink``, which the caller closes."""
 
-    def __init__(
-        self, sink: Any, logical: pa.Schema, physical: pa.Schema, for_table: bool, **options: Any
-    ) -> None:
-        """``options`` are those of ``pyarrow.parquet.ParquetWriter``."""
+    def __init__(self, sink: Any, setup: WriterSetup) -> None:
         self._sink = sink
-        self._logical = for_file(logical)
+        self._setup = setup
         self._nans: Counter[int] = Counter()
-        self._table_columns = list(leaves(logical)) if for_table else []
-        self._relay: Any = None
-        if any(map(logical_types.name_of, leaves(logical))):
-            self._relay = _Relay(sink)
-        self._writer = pq.ParquetWriter(
-            self._relay or sink, physical, store_schema=False, **options
-        )
+        self._relay: Any = _Relay(sink) if setup.is_annotated else None
+        self._writer = setup.open(self._relay or sink)
 
     def write(self, rows: pa.Table) -> None:
         """Append one row group."""
         self._writer.write_table(rows, row_group_size=max(1, rows.num_rows))
-        for batch in rows.to_batches() if self._table_columns else ():
+        for batch in rows.to_batches() if self._setup.table_columns else ():
             for number, array in enumerate(leaf_arrays(batch.columns)):
                 if pa.types.is_floating(array.type):
                     self._nans[number] += pc.is_nan(array).true_count
-                _check_length(self._table_columns[number], array)
+                _check_length(self._setup.table_columns[number], array)
 
     def close(self) -> None:
         """Write the footer."""
-        metadata: Any = stored_metadata(self._logical)
+        metadata: Any = dict(self._setup.metadata)
         if self._nans:
             metadata[NAN_COUNTS] = json.dumps(self._nans)
         self._writer.add_key_value_metadata(metadata)
@@ -55,7 +62,7 @@ class ParquetWriter:
             return
         tail = self._relay.sink = pa.BufferOutputStream()
         self._writer.close()
-        self._sink.write(logical_types.restored(tail.getvalue().to_pybytes(), self._logical))
+        self._sink.write(logical_types.restored(tail.getvalue().to_pybytes(), self._setup.logical))
 
 
 def _check_length(field: Field, array: Any) -> None:

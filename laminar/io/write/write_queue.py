@@ -4,17 +4,18 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from functools import partial
+from threading import Lock
 from typing import TypeAlias, TypeVar
 
 import anyio
 import anyio.to_thread
-import pyarrow as pa
 from anyio import CapacityLimiter
 from anyio.abc import TaskGroup
 from anyio.streams.memory import MemoryObjectReceiveStream
 
 from laminar.io.write.partition_output import PartitionOutput, Written
-from laminar.shuffle.buffer.row_buffer import Run, merged
+from laminar.io.write.row_groups import Bundle, assemble, bundles
+from laminar.shuffle.buffer.row_buffer import Run
 
 T = TypeVar("T")
 
@@ -32,11 +33,16 @@ class Flusher:
     written by up to ``threads`` threads, those of one partition in the order they came.
     """
 
-    def __init__(self, open_output: Callable[[int], PartitionOutput], threads: int) -> None:
+    def __init__(
+        self, open_output: Callable[[int], PartitionOutput], threads: int, *, slices: bool = False
+    ) -> None:
+        """With ``slices``, a row group may reach its output as many batches."""
+        self._slices = slices
         self._open_output = open_output
         self._outputs: Outputs = {}
         self._limiter = CapacityLimiter(threads)
         self._send, self._receive = anyio.create_memory_object_stream[Generation](0)
+        self._counting = Lock()
         self.rows_written = 0
         self.busy = False
 
@@ -54,9 +60,13 @@ class Flusher:
         """
         await self._send.send((row_groups, last, close))
 
+    async def wait_idle(self) -> None:
+        """Wait until all row groups are written."""
+        await self.write({})  # when that is taken, all before it are written
+
     async def take_outputs(self) -> Outputs:
         """Wait until all is written; what comes next is for other files."""
-        await self.write({})  # when that is taken, all before it are written
+        await self.wait_idle()
         taken, self._outputs = self._outputs, {}
         return taken
 
@@ -64,40 +74,46 @@ class Flusher:
         """Finish the files of ``outputs``, which are on the disk then; returns them."""
         files: dict[int, tuple[Written, ...]] = {}
 
-        async def close(partition: int, output: PartitionOutput) -> None:
-            files[partition] = await self._thread(output.close)
+        def close(partition: int) -> None:
+            files[partition] = outputs[partition].close()
 
-        async with anyio.create_task_group() as tasks:
-            for partition, output in outputs.items():
-                tasks.start_soon(close, partition, output)
+        await self._consume(list(outputs), close)
         return files
 
     async def _run(self, generations: MemoryObjectReceiveStream[Generation]) -> None:
         async with generations, self._send:
             async for row_groups, last, close in generations:
                 self.busy = True
-                async with anyio.create_task_group() as tasks:
-                    while row_groups:
-                        tasks.start_soon(self._write, *row_groups.popitem(), last, close)
+                for partition in row_groups.keys() - self._outputs.keys():
+                    self._outputs[partition] = self._open_output(partition)
+                await self._consume(bundles(row_groups), partial(self._write, last, close))
                 self.busy = False
 
-    async def _write(self, partition: int, runs: list[Run], last: bool, close: bool) -> None:
-        if partition not in self._outputs:
-            self._outputs[partition] = self._open_output(partition)
-        write = partial(_write_and_drop, self._outputs[partition], runs, last, close)
-        count = await self._thread(write)
-        self.rows_written += count
+    def _write(self, last: bool, close: bool, bundle: Bundle) -> None:
+        for partition, rows in assemble(bundle, slices=self._slices):
+            output, count = self._outputs[partition], rows.num_rows
+            output.write(rows, last=last)
+            del rows  # closing may merge others
+            if close:
+                output.close()
+            with self._counting:
+                self.rows_written += count
 
-    async def _thread(self, call: Callable[[], T]) -> T:
-        return await anyio.to_thread.run_sync(call, limiter=self._limiter, abandon_on_cancel=True)
+    async def _consume(self, pending: list[T], handle: Callable[[T], None]) -> None:
+        """Empty ``pending`` in the threads, without a round trip to the loop for each item."""
 
+        def work() -> None:
+            while True:
+                try:
+                    item = pending.pop()
+                except IndexError:
+                    return
+                handle(item)
 
-def _write_and_drop(output: PartitionOutput, runs: list[Run], last: bool, close: bool) -> int:
-    rows = pa.Table.from_batches(merged(runs))
-    runs.clear()  # the last reference to what was copied
-    count = rows.num_rows
-    output.write(rows, last=last)
-    if close:
-        del rows  # there may be others to merge
-        output.close()
-    return count
+        run = partial(anyio.to_thread.run_sync, work, limiter=self._limiter, abandon_on_cancel=True)
+        try:
+            async with anyio.create_task_group() as tasks:
+                for _ in range(min(len(pending), int(self._limiter.total_tokens))):
+                    tasks.start_soon(run)
+        finally:
+            pending.clear()  # stops abandoned threads

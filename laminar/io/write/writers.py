@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Collection
 from dataclasses import dataclass
+from functools import cached_property
 from itertools import takewhile
 from pathlib import Path
 from typing import Any, Final, Protocol
@@ -22,7 +23,7 @@ from laminar.io.output_options import OutputFormat
 from laminar.io.read.sources import reason
 from laminar.io.schema import changed_fields, conform, physical_schema
 from laminar.io.sort_key import SortKey
-from laminar.io.write.parquet_writer import ParquetWriter, column_paths
+from laminar.io.write.parquet_writer import ParquetWriter, WriterSetup, column_paths
 from laminar.io.write.part_files import PartFile
 from laminar.shuffle.buffer.spill import Spill
 
@@ -64,7 +65,7 @@ class Room:
         return self.footers_bytes >= 0
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True)
 class Encoding:
     """How partitions are written; the same for all files of a job."""
 
@@ -78,6 +79,11 @@ class Encoding:
     """What the rows that are written are sorted by."""
     for_table: bool = False
     """Write statistics and NaN counts for all columns; a table copies them into its log."""
+
+    @cached_property
+    def parquet_setup(self) -> WriterSetup:
+        """The options of the Parquet writer."""
+        return _parquet_setup(self)
 
 
 class PartitionFile(Protocol):
@@ -195,10 +201,13 @@ class ParquetFile:
 
 def parquet_writer(where: Any, encoding: Encoding) -> ParquetWriter:
     """A writer that leaves the schema as it is: names of list elements, types, ids."""
+    return ParquetWriter(where, encoding.parquet_setup)
+
+
+def _parquet_setup(encoding: Encoding) -> WriterSetup:
     columns = [column for field in encoding.physical for column in column_paths(field)]
     categories = [path for path, leaf in columns if pa.types.is_dictionary(leaf.type)]
-    return ParquetWriter(
-        where,
+    return WriterSetup(
         encoding.logical,
         encoding.physical,
         for_table=encoding.for_table,
@@ -347,6 +356,8 @@ def arrow_writer(sink: Any, schema: pa.Schema, codec: str) -> pa.RecordBatchFile
 
 def unified(rows: pa.Table) -> pa.Table:
     """One dictionary per dictionary column, so that a row group has one."""
+    if all(column.num_chunks == 1 for column in rows.columns):
+        return rows
     if any(pa.types.is_dictionary(field.type) for field in leaves(rows.schema)):
         return rows.unify_dictionaries()
     return rows
@@ -364,6 +375,8 @@ def dictionary_columns(rows: pa.Table) -> tuple[str, ...]:
 def _repeats(sample: pa.ChunkedArray[Any]) -> bool:
     if pa.types.is_nested(sample.type) or pa.types.is_boolean(sample.type) or not len(sample):
         return False
+    if pa.types.is_decimal64(sample.type):
+        sample = pa.chunked_array([chunk.view(pa.binary(8)) for chunk in sample.chunks])
     most = int(len(sample) * DISTINCT_SHARE_MAX)
     try:
         if len(sample[: 2 * most].unique()) > most:  # as most columns that do not

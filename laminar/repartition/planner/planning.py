@@ -190,6 +190,7 @@ def divide(
         layout=Layout(
             schema=packed,
             dictionary_columns=dictionaries,
+            decimal_columns=_decimal_columns(spec, schema, facts),
             row_bytes=max(fact.row_bytes for fact in facts),
             unit_bytes=max(fact.unit.size_bytes for fact in facts),
         ),
@@ -348,6 +349,24 @@ def _dictionary_columns(spec: JobSpec, facts: Sequence[FileFacts]) -> tuple[str,
     names = facts[0].schema.names
     keys = {*spec.by, *(key.column for key in spec.writing.order)}
     return tuple(name for name in names if name in common and name not in keys)
+
+
+def _decimal_columns(
+    spec: JobSpec, schema: pa.Schema, facts: Sequence[FileFacts]
+) -> tuple[str, ...]:
+    """Short decimals that are only copied from Parquet to Parquet: few kernels take decimal64."""
+    if spec.compute is not None or spec.output_format != "parquet" or spec.reading.where:
+        return ()
+    writing = spec.writing
+    keys = writing.sources(
+        (*spec.by, *writing.partition_by, *(key.column for key in writing.order))
+    )
+    return tuple(
+        name
+        for name, kind in zip(schema.names, schema.types, strict=True)
+        if name not in keys
+        if all(name in it.short_decimals and it.schema.field(name).type == kind for it in facts)
+    )
 
 
 def check_apart(spec: JobSpec, names: Sequence[str]) -> None:

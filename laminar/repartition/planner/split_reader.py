@@ -27,14 +27,22 @@ class SplitReader:
     ) -> None:
         columns = columns or spec.reading.select
         logical = unpack_schema(layout.schema)
-        self.schema = physical_schema(selected(logical, columns), layout.dictionary_columns)
+        self.schema = physical_schema(
+            selected(logical, columns), layout.dictionary_columns, layout.decimal_columns
+        )
         self._derived = [one for one in spec.writing.derived if one.name in self.schema.names]
         stored = without(logical, [one.name for one in spec.writing.derived])
         self._reader = Reader(
             stored,
-            physical_schema(stored, layout.dictionary_columns),
+            physical_schema(stored, layout.dictionary_columns, layout.decimal_columns),
             layout.row_bytes,
-            divide(spec.memory_limit_bytes, spec.workers, layout.unit_bytes, len(logical)),
+            divide(
+                spec.memory_limit_bytes,
+                spec.workers,
+                layout.unit_bytes,
+                len(logical),
+                spec.partitions,
+            ),
             scratch,
             columns and spec.writing.sources(columns),
             spec.reading,

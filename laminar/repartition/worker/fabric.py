@@ -6,7 +6,8 @@ travel marks, batches without columns: they say of which read the rows behind th
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Callable, Sequence
+from collections.abc import AsyncIterator, Callable, Iterator, Sequence
+from itertools import accumulate, pairwise
 from typing import Final, TypeAlias
 
 import numpy as np
@@ -26,6 +27,8 @@ from laminar.partition.hashing import VNodes
 from laminar.partition.partitioner import Parts
 from laminar.repartition.placement import owners, shares
 from laminar.repartition.scheduler import Counts, Read
+from laminar.shuffle.arrow.codec import concat
+from laminar.shuffle.buffer.row_buffer import is_flat
 from laminar.shuffle.exchange import Exchange
 from laminar.shuffle.receiver import ShuffleReceiver
 from laminar.shuffle.sender import ShuffleSender
@@ -40,6 +43,10 @@ SOURCE: Final = b"source"
 
 TURN_ROWS: Final = 4096
 """Of a partition that is shared out, so many rows go to one worker, and then to the next."""
+
+GATHER_ROWS: Final = 16_384
+GATHER_PARTS_MIN: Final = 8
+"""Small parts are gathered together and then copied apart: a copy has a far lower fixed cost."""
 
 Arrival: TypeAlias = tuple[int, pa.RecordBatch]
 """The worker it comes from, and rows or a mark."""
@@ -103,17 +110,18 @@ class Router:
         partitions = self.partitioner.vnodes(batch)
         for partition in self._shares:
             self._share_out(partition, partitions)
-        order = np.argsort(self._ranks[partitions], kind="stable")
+        order = np.argsort(self._ranks.take(partitions), kind="stable")
         if self._skip is not None:
             order = self._fresh(partitions, order, self._skip)
             partitions = partitions[order]
-        counts = np.bincount(self._owners[partitions], minlength=len(self.nodes))
-        stops = np.cumsum(counts)
-        return [
-            (owner, gather_rows(batch, order[stop - count : stop]))
-            for owner, (count, stop) in enumerate(zip(counts, stops, strict=True))
-            if count and owner in self.to
-        ]
+        rows = np.bincount(partitions, minlength=len(self._owners))
+        counts = np.bincount(self._owners, rows, len(self.nodes)).astype(np.int64)
+        wanted = {
+            owner: order[start:stop]
+            for owner, (start, stop) in enumerate(pairwise([0, *np.cumsum(counts).tolist()]))
+            if stop > start and owner in self.to
+        }
+        return list(zip(wanted, _gathered(batch, list(wanted.values())), strict=True))
 
     def _share_out(self, partition: int, partitions: VNodes) -> None:
         """Deal the rows of a partition out to all workers, however batches are cut."""
@@ -134,6 +142,20 @@ class Router:
         fresh = np.arange(len(order)) - starts[ordered] >= skip[ordered]
         skip -= np.minimum(skip, counts)
         return order[fresh]
+
+
+def _gathered(batch: pa.RecordBatch, parts: Sequence[Positions]) -> Iterator[pa.RecordBatch]:
+    """The rows at each list of positions, in memory of their own."""
+    together = GATHER_ROWS * len(parts) // max(1, sum(map(len, parts)))
+    if min(together, len(parts)) < GATHER_PARTS_MIN or not is_flat(batch.schema):
+        yield from (gather_rows(batch, positions) for positions in parts)
+        return
+    together = min(together, len(parts) // 4)  # bounds the temporary copy
+    for first in range(0, len(parts), together):
+        group = parts[first : first + together]
+        rows = gather_rows(batch, np.concatenate(group))
+        for start, stop in pairwise(accumulate(map(len, group), initial=0)):
+            yield concat([rows.slice(start, stop - start)])
 
 
 class Fabric:

@@ -12,7 +12,7 @@ import pyarrow as pa
 from anyio.abc import TaskGroup
 
 from laminar.hosting.cores import default_workers
-from laminar.io.memory_budget import Budget
+from laminar.io.memory_budget import MIB, Budget
 from laminar.io.naming import part_name
 from laminar.io.read.plan import Layout
 from laminar.io.schema import physical_schema, selected, unpack_schema, without
@@ -27,6 +27,12 @@ from laminar.repartition.spec import JobSpec
 from laminar.shuffle.buffer.row_buffer import Holding, Run, sample
 
 ENCODE_THREADS_MAX: Final = 4
+
+ROW_GROUP_ROWS: Final = 122_880
+ROW_GROUP_BYTES_MIN: Final = 8 * MIB
+"""Larger row groups hardly compress better, and collecting them costs page faults."""
+
+SMALL_GROUP_BYTES: Final = 2 * MIB
 
 
 class FileSink:
@@ -45,12 +51,18 @@ class FileSink:
         self._budget = budget
         self._files = files
         self._shared = shared
+        self._partitions = len(owned(number, job.spec.partitions, job.spec.workers)) + len(shared)
         self._holding = Holding(budget.holding_bytes)
+        self._rows_seen = self._bytes_seen = 0
         self._encoding = encoding_of(job.spec, job.layout)
         self._threads = max(1, min(ENCODE_THREADS_MAX, default_workers() // job.spec.workers))
-        self._flusher = Flusher(self._open_output, self._threads)
+        self._flusher = Flusher(
+            self._open_output, self._threads, slices=not job.spec.writing.arranges
+        )
         self._room = self._new_room()
         self._finishing = False
+        self._borrowed = False
+        """Whether held rows use memory that is budgeted for the encoder."""
         self._begun = set(job.begun)
         """Partitions that have a finished file."""
         self._generation = 0
@@ -76,11 +88,32 @@ class FileSink:
         self, _source: int, batch: pa.RecordBatch, runs: Sequence[tuple[int, int, int]]
     ) -> None:
         """Accept rows; :meth:`drain` must follow."""
-        self._holding.add(batch, runs)
+        holding, before = self._holding, self._holding.size_bytes
+        holding.add(batch, runs)
+        holding.limit_bytes = self._budget.holding_bytes
+        # Flush early, unless that shortens sorted runs or a long job fills its footers.
+        has_room = 4 * self._room.footers_bytes > 3 * self._budget.footers_bytes
+        if runs and has_room and not self._job.spec.writing.arranges:
+            self._rows_seen += batch.num_rows
+            self._bytes_seen += holding.size_bytes - before
+            group = max(ROW_GROUP_BYTES_MIN, ROW_GROUP_ROWS * self._bytes_seen // self._rows_seen)
+            holding.limit_bytes = min(holding.limit_bytes, self._partitions * group)
 
     async def drain(self) -> None:
         """Write row groups until the held rows fit the budget."""
-        await self._write(self._holding.due(), last=False)
+        holding = self._holding
+        if holding.size_bytes < holding.limit_bytes:
+            return
+        # Small row groups may grow into the share of the encoder, as long as that is idle.
+        if holding.largest_bytes < SMALL_GROUP_BYTES:
+            self._borrowed = True
+            await self._flusher.wait_idle()
+            if 2 * holding.size_bytes < 3 * holding.limit_bytes:
+                return
+        await self._write(holding.due(), last=False)
+        if self._borrowed:
+            await self._flusher.wait_idle()
+            self._borrowed = False
 
     async def save(
         self, tasks: TaskGroup, begun: Callable[[], None], done: Callable[[tuple[File, ...]], None]
@@ -147,7 +180,7 @@ def encoding_of(spec: JobSpec, layout: Layout) -> Encoding:
     kept = without(logical, spec.writing.partition_by)
     return Encoding(
         kept,
-        physical_schema(kept, layout.dictionary_columns),
+        physical_schema(kept, layout.dictionary_columns, layout.decimal_columns),
         spec.output_format,
         spec.codec,
         for_table=spec.writing.table is not None,

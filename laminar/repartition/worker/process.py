@@ -50,6 +50,10 @@ from laminar.shuffle.sender import ShuffleSender
 FRAME_BYTES_MAX = 2**31 - 1
 """The most that a frame can have. A row travels in one, and is at most as large as Arrow allows."""
 
+HEAP_BLOCK_BYTES = 8 << 20
+"""Once it has freed a block of this size, glibc reuses smaller ones instead of unmapping them: see
+M_MMAP_THRESHOLD in mallopt(3). That saves the page faults of numpy's temporary arrays."""
+
 SCARCE_MEMORY_BYTES = 512 << 20
 SCARCE_MEMORY_DECAY_MS = 100
 """Freed memory is returned sooner than after Arrow's second when the limit is so small: within a
@@ -183,6 +187,7 @@ def main() -> None:
     pa.set_cpu_count(1)
     pa.set_io_thread_count(2)
     raise_file_limit()
+    bytes(HEAP_BLOCK_BYTES)
     number, workers, memory_limit_bytes = (int(text) for text in sys.argv[1:4])
     allocator = pa.default_memory_pool().backend_name
     if memory_limit_bytes <= SCARCE_MEMORY_BYTES and allocator == "jemalloc":

@@ -46,6 +46,7 @@ from laminar.repartition.protocol import (
 )
 from laminar.repartition.scheduler import Finish, Forget, Readmit, Recall, Save
 from laminar.repartition.worker.arrivals import Arrivals
+from laminar.repartition.worker.collector import Collector
 from laminar.repartition.worker.fabric import BEGINS, SOURCE, Fabric, marked
 from laminar.repartition.worker.file_sink import FileSink
 from laminar.repartition.worker.function_input import FunctionInput
@@ -59,6 +60,9 @@ from laminar.shuffle.sender import ShuffleSender
 REPORT_INTERVAL_S = 0.2
 REPORTS_PER_S_MAX = 500
 """Of all workers together: the job's process has other things to do."""
+
+PEERS_PER_S_MAX = 32
+"""A report collects the statistics of every peer, so more workers report less often."""
 
 REPORTS_WITH_OLD_ROWS = 5
 """Of so many reports one counts the rows by partition anew: there may be very many of them."""
@@ -76,7 +80,9 @@ class Worker:
         self._tell = say
         spec, layout = job.spec, job.layout
         columns = len(unpack_schema(layout.schema))
-        budget = divide(spec.memory_limit_bytes, spec.workers, layout.unit_bytes, columns)
+        budget = divide(
+            spec.memory_limit_bytes, spec.workers, layout.unit_bytes, columns, spec.partitions
+        )
         own = shares(number, spec.partitions, spec.workers, layout.spread)
         self._shared = {share: partition for partition, share in own.items()}
         """By the number of this worker's share, the partition that it is of."""
@@ -93,6 +99,7 @@ class Worker:
             self._sink = FileSink(number, job, budget, files, self._shared)
             self._readers = [SplitReader(spec, layout, scratch=files.scratch)]
             self._keys = [spec.by]
+        self._collector = Collector(spec.partitions, budget.batch_bytes)
         self._sample = HeavyHitters(spec.by)
         partitions = set(owned(number, spec.partitions, spec.workers)).difference(layout.spread)
         before = {partition: job.begun.get(partition, 0) for partition in partitions}
@@ -208,10 +215,11 @@ class Worker:
                 read = piece.read.number
                 await fabric.begin(piece.read, piece.source)
             elif isinstance(piece, int):
+                await _send(fabric, self._collector.flush())
                 await fabric.end(piece)
                 self._say(Done(read))
             else:
-                await fabric.send(piece)
+                await _send(fabric, self._collector.add(piece))
             del piece
 
     async def _collect(self, fabric: Fabric, tasks: TaskGroup) -> None:
@@ -251,11 +259,15 @@ class Worker:
         self._say(finished)
 
     async def _report(self, fabric: Fabric) -> None:
+        workers = self._job.spec.workers
+        interval_s = max(
+            REPORT_INTERVAL_S, min(1.0, workers / PEERS_PER_S_MAX), workers / REPORTS_PER_S_MAX
+        )
         for number in count():
             if number % REPORTS_WITH_OLD_ROWS == 0:
                 self._count_rows()
             self._say(self._progress(fabric))
-            await anyio.sleep(max(REPORT_INTERVAL_S, self._job.spec.workers / REPORTS_PER_S_MAX))
+            await anyio.sleep(interval_s)
 
     def _count_rows(self) -> None:
         rows = {self._shared.get(part, part): rows for part, rows in self._arrivals.rows.items()}
@@ -283,3 +295,8 @@ class Worker:
             partition_rows=self._partition_rows,
             waited_s=packed(fabric.waited_s),
         )
+
+
+async def _send(fabric: Fabric, batches: list[pa.RecordBatch]) -> None:
+    while batches:
+        await fabric.send(batches.pop(0))

@@ -14,6 +14,7 @@ from typing import Final, NamedTuple
 
 import pyarrow as pa
 
+from laminar.partition.gather import is_view
 from laminar.shuffle.arrow.codec import concat, size_of
 
 COLUMN_OVERHEAD_BYTES: Final = 512
@@ -24,6 +25,8 @@ RUN_OVERHEAD_BYTES: Final = 256
 
 MERGED_BYTES_MAX: Final = 256 << 20
 """Rows are copied together up to this size: the offsets of text reach to 2 GiB."""
+
+_TEXT_DICTIONARY: Final = pa.dictionary(pa.int32(), pa.string())
 
 
 class Run(NamedTuple):
@@ -45,7 +48,7 @@ class Holding:
     """Rows by partition; something is due when they reach ``limit_bytes``."""
 
     def __init__(self, limit_bytes: int) -> None:
-        self._limit = limit_bytes
+        self.limit_bytes = limit_bytes
         self._runs: dict[int, list[Run]] = {}
         self._bytes: dict[int, int] = {}
         self._total = 0
@@ -54,6 +57,11 @@ class Holding:
     def size_bytes(self) -> int:
         """What all held rows take, with what Arrow needs for their batches."""
         return self._total
+
+    @property
+    def largest_bytes(self) -> int:
+        """The size of the largest partition."""
+        return max(self._bytes.values(), default=0)
 
     def add(self, batch: pa.RecordBatch, stretches: Iterable[tuple[int, int, int]]) -> None:
         """Hold ``batch``, whose memory is its own; ``stretches`` are (partition, start, stop)."""
@@ -76,7 +84,7 @@ class Holding:
         When the limit is reached, all partitions go except those so small that their row
         groups would be a nuisance.
         """
-        if self._total < self._limit:
+        if self._total < self.limit_bytes:
             return {}
         fair_share = self._total / (2 * len(self._runs))
         chosen = [partition for partition, size in self._bytes.items() if size >= fair_share]
@@ -103,6 +111,16 @@ class Holding:
 def merged(runs: list[Run]) -> list[pa.RecordBatch]:
     """The rows of all runs in memory of their own: in one batch, or a few when they are many."""
     return [_copied(piece) for piece in pieces(runs, MERGED_BYTES_MAX)]
+
+
+def is_flat(schema: pa.Schema) -> bool:
+    """Whether all columns can be sliced and concatenated cheaply, and without side effects."""
+    return all(
+        kind == _TEXT_DICTIONARY
+        if isinstance(kind, pa.DictionaryType)
+        else not (kind.num_fields or isinstance(kind, pa.BaseExtensionType) or is_view(kind))
+        for kind in schema.types
+    )
 
 
 def pieces(runs: list[Run], bytes_max: int) -> Iterator[list[Run]]:

@@ -18,6 +18,7 @@ from tests.wiring import TEST_LIMIT_S
 
 
 @given(st.integers(1, 5), st.integers(1, 40), st.integers(0, 300))
+@example(40, 40, 900)
 @example(1000, PARTITIONS_MAX, 3000)
 def test_parts_are_whole_in_order_and_independent(workers, partitions, rows):
     nodes = [f"n{i}" for i in range(workers)]

@@ -1,0 +1,78 @@
+"""Decodes Parquet columns directly into the layout in which workers hold them."""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+from typing import Any, Final
+
+import numpy as np
+import pyarrow as pa
+import pyarrow.compute as pc
+import pyarrow.parquet as pq
+
+from laminar.io.dialects import thrift
+from laminar.io.schema import STORED_SCHEMA_KEY, pack_schema, physical_schema
+from laminar.partition.gather import array_of, is_view
+from laminar.partition.hashing import raw_values
+
+SORTED_VALUES_MAX: Final = 256
+"""A batch is unlikely to contain every value of a larger dictionary."""
+
+_MAGIC: Final = b"PAR1"
+_INT64_DIGITS: Final = range(10, 19)
+
+
+def short_decimals(schema: pa.Schema, metadata: Any) -> frozenset[str]:
+    """The top-level ``decimal128`` columns that Arrow can decode as ``decimal64``."""
+    names = {
+        field.name
+        for field in schema
+        if pa.types.is_decimal128(field.type) and field.type.precision in _INT64_DIGITS
+        if schema.names.count(field.name) == 1
+    }
+    return frozenset(
+        column.name
+        for column in (metadata.schema if names else ())
+        if column.path == column.name and column.name in names
+        if column.physical_type == "INT64"
+        or (column.physical_type == "FIXED_LEN_BYTE_ARRAY" and column.length <= 8)
+    )
+
+
+def direct_schema(stored: pa.Schema, decimal_columns: Collection[str]) -> pa.Schema:
+    """``stored`` with the physical type for top-level views and for ``decimal_columns``."""
+    return pa.schema(
+        held if is_view(field.type) or field.name in decimal_columns else field
+        for field, held in zip(stored, physical_schema(stored, (), decimal_columns), strict=True)
+    )
+
+
+def with_stored_schema(raw: pa.NativeFile, schema: pa.Schema) -> Any:
+    """The file's footer as if it stored ``schema``: no reader option overrides that entry."""
+    end = raw.size() - 8
+    size = int.from_bytes(raw.read_at(4, end), "little")
+    footer = raw.read_at(size, end - size)
+    footer = thrift.with_only_entry(footer, STORED_SCHEMA_KEY, pack_schema(schema).encode())
+    file = _MAGIC + footer + len(footer).to_bytes(4, "little") + _MAGIC
+    return pq.read_metadata(pa.BufferReader(file))
+
+
+def with_sorted_dictionaries(batch: pa.RecordBatch, names: Collection[str]) -> pa.RecordBatch:
+    """Sort the small dictionaries of the columns ``names``; the rows keep their values.
+
+    Each row group lists the same few values in another order. Equal dictionaries are sent only
+    once per connection, and their batches are concatenated without unification.
+    """
+    for position, name in enumerate(batch.schema.names if names else ()):
+        column: Any = batch.column(position) if name in names else None
+        if column is not None and 1 < len(column.dictionary) <= SORTED_VALUES_MAX:
+            order = pc.array_sort_indices(column.dictionary)
+            ranks = np.argsort(raw_values(order, np.uint64)).astype(np.int32)
+            if (ranks[1:] < ranks[:-1]).any():
+                indices, values = (
+                    array_of(ranks).take(column.indices),
+                    column.dictionary.take(order),
+                )
+                column = pa.DictionaryArray.from_arrays(indices, values, safe=False)
+                batch = batch.set_column(position, batch.schema.field(position), column)
+    return batch
