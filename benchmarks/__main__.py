@@ -1,110 +1,94 @@
-"""``python -m benchmarks``: run them and show the tables."""
+"""``python -m benchmarks``: run contests, print their tables and save their results."""
 
 from __future__ import annotations
 
 import argparse
 import importlib
 import os
-import shutil
 import signal
+import subprocess
 import sys
+import time
+from dataclasses import replace
 from pathlib import Path
 
-from benchmarks.contest import hold
+from benchmarks import document, namespace
+from benchmarks.contest import hold, say
 from benchmarks.process import PeerMissing, descendants, end_all
-from benchmarks.report import environment, to_json, to_markdown, to_text, with_sections
+from benchmarks.report import to_text
 from benchmarks.settings import Settings
+from tests import no_metadata
 
-NAMES = (
-    "stream",
-    "small",
-    "bus",
-    "barrier",
-    "stalled",
-    "repartition",
-    "cuts",
-    "parquet",
-    "batch.parquet_sf10",
-    "batch.startup",
-    "batch.split",
-    "batch.join",
-    "batch.join_sf10",
-    "batch.engines",
-    "buckets",
-    "objects",
-    "recovery",
-    "memory",
-    "gossip",
-    "nexmark",
-    "kafka",
-    "outage",
-    "state",
-    "checkpoint",
-    "consensus",
-    "shards",
-)
+ISOLATED = ("repartition", "objects")
+"""These start Ray or cloud SDKs, which probe instance metadata addresses."""
 DOCS = Path("docs/benchmarks.md")
-REPEATS_QUICK = 2
 
 
 def arguments() -> argparse.Namespace:
     """Parse the command line."""
     parser = argparse.ArgumentParser(
-        prog="python -m benchmarks",
-        description="Laminar and its peers, alternately, in one run on this machine.",
+        prog="python -m benchmarks", description="Compare Laminar with its peers on this machine."
     )
-    parser.add_argument("--only", choices=NAMES, action="append", help="may be given repeatedly")
-    parser.add_argument("--repeats", type=int, default=5, help="after a warm-up (default 5)")
-    parser.add_argument("--quick", action="store_true", help="little data, two repeats")
-    parser.add_argument("--json", type=Path, metavar="FILE", help="write the samples there")
-    parser.add_argument(
-        "--write-docs", action="store_true", help=f"write {DOCS}; with --only, those sections"
-    )
-    parser.add_argument("--cache", type=Path, default=Path("build/bench-data"))
-    parser.add_argument("--scratch", type=Path, default=Path("build/bench-scratch"))
+    add = parser.add_argument
+    add("--only", choices=document.SECTIONS, action="append", help="run this section; repeatable")
+    add("--match", action="append", metavar="TEXT", help="run contests with TEXT in their title")
+    add("--repeats", type=int, help="trials per contestant (default 3, or 1 with --quick)")
+    add("--quick", action="store_true", help="smoke test on small inputs; saves nothing")
+    add("--write-docs", action="store_true", help=f"rebuild {DOCS} after the run")
+    add("--docs-only", action="store_true", help=f"rebuild {DOCS} without running anything")
+    add("--results", type=Path, default=Path("benchmarks/results"), help="saved results and notes")
+    add("--cache", type=Path, default=Path("build/bench-data"), help="generated inputs")
+    add("--scratch", type=Path, default=Path("build/bench-scratch"), help="outputs and logs")
+    add("--isolated", help=argparse.SUPPRESS)  # the one section that a subprocess runs
     chosen = parser.parse_args()
-    if chosen.repeats < 1:
-        parser.error("--repeats has to be at least 1")
-    if chosen.write_docs and chosen.quick:
-        parser.error("--write-docs takes a whole run, without --quick")
+    if chosen.repeats is not None and chosen.repeats < 1:
+        parser.error("--repeats must be at least 1")
     return chosen
 
 
+def run(name: str, chosen: argparse.Namespace) -> bool:
+    """Run the contests of one module; returns whether no contestant failed."""
+    repeats = chosen.repeats or (1 if chosen.quick else 3)
+    settings = Settings(chosen.cache.absolute(), chosen.scratch.absolute(), repeats, chosen.quick)
+    module = importlib.import_module(f"benchmarks.{name}")
+    if name in ISOLATED and not (chosen.isolated or namespace.is_isolated()):
+        if hasattr(module, "download"):
+            module.download(settings)
+        command = [sys.executable, "-m", "benchmarks", *sys.argv[1:], f"--isolated={name}"]
+        return subprocess.Popen([sys.executable, "-m", namespace.__name__, *command]).wait() == 0
+    passed = True
+    for contest in module.contests(settings):
+        if any(text in contest.title for text in chosen.match or [""]):
+            started = time.monotonic()
+            outcome = hold(replace(contest, warm_ups=0) if chosen.quick else contest, repeats)
+            print(to_text(outcome), flush=True)
+            say(f"   took {time.monotonic() - started:.0f} s")
+            if not chosen.quick:
+                document.save(chosen.results, name, outcome)
+            passed &= not outcome.failed
+    return passed
+
+
 def main() -> int:
-    """Run the benchmarks: 0, or 1 when something failed (missing peers and targets aside)."""
+    """Returns 1 if a contestant failed; missing peers and missed targets are not failures."""
     chosen = arguments()
-    # Asked to end, unwind as for Ctrl-C: the children are stopped on the way.
-    signal.signal(signal.SIGTERM, signal.default_int_handler)
-    settings = Settings(
-        cache=chosen.cache.absolute(),
-        scratch=chosen.scratch.absolute(),
-        repeats=REPEATS_QUICK if chosen.quick else chosen.repeats,
-        quick=chosen.quick,
-    )
-    shutil.rmtree(settings.logs, ignore_errors=True)
-    outcomes = []
+    os.environ.update(no_metadata.ENVIRONMENT)
+    signal.signal(signal.SIGTERM, signal.default_int_handler)  # unwind, which stops the children
+    names = [chosen.isolated] if chosen.isolated else chosen.only or document.SECTIONS
     try:
-        for name in chosen.only or NAMES:
-            for contest in importlib.import_module(f"benchmarks.{name}").contests(settings):
-                outcomes.append(hold(contest, settings.repeats))
-                print(to_text(outcomes[-1]), flush=True)
+        passed = [] if chosen.docs_only else [run(name, chosen) for name in names]
     except PeerMissing as missing:
-        print(f"no input: {missing}", file=sys.stderr)
+        say(f"no input: {missing}")
         return 1
     except KeyboardInterrupt:
-        print("interrupted", file=sys.stderr)
+        say("interrupted")
         return 130
     finally:
-        # An interrupt may come between the start of a child and the first line that knows it.
+        # An interrupt may come between the start of a child and the line that registers it.
         end_all(descendants(os.getpid())[1:])
-    about = environment()
-    if chosen.json:
-        chosen.json.write_text(to_json(outcomes, about, settings.repeats))
-    if chosen.write_docs and chosen.only:
-        DOCS.write_text(with_sections(DOCS.read_text(), outcomes))
-    elif chosen.write_docs:
-        DOCS.write_text(to_markdown(outcomes, about, settings.repeats))
-    return 1 if any(outcome.failed for outcome in outcomes) else 0
+    if chosen.docs_only or (chosen.write_docs and not chosen.isolated):
+        DOCS.write_text(document.build(chosen.results))
+    return 0 if all(passed) else 1
 
 
 if __name__ == "__main__":

@@ -50,13 +50,11 @@ def contests(settings: Settings) -> Iterator[Contest]:
             for full, told in TOLD.items()
         ],
         remark=(
-            f"{NODES} peers in one process call fan_out_barrier at once, each to {NODES} operators "
-            "in another process; the time is from the first call until the last operator has the "
-            f"aligned barrier out of its Exchange, over {CHECKPOINTS[False]} checkpoints a trial "
-            f"({CHECKPOINTS[True]} under load). Full: each of the {NODES * NODES} channels has its "
-            f"window of {WINDOW_MIB} MiB of unconsumed rows before the call, all of which come out "
-            "before the barrier, and more rows behind it. Barriers travel in-band: this is the "
-            "time to take what is in the windows, and the windows bound it."
+            f"{NODES} peers in one process each call `fan_out_barrier` to {NODES} operators in "
+            "another. Timed from the first call until the last operator receives the aligned "
+            f"barrier, over {CHECKPOINTS[False]} checkpoints ({CHECKPOINTS[True]} under load). "
+            f"Under load, each of the {NODES * NODES} channels has {WINDOW_MIB} MiB of unconsumed "
+            "rows ahead of the barrier, so the flow-control window bounds the latency."
         ),
     )
 

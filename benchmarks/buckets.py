@@ -56,7 +56,7 @@ def contests(settings: Settings) -> Iterator[Contest]:
             higher_is_better=False,
             groups=[[*others, default]],
             targets={(other.name, default.name): 0.91 for other in others},
-            remark="Whole processes. The target is at most 10 % more time than the default hash.",
+            remark="Whole processes. Rows and buckets are checked in every trial.",
         )
 
 

@@ -16,7 +16,7 @@ PEERS = 8
 TRIPS = 5_000
 MESSAGES = 60_000
 STEP_TIMEOUT_SECONDS = 60.0
-P99, RATE = "round trip, p99, µs", "messages there and back a second, k"
+P99, RATE = "round trip, p99, µs", "k round trips/s"
 OTHERS = {
     "pyzmq DEALER/ROUTER": "zeromq_bus",
     "asyncio stream": "asyncio_bus",
@@ -36,11 +36,10 @@ def contests(settings: Settings) -> Iterator[Contest]:
     yield _contest(
         f"Control messages to {PEERS} peers, one of them stopped",
         [some("Laminar's bus", "laminar_bus", stop=True, ours=True)]
-        + [some("itself, none stopped", "laminar_bus", stop=False)]
+        + [some("Laminar, no peer stopped", "laminar_bus", stop=False)]
         + [some(name, module, stop=True) for name, module in OTHERS.items()],
-        " Each peer is a process. One is stopped by SIGSTOP; the kernel's buffers are full of what "
-        "it does not read, and so is its queue in the sender, which offers it one more message "
-        "before each round trip to another one.",
+        " Each peer is a process. One is paused with SIGSTOP, and its socket buffers and send "
+        "queue are full. The sender offers it a message before each round trip to another peer.",
     )
 
 
@@ -52,8 +51,8 @@ def _contest(title: str, group: list[Contestant], remark: str) -> Contest:
         groups=[group],
         measures=[Measure(P99), Measure(RATE, higher_is_better=True)],
         remark=(
-            "Messages of 100 bytes that are sent back, all on asyncio: one at a time for the round "
-            f"trips, and 500 under way to each peer for their number a second.{remark}"
+            "Echoed messages of 100 bytes, on asyncio. Latency is measured with one message in "
+            f"flight, and each echo is checked; throughput with 500 in flight per peer.{remark}"
         ),
     )
 

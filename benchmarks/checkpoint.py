@@ -6,17 +6,17 @@ import shutil
 import statistics
 from collections.abc import Iterator
 from contextlib import ExitStack
+from dataclasses import replace
 from functools import partial
 
-from benchmarks import data
 from benchmarks.contest import Contest, Contestant, Sample
-from benchmarks.nexmark import EVENTS, EVENTS_QUICK, run_child
 from benchmarks.process import Child
 from benchmarks.settings import Settings
+from benchmarks.streaming.engines import OURS, Engines, Task
 
-EVERY_SECOND, NONE = "Laminar flow, a checkpoint every second", "Laminar flow, none"
+EVERY_SECOND, NONE = "checkpoint every second", "final checkpoint only"
 HOUR_S = 3600.0
-TIMES = 40
+TASK = Task("sum", 60_000_000)
 CHECKPOINTS, CHECKPOINTS_QUICK = 10, 3
 WARM_CHECKPOINTS = 2
 STEP_TIMEOUT_SECONDS = 120.0
@@ -32,39 +32,22 @@ KINDS = {
 
 def contests(settings: Settings) -> Iterator[Contest]:
     """What checkpoints cost, and how long they take."""
-    yield _cost(settings)
-    yield _duration(settings, "Checkpoints behind slow operators", 8, 0.05)
-    yield _duration(settings, "Checkpoints behind small windows", 1, 0.01)
+    with Engines(settings) as engines:
+        yield _cost(engines)
+    yield _duration(settings, "Checkpoint duration with slow operators", 8, 0.05)
+    yield _duration(settings, "Checkpoint duration with small windows", 1, 0.01)
 
 
-def _cost(settings: Settings) -> Contest:
-    events = EVENTS_QUICK if settings.quick else EVENTS
-    times = 1 if settings.quick else TIMES
-    bids = data.nexmark(settings.cache, events) / "bid.parquet"
-    rows = times * data.rows_of(bids)
-    source = settings.cache / "nexmark-again"
-    shutil.rmtree(source, ignore_errors=True)
-    (source / "bid").mkdir(parents=True)
-    for time in range(times):
-        (source / "bid" / f"{time:02}.parquet").hardlink_to(bids)
-    run = partial(
-        run_child, "laminar_flow:nexmark", rows, settings, query="sum", source=str(source)
-    )
+def _cost(engines: Engines) -> Contest:
+    often = engines.contestant(OURS, TASK)
+    once = engines.contestant(OURS, TASK, checkpoint_every_s=HOUR_S)
     return Contest(
-        title="A checkpoint every second, and none",
-        unit="rows/s",
+        title="Checkpoint overhead",
+        unit="M rows/s",
         higher_is_better=True,
-        groups=[
-            [
-                Contestant.afresh(EVERY_SECOND, run, ours=True),
-                Contestant.afresh(NONE, partial(run, every_s=HOUR_S)),
-            ]
-        ],
+        groups=[[replace(often, name=EVERY_SECOND), replace(once, name=NONE, ours=False)]],
         targets={(EVERY_SECOND, NONE): 0.95},
-        remark=(
-            f"Nexmark's sum of all bids for each auction, as above: {rows:,} rows, which are "
-            f"{times} times the same, so that there are not ever more auctions."
-        ),
+        remark=f"The running sum of {TASK.rows:,} Nexmark bids, checked against DuckDB.",
         warm_ups=0,
     )
 
@@ -83,12 +66,11 @@ def _duration(settings: Settings, title: str, window_mib: int, busy_s: float) ->
         ],
         targets={(UNALIGNED, IDLE): 0.1},
         remark=(
-            "A job on two nodes in one process. Each sends as fast as it can into one exchange, "
-            f"whose operators take {1000 * busy_s:g} ms for a batch of half a MiB; idle: nothing "
-            "is sent. The time is from the announcement of a checkpoint until it is recorded. An "
-            f"aligned barrier waits for all rows in the windows of {window_mib} MiB. An "
-            "unaligned one overtakes them, and those that the last one had not overtaken are "
-            "written."
+            "Two nodes in one process saturate an exchange whose operators take "
+            f"{1000 * busy_s:g} ms per 0.5 MiB batch; when idle, they send nothing. Timed from the "
+            "trigger of a checkpoint to its commit. An aligned barrier waits for the rows in the "
+            f"{window_mib} MiB flow-control windows; an unaligned barrier overtakes them, and they "
+            "are stored with the checkpoint."
         ),
         repeats=min(settings.repeats, 3),
         warm_ups=0,

@@ -8,7 +8,7 @@ import os
 import sys
 from typing import Any
 
-from benchmarks.process import PeerMissing
+from benchmarks.errors import PeerMissing
 
 
 class Link:

@@ -16,18 +16,18 @@ from benchmarks.settings import Settings
 OURS, ETCD = "Laminar's log", "etcd"
 KINDS: dict[str, Callable[[Path, Settings], Replicas]] = {OURS: LaminarReplicas, ETCD: EtcdReplicas}
 WRITERS = 64
-SECONDS = 3.0
-KILLS = 5
-ONE = "writes a second, 1 writer"
+SECONDS = 2.0
+KILLS = 3
+ONE = "writes/s, 1 writer"
 TARGET = 1 / 3
 """Of etcd's writes a second."""
 
 
 def contests(settings: Settings) -> Iterator[Contest]:
-    """Writes, and then deaths."""
+    """Write throughput and failover."""
     yield _contest(
         "Replicated log: writes to three nodes",
-        f"writes a second, {WRITERS} writers",
+        f"writes/s, {WRITERS} writers",
         partial(_write, seconds=SECONDS / 10 if settings.quick else SECONDS),
         settings,
         higher_is_better=True,
@@ -37,22 +37,24 @@ def contests(settings: Settings) -> Iterator[Contest]:
             *(Measure(_latency(writers, p)) for writers in (WRITERS, 1) for p in ("p50", "p99")),
         ],
         remark=(
-            "Values of 100 bytes, each acknowledged when two of three processes have it on the "
-            "same disk. Laminar's writers are tasks of its leader; those of etcd have etcd's own "
-            "client, in Go and in a process of their own, and are connected to its leader."
+            "Values of 100 bytes, acknowledged when two of three processes have synced them to "
+            "the same disk. On both sides the writers share a separate process with one "
+            "connection to the leader: etcd's Go client, or Python on Laminar's control bus. The "
+            "revision must advance by the number of acknowledged writes. etcd also maintains a "
+            "multi-version store on disk; Laminar's state machine is a dict."
         ),
     )
     yield _contest(
-        "Replicated log: the leader is killed",
-        "seconds until the next one has written",
+        "Replicated log: leader failover",
+        "seconds until the new leader commits",
         partial(_kill, kills=1 if settings.quick else KILLS),
         settings,
         higher_is_better=False,
         target=1.0,
         measures=[],
         remark=(
-            f"The median of {KILLS} SIGKILLs in each trial. As they come, both wait at least 1 s "
-            "for a sign of life before they elect somebody else."
+            f"Each trial is the median of {KILLS} SIGKILLs. Both have their default election "
+            "timeout."
         ),
     )
 
@@ -81,6 +83,7 @@ def _contest(
         targets={(OURS, ETCD): target},
         measures=measures,
         remark=remark,
+        warm_ups=0,
     )
 
 

@@ -53,7 +53,7 @@ def contests(settings: Settings) -> Iterator[Contest]:
     between = BYTES_BETWEEN_QUICK if settings.quick else BYTES_BETWEEN
     cut = Plan(source, between, CUTS_MIN_QUICK if settings.quick else CUTS_MIN)
     yield Contest(
-        title=f"Cuts: lineitem SF {scale:g} by {KEY}, two workers, every connection killed",
+        title=f"Repeated disconnects: lineitem SF {scale:g} by {KEY}, two workers",
         unit="rows/s",
         higher_is_better=True,
         groups=[
@@ -63,12 +63,10 @@ def contests(settings: Settings) -> Iterator[Contest]:
             ]
         ],
         remark=(
-            "All connections between the workers go through proxies in a process of their own, "
-            f"which kill each after a random number of bytes, {between / 1e6:g} MB in the mean, "
-            "one in twenty in its handshake, half by reset and half by closing. At least "
-            f"{cut.cuts_min} cuts a trial, or it fails. After every trial DuckDB compares what "
-            "arrived with the input as a multiset; the workers check that no row comes twice, not "
-            "at all, or out of turn on its channel."
+            f"Proxies cut each connection after a random number of bytes (mean {between / 1e6:g} "
+            "MB), one in twenty during the handshake, half by reset and half by closing. A trial "
+            f"requires at least {cut.cuts_min} cuts. DuckDB compares the received rows with the "
+            "input, and the workers check each channel for lost, duplicated and reordered rows."
         ),
     )
 

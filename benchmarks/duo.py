@@ -70,5 +70,5 @@ def _cpu_seconds(sender: Child, receiver: Child) -> dict[str, float]:
     found = {}
     for name, child in (("sender", sender), ("receiver", receiver)):
         times = psutil.Process(child.pid).cpu_times()
-        found |= {f"{name}, CPU s": times.user, f"{name}, kernel s": times.system}
+        found |= {f"{name}, user s": times.user, f"{name}, kernel s": times.system}
     return found

@@ -30,56 +30,44 @@ ORDEALS = (
     ),
 )
 ORDEAL_QUICK = Ordeal(agents=5, seconds=30, kills=1, short_stops=(2,), long_stops=(20,), changes=6)
-KILL_P50, KILL_P99 = (f"a SIGKILL is seen by a node, p{at}, s" for at in (50, 99))
-KEY_P50, KEY_P99 = (f"a changed key is seen by all, p{at}, s" for at in (50, 99))
-RETURN = "a return after a stop is seen by all, s"
-CATCH_UP = "who returns has all that changed meanwhile, s"
-FALSE = "false deaths"
-IDLE, BUSY = (f"bytes a node and second, {phase}" for phase in ("idle", "busy"))
+KILL_P50, KILL_P99 = (f"failure detection, p{at}, s" for at in (50, 99))
+KEY_P50, KEY_P99 = (f"update convergence, p{at}, s" for at in (50, 99))
+RETURN = "rejoin after a pause, s"
+CATCH_UP = "catch-up after a pause, s"
+FALSE = "false positives"
+IDLE, BUSY = (f"bytes/s per node, {phase}" for phase in ("idle", "busy"))
 MEASURES = (
     *(Measure(note, target=1.0) for note in (KILL_P99, IDLE, BUSY, KEY_P50, KEY_P99, RETURN)),
     Measure(FALSE, count=True, target=1.0),
     Measure(CATCH_UP),
 )
 OURS, THEIRS = "Laminar", "serf"
-METHOD = (
-    "Every agent is a process, and all of a kind are alone on the loopback of a network namespace. "
-    "They start {stagger:g} s apart, with the first one as seed; the two kinds take turns. Both "
-    "seal what they send with AES-GCM and a shared key of 256 bits. All else is as it comes: "
-    "Laminar's `GossipConfig()`, on uvloop where that is installed, and serf's profile `lan`. "
-    "{settle:g} s after all see all there are {idle:g} idle seconds, and then the busy ones. What "
-    "an agent sees is read from its output as it comes; of serf that is the log, which is about a "
-    "second ahead of what its event handlers are told. A changed key is a tag in serf, changed by "
-    "its configuration file and SIGHUP. Nothing but gossip takes the network, and bytes are all "
-    "that it carried, IP and TCP headers included. An agent that is itself killed or stopped in "
-    "the {undisturbed:g} s after a deed is no witness of it, nor one that went on less than "
-    "{recovered:g} s before. A death is false if it is said of an "
-    "agent that was neither killed nor in the middle of a long stop; ratios of such counts are of "
-    "one more than each. The time in which agents waited for a processor says how much the machine "
-    "had to do besides."
-)
+METHOD = f"""\
+Each agent is a process, in a network namespace that carries only gossip. Agents start
+{STAGGER_SECONDS:g} s apart, with the first as seed. Both systems encrypt with AES-256-GCM and have
+default settings (serf's `lan` profile; Laminar on uvloop). An idle phase of {IDLE_SECONDS:g} s
+begins {SETTLE_SECONDS:g} s after membership converges; the busy phase follows.
+
+- Events are read from each agent's output. For serf that is its log, which is about a second ahead
+  of its event handlers. A serf update is a tag, changed by configuration file and SIGHUP.
+- Traffic includes packet headers. CPU wait shows how contended the machine was.
+- An agent is not counted as an observer of an event if it is killed or paused within
+  {UNDISTURBED_SECONDS:g} s after it, or resumed less than {RECOVERED_SECONDS:g} s before it.
+- A false positive declares an agent dead that was neither killed nor in a long pause. That ratio
+  adds 1 to both counts."""
 
 
 def contests(settings: Settings) -> Iterator[Contest]:
     """One for each number of agents."""
-    settle = SETTLE_SECONDS_QUICK if settings.quick else SETTLE_SECONDS
-    idle = IDLE_SECONDS_QUICK if settings.quick else IDLE_SECONDS
-    method = METHOD.format(
-        stagger=STAGGER_SECONDS,
-        settle=settle,
-        idle=idle,
-        undisturbed=UNDISTURBED_SECONDS,
-        recovered=RECOVERED_SECONDS,
-    )
     for ordeal in [ORDEAL_QUICK] if settings.quick else ORDEALS:
         yield Contest(
-            title=f"Gossip: {ordeal.agents} agents are killed, stopped and changed",
+            title=f"Gossip: {ordeal.agents} agents with failures, pauses and updates",
             unit=KILL_P50,
             higher_is_better=False,
             groups=[[_contestant(OURS, ordeal, settings), _contestant(THEIRS, ordeal, settings)]],
             targets={(OURS, THEIRS): 1.0},
             measures=MEASURES,
-            remark=f"{_remark(ordeal)} {method}",
+            remark=_remark(ordeal),
             repeats=min(settings.repeats, REPEATS_MAX),
             warm_ups=0,
         )
@@ -88,10 +76,9 @@ def contests(settings: Settings) -> Iterator[Contest]:
 def _remark(ordeal: Ordeal) -> str:
     short, long = len(ordeal.short_stops), len(ordeal.long_stops)
     return (
-        f"In {ordeal.seconds:g} seconds {ordeal.kills} of {ordeal.agents} agents are killed, "
-        f"{short} stopped for 1 to 3 s, {long} stopped for {ordeal.long_stops[0]:g} s, and keys of "
-        f"others changed {ordeal.changes} times, at random times that are the same for both in a "
-        "turn."
+        f"Within {ordeal.seconds:g} s: {ordeal.kills} kills, {short} pauses of 1 to 3 s, {long} "
+        f"of {ordeal.long_stops[0]:g} s, and {ordeal.changes} key updates, on the same random "
+        "schedule for both systems."
     )
 
 
@@ -140,13 +127,13 @@ def to_sample(report: dict[str, Any]) -> Sample:
             RETURN: max(report["rejoins"]),
             CATCH_UP: max(report["catch_ups"]),
             FALSE: report["false_deaths"],
-            "never seen": report["missed"],
+            "missed events": report["missed"],
             **{
-                f"{what} a processor, ms a node and second, {phase}": used[f"{key}_seconds"] * 1000
+                f"{what}, ms/s per node, {phase}": used[f"{key}_seconds"] * 1000
                 for phase, used in (("idle", idle), ("busy", busy))
-                for what, key in (("used", "cpu"), ("waited for", "waited"))
+                for what, key in (("CPU time", "cpu"), ("CPU wait", "waited"))
             },
-            "resident, MiB a node": report["resident_bytes"] / MIB,
-            "last one is up until all see all, s": report["join_seconds"],
+            "RSS per node, MiB": report["resident_bytes"] / MIB,
+            "join convergence, s": report["join_seconds"],
         },
     )

@@ -99,7 +99,7 @@ def contests(settings: Settings) -> Iterator[Contest]:
         remark=(
             f"{RATE:,} JSON messages a second for {MEASURE_S} s, with a checkpoint every "
             f"{CHECKPOINT_S} s. Timed from each message's scheduled send to a `read_committed` "
-            "consumer, which checks that each arrives once. The target is 300 ms."
+            "consumer, which checks that each arrives once."
         ),
         repeats=repeats,
         warm_ups=0,

@@ -8,6 +8,8 @@ from collections.abc import Iterator
 from functools import partial
 from pathlib import Path
 
+import pyarrow.dataset
+
 from benchmarks import data, shapes
 from benchmarks.contest import Contest, Contestant, Sample
 from benchmarks.process import ChildError, laminar_command, run_command
@@ -20,7 +22,7 @@ SCALES, SCALES_QUICK = (1.0, 10.0), (0.1, 1.0)
 TIMEOUT_SECONDS = 900.0
 SAMPLE_SECONDS = 0.05
 MIB = 1 << 20
-OUTSIDE, SECONDS = "seen from outside", "seconds"
+OUTSIDE, SECONDS = "measured externally", "seconds"
 
 
 def contests(settings: Settings) -> Iterator[Contest]:
@@ -40,8 +42,8 @@ def contests(settings: Settings) -> Iterator[Contest]:
         higher_is_better=False,
         groups=[[run] for run in runs],
         remark=(
-            "As --json tells; beside it the largest high-water mark that the kernel kept for any "
-            "of the command's processes, read from outside while it ran."
+            "The peak that `--json` reports, and the kernel's largest high-water mark for any "
+            "process of the command. The output's row count is checked."
         ),
         repeats=1,
         warm_ups=0,
@@ -53,7 +55,7 @@ def _shapes(settings: Settings) -> Contest:
     share = 10 if settings.quick else 1
     inputs = (
         ("800 columns", SMALL_LIMIT_MIB, shapes.wide(settings.cache, 100_000 // share)),
-        ("100 kB texts", LONG_LIMIT_MIB, shapes.long_text(settings.cache, 10_000 // share)),
+        ("100 kB strings", LONG_LIMIT_MIB, shapes.long_text(settings.cache, 10_000 // share)),
         (
             "one batch of 3 GB",
             SMALL_LIMIT_MIB,
@@ -74,8 +76,8 @@ def _shapes(settings: Settings) -> Contest:
         higher_is_better=False,
         groups=[[run] for run in runs],
         remark=(
-            "The limit plus 256 MiB is what a worker may take. A page of the long texts takes "
-            "287 MiB while it is decompressed, all at once: a smaller limit is refused."
+            "A worker may use the limit plus 256 MiB. One Parquet page of the long strings needs "
+            "287 MiB to decompress, so a smaller limit is refused."
         ),
         repeats=1,
         warm_ups=0,
@@ -89,10 +91,12 @@ def _trial(source: Path, by: str, limit_mib: int, settings: Settings) -> Sample:
     command = [*laminar_command(), "shuffle", str(source), "--by", by, "--out", str(output)]
     command += ["--memory-limit", f"{limit_mib}MiB", "--workers", "2", "--json"]
     finished = run_command(command, timeout_seconds=TIMEOUT_SECONDS, sample_seconds=SAMPLE_SECONDS)
-    shutil.rmtree(output, ignore_errors=True)
+    kind = "parquet" if any(source.glob("*.parquet")) else "ipc"
+    rows = pyarrow.dataset.dataset(source, format=kind).count_rows()
+    if (written := pyarrow.dataset.dataset(output).count_rows()) != rows:
+        raise ChildError(f"{written} of {rows} rows were written")
+    shutil.rmtree(output)
     told = json.loads(finished.stdout)
-    if not told["rows"]:
-        raise ChildError("no row was moved")
     return Sample(
         told["peak_rss_bytes"] / MIB,
         {OUTSIDE: finished.peak_rss_bytes / MIB, SECONDS: told["seconds"]},

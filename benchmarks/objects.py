@@ -5,27 +5,30 @@ from __future__ import annotations
 import json
 import os
 import shutil
-import socket
 import subprocess
 import time
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
 from functools import partial
+from importlib import metadata
 from pathlib import Path
+from urllib.request import urlopen
 
-import pyarrow.dataset
 from pyarrow.fs import S3FileSystem, copy_files
 
 from benchmarks import data
-from benchmarks.contest import Contest, Contestant, Sample, Trial
+from benchmarks.batch.verify import scan, verify
+from benchmarks.contest import Contest, Contestant, Sample, Trial, say
+from benchmarks.jars import jars
+from benchmarks.namespace import is_isolated
 from benchmarks.parquet import (
     KEY,
     PARTITIONS,
     SCALE,
-    SCALE_QUICK,
     WITHOUT_START,
     WORKERS,
     run_peer,
+    scaled,
 )
 from benchmarks.process import ChildError, PeerMissing, laminar_command, run_command
 from benchmarks.replicas import free_addresses
@@ -33,7 +36,7 @@ from benchmarks.settings import Settings
 
 DUCKDB_VARIABLE = "DUCKDB_S3_PYTHON"
 OURS, DUCKDB, DASK, SPARK = "laminar shuffle", "DuckDB COPY", "Dask", "Spark"
-RAY, RAY_BY_DISK = "Ray Data", "Ray Data, by disk"
+RAY, RAY_BY_DISK = "Ray Data", "Ray Data, disk shuffle"
 PEERS = {
     DASK: "dask:parquet",
     SPARK: "spark:parquet",
@@ -42,26 +45,35 @@ PEERS = {
 }
 TARGETS = {(OURS, DUCKDB): 1.2, **{(OURS, peer): 4.0 for peer in PEERS}}
 SCALE_LARGE = 5
-START_SECONDS = 10.0
+START_SECONDS = 60.0
 TIMEOUT_SECONDS = 400.0
 SOURCE, OUTPUT = "s3://lake/lineitem", "s3://lake/out"
+USER, PASSWORD = "bench", "bench-secret"
+
+
+def download(settings: Settings) -> None:
+    """Fetch Spark's S3 connector while the network is reachable."""
+    try:
+        connector = f"org.apache.spark:spark-hadoop-cloud_2.13:{metadata.version('pyspark')}"
+        os.environ["SPARK_S3_CLASSPATH"] = os.pathsep.join(jars(settings.cache, connector))
+    except (metadata.PackageNotFoundError, PeerMissing, ChildError) as error:
+        say(f"Spark will be skipped: {error}")
 
 
 def contests(settings: Settings) -> Iterator[Contest]:
     """Laminar against each of five, and against the fastest where the start counts for less."""
-    yield _contest(settings, SCALE_QUICK if settings.quick else SCALE, PEERS)
+    yield _contest(settings, scaled(settings, SCALE), PEERS)
     if not settings.quick:
         yield _contest(settings, SCALE_LARGE, {})
 
 
 def _contest(settings: Settings, scale: float, others: Mapping[str, str]) -> Contest:
     source = data.lineitem_plain_strings(settings.cache, scale)
-    rows = pyarrow.dataset.dataset(source).count_rows()
     runs: dict[str, Trial] = {OURS: partial(_run, _laminar), DUCKDB: partial(_run, _duckdb)}
     for name, entry in others.items():
         runs[name] = partial(run_peer, entry, SOURCE, KEY, OUTPUT, settings)
     ours, *peers = (
-        Contestant(name, partial(_start, name, run, source, rows, settings), ours=name == OURS)
+        Contestant(name, partial(_start, name, run, source, settings), ours=name == OURS)
         for name, run in runs.items()
     )
     return Contest(
@@ -71,8 +83,8 @@ def _contest(settings: Settings, scale: float, others: Mapping[str, str]) -> Con
         groups=[[ours, peer] for peer in peers],
         targets=TARGETS,
         remark=(
-            "As from Parquet to Parquet, but the files are in a service that speaks S3 "
-            "(versitygw), on the same two cores. The output's rows are counted after each trial."
+            "Whole processes with two threads or workers; snappy. MinIO runs on the same cores. "
+            "Outputs are compared with the input by a checksum of all values."
         ),
     )
 
@@ -96,51 +108,54 @@ def _duckdb() -> list[str]:
 
 
 @contextmanager
-def _start(name: str, run: Trial, source: Path, rows: int, settings: Settings) -> Iterator[Trial]:
-    program = shutil.which("versitygw")
-    if program is None:
-        raise PeerMissing("versitygw, the service: go install github.com/versity/versitygw/...")
+def _start(name: str, run: Trial, source: Path, settings: Settings) -> Iterator[Trial]:
+    if not is_isolated() or shutil.which("minio") is None:
+        raise PeerMissing("S3 requires a network namespace and minio (conda-forge's minio-server)")
+    if name == SPARK and "SPARK_S3_CLASSPATH" not in os.environ:
+        raise PeerMissing("Spark's S3 connector was not downloaded")
     root = settings.scratch / "s3" / ("ours" if name == OURS else "theirs")
     shutil.rmtree(root, ignore_errors=True)
-    (root / "data" / "lake").mkdir(parents=True)
-    (root / "metadata").mkdir()
+    root.mkdir(parents=True)
     (address,) = free_addresses(1)
     os.environ.update(
-        AWS_ACCESS_KEY_ID="bench", AWS_SECRET_ACCESS_KEY="bench", AWS_REGION="us-east-1"
+        AWS_ACCESS_KEY_ID=USER, AWS_SECRET_ACCESS_KEY=PASSWORD, AWS_REGION="us-east-1"
     )
-    service = [program, "--port", address, "--access", "bench", "--secret", "bench", "--quiet"]
-    if name not in (DASK, RAY, RAY_BY_DISK):  # it fails to parse some requests of Arrow's writer
-        service.append("--keep-alive")
-    service += ["posix", "--sidecar", str(root / "metadata"), str(root / "data")]
-    with subprocess.Popen(service, stdout=subprocess.DEVNULL) as process:
+    environment = os.environ | {"MINIO_ROOT_USER": USER, "MINIO_ROOT_PASSWORD": PASSWORD}
+    environment |= {"MINIO_UPDATE": "off", "MINIO_BROWSER": "off"}
+    service = ["minio", "server", "--quiet", "--address", address]
+    service += ["--certs-dir", str(root / "certs"), str(root / "data")]
+
+    def trial() -> Sample:
+        os.sync()
+        os.environ["AWS_ENDPOINT_URL"] = f"http://{address}"
+        sample = run()
+        (root / "out").mkdir()
+        copy_files("lake/out", str(root / "out"), source_filesystem=lake)
+        verify(f"{name} on S3", root / "out", f"from {scan(source)}")
+        lake.delete_dir("lake/out")
+        shutil.rmtree(root / "out")
+        return sample
+
+    with subprocess.Popen(service, stdout=subprocess.DEVNULL, env=environment) as process:
         try:
             _wait(address)
-            lake = S3FileSystem(endpoint_override=address, scheme="http")
+            lake = S3FileSystem(
+                endpoint_override=address, scheme="http", allow_bucket_creation=True
+            )
+            lake.create_dir("lake")
             copy_files(str(source), "lake/lineitem", destination_filesystem=lake)
-            yield partial(_trial, f"http://{address}", run, rows, root / "data/lake/out")
+            yield trial
         finally:
             process.kill()
 
 
 def _wait(address: str) -> None:
-    host, port = address.split(":")
     end = time.monotonic() + START_SECONDS
     while True:
         try:
-            socket.create_connection((host, int(port)), 1).close()
+            urlopen(f"http://{address}/minio/health/cluster", timeout=1).close()
             return
         except OSError as error:
             if time.monotonic() > end:
-                raise ChildError("versitygw does not listen") from error
-            time.sleep(0.02)
-
-
-def _trial(url: str, run: Trial, rows: int, output: Path) -> Sample:
-    shutil.rmtree(output, ignore_errors=True)
-    os.sync()
-    os.environ["AWS_ENDPOINT_URL"] = url
-    sample = run()
-    found = pyarrow.dataset.dataset(output, format="parquet").count_rows()
-    if found != rows:
-        raise ChildError(f"{found} of {rows} rows were written")
-    return sample
+                raise ChildError("MinIO did not become ready") from error
+            time.sleep(0.1)

@@ -1,4 +1,4 @@
-"""How long it takes until a stream that loses a process has new rows for all keys."""
+"""The time until a stream that loses a process emits new rows for all keys."""
 
 from __future__ import annotations
 
@@ -6,164 +6,139 @@ import os
 import re
 import shutil
 import signal
-import subprocess
+import sys
 import time
-from collections.abc import Callable, Iterable, Iterator
-from contextlib import AbstractContextManager, ExitStack, contextmanager
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager
 from functools import partial
 from pathlib import Path
 
-import pyarrow.parquet as pq
-
-from benchmarks.contest import Contest, Contestant, Sample
-from benchmarks.nexmark import BYTEWAX, FLINK, OURS, WORKERS, flink_python
+from benchmarks.contest import Contest, Contestant, Sample, Trial
+from benchmarks.peers.ticks import KEYS
 from benchmarks.process import Child, ChildError, descendants, end_all
 from benchmarks.replicas import free_addresses
 from benchmarks.settings import Settings
+from benchmarks.streaming.engines import FLINK, OURS, flink_python
+from benchmarks.streaming.events import WORKERS
 
-NODES = "Laminar flow on three nodes"
-WORKERS_OF = {
-    OURS: "laminar.flow",
-    NODES: "laminar.flow",
-    BYTEWAX: "bytewax:ticks",
-    FLINK: "TaskManagerRunner",
-}
-"""What is in the command lines of worker processes; they have no children."""
-
-STEADY_S = 8.0
-"""New rows have come for so long before the kill."""
-TIMEOUT_S = 300.0
-POLL_S = 0.02
-KEYS = 100
-TAIL_BYTES = 100_000
-PRINTED = re.compile(rb"(\d+)\D+\d+\D+(\d{13})\D")
-"""A key, its sum, and the time in milliseconds since 1970."""
+ENTRIES = {OURS: "laminar_flow", "Bytewax": "bytewax", FLINK: "flink_cluster"}
+STEADY_S = 4.0
+JVM_START_S = 5.0
+TIMEOUT_S = 240.0
+POLL_S = 0.01
+LINE = re.compile(rb"\[(\d+), (\d+), (\d+), (\d{13})\]")
+METHOD = """\
+One source emits 1,000 numbered rows a second over 100 keys. Two workers count them by key and print
+each update, with a checkpoint every second. The clock runs from a SIGKILL until every key has an
+update for a row read after it. The counts must then match the row numbers, so no row was lost or
+counted twice. A transactional sink would add up to one checkpoint interval on any engine."""
 
 
 def contests(settings: Settings) -> Iterator[Contest]:
-    """The loss of a worker, and that of the node which runs the job."""
-    yield _worker_loss(settings)
-    yield _node_loss(settings)
-
-
-def _node_loss(settings: Settings) -> Contest:
-    trial = partial(_trial, NODES, partial(_nodes, settings), settings)
-    return Contest(
-        title="The node that runs a stream gets a SIGKILL: time until all keys have new rows",
-        unit="seconds",
-        higher_is_better=False,
-        groups=[[Contestant.afresh(NODES, trial, ours=True)]],
+    """The loss of a worker, and the loss of the node that runs the job."""
+    contest = partial(Contest, unit="seconds", higher_is_better=False, warm_ups=0)
+    yield contest(
+        title="Recovery of a stream after a worker is killed",
+        groups=[[Contestant(it, partial(_job, it, settings), it == OURS) for it in ENTRIES]],
         remark=(
-            "The stream that loses a worker above, on three voters with default settings. The "
-            "leader dies with its workers; the others elect one, which goes on with its own."
+            "Laminar has default settings, which keep a spare worker. Flink has a standalone "
+            "cluster with a spare worker, heartbeats every 200 ms, failover at the first failed "
+            "heartbeat and a restart delay of 100 ms. Bytewax does not restart itself: a "
+            "supervisor that has already imported it forks all processes again at once."
         ),
-        warm_ups=0,
     )
-
-
-def _worker_loss(settings: Settings) -> Contest:
-    """Laminar against two that go on when a process dies."""
-    starts: dict[str, Callable[[Path], AbstractContextManager[None]]] = {
-        OURS: partial(_child, "laminar_flow:ticks", settings),
-        BYTEWAX: partial(_child, "bytewax:ticks", settings),
-        FLINK: _flink,
-    }
-    ours, *peers = (
-        Contestant.afresh(name, partial(_trial, name, start, settings), ours=name == OURS)
-        for name, start in starts.items()
-    )
-    return Contest(
-        title="One of two workers of a stream gets a SIGKILL: time until all keys have new rows",
-        unit="seconds",
-        higher_is_better=False,
-        groups=[[ours, peer] for peer in peers],
+    yield contest(
+        title="Recovery of a stream after its node is killed",
+        groups=[[Contestant.afresh("Laminar, three nodes", partial(_nodes, settings), ours=True)]],
         remark=(
-            "Rows have the time at which they were read, go through a sum by key, and there is a "
-            "checkpoint every second. Laminar's count when readers of its Parquet files can see "
-            "them, behind the next checkpoint; those of the others when they are printed. All "
-            "processes of Bytewax are started again at once. Flink has a standalone cluster with a "
-            "spare worker, and restarts as it does by default."
+            "Three Raft voters with default settings. The leader dies with its workers; the new "
+            "leader resumes the job from the last checkpoint."
         ),
-        repeats=min(settings.repeats, 3),
-        warm_ups=0,
     )
 
 
-def _trial(
-    name: str, start: Callable[[Path], AbstractContextManager[None]], settings: Settings
-) -> Sample:
-    folder = settings.scratch / "outage"
-    shutil.rmtree(folder, ignore_errors=True)
-    (folder / "out").mkdir(parents=True)
-    with start(folder):
-        _wait(folder / "out", time.time())
-        time.sleep(STEADY_S)
-        workers = [
-            one
-            for one in descendants(os.getpid())
-            if WORKERS_OF[name] in str(one.cmdline()) and not one.children()
-        ]
-        busiest = max(workers, key=lambda worker: worker.cpu_times().user)  # others stand by
-        killed_at = time.time()
-        os.kill(busiest.ppid() if name == NODES else busiest.pid, signal.SIGKILL)
-        _wait(folder / "out", killed_at)
-        return Sample(time.time() - killed_at)
+class _Output:
+    """Follows the workers' files, which are named by process id."""
 
+    def __init__(self, folder: Path) -> None:
+        shutil.rmtree(folder, ignore_errors=True)
+        (folder / "out").mkdir(parents=True)
+        self.folder = folder
+        self._offsets: dict[Path, int] = {}
 
-def _wait(output: Path, after: float) -> None:
-    """Until each key has a row that was read later."""
-    deadline = time.monotonic() + TIMEOUT_S
-    keys: set[int] = set()
-    while len(keys) < KEYS:
-        if time.monotonic() > deadline:
-            raise ChildError(f"{len(keys)} of {KEYS} keys have new rows after {TIMEOUT_S:g} s")
-        time.sleep(POLL_S)
-        for file in output.glob("[!.]*"):
-            if file.stat().st_mtime > after:
-                keys.update(key for key, at in _newest(file) if at > 1000 * after)
+    def wait(self) -> int:
+        """Wait for a new, correct count of every key; returns the id of one of the workers."""
+        after = time.time()
+        workers: dict[int, int] = {}
+        while len(workers) < KEYS:
+            if time.time() > after + TIMEOUT_S:
+                raise ChildError(f"{len(workers)} of {KEYS} keys have new, correct counts")
+            time.sleep(POLL_S)
+            for pid, key, count, tick, at in self._new_rows():
+                if count > tick:
+                    raise ChildError(f"key {key} has a count of {count} after {tick} rows")
+                if count == tick and at > 1000 * after:  # a lower count may be a reordered row
+                    workers[key] = pid
+        return workers[0]
 
+    def _new_rows(self) -> Iterator[tuple[int, ...]]:
+        for file in (self.folder / "out").iterdir():
+            with file.open("rb") as lines:
+                offset = lines.seek(self._offsets.get(file, 0))
+                text = lines.read().rpartition(b"\n")[0]
+            self._offsets[file] = offset + len(text)
+            yield from ((int(file.name), *map(int, row)) for row in LINE.findall(text))
 
-def _newest(file: Path) -> Iterable[tuple[int, int]]:
-    """Keys and times of the last rows."""
-    if file.suffix == ".parquet":
-        rows = pq.read_table(file, columns=["key", "at"]).to_pydict()
-        return zip(rows["key"], rows["at"], strict=True)
-    with file.open("rb") as lines:
-        lines.seek(max(0, file.stat().st_size - TAIL_BYTES))
-        return [(int(key), int(at)) for key, at in PRINTED.findall(lines.read())]
+    def recovery_from_killing(self, pid: int) -> Sample:
+        os.kill(pid, signal.SIGKILL)
+        killed_at = time.monotonic()
+        self.wait()
+        return Sample(time.monotonic() - killed_at)
 
 
 @contextmanager
-def _child(entry: str, settings: Settings, folder: Path, **more: str) -> Iterator[None]:
-    child = Child(entry, settings.logs, folder=str(folder), workers=WORKERS, **more)
+def _child(name: str, settings: Settings, folder: Path, **more: str) -> Iterator[Child]:
+    python = flink_python() if name == FLINK else sys.executable
+    entry = f"{ENTRIES[name]}:ticks"
+    child = Child(entry, settings.logs, python=python, folder=str(folder), workers=WORKERS, **more)
     try:
-        yield
+        child.expect(TIMEOUT_S)
+        yield child
     finally:
+        end_all(descendants(child.pid))
         child.stop()
 
 
 @contextmanager
-def _nodes(settings: Settings, folder: Path) -> Iterator[None]:
-    names, seeds = ["a", "b", "c"], free_addresses(3)
+def _job(name: str, settings: Settings) -> Iterator[Trial]:
+    output = _Output(settings.scratch / "outage" / name)
+
+    def trial() -> Sample:
+        time.sleep(STEADY_S)
+        sample = output.recovery_from_killing(output.wait())
+        if name == FLINK:
+            child.say(replace=True)
+            time.sleep(JVM_START_S)
+        return sample
+
+    with _child(name, settings, output.folder) as child:
+        output.wait()
+        yield trial
+
+
+def _nodes(settings: Settings) -> Sample:
+    output = _Output(settings.scratch / "outage" / "nodes")
+    names, seeds, nodes = ["a", "b", "c"], free_addresses(3), []
     with ExitStack() as stack:
         for name, listen in zip(names, seeds, strict=True):
-            file = folder / f"{name}.toml"
+            file = output.folder / f"{name}.toml"
             file.write_text(
                 f"node = {name!r}\nlisten = {listen!r}\nseeds = {seeds}\n"
                 f"voters = {names}\nreplica_folder = {name!r}\n"
             )
-            stack.enter_context(_child("laminar_flow:ticks", settings, folder, node=str(file)))
-        yield
-
-
-@contextmanager
-def _flink(folder: Path) -> Iterator[None]:
-    script = Path(__file__).parent / "peers" / "flink_cluster.py"
-    command = [flink_python(), str(script), str(folder), str(WORKERS)]
-    with (folder / "log").open("wb") as log:
-        process = subprocess.Popen(command, stdout=log, stderr=log)
-        try:
-            yield
-        finally:
-            end_all(descendants(process.pid))
-            process.wait()
+            nodes.append(stack.enter_context(_child(OURS, settings, output.folder, node=str(file))))
+        output.wait()
+        time.sleep(STEADY_S)
+        worker = output.wait()
+        (leader,) = (it for it in nodes if worker in {one.pid for one in descendants(it.pid)})
+        return output.recovery_from_killing(leader.pid)

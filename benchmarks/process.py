@@ -24,17 +24,12 @@ from typing import Any
 
 import psutil
 
+from benchmarks.errors import ChildError, PeerMissing
+from tests import no_metadata
+
 LOG_LINES_SHOWN = 15
 STOP_GRACE_SECONDS = 10.0
 REAP_SECONDS = 5.0
-
-
-class ChildError(Exception):
-    """A child died, said something unexpected, or took too long; holds the end of its log."""
-
-
-class PeerMissing(Exception):
-    """A contestant cannot run on this machine; the message says what is missing."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -51,7 +46,14 @@ class Child:
     """One running function of :mod:`benchmarks.peers`; end it with :meth:`stop`."""
 
     def __init__(
-        self, entry: str, logs: Path, /, *, inside: Sequence[str] = (), **parameters: Any
+        self,
+        entry: str,
+        logs: Path,
+        /,
+        *,
+        inside: Sequence[str] = (),
+        python: str = sys.executable,
+        **parameters: Any,
     ) -> None:
         """Start ``entry`` ("module:function" below benchmarks.peers) with JSON parameters.
 
@@ -62,7 +64,7 @@ class Child:
         self._log = logs / f"{entry.replace(':', '-')}-{time.monotonic_ns()}.log"
         self._reports, write_end = os.pipe()
         self._buffer = b""
-        command = [*inside, sys.executable, "-m", "benchmarks.child", entry, str(write_end)]
+        command = [*inside, python, "-m", "benchmarks.child", entry, str(write_end)]
         try:
             with self._log.open("wb") as log:
                 self._process = subprocess.Popen(
@@ -143,16 +145,19 @@ class Child:
 
 
 def child_environment() -> dict[str, str]:
-    """The environment of every child: ours, plus what keeps the peers quiet and at home."""
+    """The environment of every child: ours, plus settings that keep traffic on loopback."""
     quiet = {
         "RAY_USAGE_STATS_ENABLED": "0",
         "RAY_DATA_DISABLE_PROGRESS_BARS": "1",
+        # Despite its name, this makes Ray use the loopback address on every platform.
+        "RAY_ENABLE_WINDOWS_OR_OSX_CLUSTER": "0",
+        "SPARK_LOCAL_HOSTNAME": "localhost",
         "SPARK_LOCAL_IP": "127.0.0.1",
         "PYTHONUNBUFFERED": "1",
         # Installed programs are compiled; a source tree is by its first run, if that may.
         "PYTHONDONTWRITEBYTECODE": "",
     }
-    return {**os.environ, **quiet}
+    return {**os.environ, **quiet, **no_metadata.ENVIRONMENT}
 
 
 def run_command(

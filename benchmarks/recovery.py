@@ -21,7 +21,7 @@ WORKERS_OF = {
 }
 """What is in the command line of a worker process, and of no other."""
 
-WITHOUT, MORE = "without a kill", "seconds more"
+WITHOUT, MORE = "without a kill", "added seconds"
 MORE_SECONDS_MIN = 0.1
 """Less than this is noise, and a ratio needs something."""
 
@@ -48,10 +48,10 @@ def contests(settings: Settings) -> Iterator[Contest]:
         groups=[[ours, peer] for peer in peers],
         measures=[Measure(MORE)],
         remark=(
-            "Parquet to Parquet as above, whole processes. Each trial is a run left alone, and "
-            "another one, in which a worker process gets a SIGKILL after half of that time. Spark "
-            "runs its executors as processes here (local-cluster), or there would be none to kill. "
-            "The outputs' rows are counted after each run."
+            "Parquet to Parquet, whole processes. Each trial is an undisturbed run, followed by "
+            "one in which a worker gets a SIGKILL after half of that time. Spark runs as "
+            "`local-cluster`, so that its executors are processes. The first output is checked "
+            "by checksum, later ones by row count."
         ),
         repeats=min(REPEATS, settings.repeats),
         warm_ups=0,

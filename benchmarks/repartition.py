@@ -1,21 +1,18 @@
-"""Lineitem in the memory of two workers, by l_orderkey into 16 partitions: rows per second.
-
-Every system has loaded its input before the clock starts, stays up between its trials, and is
-measured against Laminar two by two, so that no third system takes a share of the cores.
-"""
+"""Lineitem from memory to memory, by l_orderkey into 16 partitions: rows per second."""
 
 from __future__ import annotations
 
+import shutil
 import time
-from collections.abc import Callable, Iterator
-from contextlib import AbstractContextManager, ExitStack, contextmanager
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager
 from functools import partial
-from itertools import count
 from pathlib import Path
 
 import pyarrow.dataset
 
 from benchmarks import data
+from benchmarks.batch.verify import scan, verify
 from benchmarks.contest import Contest, Contestant, Sample, Trial
 from benchmarks.process import Child, ChildError
 from benchmarks.settings import Settings
@@ -23,112 +20,82 @@ from benchmarks.settings import Settings
 KEY = "l_orderkey"
 PARTITIONS = 16
 WORKERS = 2
-SCALE, SCALE_QUICK = 1.0, 0.1
-LOAD_TIMEOUT_SECONDS = 300.0
-TRIAL_TIMEOUT_SECONDS = 300.0
+SCALE, SCALE_QUICK = 1.0, 0.01
+TIMEOUT_SECONDS = 300.0
 OURS = "Laminar Exchange"
-DASK, RAY, SPARK = "Dask P2P shuffle", "Ray Data hash shuffle", "Spark local[2]"
-TARGETS = {DASK: 10.0, RAY: 4.0, SPARK: 6.0}
+ENTRIES = {OURS: "laminar", "polars": "polars", "Dask": "dask", "Ray Data": "ray", "Spark": "spark"}
+TARGETS = {"Dask": 10.0, "Ray Data": 4.0, "Spark": 6.0}
+START = "start-up and loading, s"
+METHOD = """\
+Every system loads the same files, stays up between trials, and keeps all output rows in memory.
+Start-up and loading are timed separately. The output of the warm-up is compared with the input by a
+checksum of all values, and each key must be in one partition; timed trials check the row count.
+
+- Laminar has two processes that exchange rows over TCP.
+- polars runs `partition_by` with two threads in one process, so it serialises nothing.
+- Dask has two workers, Arrow-backed columns and the task shuffle; its P2P shuffle writes to disk.
+- Ray Data has two CPUs and materialises a hash shuffle in its object store.
+- Spark runs as `local[2]` and holds input and output as local checkpoints. It has no in-memory
+  shuffle; its shuffle files are uncompressed and not synced."""
 
 
 def contests(settings: Settings) -> Iterator[Contest]:
-    """The one contest: Laminar against each of three."""
+    """One contest, in groups whose inputs and outputs fit in memory together."""
     scale = SCALE_QUICK if settings.quick else SCALE
-    source = data.lineitem(settings.cache, scale)
-    plain = data.lineitem_plain_strings(settings.cache, scale)
-    rows = pyarrow.dataset.dataset(source).count_rows()
-    peers = [
-        Contestant(DASK, _peer("dask:repartition", source, rows, settings)),
-        Contestant(RAY, _peer("ray:repartition", plain, rows, settings)),
-        Contestant(SPARK, _peer("spark:repartition", source, rows, settings)),
-    ]
-    ours = Contestant(OURS, _ours(source, rows, settings), ours=True)
+    source = data.lineitem_plain_strings(settings.cache, scale)
+    verified: set[str] = set()
+    ours, polars, dask, ray, spark = (
+        Contestant(name, partial(_ready, name, source, settings, verified), ours=name == OURS)
+        for name in ENTRIES
+    )
     yield Contest(
-        title=f"In memory: lineitem SF {scale:g} by {KEY} into {PARTITIONS}, two workers",
-        unit="rows/s",
+        title=f"In memory: lineitem SF {scale:g} by {KEY} into {PARTITIONS}",
+        unit="M rows/s",
         higher_is_better=True,
-        groups=[[ours, peer] for peer in peers],
+        groups=[[ours, polars, dask], [ours, ray], [ours, spark]],
         targets={(OURS, peer): times for peer, times in TARGETS.items()},
-        remark=(
-            f"{rows:,} rows with tpchgen-cli's string_view columns, except for Ray Data, which "
-            "refuses views: it gets the same rows as plain strings. Half of the rows are in the "
-            "memory of each of two workers beforehand (Dask: persisted, Ray: materialised, "
-            "Spark: cached); what arrives is counted in its partition and dropped (Ray: kept in "
-            "its object store, Spark: its noop sink)."
-        ),
     )
 
 
-def _peer(
-    entry: str, source: Path, rows: int, settings: Settings
-) -> Callable[[], AbstractContextManager[Trial]]:
-    @contextmanager
-    def start() -> Iterator[Trial]:
-        child = Child(
-            entry,
-            settings.logs,
-            source=str(source),
-            by=KEY,
-            partitions=PARTITIONS,
-            workers=WORKERS,
-            scratch=str(settings.scratch),
-        )
-        try:
-            child.expect(LOAD_TIMEOUT_SECONDS)
+@contextmanager
+def _ready(name: str, source: Path, settings: Settings, verified: set[str]) -> Iterator[Trial]:
+    rows = pyarrow.dataset.dataset(source).count_rows()
 
-            def trial() -> Sample:
-                child.say(go=True)
-                report = child.expect(TRIAL_TIMEOUT_SECONDS)
-                if report["rows"] != rows:
-                    raise ChildError(f"{entry} moved {report['rows']} of {rows} rows")
-                return Sample(rows / report["seconds"])
+    def trial() -> Sample:
+        output = settings.scratch / "repartition"
+        shutil.rmtree(output, ignore_errors=True)
+        output.mkdir(parents=True)
+        for child in children:
+            child.say(output=None if name in verified else str(output))
+        reports = [child.expect(TIMEOUT_SECONDS) for child in children]
+        if (kept := sum(report["rows"] for report in reports)) != rows:
+            raise ChildError(f"{name} kept {kept} of {rows} rows")
+        if name not in verified:
+            verify(f"{name} in memory", output, f"from {scan(source)}", KEY, PARTITIONS)
+            verified.add(name)
+        return Sample(rows / max(it["seconds"] for it in reports) / 1e6, {START: start_s})
 
-            yield trial
-        finally:
-            child.stop()
-
-    return start
+    with ExitStack() as stack:
+        started = time.monotonic()
+        children = _start(stack, name, source, settings)
+        for child in children:
+            child.expect(TIMEOUT_SECONDS)
+        start_s = time.monotonic() - started
+        yield trial
 
 
-def _ours(
-    source: Path, rows: int, settings: Settings
-) -> Callable[[], AbstractContextManager[Trial]]:
-    @contextmanager
-    def start() -> Iterator[Trial]:
-        nodes = [f"worker-{number}" for number in range(WORKERS)]
-        with ExitStack() as stack:
-            workers: list[Child] = []
-            for node in nodes:
-                workers.append(
-                    Child(
-                        "laminar:repartition",
-                        settings.logs,
-                        source=str(source),
-                        by=KEY,
-                        partitions=PARTITIONS,
-                        nodes=nodes,
-                        me=node,
-                        backend="asyncio",
-                    )
-                )
-                stack.callback(workers[-1].stop)
-            addresses = [worker.expect(LOAD_TIMEOUT_SECONDS)["address"] for worker in workers]
-            for worker in workers:
-                worker.say(**dict(zip(nodes, addresses, strict=True)))
-            for worker in workers:
-                worker.expect(LOAD_TIMEOUT_SECONDS)
-            yield partial(_our_trial, workers, count(), rows)
+def _start(stack: ExitStack, name: str, source: Path, settings: Settings) -> list[Child]:
+    def start(**more: object) -> Child:
+        job = {"source": str(source), "by": KEY, "partitions": PARTITIONS}
+        child = Child(f"{ENTRIES[name]}:repartition", settings.logs, **job, **more)
+        stack.callback(child.stop)
+        return child
 
-    return start
-
-
-def _our_trial(workers: list[Child], turns: Iterator[int], rows: int) -> Sample:
-    turn = next(turns)
-    started = time.monotonic()
-    for worker in workers:
-        worker.say(turn=turn)
-    arrived = [sum(worker.expect(TRIAL_TIMEOUT_SECONDS)["rows"]) for worker in workers]
-    seconds = time.monotonic() - started
-    if sum(arrived) != rows:
-        raise ChildError(f"Laminar moved {sum(arrived)} of {rows} rows")
-    return Sample(rows / seconds)
+    if name != OURS:
+        return [start(workers=WORKERS, scratch=str(settings.scratch))]
+    nodes = [f"worker-{number}" for number in range(WORKERS)]
+    workers = {node: start(nodes=nodes, me=node, backend="asyncio") for node in nodes}
+    addresses = {node: it.expect(TIMEOUT_SECONDS)["address"] for node, it in workers.items()}
+    for worker in workers.values():
+        worker.say(**addresses)
+    return list(workers.values())

@@ -64,13 +64,14 @@ def _until(found: Callable[[], Any], what: str) -> Any:
 
 
 class LaminarReplicas:
-    """Nodes with a replicated log. Whoever writes is a task of the leader."""
+    """Nodes with a replicated log. Writers share one client process."""
 
     def __init__(self, folder: Path, settings: Settings) -> None:
         self._folder, self._logs = folder, settings.logs
         self._addresses = dict(zip(NAMES, free_addresses(len(NAMES)), strict=True))
         self._nodes: dict[str, Child] = {}
         self._leader = ""
+        self._client: Child | None = None
 
     def start(self) -> None:
         for name in NAMES:
@@ -100,13 +101,16 @@ class LaminarReplicas:
         return [name for name, node in self._nodes.items() if node.has_reported()]
 
     def end(self) -> None:
-        for node in self._nodes.values():
+        for node in filter(None, [self._client, *self._nodes.values()]):
             node.stop()
 
     def write(self, writers: int, seconds: float) -> dict[str, float]:
-        leader = self._nodes[self._leader]
-        leader.say(writers=writers, seconds=seconds)
-        return leader.expect(START_SECONDS + seconds)
+        if self._client is None:
+            self._client = Child(
+                "laminar_log:client", self._logs, seeds=[*self._addresses.values()]
+            )
+        self._client.say(leader=self._leader, writers=writers, seconds=seconds)
+        return self._client.expect(START_SECONDS + seconds)
 
     def fail_over(self) -> float:
         name, killed_at = self._leader, time.monotonic()
@@ -120,7 +124,7 @@ class LaminarReplicas:
 
 
 class EtcdReplicas:
-    """Members of an etcd. Who writes is in a process of its own, and connected to the leader."""
+    """Members of an etcd. Writers share one client process."""
 
     def __init__(self, folder: Path, settings: Settings) -> None:
         program = shutil.which("etcd")
@@ -200,6 +204,6 @@ def _build_client(settings: Settings) -> str:
     if go is None:
         raise PeerMissing("the command go is not installed, which builds a client of etcd")
     program = str(settings.cache / "etcd_writers")
-    command = [go, "build", "-C", str(CLIENT), "-o", program]
+    command = [go, "build", "-C", str(CLIENT), "-buildvcs=false", "-o", program]
     run_command(command, timeout_seconds=BUILD_SECONDS)
     return program

@@ -9,6 +9,8 @@ import numpy as np
 import pyarrow as pa
 import pyarrow.parquet as pq
 
+from benchmarks.data import must_generate
+
 COLUMNS = 800
 LONG_VALUE_BYTES = 100_000
 BATCH_ROW_BYTES = 24
@@ -65,7 +67,7 @@ def one_batch(cache: Path, size_bytes: int) -> Path:
 
 
 def _made(folder: Path, name: str, write: Callable[[Path], None]) -> Path:
-    if not (folder / name).exists():
+    if must_generate(folder / name):
         folder.mkdir(parents=True, exist_ok=True)
         aside = folder / f".{name}.unfinished"
         write(aside)

@@ -12,6 +12,7 @@ from functools import partial
 import psutil
 
 from benchmarks.contest import Contest, Contestant, Measure, Sample
+from benchmarks.peers.laminar_shards import ROWS
 from benchmarks.process import Child, ChildError, descendants
 from benchmarks.settings import Settings
 
@@ -20,10 +21,10 @@ BATCHES, BATCHES_QUICK = 60, 4
 STEP_TIMEOUT_SECONDS = 120.0
 LOOK_SECONDS = 0.02
 MIB = 1 << 20
-START = "until all exchange, s"
+START = "start-up, s"
 MEMORY = "memory of all processes, MiB"
-CONNECTIONS = "TCP connections among them"
-PORTS = "ports to open"
+CONNECTIONS = "TCP connections"
+PORTS = "listening ports"
 
 
 def contests(settings: Settings) -> Iterator[Contest]:
@@ -41,9 +42,8 @@ def contests(settings: Settings) -> Iterator[Contest]:
         ],
         measures=[Measure(it) for it in (START, MEMORY, CONNECTIONS, PORTS)],
         remark=(
-            "Each process sends rows of 32 bytes to all, itself included, by a hash of their key. "
-            "Memory is the proportional set size afterwards, with the process that listens for the "
-            "shards."
+            "An all-to-all hash exchange of 32-byte rows, whose total is checked. Memory is the "
+            "proportional set size afterwards, including the shards' listener process."
         ),
     )
 
@@ -74,6 +74,8 @@ def _trial(settings: Settings, count: int, together: bool) -> Sample:
             time.sleep(LOOK_SECONDS)
         notes = _family([it for child in children for it in descendants(child.pid)])
     results = [json.loads(path.read_text()) for path in told]
+    if (rows := sum(it["rows"] for it in results)) != count * batches * ROWS:
+        raise ChildError(f"{rows} of {count * batches * ROWS} rows arrived")
     began = min(it["began"] for it in results)
     seconds = max(it["ended"] for it in results) - began
     return Sample(

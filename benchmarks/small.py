@@ -8,11 +8,11 @@ from benchmarks.contest import Contest
 from benchmarks.duo import duo
 from benchmarks.settings import Settings
 
-MESSAGES = 2_000_000
+MESSAGES = 500_000
 ASYNCIO_MESSAGES = 100_000
 WARM_SHARE = 10
 BLOCKING, ASYNCIO = "pyzmq PUSH/PULL, blocking", "pyzmq PUSH/PULL, asyncio"
-VARIANTS = {"message": "a message each", "batch": "a record batch each"}
+VARIANTS = {"message": "messages", "batch": "record batches"}
 BACKENDS = ("asyncio", "asyncio+uvloop", "trio")
 
 
@@ -60,8 +60,8 @@ def contests(settings: Settings) -> Iterator[Contest]:
             for theirs, times in ((BLOCKING, 1.0), (ASYNCIO, 10.0))
         },
         remark=(
-            "pyzmq sends 32 bytes with copy=True and queues of 100,000 messages. Laminar sends "
-            "either a Watermark each, in a frame of its own, or a record batch of four int64 "
-            "each, which are joined on the way; the receiver counts rows."
+            "pyzmq sends 32 bytes with `copy=True` and a high-water mark of 100,000. Laminar "
+            "sends either one `Watermark` per frame, or record batches of four int64, which it "
+            "coalesces. Receivers count the messages and check the last one."
         ),
     )

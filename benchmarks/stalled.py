@@ -64,22 +64,20 @@ def contests(settings: Settings) -> Iterator[Contest]:
     yield _contest(
         settings,
         PEERS,
-        "Head-of-line: one of four receivers stops reading",
-        ("Laminar, three flow and the fourth is stopped", "three flow and the fourth is idle"),
+        "One of four receivers stops reading",
+        ("fourth receiver stopped", "fourth receiver idle"),
         0.95,
-        "One process sends to three receivers, each a process. The fourth is there in both runs: "
-        "idle, or stopped by SIGSTOP with its window full, the kernel's buffers at both ends full "
-        "of what it does not read, the rest of its window stuck before them in the sender, and "
-        "a send_to that waits for it.",
+        "One process sends to three receiver processes. A fourth is either idle, or paused with "
+        "SIGSTOP with a full window, full socket buffers and a blocked `send_to`.",
     )
     yield _contest(
         settings,
         CHANNELS,
-        "Head-of-line: one of two channels to a receiver is not taken",
-        ("Laminar, the other channel is stalled", "the other channel is idle"),
+        "One of two channels to a receiver is not consumed",
+        ("other channel stalled", "other channel idle"),
         0.9,
-        "One process sends to one receiver on two channels. Nobody takes the rows of the stalled "
-        "one: its window is full, and a send_to waits.",
+        "One process sends to one receiver on two channels. The stalled channel has a full "
+        "window and a blocked `send_to`.",
     )
 
 
@@ -107,7 +105,7 @@ def _contest(
             ]
         ],
         targets={(stalled, idle): target},
-        remark=f"{remark} The figure is of what flows.",
+        remark=f"{remark} Throughput is that of the active channels, whose rows are counted.",
     )
 
 

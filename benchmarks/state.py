@@ -11,14 +11,10 @@ from benchmarks.contest import Contest, Contestant, Sample
 from benchmarks.process import Child
 from benchmarks.settings import Settings
 
-STEP_TIMEOUT_SECONDS = 600.0
+STEP_TIMEOUT_SECONDS = 1200.0
 KEYS, KEYS_QUICK = (10_000, 10_000_000), (10_000, 100_000)
-PEERS = {
-    "Laminar": ("laminar_state:totals", 150),
-    "a dict of Python": ("python_dict:totals", 50),
-    "RocksDB": ("rocksdb:totals", 10),
-}
-"""What runs, and how many batches are enough to time it."""
+BATCHES = 50
+PEERS = {"Laminar": "laminar_state", "Python dict": "python_dict", "RocksDB": "rocksdb"}
 
 
 def contests(settings: Settings) -> Iterator[Contest]:
@@ -32,30 +28,31 @@ def contests(settings: Settings) -> Iterator[Contest]:
                 [
                     Contestant.afresh(
                         name,
-                        partial(_trial, entry, batches, keys, settings),
+                        partial(_trial, f"{module}:totals", keys, settings),
                         ours=name == "Laminar",
                     )
-                    for name, (entry, batches) in PEERS.items()
+                    for name, module in PEERS.items()
                 ]
             ],
             remark=(
-                "Batches of 65,536 rows, an int64 key at random and an int64 value. Then all is "
-                "stored, 1 % of the keys are changed, and that is stored: the pause is how long "
-                "processing stops for it, the share is of the bytes that all keys took. RocksDB "
-                "has the sums of a batch read and written together, without its log."
+                f"{BATCHES} batches of 65,536 rows with random int64 keys. After a full "
+                "checkpoint, 1 % of the keys change and a second checkpoint is taken; the table "
+                "has its pause and its size relative to the first. One key's sum is checked "
+                "after a restore. RocksDB uses multi-get and write batches, without its "
+                "write-ahead log."
             ),
             repeats=min(settings.repeats, 3),
             warm_ups=0,
         )
 
 
-def _trial(entry: str, batches: int, keys: int, settings: Settings) -> Sample:
+def _trial(entry: str, keys: int, settings: Settings) -> Sample:
     folder = settings.scratch / "state"
     shutil.rmtree(folder, ignore_errors=True)
     folder.mkdir(parents=True)
     with ExitStack() as stack:
         stack.callback(shutil.rmtree, folder, ignore_errors=True)
-        child = Child(entry, settings.logs, keys=keys, batches=batches, folder=str(folder))
+        child = Child(entry, settings.logs, keys=keys, batches=BATCHES, folder=str(folder))
         stack.callback(child.stop)
         told = child.expect(STEP_TIMEOUT_SECONDS)
         return Sample(told["rows"] / told["seconds"] / 1e6, told["notes"])

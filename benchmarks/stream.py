@@ -26,6 +26,11 @@ TARGETS = {
     10_000: {"Arrow Flight DoPut": 3.0, PLAIN: 0.8},
     1_000: {"Arrow Flight DoPut": 2.5},
 }
+METHOD = """\
+One process sends 32 distinct batches in turn. Each receiver decodes every batch, counts the rows
+and compares the last batch with the one sent. The plain loop has no flow control, reconnection or
+channels. Only Laminar authenticates its peer, and only the TLS row is encrypted. CPU times are per
+trial."""
 
 
 def contests(settings: Settings) -> Iterator[Contest]:
@@ -72,12 +77,8 @@ def contests(settings: Settings) -> Iterator[Contest]:
                 ("Laminar, asyncio", theirs): times for theirs, times in TARGETS[rows].items()
             },
             remark=(
-                f"{count:,} batches of int64, two float64 and a string a trial, after a warm-up on "
-                "the same connection, 32 different ones by turns. All receivers decode every batch "
-                "and count its rows. The CPU time is that of a whole trial. The plain loop is what "
-                "Python can do at best: no window, no resume, one channel. Only Laminar "
-                "authenticates its peer, by a shared key or by TLS 1.3, and only the row with TLS "
-                "encrypts."
+                f"{count:,} batches (int64, two float64, a string) after a warm-up on the same "
+                "connection."
             ),
         )
 

@@ -5,6 +5,8 @@ from __future__ import annotations
 import numpy as np
 import pyarrow as pa
 
+from benchmarks.errors import ChildError
+
 DISTINCT_BATCHES = 32
 SMALL_MESSAGE_BYTES = 32
 
@@ -23,6 +25,14 @@ def stream_batches(rows: int) -> list[pa.RecordBatch]:
         )
         for _ in range(DISTINCT_BATCHES)
     ]
+
+
+def check_last(sent: list[pa.RecordBatch], count: int, received: pa.RecordBatch) -> None:
+    """Require that ``received`` ends like the last of ``count`` batches cycled from ``sent``."""
+    expected = sent[(count - 1) % len(sent)]
+    rows = min(len(expected), len(received))  # a transport may merge or split batches
+    if not received[-rows:].equals(expected[-rows:]):
+        raise ChildError(f"batch {count} differs from the one that was sent")
 
 
 def stream_bytes(rows: int) -> int:

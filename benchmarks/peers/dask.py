@@ -1,4 +1,4 @@
-"""Dask: the P2P shuffle on a local cluster of two workers with one thread each."""
+"""Dask: a local cluster of two workers with one thread each."""
 
 from __future__ import annotations
 
@@ -40,10 +40,10 @@ def _cluster(workers: int, scratch: str) -> Iterator[Client]:
         yield client
 
 
-def _read(source: str) -> Any:
+def _read(source: str, **options: Any) -> Any:
     # A partition for a few row groups each, as Dask's own guide advises for large files.
     return dd.read_parquet(
-        source, split_row_groups="adaptive", blocksize="32MiB", filesystem=_files(source)
+        source, split_row_groups="adaptive", blocksize="32MiB", filesystem=_files(source), **options
     )
 
 
@@ -57,17 +57,23 @@ def _files(place: str) -> Any:
 def repartition(
     link: Link, *, source: str, by: str, partitions: int, workers: int, scratch: str
 ) -> None:
-    """Load and persist; then, every time when told, shuffle and count what arrived."""
+    """Load and persist; then shuffle into memory on each request."""
     with _cluster(workers, scratch):
-        frame = _read(source).persist()
+        frame = _read(source, dtype_backend="pyarrow").persist()
         wait(frame)
         link.report(ready=True)
-        while link.heard() is not None:
+        while request := link.heard():
             started = time.monotonic()
-            shuffled = frame.shuffle(by, npartitions=partitions)
-            # An opaque function: the optimiser cannot leave columns or rows out of the shuffle.
+            shuffled = frame.shuffle(
+                by, npartitions=partitions, ignore_index=True, shuffle_method="tasks"
+            ).persist()
+            wait(shuffled)
+            seconds = time.monotonic() - started
             rows = int(shuffled.map_partitions(_rows, meta=("rows", "int64")).compute().sum())
-            link.report(seconds=time.monotonic() - started, rows=rows)
+            if request["output"]:
+                shuffled.to_parquet(request["output"], write_index=False)
+            del shuffled
+            link.report(seconds=seconds, rows=rows)
 
 
 def _rows(part: Any) -> Any:

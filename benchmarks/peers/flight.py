@@ -8,42 +8,47 @@ from __future__ import annotations
 
 import threading
 import time
+from functools import partial
 from typing import Any
 
 import pyarrow.flight as flight
 
 from benchmarks.child import Link
-from benchmarks.workload import stream_batches
+from benchmarks.workload import check_last, stream_batches
 
 
 class CountingServer(flight.FlightServerBase):
     """Reads every put into record batches, counts their rows, and tells when it has enough."""
 
-    def __init__(self, link: Link, warm_rows: int, rows: int) -> None:
+    def __init__(self, link: Link, rows: int, warm: int, count: int) -> None:
         super().__init__("grpc+tcp://127.0.0.1:0")
         self._link = link
-        self._warm_rows = warm_rows
-        self._rows = rows
+        self._warm_rows = warm * rows
+        self._rows = count * rows
+        self._check = partial(check_last, stream_batches(rows), count)
         self.done = threading.Event()
 
     def do_put(self, context: Any, descriptor: Any, reader: Any, writer: Any) -> None:
         """Serve the one put: count up to the warm-up's rows, then up to the rest."""
         self._count(reader, self._warm_rows)
         self._link.report(warm=True)
-        self._count(reader, self._rows)
-        self._link.report(ended=time.monotonic())
+        last, ended = self._count(reader, self._rows), time.monotonic()
+        self._check(last)
+        self._link.report(ended=ended)
         self.done.set()
 
     @staticmethod
-    def _count(reader: Any, rows: int) -> None:
+    def _count(reader: Any, rows: int) -> Any:
         seen = 0
         while seen < rows:
-            seen += reader.read_chunk().data.num_rows
+            batch = reader.read_chunk().data
+            seen += batch.num_rows
+        return batch
 
 
 def stream_receiver(link: Link, *, rows: int, warm: int, count: int) -> None:
     """Serve one put of ``warm`` and then ``count`` batches."""
-    with CountingServer(link, warm * rows, count * rows) as server:
+    with CountingServer(link, rows, warm, count) as server:
         link.report(address=server.port)
         link.heard()
 

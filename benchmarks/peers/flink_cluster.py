@@ -1,64 +1,76 @@
-"""PyFlink on a standalone cluster: prints sums by key for ever, to be killed.
-
-A script, ``python flink_cluster.py FOLDER WORKERS``, for PyFlink's own environment. What its
-workers print is in ``FOLDER/out``.
-"""
+"""PyFlink on a standalone cluster, tuned to fail over quickly. Runs in PyFlink's interpreter."""
 
 from __future__ import annotations
 
 import os
 import subprocess
-import sys
+import threading
 from pathlib import Path
 
 import pyflink
 from pyflink.table import EnvironmentSettings, TableEnvironment
 
+from benchmarks.child import Link
+from benchmarks.peers.ticks import KEYS, TICK_S
+
+SECONDS_MAX = 600
 SETTINGS = {
     "rest.port": "18081",
+    "rest.bind-address": "localhost",
     "jobmanager.rpc.port": "16123",
     "taskmanager.memory.process.size": "1g",
+    # One undeliverable heartbeat marks a killed worker as dead, long before the timeout.
+    "heartbeat.interval": "200ms",
+    "heartbeat.rpc-failure-threshold": "1",
+    "restart-strategy.type": "fixed-delay",
+    "restart-strategy.fixed-delay.attempts": "1000",
+    "restart-strategy.fixed-delay.delay": "100ms",
 }
 
 
-def main(folder: str, workers: str) -> None:
-    """Start the cluster, with one worker more than needed, and the job."""
+def ticks(link: Link, *, folder: str, workers: int) -> None:
+    """Count ticks by key until killed. One worker is a spare, and dead ones are replaced."""
     programs = Path(pyflink.__path__[0]) / "bin"
-    environment = {**os.environ, "FLINK_LOG_DIR": folder, "FLINK_PID_DIR": folder}
+    os.environ.update(FLINK_LOG_DIR=folder, FLINK_PID_DIR=folder)
     options = [it for name, value in SETTINGS.items() for it in ("-D", f"{name}={value}")]
 
-    def start(program: str, name: str) -> None:
-        command = [str(programs / program), "start-foreground", *options]
-        with Path(folder, "out", name).open("wb") as out:
-            subprocess.Popen(command, stdout=out, stderr=out, env=environment)
+    def start(program: str) -> None:
+        # The scripts exec Java, so the output file has the id of the process that writes it.
+        shell = ["sh", "-c", 'exec "$@" > "$0/$$"', f"{folder}/out"]
+        subprocess.Popen([*shell, programs / program, "start-foreground", *options])
 
-    start("jobmanager.sh", ".master")
-    for number in range(int(workers) + 1):
-        start("taskmanager.sh", f"worker-{number}")
+    def replace_workers() -> None:
+        while link.heard():  # after the recovery, which a starting JVM would slow down
+            start("taskmanager.sh")
+
+    link.report(ready=True)
+    start("jobmanager.sh")
+    for _ in range(workers + 1):
+        start("taskmanager.sh")
+    threading.Thread(target=replace_workers, daemon=True).start()
     tables = TableEnvironment.create(EnvironmentSettings.in_streaming_mode())
     for name, value in {
         **SETTINGS,
         "execution.target": "remote",
         "rest.address": "localhost",
-        "parallelism.default": workers,
+        "parallelism.default": str(workers),
+        "execution.buffer-timeout.interval": "10 ms",
         "execution.checkpointing.interval": "1 s",
         "execution.checkpointing.dir": f"file://{folder}/state",
     }.items():
         tables.get_config().set(name, value)
+    rate = round(KEYS / TICK_S)
     tables.execute_sql(
-        "CREATE TABLE ticks (k INT, v INT, now AS PROCTIME()) WITH ('connector' = 'datagen', "
-        "'rows-per-second' = '1000', 'fields.k.min' = '0', 'fields.k.max' = '99')"
+        "CREATE TABLE ticks (n INT, now AS PROCTIME()) WITH ('connector' = 'datagen', "
+        f"'rows-per-second' = '{rate}', 'scan.parallelism' = '1', 'fields.n.kind' = 'sequence', "
+        f"'fields.n.start' = '0', 'fields.n.end' = '{rate * SECONDS_MAX}')"
     )
     tables.execute_sql(
-        "CREATE TABLE printed (k INT, total INT, made BIGINT) WITH ('connector' = 'print')"
+        "CREATE TABLE printed (k INT, total BIGINT, tick INT, made BIGINT) "
+        "WITH ('connector' = 'print')"
     )
     tables.execute_sql(
-        "INSERT INTO printed SELECT k, SUM(v) OVER (PARTITION BY k ORDER BY now ROWS BETWEEN "
-        "UNBOUNDED PRECEDING AND CURRENT ROW), "
-        "1000 * UNIX_TIMESTAMP(DATE_FORMAT(now, 'yyyy-MM-dd HH:mm:ss')) + "
-        "CAST(DATE_FORMAT(now, 'SSS') AS BIGINT) FROM ticks"
+        f"INSERT INTO printed SELECT MOD(n, {KEYS}), COUNT(*), MAX(n / {KEYS} + 1), "
+        "MAX(1000 * UNIX_TIMESTAMP(DATE_FORMAT(now, 'yyyy-MM-dd HH:mm:ss')) + "
+        f"CAST(DATE_FORMAT(now, 'SSS') AS BIGINT)) FROM ticks GROUP BY MOD(n, {KEYS})"
     ).wait()
-
-
-if __name__ == "__main__":
-    main(*sys.argv[1:])

@@ -6,8 +6,10 @@ import time
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import AsyncExitStack
 from dataclasses import replace
+from functools import partial
 from itertools import cycle, islice
 from pathlib import Path
+from typing import Any
 
 import anyio
 import anyio.to_thread
@@ -15,7 +17,8 @@ import pyarrow as pa
 import pyarrow.parquet as pq
 
 from benchmarks.child import Link
-from benchmarks.workload import small_batches, stream_batches
+from benchmarks.errors import ChildError
+from benchmarks.workload import check_last, small_batches, stream_batches
 from laminar import (
     Barrier,
     CheckpointBarrier,
@@ -58,7 +61,8 @@ def run(backend: str, main: Callable[[], Awaitable[None]]) -> None:
 def _receive(
     link: Link,
     backend: str,
-    take: Callable[[ShuffleReceiver, int], Awaitable[None]],
+    take: Callable[[ShuffleReceiver, int], Awaitable[Any]],
+    check: Callable[[Any], None],
     warm: int,
     count: int,
     config: ShuffleConfig = CONFIG,
@@ -68,8 +72,9 @@ def _receive(
             link.report(address=receiver.local_addr)
             await take(receiver, warm)
             link.report(warm=True)
-            await take(receiver, count)
-            link.report(ended=time.monotonic())
+            last, ended = await take(receiver, count), time.monotonic()
+            check(last)
+            link.report(ended=ended)
             await anyio.to_thread.run_sync(link.heard)
 
     run(backend, main)
@@ -99,16 +104,18 @@ def _send(
     run(backend, main)
 
 
-async def _take_rows(receiver: ShuffleReceiver, rows: int) -> None:
+async def _take_rows(receiver: ShuffleReceiver, rows: int) -> pa.RecordBatch:
     seen = 0
     while seen < rows:
         _, message = await receiver.recv()
-        seen += message.batch.num_rows  # type: ignore[union-attr]
+        seen += message.batch.num_rows
+    return message.batch
 
 
-async def _take_messages(receiver: ShuffleReceiver, count: int) -> None:
-    for _ in range(count):
+async def _take_messages(receiver: ShuffleReceiver, count: int) -> ChannelMessage:
+    for _ in range(count - 1):
         await receiver.recv()
+    return (await receiver.recv())[1]
 
 
 def stream_receiver(
@@ -122,7 +129,8 @@ def stream_receiver(
 ) -> None:
     """Receive ``warm`` and then ``count`` batches and count their rows."""
     config = _config("b", certificates)
-    _receive(link, backend, _take_rows, warm * rows, count * rows, config)
+    check = partial(check_last, stream_batches(rows), count)
+    _receive(link, backend, _take_rows, check, warm * rows, count * rows, config)
 
 
 def stream_sender(
@@ -142,7 +150,12 @@ def stream_sender(
 
 def small_message_receiver(link: Link, *, backend: str, warm: int, count: int) -> None:
     """Receive small messages one by one."""
-    _receive(link, backend, _take_messages, warm, count)
+
+    def check(last: ChannelMessage) -> None:
+        if last != Watermark((count - 1) % 1024):
+            raise ChildError(f"message {count} is {last}")
+
+    _receive(link, backend, _take_messages, check, warm, count)
 
 
 def small_message_sender(link: Link, *, backend: str, address: str, warm: int, count: int) -> None:
@@ -152,7 +165,8 @@ def small_message_sender(link: Link, *, backend: str, address: str, warm: int, c
 
 def small_batch_receiver(link: Link, *, backend: str, warm: int, count: int) -> None:
     """Receive rows that were sent as a batch of four each."""
-    _receive(link, backend, _take_rows, 4 * warm, 4 * count)
+    check = partial(check_last, small_batches(), count)
+    _receive(link, backend, _take_rows, check, 4 * warm, 4 * count)
 
 
 def small_batch_sender(link: Link, *, backend: str, address: str, warm: int, count: int) -> None:
@@ -181,14 +195,23 @@ def repartition(
             for peer, address in (link.heard() or {}).items():
                 sender.register_peer(peer, address)
             link.report(ready=True)
-            while order := await anyio.to_thread.run_sync(link.heard):
+            turn = 0
+            while request := await anyio.to_thread.run_sync(link.heard):
+                turn, started = turn + 1, time.monotonic()
                 exchange = Exchange(
-                    f"orders-{order['turn']}",
+                    f"orders-{turn}",
                     sender=sender,
                     receiver=receiver,
                     partitioner=partitioner,
                 )
-                link.report(rows=await _exchange(exchange, partitioner, batches))
+                parts = await _exchange(exchange, partitioner, batches)
+                seconds = time.monotonic() - started
+                rows = sum(map(len, parts.values()))
+                for number in parts if request["output"] else ():
+                    path = f"{request['output']}/part-{number}.parquet"
+                    await anyio.to_thread.run_sync(pq.write_table, parts[number], path)
+                del parts
+                link.report(seconds=seconds, rows=rows)
 
     run(backend, main)
 
@@ -204,9 +227,9 @@ def share(source: Path, index: int, count: int) -> list[pa.RecordBatch]:
 
 async def _exchange(
     exchange: Exchange, partitioner: HashPartitioner, batches: list[pa.RecordBatch]
-) -> list[int]:
-    """Send everything and take what arrives, by partition; how many rows each one got."""
-    rows = [0] * partitioner.vnode_count
+) -> dict[int, pa.Table]:
+    """Send everything, and return the rows of the local partitions."""
+    parts: dict[int, list[pa.RecordBatch]] = {}
 
     async def send() -> None:
         for batch in batches:
@@ -219,8 +242,8 @@ async def _exchange(
             if isinstance(event, End):
                 continue
             for vnode, start, stop in runs(partitioner.vnodes(event.batch)):
-                rows[vnode] += event.batch.slice(start, stop - start).num_rows
-    return rows
+                parts.setdefault(vnode, []).append(event.batch.slice(start, stop - start))
+    return {vnode: pa.Table.from_batches(part) for vnode, part in parts.items()}
 
 
 def barrier_operators(

@@ -1,79 +1,24 @@
-"""Nexmark's queries as jobs of :mod:`laminar.flow`."""
+"""Jobs of :mod:`laminar.flow`. The previous release imports this module too."""
 
 from __future__ import annotations
 
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from itertools import count
-from pathlib import Path
+from typing import Any
 
 import polars as pl
 import pyarrow as pa
-import pyarrow.compute as pc
 
 from benchmarks.child import Link
+from benchmarks.nexmark_queries import QUERIES, Read, q5
+from benchmarks.peers.ticks import TICK_S, emit, tick
 from laminar import flow
 from laminar.node.settings import read_config
 
-TICK_S = 0.01
-ROWS_PER_TICK = 10
-KEYS = 100
 
-
-def _read(folder: Path, table: str, *columns: str) -> flow.Stream:
-    return flow.read(flow.files(folder / table, columns=columns))
-
-
-def _renamed(**names: str) -> Callable[[pa.RecordBatch], pa.RecordBatch]:
-    """Selects columns, by their new names."""
-
-    def select(batch: pa.RecordBatch) -> pa.RecordBatch:
-        return pa.record_batch([batch[old] for old in names.values()], list(names))
-
-    return select
-
-
-def running_sum(folder: Path, out: flow.Sink) -> flow.Job:
-    """What has been bid for each auction so far."""
-    bids = _read(folder, "bid", "auction", "price")
-    return bids.key_by("auction").aggregate(total=("price", "sum")).write(out)
-
-
-def q1(folder: Path, out: flow.Sink) -> flow.Job:
-    """Currency conversion: all bids, in euros."""
-
-    def convert(batch: pa.RecordBatch) -> pa.RecordBatch:
-        index = batch.schema.get_field_index("price")
-        return batch.set_column(index, "price", pc.multiply(batch["price"], 0.908))
-
-    bids = _read(folder, "bid", "auction", "bidder", "price", "date_time")
-    return bids.map(convert).write(out)
-
-
-def q2(folder: Path, out: flow.Sink) -> flow.Job:
-    """Selection: the bids for some auctions."""
-    auction = pc.field("auction")
-    some = pc.equal(pc.subtract(auction, pc.multiply(pc.divide(auction, 123), 123)), 0)
-    return _read(folder, "bid", "auction", "price").filter(some).write(out)
-
-
-def q3(folder: Path, out: flow.Sink) -> flow.Job:
-    """Local item suggestion: who sells in some category, in some states."""
-    people = _read(folder, "person", "id", "name", "city", "state")
-    local = people.filter(pc.field("state").isin(["or", "id", "ca"]))
-    auctions = _read(folder, "auction", "id", "seller", "category")
-    wanted = auctions.filter(pc.field("category") == 10)
-    sellers = local.map(_renamed(seller="id", name="name", city="city", state="state"))
-    return (
-        sellers.key_by("seller")
-        .join(wanted.key_by("seller"))
-        .map(_renamed(name="name", city="city", state="state", id="id"))
-        .write(out)
-    )
-
-
-def q5(folder: Path, out: flow.Sink) -> flow.Job:
-    """Hot items: the auctions with the most bids in the last ten seconds, every two."""
+def _q5_with_fold(read: Read, window_s: int) -> flow.Stream:
+    """Query 5 for the previous release, which has no ``top``."""
 
     def hottest(state: flow.KeyedState, batch: pa.RecordBatch) -> None:
         counts = pl.DataFrame(batch).group_by("window", "bids").agg("auction")
@@ -82,68 +27,60 @@ def q5(folder: Path, out: flow.Sink) -> flow.Job:
         best = both.filter(pl.col("bids") == pl.col("bids").max().over("window"))
         state.put(best.group_by("window", "bids").agg(pl.col("auction").explode()))
 
-    bids = _read(folder, "bid", "auction", "date_time").event_time("date_time")
+    bids = read("bid", "auction", "date_time").event_time("date_time")
     return (
         bids.key_by("auction")
-        .window(10, every=2)
+        .window(window_s, every=2)
         .aggregate(bids="count")
         .key_by("window")
         .window()
         .fold(hottest, {"bids": pa.int64(), "auction": pa.large_list(pa.int64())})
-        .map(lambda batch: pl.DataFrame(batch).explode("auction"))
-        .write(out)
+        .map(lambda batch: pl.DataFrame(batch).explode("auction")["auction", "window", "bids"])
     )
 
 
-def q8(folder: Path, out: flow.Sink) -> flow.Job:
-    """New users: who has come and opened an auction within the same ten seconds."""
-    people = _read(folder, "person", "id", "name", "date_time").event_time("date_time")
-    auctions = _read(folder, "auction", "seller", "date_time").event_time("date_time")
-    new = people.key_by("id", "name").window(10).aggregate(people="count")
-    sellers = auctions.map(_renamed(id="seller", date_time="date_time"))
-    selling = sellers.key_by("id").window(10).aggregate(auctions="count")
-    return (
-        new.key_by("id", "window")
-        .join(selling.key_by("id", "window"), within=0)
-        .map(_renamed(id="id", name="name", window="window"))
-        .write(out)
-    )
+def nexmark(link: Link, *, workers: int, previous: bool = False) -> None:
+    """Run one query per request; the clock starts when the workers are ready."""
+    link.report(ready=True)
+    while request := link.heard():
+        link.report(**_run(request, workers, previous))
 
 
-QUERIES = {"sum": running_sum, "q1": q1, "q2": q2, "q3": q3, "q5": q5, "q8": q8}
+def _run(request: dict[str, Any], workers: int, previous: bool) -> dict[str, float]:
+    def read(table: str, *columns: str) -> flow.Stream:
+        return flow.read(flow.files(f"{request['source']}/{table}.parquet", columns=columns))
 
-
-def nexmark(
-    link: Link, *, query: str, source: str, scratch: str, workers: int, every_s: float = 1.0
-) -> None:
-    """Run a query once; the clock starts when the workers are there."""
-    job = QUERIES[query](Path(source), flow.parquet(f"{scratch}/out"))
-    _run(link, job, scratch, workers, every_s)
-
-
-def _run(link: Link, job: flow.Job, scratch: str, workers: int, every_s: float = 1.0) -> None:
-    ready: list[float] = []
-    progress = flow.run(
-        job,
+    if request["query"] == "q5":
+        stream = (_q5_with_fold if previous else q5)(read, request["window_s"])
+    else:
+        stream = QUERIES[request["query"]](read)
+    times = [time.monotonic()]
+    flow.run(
+        stream.write(flow.parquet(f"{request['scratch']}/out")),
         workers=workers,
-        store=f"{scratch}/state",
-        checkpoint_every_s=every_s,
-        on_progress=lambda _: ready.append(time.monotonic()),
+        store=f"{request['scratch']}/state",
+        checkpoint_every_s=request.get("checkpoint_every_s", 1.0),
+        on_progress=lambda _: times.append(time.monotonic()),
     )
-    link.report(seconds=time.monotonic() - ready[0], rows=progress.rows_read if progress else 0)
+    return {"start": times[1] - times[0], "seconds": time.monotonic() - times[1]}
 
 
-def _ticks(start: int, split: int) -> Iterator[pa.RecordBatch]:
-    """Rows that are made now, again and again."""
-    for number in count(start):
+def _ticks(start: int, split: int = 0) -> Iterator[pa.RecordBatch]:
+    for number in count(start + 1):
+        yield pa.record_batch(list(zip(*tick(number), strict=True)), ["key", "tick", "at"])
         time.sleep(TICK_S)
-        keys = [(number + key) % KEYS for key in range(ROWS_PER_TICK)]
-        yield pa.record_batch({"key": keys, "at": [time.time_ns() // 1_000_000] * ROWS_PER_TICK})
 
 
 def ticks(link: Link, *, folder: str, workers: int, node: str = "") -> None:
-    """The newest time of each key, for ever; ``node`` is a file with the settings of one."""
-    rows = flow.read(flow.batches(_ticks, splits=workers)).key_by("key")
-    job = rows.aggregate(at=("at", "max"), rows="count").write(flow.parquet(f"{folder}/out"))
+    """Count ticks by key until killed; ``node`` is the path of a node's settings."""
+
+    def printed(batch: pa.RecordBatch) -> pa.RecordBatch:
+        emit(folder, (row.values() for row in batch.to_pylist()))
+        return batch
+
+    rows = flow.read(flow.batches(_ticks)).key_by("key")
+    counts = rows.aggregate(rows="count", tick=("tick", "max"), at=("at", "max"))
+    job = counts.map(printed).write(flow.parquet(f"{folder}/committed"))
     config = read_config(node, environ={}) if node else None
+    link.report(ready=True)
     flow.run(job, workers=workers, store=f"{folder}/state", node=config)

@@ -1,7 +1,8 @@
-"""A replica of a log that Laminar's nodes keep together, and writers in it."""
+"""A replica of Laminar's Raft log, and a client that writes to it from another process."""
 
 from __future__ import annotations
 
+import asyncio
 import importlib.util
 from contextlib import suppress
 from time import monotonic
@@ -10,13 +11,15 @@ import anyio
 import anyio.to_thread
 
 from benchmarks.child import Link
+from benchmarks.errors import ChildError
 from benchmarks.stats import percentile
 from laminar import Node, NodeConfig
 from laminar.consensus.replicated_log import ReplicatedLog
 from laminar.errors import Backpressure, LaminarError, NotLeaderError, PeerUnreachableError
 from laminar.model import NodeId
 
-TOPIC = "benchmark"
+TOPIC, PUT = "benchmark", "put"
+OPTIONS = {"use_uvloop": importlib.util.find_spec("uvloop") is not None}
 VALUE = bytes(100)
 LOOK_SECONDS = 0.01
 
@@ -26,26 +29,28 @@ class Values:
 
     def __init__(self) -> None:
         self._values: dict[bytes, bytes] = {}
+        self._revision = 0
 
-    def apply(self, command: bytes) -> None:
+    def apply(self, command: bytes) -> int:
         self._values[command[:8]] = command[8:]
+        self._revision += 1
+        return self._revision
 
     def save(self) -> bytes:
-        return b"".join(key + value for key, value in self._values.items())
+        pairs = b"".join(key + value for key, value in self._values.items())
+        return self._revision.to_bytes(8) + pairs
 
     def load(self, state: bytes) -> None:
+        self._revision = int.from_bytes(state[:8])
         size = 8 + len(VALUE)
-        pieces = (state[at : at + size] for at in range(0, len(state), size))
+        pieces = (state[at : at + size] for at in range(8, len(state), size))
         self._values = {piece[:8]: piece[8:] for piece in pieces}
 
 
 def replica(
     link: Link, *, me: str, listen: str, seeds: list[str], voters: list[str], folder: str
 ) -> None:
-    """Take part; say when all are there, and when this replica leads and has written something.
-
-    It is then asked to have ``writers`` write for some ``seconds``.
-    """
+    """Serve writes; report after joining, and after the first commit as the leader."""
 
     async def main() -> None:
         async with Node(NodeConfig(me, listen=listen, seeds=tuple(seeds))) as node:
@@ -62,12 +67,11 @@ def replica(
             async with log, anyio.create_task_group() as tasks:
                 tasks.start_soon(_listen, node, log)
                 tasks.start_soon(_lead, node, log, link)
-                while task := await anyio.to_thread.run_sync(link.heard):
-                    link.report(**await _write(log, **task))
+                tasks.start_soon(_serve, node, log)
+                await anyio.to_thread.run_sync(link.heard)
                 tasks.cancel_scope.cancel()
 
-    uvloop = importlib.util.find_spec("uvloop") is not None
-    anyio.run(main, backend_options={"use_uvloop": uvloop})
+    anyio.run(main, backend_options=OPTIONS)
 
 
 async def _listen(node: Node, log: ReplicatedLog) -> None:
@@ -87,21 +91,53 @@ async def _lead(node: Node, log: ReplicatedLog, link: Link) -> None:
                 await anyio.sleep_forever()
 
 
-async def _write(log: ReplicatedLog, writers: int, seconds: float) -> dict[str, float]:
-    """How many a second, and how long each took."""
-    took: list[float] = []
-    began = monotonic()
+async def _serve(node: Node, log: ReplicatedLog) -> None:
+    async def put(peer: NodeId, command: bytes) -> None:
+        revision = await log.propose(command)
+        node.bus.try_send(peer, PUT, command[:8] + revision.to_bytes(8))
+
+    async with asyncio.TaskGroup() as tasks:
+        async for peer, command in node.bus.subscribe(PUT):
+            tasks.create_task(put(peer, command))
+
+
+def client(link: Link, *, seeds: list[str]) -> None:
+    """On each request, run ``writers`` against the ``leader`` for some ``seconds``."""
+    replies: dict[bytes, asyncio.Future[int]] = {}
+
+    async def receive(node: Node) -> None:
+        async for _, reply in node.bus.subscribe(PUT):
+            replies.pop(reply[:8]).set_result(int.from_bytes(reply[8:]))
+
+    async def main() -> None:
+        config = NodeConfig("client", listen="127.0.0.1:0", seeds=tuple(seeds))
+        async with Node(config) as node, anyio.create_task_group() as tasks:
+            tasks.start_soon(receive, node)
+            while request := await anyio.to_thread.run_sync(link.heard):
+                link.report(**await _write(node, replies, **request))
+            tasks.cancel_scope.cancel()
+
+    anyio.run(main, backend_options=OPTIONS)
+
+
+async def _write(
+    node: Node, replies: dict[bytes, asyncio.Future[int]], leader: str, writers: int, seconds: float
+) -> dict[str, float]:
+    async def put(key: bytes) -> int:
+        reply = replies[key] = asyncio.get_running_loop().create_future()
+        node.bus.try_send(leader, PUT, key + VALUE)
+        return await reply
 
     async def write(key: bytes) -> None:
         while (before := monotonic()) < began + seconds:
-            await log.propose(key + VALUE)
+            await put(key)
             took.append(monotonic() - before)
 
-    async with anyio.create_task_group() as tasks:
-        for number in range(writers):
-            tasks.start_soon(write, number.to_bytes(8))
-    return {
-        "rate": len(took) / (monotonic() - began),
-        "p50": percentile(took, 50),
-        "p99": percentile(took, 99),
-    }
+    await node.bus.wait_connected(leader)
+    took: list[float] = []
+    first, began = await put(bytes(8)), monotonic()
+    await asyncio.gather(*(write(number.to_bytes(8)) for number in range(writers)))
+    rate = len(took) / (monotonic() - began)
+    if (applied := await put(bytes(8)) - first - 1) != len(took):
+        raise ChildError(f"{len(took)} writes were acknowledged and {applied} applied")
+    return {"rate": rate, "p50": percentile(took, 50), "p99": percentile(took, 99)}

@@ -62,7 +62,7 @@ async def exchange(count: int, batches: int, folder: str, node: Node) -> None:
             if isinstance(message, Data):
                 rows += message.batch.num_rows
     told = {"began": began, "ended": time.time(), "bytes": rows * batch.nbytes // ROWS}
-    _write(Path(folder, node.id.replace("/", "-")), json.dumps(told))
+    _write(Path(folder, node.id.replace("/", "-")), json.dumps(told | {"rows": rows}))
     await anyio.sleep_forever()
 
 

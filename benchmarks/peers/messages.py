@@ -11,6 +11,7 @@ import anyio
 import anyio.to_thread
 
 from benchmarks.child import Link
+from benchmarks.errors import ChildError
 from benchmarks.peers.laminar_stalled import in_kernel
 from benchmarks.stats import percentile
 
@@ -64,8 +65,10 @@ async def _round_trips(lines: Sequence[Line], stuck: Line | None, count: int) ->
         if stuck is not None:
             await stuck.send(PAYLOAD)  # whoever sends to all does not know who is stuck
         await line.send(PAYLOAD)
-        await line.receive()
+        reply = await line.receive()
         taken.append(time.perf_counter() - began)
+        if (reply[-1] if isinstance(reply, tuple) else reply) != PAYLOAD:  # the bus adds the sender
+            raise ChildError(f"the echo is {reply!r}")
     return taken
 
 

@@ -20,3 +20,24 @@ def parquet(
     rows = pl.scan_parquet(f"{source}/*.parquet")
     rows.sink_parquet(files, compression="snappy", maintain_order=False, mkdir=True)
     link.report(seconds=time.monotonic() - started)
+
+
+def repartition(
+    link: Link, *, source: str, by: str, partitions: int, workers: int, scratch: str
+) -> None:
+    """Load once; then partition in memory on each request."""
+    os.environ.update(POLARS_MAX_THREADS=str(workers), POLARS_TEMP_DIR=scratch)
+    import polars as pl
+
+    rows = pl.read_parquet(f"{source}/*.parquet").rechunk()
+    link.report(ready=True)
+    while request := link.heard():
+        started = time.monotonic()
+        keyed = rows.with_columns(part=pl.col(by).hash() % partitions)
+        parts = keyed.partition_by("part", maintain_order=False, include_key=False)
+        seconds, kept = time.monotonic() - started, sum(map(len, parts))
+        for number in range(len(parts)) if request["output"] else ():
+            path = f"{request['output']}/part-{number}.parquet"
+            parts[number].write_parquet(path, compression="snappy")
+        del parts
+        link.report(seconds=seconds, rows=kept)

@@ -7,11 +7,13 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Any
 
+import pyarrow.parquet as pq
 import ray
 import ray.data
 from ray.data.context import DataContext, ShuffleStrategy
 
 from benchmarks.child import Link
+from benchmarks.errors import PeerMissing
 from benchmarks.namespace import is_isolated
 
 OBJECT_STORE_BYTES = 6 << 30
@@ -20,7 +22,7 @@ OBJECT_STORE_BYTES = 6 << 30
 @contextmanager
 def _cluster(workers: int) -> Iterator[DataContext]:
     if not is_isolated():  # Ray queries cloud metadata addresses even without usage statistics
-        raise RuntimeError("Ray runs only under `python -m benchmarks.namespace`")
+        raise PeerMissing("Ray runs only in a network namespace (`unshare --net`)")
     ray.init(
         num_cpus=workers,
         include_dashboard=False,
@@ -40,16 +42,23 @@ def _cluster(workers: int) -> Iterator[DataContext]:
 def repartition(
     link: Link, *, source: str, by: str, partitions: int, workers: int, scratch: str
 ) -> None:
-    """Load and materialise; then, every time when told, shuffle and count what arrived."""
+    """Load and materialise; then shuffle into the object store on each request."""
     with _cluster(workers):
         loaded = ray.data.read_parquet(source, override_num_blocks=partitions).materialize()
         link.report(ready=True)
-        while link.heard() is not None:
+        while request := link.heard():
             started = time.monotonic()
             shuffled = loaded.repartition(partitions, keys=[by]).materialize()
             seconds = time.monotonic() - started
+            if request["output"]:
+                _write_blocks(shuffled, request["output"])
             link.report(seconds=seconds, rows=shuffled.count())
             del shuffled
+
+
+def _write_blocks(shuffled: Any, output: str) -> None:
+    for number, block in enumerate(shuffled.to_arrow_refs()):
+        pq.write_table(ray.get(block), f"{output}/part-{number}.parquet")
 
 
 def parquet(

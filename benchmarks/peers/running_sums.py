@@ -52,9 +52,9 @@ def put_through(link: Link, sums: Sums, keys: int, batches: int) -> None:
     started = time.monotonic()
     found = sums.restore(keys - 1)
     notes = {
-        "ms pause": pause * 1000,
-        "% of the bytes": 100 * changed / whole,
-        "s to restore": time.monotonic() - started,
+        "pause, ms": pause * 1000,
+        "checkpoint size, %": 100 * changed / whole,
+        "restore, s": time.monotonic() - started,
     }
     wanted = sum(int(np.count_nonzero(part == keys - 1)) for part in [*everything, *run, few])
     if found != wanted * _value(keys - 1):

@@ -16,7 +16,7 @@ from typing import cast
 import pyarrow as pa
 
 from benchmarks.child import Link
-from benchmarks.workload import stream_batches
+from benchmarks.workload import check_last, stream_batches
 
 LENGTH = struct.Struct("<Q")
 
@@ -30,17 +30,20 @@ def stream_receiver(link: Link, *, rows: int, warm: int, count: int) -> None:
     with connection:
         _take(connection, schema, warm * rows)
         link.report(warm=True)
-        _take(connection, schema, count * rows)
-        link.report(ended=time.monotonic())
+        last, ended = _take(connection, schema, count * rows), time.monotonic()
+        check_last(stream_batches(rows), count, last)
+        link.report(ended=ended)
 
 
-def _take(connection: socket.socket, schema: pa.Schema, rows: int) -> None:
+def _take(connection: socket.socket, schema: pa.Schema, rows: int) -> pa.RecordBatch:
     length, seen = memoryview(bytearray(LENGTH.size)), 0
     while seen < rows:
         _fill(connection, length)
         body = pa.allocate_buffer(*LENGTH.unpack(length))
         _fill(connection, memoryview(body).cast("B"))
-        seen += pa.ipc.read_record_batch(body, schema).num_rows
+        batch = pa.ipc.read_record_batch(body, schema)
+        seen += batch.num_rows
+    return batch
 
 
 def _fill(connection: socket.socket, buffer: memoryview) -> None:

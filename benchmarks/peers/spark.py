@@ -16,11 +16,9 @@ EXECUTOR_MEMORY_MIB = 4096
 
 def _s3() -> dict[str, str]:
     """Settings for S3, as Spark's guide to object stores advises."""
-    import pyspark
-
     s3a, cloud = "spark.hadoop.fs.s3a", "org.apache.spark.internal.io.cloud"
     return {
-        "spark.jars.packages": f"org.apache.spark:spark-hadoop-cloud_2.13:{pyspark.__version__}",
+        "spark.driver.extraClassPath": os.environ["SPARK_S3_CLASSPATH"],
         "spark.hadoop.fs.s3.impl": "org.apache.hadoop.fs.s3a.S3AFileSystem",
         f"{s3a}.endpoint": os.environ["AWS_ENDPOINT_URL"],
         f"{s3a}.endpoint.region": os.environ["AWS_REGION"],
@@ -32,7 +30,7 @@ def _s3() -> dict[str, str]:
     }
 
 
-def _session(master: str, source: str, scratch: str) -> Any:
+def _session(master: str, source: str, scratch: str, *, compress: bool = True) -> Any:
     from pyspark.sql import SparkSession
 
     if shutil.which("java") is None:
@@ -47,6 +45,7 @@ def _session(master: str, source: str, scratch: str) -> Any:
         .config("spark.driver.host", "127.0.0.1")
         .config("spark.ui.enabled", "false")
         .config("spark.ui.showConsoleProgress", "false")
+        .config("spark.shuffle.compress", str(compress).lower())
         .config("spark.local.dir", scratch)
         .config("spark.sql.warehouse.dir", f"{scratch}/warehouse")
         # One row group is 7 MiB: small splits give both cores work to the end.
@@ -58,16 +57,23 @@ def _session(master: str, source: str, scratch: str) -> Any:
 def repartition(
     link: Link, *, source: str, by: str, partitions: int, workers: int, scratch: str
 ) -> None:
-    """Load and cache; then, every time when told, repartition into a sink that drops the rows."""
-    spark = _session(f"local[{workers}]", source, scratch)
+    """Load once; then repartition into memory on each request.
+
+    A local checkpoint keeps Spark's own rows, which ``cache`` would convert to columns and back.
+    """
+    spark = _session(f"local[{workers}]", source, scratch, compress=False)
     try:
-        frame = spark.read.parquet(source).cache()
-        rows = frame.count()
+        frame = spark.read.parquet(source).localCheckpoint()
         link.report(ready=True)
-        while link.heard() is not None:
+        while request := link.heard():
             started = time.monotonic()
-            frame.repartition(partitions, by).write.format("noop").mode("overwrite").save()
-            link.report(seconds=time.monotonic() - started, rows=rows)
+            shuffled = frame.repartition(partitions, by).localCheckpoint()
+            seconds, rows = time.monotonic() - started, shuffled.count()
+            if request["output"]:
+                shuffled.write.mode("overwrite").parquet(request["output"])
+            kept = spark.sparkContext._jsc.getPersistentRDDs()  # no public way frees a checkpoint
+            kept[max(kept)].unpersist(True)
+            link.report(seconds=seconds, rows=rows)
     finally:
         spark.stop()
 

@@ -10,7 +10,8 @@ import zmq
 import zmq.asyncio
 
 from benchmarks.child import Link
-from benchmarks.workload import SMALL_MESSAGE_BYTES, stream_batches
+from benchmarks.errors import ChildError
+from benchmarks.workload import SMALL_MESSAGE_BYTES, check_last, stream_batches
 
 COPY_BELOW_BYTES = 65_536
 """pyzmq's own advice: handing a small message over costs more than copying it."""
@@ -26,15 +27,18 @@ def stream_receiver(link: Link, *, rows: int, warm: int, count: int) -> None:
         link.report(address=pull.bind_to_random_port("tcp://127.0.0.1"))
         _decode(pull, schema, warm * rows)
         link.report(warm=True)
-        _decode(pull, schema, count * rows)
-        link.report(ended=time.monotonic())
+        last, ended = _decode(pull, schema, count * rows), time.monotonic()
+        check_last(stream_batches(rows), count, last)
+        link.report(ended=ended)
 
 
-def _decode(pull: zmq.Socket[bytes], schema: pa.Schema, rows: int) -> None:
+def _decode(pull: zmq.Socket[bytes], schema: pa.Schema, rows: int) -> pa.RecordBatch:
     seen = 0
     while seen < rows:
         body = pa.py_buffer(pull.recv(copy=False).buffer)
-        seen += pa.ipc.read_record_batch(body, schema).num_rows
+        batch = pa.ipc.read_record_batch(body, schema)
+        seen += batch.num_rows
+    return batch
 
 
 def stream_sender(link: Link, *, address: int, rows: int, warm: int, count: int) -> None:
@@ -62,9 +66,15 @@ def small_receiver(link: Link, *, warm: int, count: int) -> None:
         for _ in range(warm):
             pull.recv()
         link.report(warm=True)
-        for _ in range(count):
+        for _ in range(count - 1):
             pull.recv()
+        _check_small(pull.recv())
         link.report(ended=time.monotonic())
+
+
+def _check_small(message: bytes) -> None:
+    if message != bytes(SMALL_MESSAGE_BYTES):
+        raise ChildError(f"the last message is {message!r}")
 
 
 def small_sender(link: Link, *, address: int, warm: int, count: int) -> None:
@@ -93,8 +103,9 @@ def small_asyncio_receiver(link: Link, *, warm: int, count: int) -> None:
             for _ in range(warm):
                 await pull.recv()
             link.report(warm=True)
-            for _ in range(count):
+            for _ in range(count - 1):
                 await pull.recv()
+            _check_small(await pull.recv())
             link.report(ended=time.monotonic())
 
     asyncio.run(receive())

@@ -9,7 +9,7 @@ import pytest
 
 from benchmarks.contest import Contest, Contestant, Measure, Sample, hold
 from benchmarks.gossip import FALSE, KILL_P99, MEASURES, RETURN, contests, to_sample
-from benchmarks.report import to_json, to_markdown, to_text, with_sections
+from benchmarks.report import to_markdown, to_text
 from benchmarks.settings import Settings
 
 REPORT = {
@@ -55,8 +55,8 @@ def test_a_report_has_every_figure_that_is_compared() -> None:
     sample = to_sample(REPORT)
     assert sample.value == 50.0
     assert {measure.note for measure in MEASURES} <= sample.notes.keys()
-    assert sample.notes["used a processor, ms a node and second, busy"] == 2.0
-    assert sample.notes["waited for a processor, ms a node and second, idle"] == 3.0
+    assert sample.notes["CPU time, ms/s per node, busy"] == 2.0
+    assert sample.notes["CPU wait, ms/s per node, idle"] == 3.0
     assert (sample.notes[KILL_P99], sample.notes[RETURN], sample.notes[FALSE]) == (99.0, 0.7, 2)
 
 
@@ -81,17 +81,16 @@ def test_counts_of_none_can_be_compared(counts, ratio, met) -> None:
 
 def test_each_measure_is_a_row() -> None:
     outcome = hold(contest([1.0, 2.0], [4.0, 6.0], (0, 0)), 2)
-    rows = [line.split("|")[1:-1] for line in to_markdown([outcome], {}, 2).splitlines()]
+    rows = [line.split("|")[1:-1] for line in to_markdown(outcome).splitlines()]
     cells = [[cell.strip() for cell in row] for row in rows if row]
-    assert cells[0] == ["median (min-max)", "us", "them", "us / them", "target"]
+    assert cells[0] == ["median (min-max), n = 2", "us", "them", "us / them"]
     assert cells[2:] == [
-        ["seconds", "1.50 (1.00-2.00)", "5.00 (4.00-6.00)", "3.50 (3.00-4.00)", ">= 2: met"],
-        ["rate", "10.00 (10.00-10.00)", "10.00 (10.00-10.00)", "1.00 (1.00-1.00)", ""],
-        ["wrong", "0.00 (0.00-0.00)", "0.00 (0.00-0.00)", "1.00 (1.00-1.00)", ">= 1: met"],
-        ["other", "1.00 (1.00-1.00)", "1.00 (1.00-1.00)", "", ""],
+        ["seconds", "1.50 (1.00-2.00)", "5.00 (4.00-6.00)", "3.50 (3.00-4.00)"],
+        ["rate", "10.00 (10.00-10.00)", "10.00 (10.00-10.00)", "1.00 (1.00-1.00)"],
+        ["wrong", "0.00 (0.00-0.00)", "0.00 (0.00-0.00)", "1.00 (1.00-1.00)"],
+        ["other", "1.00 (1.00-1.00)", "1.00 (1.00-1.00)", ""],
     ]
-    assert "seconds" in to_text(outcome)
-    assert '"measure": "wrong"' in to_json([outcome], {}, 2)
+    assert ">= 2: met" in to_text(outcome)
 
 
 def test_one_side_alone_is_shown_without_a_ratio() -> None:
@@ -99,17 +98,3 @@ def test_one_side_alone_is_shown_without_a_ratio() -> None:
     outcome = hold(replace(whole, groups=[whole.groups[0][:1]]), 1)
     assert outcome.comparisons == []
     assert "us" in to_text(outcome)
-
-
-def test_a_section_takes_the_place_of_the_one_with_its_title() -> None:
-    page = "# Benchmarks\n\nText.\n\n## Another\n\nold\n\n## A contest\n\nold\n\n## Last\n\nold\n"
-    outcome = hold(contest([1.0, 2.0], [4.0, 6.0], (0, 0)), 2)
-    changed = with_sections(page, [outcome])
-    assert [line for line in changed.splitlines() if line.startswith("#")] == [
-        "# Benchmarks",
-        "## Another",
-        "## A contest",
-        "## Last",
-    ]
-    assert changed.count("old") == 2
-    assert with_sections(changed, [outcome]) == changed

@@ -33,9 +33,7 @@ func main() {
 	if err != nil {
 		log.Fatal(err)
 	}
-	if _, err := client.Put(context.Background(), "warm", "up"); err != nil {
-		log.Fatal(err)
-	}
+	first := mark(client)
 	began := time.Now()
 	end := began.Add(time.Duration(seconds * float64(time.Second)))
 	took := make([][]float64, writers)
@@ -49,12 +47,24 @@ func main() {
 	for _, each := range took {
 		all = append(all, each...)
 	}
+	if applied := mark(client) - first - 1; applied != int64(len(all)) {
+		log.Fatalf("%d writes were acknowledged and %d applied", len(all), applied)
+	}
 	sort.Float64s(all)
 	json.NewEncoder(os.Stdout).Encode(map[string]float64{
 		"rate": float64(len(all)) / elapsed,
 		"p50":  all[len(all)*50/100],
 		"p99":  all[len(all)*99/100],
 	})
+}
+
+// mark writes once and returns the revision of that write.
+func mark(client *clientv3.Client) int64 {
+	response, err := client.Put(context.Background(), "mark", "")
+	if err != nil {
+		log.Fatal(err)
+	}
+	return response.Header.Revision
 }
 
 // write puts values of a key until the end, and returns how many seconds each took.

@@ -1,0 +1,1 @@
+"""Input, engines and further contests for the Nexmark queries."""
