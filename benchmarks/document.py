@@ -98,9 +98,10 @@ def _section(folder: Path, name: str, settings: Settings, usual: str) -> str:
     module, results = importlib.import_module(f"benchmarks.{name}"), load(folder, name)
     parts = [f"## {SECTIONS[name]}", f'```sh\nmake bench BENCH_ARGS="--only {name}"\n```']
     parts.append(getattr(module, "METHOD", ""))
+    previous = None
     for contest in module.contests(settings):
-        remark = "Same method." if contest.remark in parts and len(contest.remark) > 80 else None
-        parts += [f"### {contest.title}", remark or contest.remark]
+        repeated, previous = contest.remark == previous, contest.remark
+        parts += [f"### {contest.title}", "As above." if repeated else contest.remark]
         if result := results.get(contest.title):
             parts.append(to_markdown(Outcome(contest, result.samples, result.comparisons)))
             parts.append(result.environment if result.environment != usual else "")

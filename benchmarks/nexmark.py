@@ -6,7 +6,7 @@ from collections.abc import Iterator
 
 from benchmarks.contest import Contest
 from benchmarks.settings import Settings
-from benchmarks.streaming.engines import BATCHES, FLINK, OURS, PREVIOUS, Engines, Task
+from benchmarks.streaming.engines import ARRAYS, BATCHES, FLINK, OURS, PREVIOUS, Engines, Task
 
 EVENTS = 20_000_000
 JOIN_EVENTS = 40_000_000
@@ -29,6 +29,7 @@ The input is one million generated events, repeated with later times and new ids
   It uses mini-batches, two-phase aggregation, object reuse, heap state and the parallel garbage
   collector, and gets the row groups as one file per worker.
 - Bytewax has Arrow batches as its items, with operators written for each query on polars.
+  The sum keeps its state in a dict or, as a second variant, in sorted numpy arrays.
   Its sink is not transactional and does not sync; Laminar's and Flink's are exactly-once.
 - Laminar has default settings."""
 
@@ -38,7 +39,7 @@ def contests(settings: Settings) -> Iterator[Contest]:
     with Engines(settings) as engines:
         for query, title in TITLES.items():
             task = Task(query, JOIN_EVENTS if query in ("q3", "q8") else EVENTS)
-            names = [OURS, BATCHES, FLINK, *([PREVIOUS] if query == "q5" else [])]
+            names = [OURS, BATCHES, FLINK, *{"sum": [ARRAYS], "q5": [PREVIOUS]}.get(query, [])]
             targets = {FLINK: 2.0, PREVIOUS: 5.0} | ({BATCHES: 1.0} if query == "sum" else {})
             yield Contest(
                 title=f"Nexmark: {title}",

@@ -10,16 +10,18 @@ from functools import partial
 from typing import Any
 
 import bytewax.operators as op
+import numpy as np
 import polars as pl
 import pyarrow as pa
+import pyarrow.acero  # loaded before the clock
 
 from benchmarks.child import Link
 from benchmarks.peers.bytewax import Read, serve
 from benchmarks.streaming.events import WORKERS
 
 BATCH_ROWS = 131_072
-SHARDS = ("0", "1")
-"""Keys that Bytewax routes to different workers."""
+SHARDS = ("4", "0")
+"""Bytewax 0.21 routes these keys to different workers; "0" and "1" would share one."""
 FOREVER = 1 << 62
 PANE, TIME = pl.col("pane"), pl.col("date_time").cast(pl.Int64)
 
@@ -29,20 +31,50 @@ def _sharded(rows: pl.DataFrame, by: str, *header: Any) -> list[Any]:
     return [(key, (*header, rows.filter(shard == n))) for n, key in enumerate(SHARDS)]
 
 
-def running_sum(read: Read) -> Any:
+class _Totals(op.StatefulLogic[Any, Any, Any]):
+    """Not ``stateful_map``, whose deep copy of the state in each epoch would dominate the time."""
+
+    def __init__(self, state: dict[int, int] | None) -> None:
+        self._totals = state or {}
+
+    def on_item(self, value: Any) -> Any:
+        (rows,) = value
+        auctions = rows["auction"].to_list()
+        before = pl.Series(list(map(self._totals.get, auctions)), dtype=pl.Int64)
+        total = rows["price"] + before.fill_null(0)
+        self._totals.update(zip(auctions, total.to_list(), strict=True))
+        return [rows.select("auction", total=total)], self.RETAIN
+
+    def snapshot(self) -> dict[int, int]:
+        return self._totals.copy()
+
+
+class _SortedTotals(op.StatefulLogic[Any, Any, Any]):
+    """Sorted arrays, which are much cheaper to snapshot than a dict."""
+
+    def __init__(self, state: Any) -> None:
+        self._keys, self._totals = state or (np.array([FOREVER]), np.array([0]))
+
+    def on_item(self, value: Any) -> Any:
+        keys, sums = (column.to_numpy() for column in value[0].sort("auction"))
+        at = self._keys.searchsorted(keys)
+        new = self._keys[at] != keys
+        totals = sums + np.where(new, 0, self._totals[at])
+        self._totals[at[~new]] = totals[~new]
+        self._keys = np.insert(self._keys, at[new], keys[new])
+        self._totals = np.insert(self._totals, at[new], totals[new])
+        return [pl.DataFrame({"auction": keys, "total": totals})], self.RETAIN
+
+    def snapshot(self) -> Any:
+        return self._keys, self._totals.copy()
+
+
+def running_sum(logic: Any, read: Read) -> Any:
     def combine(item: Any) -> list[Any]:
         return _sharded(item[1].group_by("auction").sum(), "auction")
 
-    def update(state: dict[int, int] | None, item: Any) -> Any:
-        state, (rows,) = state or {}, item
-        auctions = rows["auction"].to_list()
-        before = pl.Series(list(map(state.get, auctions)), dtype=pl.Int64)
-        total = rows["price"] + before.fill_null(0)
-        state.update(zip(auctions, total.to_list(), strict=True))
-        return state, rows.select("auction", total=total)
-
     sums = op.flat_map("combine", read("bid", "auction", "price"), combine)
-    return op.stateful_map("sum", sums, update)
+    return op.stateful("sum", sums, logic)
 
 
 def q1(read: Read) -> Any:
@@ -84,7 +116,8 @@ class _Windows(op.StatefulLogic[Any, Any, Any]):
 
     def on_item(self, value: Any) -> Any:
         part, self._watermarks[part], rows = value
-        self._buffer.append(rows)
+        if len(rows):
+            self._buffer.append((rows["pane"].min(), rows))
         known = len(self._watermarks) == self._inputs
         return self._emit(min(self._watermarks.values())) if known else [], self.RETAIN
 
@@ -93,11 +126,14 @@ class _Windows(op.StatefulLogic[Any, Any, Any]):
 
     def _emit(self, watermark: int) -> list[pl.DataFrame]:
         first, last = self._emitted + 1, watermark - self._panes
-        if last < first:
+        due = [rows for oldest, rows in self._buffer if oldest < watermark]
+        if last < first or not due:
             return []
-        rows = pl.concat(self._buffer, how="diagonal")
-        self._buffer, self._emitted = [rows.filter(PANE.gt(last))], last
-        return [self._result(rows.filter(PANE.lt(watermark)), first, last)]
+        rows = pl.concat(due, how="diagonal")
+        ahead = [it for it in self._buffer if it[0] >= watermark]
+        self._buffer, self._emitted = [(last, rows.filter(PANE.gt(last))), *ahead], last
+        result = self._result(rows.filter(PANE.lt(watermark)), first, last)
+        return [result] if len(result) else []
 
     def snapshot(self) -> Any:
         return list(self._buffer), dict(self._watermarks), self._emitted
@@ -105,16 +141,21 @@ class _Windows(op.StatefulLogic[Any, Any, Any]):
 
 def q5(read: Read) -> Any:
     def combine(item: Any) -> Any:
-        counts = item[1].group_by("auction", pane=TIME // 2000).len("bids")
-        return SHARDS[0], (item[0], counts["pane"].max(), counts)
+        rows = item[1].select("auction", pane=TIME // 2000).to_arrow()
+        groups = rows.group_by(["auction", "pane"], use_threads=False)  # faster than polars here
+        counts = pl.DataFrame(groups.aggregate([([], "count_all")])).rename({"count_all": "bids"})
+        header = item[0], counts["pane"].max()
+        return [(key, (*header, counts.with_columns(shard=n))) for n, key in enumerate(SHARDS)]
 
     def hottest(panes: pl.DataFrame, first: int, last: int) -> pl.DataFrame:
+        """The shards take turns at the windows."""
+        own = PANE.is_between(first, last) & (PANE % len(SHARDS)).eq(pl.col("shard"))
         windows = pl.concat(panes.with_columns(PANE - back) for back in range(5))
-        counts = windows.filter(PANE.is_between(first, last)).group_by("auction", "pane").sum()
+        counts = windows.filter(own).group_by("auction", "pane").agg(pl.sum("bids"))
         best = counts.filter(pl.col("bids") == pl.col("bids").max().over("pane"))
         return best.with_columns((PANE * 2000).cast(pl.Datetime("ms")))
 
-    counts = op.map("combine", read("bid", "auction", "date_time"), combine)
+    counts = op.flat_map("combine", read("bid", "auction", "date_time"), combine)
     return op.stateful("windows", counts, partial(_Windows, WORKERS, 5, hottest))
 
 
@@ -124,6 +165,8 @@ def q8(read: Read) -> Any:
         return _sharded(rows, rows.columns[0], item[0], rows["pane"].max())
 
     def sellers(rows: pl.DataFrame, first: int, last: int) -> pl.DataFrame:
+        if not {"id", "seller"} <= set(rows.columns):
+            return rows.clear()
         people = rows["id", "name", "pane"].drop_nulls("id").unique()
         selling = rows.select("pane", id="seller").drop_nulls()
         both = people.join(selling, on=["id", "pane"], how="semi")
@@ -143,7 +186,8 @@ def _to_table(query: str, items: list[Any]) -> pa.Table:
     return pa.concat_tables(rows.to_arrow() for _, rows in items)
 
 
-def nexmark(link: Link, *, workers: int) -> None:
+def nexmark(link: Link, *, workers: int, arrays: bool = False) -> None:
     """Run one query per request."""
-    queries = {"sum": running_sum, "q1": q1, "q2": q2, "q3": q3, "q5": q5, "q8": q8}
+    total = partial(running_sum, _SortedTotals if arrays else _Totals)
+    queries = {"sum": total, "q1": q1, "q2": q2, "q3": q3, "q5": q5, "q8": q8}
     serve(link, workers, queries, BATCH_ROWS, _to_items, _to_table)

@@ -25,7 +25,7 @@ from benchmarks.streaming.events import WORKERS, folder_of, row_count
 RELEASE = "964ac68"
 OURS, PREVIOUS, FLINK = "Laminar", f"Laminar {RELEASE}", "PyFlink"
 BATCHES, ROWS = "Bytewax, Arrow batches", "Bytewax, single rows"
-ENTRIES = {OURS: "laminar_flow", BATCHES: "bytewax_batches", ROWS: "bytewax_rows"}
+ARRAYS = "Bytewax, Arrow batches, numpy state"
 PROJECT = Path(__file__).parents[2]
 HADOOP = "org.apache.hadoop:hadoop-client-runtime:3.4.1"
 EVENTS_QUICK = 50_000
@@ -96,9 +96,15 @@ class Engines(ExitStack):
         elif engine == PREVIOUS:
             variables = ["env", f"PYTHONPATH={self._unpack()}:{PROJECT}", "PYTHONSAFEPATH=1"]
             child = start("laminar_flow:nexmark", logs, inside=variables, previous=True)
+        elif engine in (BATCHES, ARRAYS):
+            variables = ["env", "POLARS_MAX_THREADS=1"]
+            child = start(
+                "bytewax_batches:nexmark", logs, inside=variables, arrays=engine == ARRAYS
+            )
         else:
-            variables = [] if engine == OURS else ["env", "POLARS_MAX_THREADS=1"]
-            child = start(f"{ENTRIES[engine]}:nexmark", logs, inside=variables)
+            child = start(
+                "bytewax_rows:nexmark" if engine == ROWS else "laminar_flow:nexmark", logs
+            )
         self.callback(child.stop)
         child.expect(TIMEOUT_SECONDS)
         return child

@@ -10,7 +10,7 @@ from benchmarks.nexmark import EVENTS
 from benchmarks.settings import Settings
 from benchmarks.streaming.engines import OURS, Engines, Task
 
-LENGTHS_S = (10, 2, 40)
+LENGTHS_S = (10, 4, 60)
 
 
 def contests(settings: Settings) -> Iterator[Contest]:
@@ -33,8 +33,7 @@ def contests(settings: Settings) -> Iterator[Contest]:
             targets={(group[-1].name, group[0].name): 1.0},
             remark=(
                 f"Laminar alone, {tasks[0].rows:,} bids, a window every 2 s; checked against "
-                "DuckDB. Each bid updates one pane, but auctions are short-lived, so the number of "
-                "(auction, window) counts to emit and rank grows with the length."
+                "DuckDB. A ratio of 1 means that the cost does not depend on length / every."
             ),
             warm_ups=0,
         )
