@@ -45,7 +45,7 @@ def contests(settings: Settings) -> Iterator[Contest]:
         groups=[group],
         remark=(
             "One thread collects, splits, frames, encodes and decodes the rows as a worker holds "
-            "them (16 columns), without sockets."
+            "them (16 columns), without sockets, on streams that have sent their schema."
         ),
     )
 

@@ -18,7 +18,7 @@ import traceback
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 from importlib import import_module
-from typing import Final, NoReturn
+from typing import Final, NoReturn, TextIO, cast
 
 import anyio
 from anyio.abc import ByteReceiveStream, ByteSendStream, Process
@@ -116,7 +116,7 @@ def _run_child(main: Callable[[], None], streams: Sequence[int], mask: Iterable[
         # A sibling would not see the end of its input while this process holds that pipe.
         os.closerange(3, 1 + max(map(int, os.listdir("/proc/self/fd"))))
         sys.stdin, sys.stdout, sys.stderr = (
-            os.fdopen(number, mode, 1, "utf-8", "backslashreplace", closefd=False)
+            cast(TextIO, os.fdopen(number, mode, 1, "utf-8", "backslashreplace", closefd=False))
             for number, mode in enumerate("rww")
         )
         signal.pthread_sigmask(signal.SIG_SETMASK, mask)

@@ -47,7 +47,7 @@ def direct_schema(stored: pa.Schema, decimal_columns: Collection[str]) -> pa.Sch
     )
 
 
-def with_stored_schema(raw: pa.NativeFile, schema: pa.Schema) -> Any:
+def with_stored_schema(raw: Any, schema: pa.Schema) -> Any:
     """The file's footer as if it stored ``schema``: no reader option overrides that entry."""
     end = raw.size() - 8
     size = int.from_bytes(raw.read_at(4, end), "little")

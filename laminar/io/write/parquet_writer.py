@@ -29,7 +29,7 @@ class WriterSetup:
         self.metadata = stored_metadata(self.logical)
         self.table_columns = list(leaves(logical)) if for_table else []
         self.is_annotated = any(map(logical_types.name_of, leaves(logical)))
-        self.open = partial(pq.ParquetWriter, schema=physical, store_schema=False, **options)
+        self.open: Any = partial(pq.ParquetWriter, schema=physical, store_schema=False, **options)
 
 
 class ParquetWriter:
