@@ -17,7 +17,7 @@ from typing import Any, Final
 
 import msgspec
 
-from laminar.errors import ResumeError
+from laminar.errors import NewerFormatError, ResumeError
 from laminar.formats import check_version
 from laminar.io.naming import MANIFEST
 from laminar.io.read.plan import Division, Plan
@@ -178,6 +178,8 @@ class Manifest:
             if content["format"] < FORMAT:
                 content = _from_version_2(content)
             return cls(msgspec.convert(content, _Stored, str_keys=True))
+        except NewerFormatError:  # a ValueError too
+            raise
         except (ValueError, KeyError, TypeError) as error:
             raise damaged from error
 
