@@ -32,7 +32,7 @@ WHEEL_PYTEST_ARGS ?= -m "" tests/test_wheel.py tests/test_imports.py \
     tests/test_exports.py tests/test_documents.py tests/test_examples.py \
     tests/cli/test_main.py tests/cli/commands/test_shuffle.py tests/admin/test_dashboard.py
 BENCH_ARGS ?=
-LOWEST_EXTRAS := azure delta etcd iceberg kafka objects testing uvloop
+LOWEST_EXTRAS := avro azure delta etcd iceberg kafka objects testing uvloop
 # The first seed, and the first one not to run.
 SEEDS ?= 0 50000
 GOSSIP_SEEDS ?= 0 10000
