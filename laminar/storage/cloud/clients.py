@@ -114,6 +114,8 @@ def iceberg_properties(uri: str) -> dict[str, str]:
         settings = arrow_options(azure_place(uri))
     else:
         settings = aws_settings(uri) | _temporary_credentials(uri)
+        if ENDPOINT in settings:  # without a region, pyiceberg asks AWS about the bucket
+            settings.setdefault("aws_region", "us-east-1")
     return {new: settings[old] for old, new in _ICEBERG_NAMES.items() if old in settings}
 
 

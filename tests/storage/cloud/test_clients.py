@@ -78,3 +78,9 @@ def test_a_failing_profile_is_named(monkeypatch, tmp_path):
     only_profile(monkeypatch, tmp_path, "credential_process = false")
     with pytest.raises(StoreError, match=r"AWS profile 'test'.*aws sso login"):
         ObjectStore("s3://lake/state")
+
+
+def test_iceberg_gets_a_region_for_another_service(monkeypatch, tmp_path):
+    only_profile(monkeypatch, tmp_path, "")
+    (tmp_path / "config").write_text("[profile test]\nendpoint_url = http://127.0.0.1:1\n")
+    assert iceberg_properties("s3://lake/x")["s3.region"] == "us-east-1"
