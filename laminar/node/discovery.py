@@ -33,6 +33,8 @@ async def join_gossip(
     network: Network,
     datagram_network: DatagramNetwork | None,
     stack: AsyncExitStack,
+    *,
+    guest: bool = False,
 ) -> tuple[Network, GossipAgent]:
     """Bind one port for TCP and UDP, and join: not before both are bound.
 
@@ -56,6 +58,7 @@ async def join_gossip(
             config=config.gossip,
             datagrams=config.datagrams,
             network=datagram_network,
+            guest=guest,
         )
         return Listening(network, listener), await own.enter_async_context(agent)
 

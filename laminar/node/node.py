@@ -31,6 +31,7 @@ from laminar.net.datagram import DatagramNetwork
 from laminar.net.stream import Network
 from laminar.net.tasks import leave, leave_with
 from laminar.net.tcp import TcpNetwork
+from laminar.node.callback import serve_callbacks
 from laminar.node.config import NodeConfig
 from laminar.node.control_plane import ControlPlane
 from laminar.node.dead_members import DeadMembers
@@ -151,6 +152,8 @@ class Node:
         tasks.start_soon(logger.run)
         self.receiver.acceptor.status = partial(self._status, logger)
         tasks.start_soon(self._keys.follow, self.kv)
+        if self._agent is not None:
+            tasks.start_soon(serve_callbacks, self._agent, self.config, self._keys.ring)
         self._tasks = tasks
         text = f"{self.id} listens at {self.local_addr}" + (f" as {at}" * (at != self.local_addr))
         log(Event("listening", f"{text}, cluster {self.config.shuffle.cluster!r}", addr=at))
@@ -467,7 +470,8 @@ class Node:
             self.members().values(),
             self._require(self._control_plane).statistics(),
         )
-        return encode(Status(tuple(members), logger.refusals(), self.config.voters, consensus))
+        voters, calls_back = self.config.voters, self._agent is not None
+        return encode(Status(tuple(members), logger.refusals(), voters, consensus, calls_back))
 
     def _require(self, part: _T | None) -> _T:
         if part is None:

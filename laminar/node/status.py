@@ -24,6 +24,8 @@ class Status:
     """The voters in its configuration."""
     consensus: ConsensusStatistics | None = None
     """The state of its replica, if it has one. Laminar 0.1.0 does not report it."""
+    calls_back: bool = False
+    """Whether it serves reverse probes, which need gossip and Laminar 0.2."""
 
 
 def encode(status: Status) -> bytes:

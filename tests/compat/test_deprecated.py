@@ -215,14 +215,32 @@ def test_doctor_takes_seed_and_cluster_from_the_admin_server(gossips, capsys):
     config = NodeConfig(
         "a", addr, admin=admin, shuffle=shuffle, peers={} if gossips else {"a": addr}
     )
-    flags = ["--listen=127.0.0.1:0", "--advertise=127.0.0.1:1", "--allow-unauthenticated"]
+    flags = ["--listen=127.0.0.1:0", "--allow-unauthenticated"]
     with laminar.connect(config), deprecation("laminar doctor --") as caught:
         assert main(["doctor", "--admin", f"http://{admin}/", "--json", *flags]) == 0
     found = json.loads(capsys.readouterr().out)
-    assert len(caught) == 4
+    assert len(caught) == 1
+    assert found["verdicts"][-2]["level"] == ("ok" if gossips else "note")
     assert (found["cluster"], found["views"]) == ("blue", {"a": {"a": "alive"}})
     assert found.keys() >= {"node", "member", "addr", "version", "seconds", "wrong"}
     assert found["verdicts"][0].keys() >= {"about", "what", "level", "text", "advice"}
+
+
+def test_doctor_has_nodes_connect_back_to_the_advertised_address(tmp_path, capsys):
+    addr, keys = free_addr(), str(tmp_path / "keys")
+    assert main(["keys", "new", keys]) == 0
+    doctor = ["doctor", "--seed", addr, "--keys", keys, "--id=a", "--expect=a", "--timeout=30"]
+    with laminar.connect(NodeConfig("a", addr, keys_file=keys, gossip=QUICK)):
+        assert main([*doctor, "--advertise", addr]) == 0
+        assert "node a: connects back over TCP and UDP" in capsys.readouterr().out
+        assert main([*doctor, "--listen=127.0.0.1:0", "--advertise", free_addr()]) == 1
+        assert "node a: cannot connect back: TCP" in capsys.readouterr().out
+
+
+def test_doctor_does_not_listen_beyond_loopback_without_keys(capsys):
+    addr = free_addr()
+    assert main(["doctor", "--seed", addr, "--listen=0.0.0.0:0", "--advertise", addr]) == 2
+    assert "allow_unauthenticated" in capsys.readouterr().err
 
 
 def test_doctor_names_the_step_that_failed(capsys):

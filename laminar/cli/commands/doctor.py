@@ -8,6 +8,7 @@ import os
 import platform
 import re
 from collections.abc import Sequence
+from contextlib import closing
 from dataclasses import replace
 from functools import partial
 from typing import Any, Final
@@ -22,10 +23,14 @@ from laminar.cli.text import plural, printable
 from laminar.deprecation import deprecated
 from laminar.errors import ConfigError
 from laminar.model import NODE_ID_LENGTH_MAX
+from laminar.net.address import format_addr, parse_addr
+from laminar.net.tcp import TcpNetwork
+from laminar.node.callback import REACHED, request_callbacks
 from laminar.node.config import NodeConfig
-from laminar.node.diagnosis import Findings, Level, Verdict, diagnose
+from laminar.node.diagnosis import Findings, Level, Verdict, diagnose, names
 from laminar.node.doctor import Doctor
 from laminar.node.settings import read_config
+from laminar.node.shared_port import at_port_of
 
 EXIT_WRONG: Final = 1
 
@@ -39,10 +44,6 @@ def run(arguments: argparse.Namespace) -> int:
     """
     if not arguments.timeout > 0:
         raise ConfigError(f"--timeout is greater than 0, got {arguments.timeout:g}")
-    for name in ("listen", "advertise", "allow_unauthenticated"):
-        if getattr(arguments, name):
-            flag = f"`laminar doctor --{name.replace('_', '-')}`"
-            deprecated(flag, "remove it; the doctor no longer joins the cluster")
     if arguments.admin:
         deprecated("`laminar doctor --admin`", "use --seed or --config")
     wrong = 0
@@ -52,6 +53,10 @@ def run(arguments: argparse.Namespace) -> int:
         config, started = await _settings(arguments), anyio.current_time()
         findings = await Doctor(config, timeout_s=arguments.timeout).examine()
         verdicts = diagnose(findings, arguments.expect)
+        if arguments.listen or arguments.advertise:
+            if not arguments.listen:
+                config = await _at_free_port(config, arguments.advertise)
+            verdicts[-1:-1] = await _reverse_probe(config, findings, arguments.timeout)
         wrong = sum(verdict.level is Level.WRONG for verdict in verdicts)
         if arguments.json:
             about = _run_details(config, anyio.current_time() - started)
@@ -80,6 +85,31 @@ async def _settings(arguments: argparse.Namespace) -> NodeConfig:
     if not (config.seeds or config.peers or config.etcd):
         raise ConfigError("whom to examine? Give --seed HOST:PORT, or --config FILE of a node")
     return config
+
+
+async def _at_free_port(config: NodeConfig, advertise: str) -> NodeConfig:
+    """The configured port may belong to a running node."""
+    host, _ = parse_addr(config.listen)
+    with closing(await TcpNetwork().listen(format_addr(host, 0))) as listener:
+        free = listener.local_addr
+    return replace(config, listen=free, advertise=at_port_of(advertise, free))
+
+
+async def _reverse_probe(config: NodeConfig, findings: Findings, timeout_s: float) -> list[Verdict]:
+    statuses = findings.statuses
+    nodes = sorted(node for node, status in statuses.items() if status.calls_back)
+    verdicts = []
+    for node, result in (await request_callbacks(config, nodes, timeout_s)).items():
+        if result == REACHED:
+            verdicts.append(Verdict(Level.OK, f"node {node}", "connects back over TCP and UDP"))
+        else:
+            text = f"cannot connect back: {result}"
+            advice = "open this machine's port for TCP and UDP, and check --listen and --advertise"
+            verdicts.append(Verdict(Level.WRONG, f"node {node}", text, advice))
+    if others := statuses.keys() - nodes:
+        text = "not asked to connect back, which needs gossip and Laminar 0.2"
+        verdicts.append(Verdict(Level.NOTE, f"node {names(others)}", text))
+    return verdicts
 
 
 def _run_details(config: NodeConfig, seconds: float) -> dict[str, Any]:

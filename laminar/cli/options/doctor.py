@@ -51,11 +51,12 @@ def register(add: Adder) -> None:
         help="longest time to wait for each answer (default 3)",
     )
     doctor.add_argument("--json", action="store_true", help="print JSON")
+    back = doctor.add_argument_group("reverse probe").add_argument
+    back("--listen", metavar="HOST:PORT", help="join as a guest, and have each node connect here")
+    back("--advertise", metavar="HOST:PORT", help="the address for that, if not --listen")
+    back("--allow-unauthenticated", action="store_true", help="listen beyond loopback without keys")
     old = doctor.add_argument_group("deprecated")
     old.add_argument("--admin", metavar="HOST:PORT", help="take seed and cluster from this node")
-    old.add_argument("--listen", metavar="HOST:PORT", help="ignored")
-    old.add_argument("--advertise", metavar="HOST:PORT", help="ignored")
-    old.add_argument("--allow-unauthenticated", action="store_true", help="ignored")
 
 
 def _expected(text: str) -> int | frozenset[str]:
