@@ -190,7 +190,7 @@ class GossipConfig:
     """Longest time that leaving waits until somebody has heard of it."""
 
     priority_prefixes: tuple[str, ...] = ("gossip:", "shuffle:addr")
-    """Deprecated, without effect."""
+    """Deprecated. Keys with a prefix added here are sent before other nodes' ordinary keys."""
 
     graves_max: int = _FORGOTTEN_MAX
     """Deprecated name of ``forgotten_max``."""
@@ -200,7 +200,7 @@ class GossipConfig:
 
     def __post_init__(self) -> None:
         check_positive(self)
-        warn_if_set(self, "remove it; keys spread in the order of writing", "priority_prefixes")
+        warn_if_set(self, "remove it and write urgent keys first", "priority_prefixes")
         warn_if_set(self, "use forgotten_max", "graves_max")
         if self.forgotten_max == _FORGOTTEN_MAX:
             object.__setattr__(self, "forgotten_max", self.graves_max)

@@ -224,6 +224,25 @@ def test_addresses_travel_before_bulk():
     assert all(len(answer.datagram) <= 1200 for answer in answers)
 
 
+@pytest.mark.filterwarnings("ignore:.*priority_prefixes is deprecated")
+@pytest.mark.parametrize(
+    ("prefixes", "order"), [((), "abxyz"), (("y",), "xyabz"), (("z",), "xyzab")]
+)
+def test_priority_keys_overtake_the_keys_of_other_nodes(prefixes, order):
+    node = Node(GossipConfig(priority_prefixes=prefixes))
+    peer, other = Peer(), Peer("q", "10.0.0.3:1")
+    join(node, peer)
+    join(node, other)
+    for key in "ab":
+        node.core.write(key, "1", NOW)
+    items = [Item(key, version, "1") for version, key in enumerate("xyz", 2)]
+    node.hear(other, other.say(Kind.DELTA, deltas=[delta_of("q", 1, 4, *items)]))
+    asked = [Digest(NodeId(name), WALL_NS, 0, 1, 0) for name in "nq"]
+    (answer,) = node.hear(peer, peer.say(Kind.SYN, *asked))
+    deltas = [delta for delta in peer.hear(answer.datagram)[1].deltas if delta.start]
+    assert "".join(item.key for delta in deltas for item in delta.items) == order
+
+
 # -- strangers ----------------------------------------------------------------------------------
 
 
