@@ -1,6 +1,7 @@
 """The current code opens and continues what release 964ac68 stored."""
 
 import json
+import os
 from base64 import b64decode
 from collections import Counter
 from dataclasses import replace
@@ -11,7 +12,10 @@ import pyarrow.parquet as pq
 import pytest
 
 from laminar import LaminarError, Node, NodeConfig, flow
+from laminar.cluster.etcd.layout import Layout
+from laminar.metadata.etcd_requests import MetadataLayout
 from laminar.node.settings import read_config
+from laminar.repartition import manifest
 from tests import etcd_server
 from tests.compat import archives, programs
 from tests.compat.programs import EVENTS, METADATA, ROWS
@@ -148,3 +152,44 @@ async def test_a_planted_format_change_fails_its_guard(guard, target, value, tmp
     monkeypatch.setattr(f"laminar.{target}", value)
     with pytest.raises((AssertionError, LaminarError)):
         await guard(tmp_path)
+
+
+@etcd_server.missing
+@pytest.mark.interop
+@pytest.mark.parametrize(("layout", "lost"), [(Layout, "grün"), (MetadataLayout, "key/")])
+async def test_a_planted_etcd_prefix_fails_its_guard(layout, lost, tmp_path, monkeypatch):
+    original = layout.__init__
+    monkeypatch.setattr(layout, "__init__", lambda self, prefix: original(self, prefix + "2"))
+    with pytest.raises(AssertionError, match=lost):
+        await test_the_etcd_layout_is_continued(tmp_path)
+
+
+def test_a_planted_manifest_key_fails_its_guard(tmp_path, monkeypatch):
+    options = dict(manifest.OPTIONS)
+    options["--renamed"] = options.pop("--partitions")
+    monkeypatch.setattr(manifest, "OPTIONS", options)
+    with pytest.raises(LaminarError, match="cannot resume: --renamed"):
+        test_a_shuffle_resumes(tmp_path)
+
+
+OPERATORS = test_every_operator_and_bounded_source_resumes
+FOLDER = test_a_watched_folder_a_fold_and_a_pending_parquet_commit_resume
+
+
+@pytest.mark.parametrize("guard", [OPERATORS, FOLDER])
+def test_a_planted_step_description_fails_its_guard(guard, tmp_path, monkeypatch):
+    monkeypatch.setattr("laminar.flow.control.plan_record._as_text", str)
+    with pytest.raises(LaminarError, match="step 1 was"):
+        guard(tmp_path)
+
+
+@pytest.mark.interop
+def test_a_planted_loss_of_positions_in_the_workers_fails_its_guard(tmp_path_factory, monkeypatch):
+    site = tmp_path_factory.mktemp("site")
+    (site / "sitecustomize.py").write_text(
+        "from laminar.flow.runtime.source_positions import SavedPositions\n"
+        "SavedPositions.splits = lambda self, source: {}\n"
+    )
+    monkeypatch.setenv("PYTHONPATH", str(site), prepend=os.pathsep)
+    with pytest.raises(AssertionError, match="rows_read"):
+        OPERATORS(tmp_path_factory.mktemp("job"))
