@@ -138,11 +138,13 @@ class TopReducer(Reducer):
         self.state.put(gather_rows(rows.select(self.state.by), starts).append_column(RANKED, lists))
         return self._with_ranks(rows, ranks)
 
-    def _results(self, rows: pa.RecordBatch) -> pa.RecordBatch:
-        if self._ranking.rank is None:
-            return _flatten(rows)
-        rows, _, ranks = self._ranking.best(_flatten(rows))
+    def ranked(self, batch: pa.RecordBatch) -> pa.RecordBatch:
+        """The results for ``batch`` alone, without reading or changing state."""
+        rows, _, ranks = self._ranking.best(batch)
         return self._with_ranks(rows, ranks)
+
+    def _results(self, rows: pa.RecordBatch) -> pa.RecordBatch:
+        return _flatten(rows) if self._ranking.rank is None else self.ranked(_flatten(rows))
 
     def _with_ranks(self, rows: pa.RecordBatch, ranks: Ints) -> pa.RecordBatch:
         name = self._ranking.rank

@@ -31,16 +31,19 @@ from laminar.flow.operators.grouping import (
     Ints,
     column,
     integers,
+    plain,
     where,
     with_column,
 )
-from laminar.flow.operators.reducers import reducer_of
+from laminar.flow.operators.reducers import TopReducer, reducer_of
 from laminar.flow.steps import WINDOW, Fold, Window
 from laminar.partition.gather import array_of, gather_rows, valid_rows
+from laminar.shuffle.arrow.codec import concat
 
 ROWS: Final = "#rows"
 """The number of input rows in a partial aggregate, needed to count it if it is late."""
 
+TOP_PENDING_ROWS_MAX: Final = 1024
 HOUR_US: Final = 3600 * 10**6
 _REFERENCE_US: Final = 1_735_689_600 * 10**6  # 2025-01-01; changing it moves stored windows
 _compute: Any = pc  # pyarrow's stubs lack most of its functions
@@ -175,6 +178,47 @@ class Windows(Operator):
     def _close(self, limit: int) -> Batches:
         """Emit the windows that start before ``limit``."""
         return map(by_window, self._reducer.pop(partial(rows_before, time=WINDOW, limit=limit)))
+
+
+class TopWindows(Windows):
+    """Top-N in tumbling windows. A few rows are buffered until a checkpoint needs them in state.
+
+    In a backlog most windows close sooner, and storing their rows costs more than ranking them.
+    """
+
+    _reducer: TopReducer
+
+    def __init__(self, fold: Fold, window: Window, watermark: int, keep: Keep) -> None:
+        super().__init__(fold, window, watermark, keep)
+        self._pending: pa.RecordBatch | None = None
+
+    def flush(self) -> None:
+        """See :class:`Operator`."""
+        if self._pending:
+            self._reducer.update(self._pending)
+            self._pending = where(self._pending, np.zeros(len(self._pending), np.bool_))
+
+    def _add(self, batch: pa.RecordBatch) -> None:
+        batch = plain(batch)
+        if self._pending is None or self._pending.schema != batch.schema:
+            self.flush()
+            self._pending = batch
+            self.flush()  # the reducer validates each new schema at once
+            return
+        self._pending = concat([self._pending, batch]) if self._pending else batch
+        if len(self._pending) > TOP_PENDING_ROWS_MAX:
+            self.flush()
+
+    def _close(self, limit: int) -> Batches:
+        if not self._pending:
+            return super()._close(limit)
+        due = integers(self._pending[WINDOW]) < limit
+        rows, self._pending = where(self._pending, due), where(self._pending, ~due)
+        if rows:
+            if not len(self._reducer.state):
+                return [by_window(self._reducer.ranked(rows))]
+            self._reducer.update(rows)
+        return super()._close(limit)
 
 
 def by_window(rows: pa.RecordBatch) -> pa.RecordBatch:

@@ -17,9 +17,10 @@ from laminar.flow.operators.fold_operators import AtEnd, Running
 from laminar.flow.operators.grouping import canonical_keys, integers, plain
 from laminar.flow.operators.join_operator import AsofJoin, IntervalJoin
 from laminar.flow.operators.panes import PaneWindows
+from laminar.flow.operators.ranking import Ranking
 from laminar.flow.operators.row_functions import Evaluation
 from laminar.flow.operators.sessions import Sessions
-from laminar.flow.operators.windows import ROWS, Windows
+from laminar.flow.operators.windows import ROWS, TopWindows, Windows
 from laminar.flow.runtime.source_positions import SavedPositions
 from laminar.flow.runtime.watermarks import format_time
 from laminar.flow.steps import Fold, Join, Session, Window
@@ -158,4 +159,6 @@ def _operator_of(operation: Fold | Join | None, watermark: int, keep: Keep) -> O
     hopping = window.length_us > window.every_us
     if hopping and isinstance(reduction, Aggregates) and not reduction.distinct:
         return PaneWindows(operation, reduction, window, watermark, keep)
+    if not hopping and isinstance(reduction, Ranking):
+        return TopWindows(operation, window, watermark, keep)
     return Windows(operation, window, watermark, keep)

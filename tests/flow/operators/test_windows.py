@@ -143,3 +143,17 @@ def test_a_processing_time_window_closes_without_further_rows():
     assert tuples(test) == []
     test.advance_clock(1)
     assert tuples(test) == [("a", 100, 2)]
+
+
+@pytest.mark.parametrize("restart_at", [None, 2, 7, 11])
+def test_windowed_top_is_the_same_from_buffered_and_stored_rows(restart_at):
+    best = counts(1).key_by("key").window(3).top(2, "n", rank="rank")
+    test, sizes = start(best), [1, 2, 2, 3, 3, 3, 2, 1, 4, 5, 1, 5]
+    for time, size in enumerate(sizes):
+        test.send(rows(*[(7, time)] * size))
+        test.advance_watermark(at(time + 1))
+        if time == restart_at:
+            test.restart(3)
+    test.finish()
+    found = test.output().to_pydict()
+    assert (found["n"], found["rank"]) == ([2, 2, 3, 3, 4, 2, 5, 5], [1, 2] * 4)
