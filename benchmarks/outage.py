@@ -23,7 +23,7 @@ from benchmarks.streaming.events import WORKERS
 
 ENTRIES = {OURS: "laminar_flow", "Bytewax": "bytewax", FLINK: "flink_cluster"}
 STEADY_S = 4.0
-JVM_START_S = 5.0
+JVM_START_S = 8.0
 TIMEOUT_S = 240.0
 POLL_S = 0.01
 LINE = re.compile(rb"\[(\d+), (\d+), (\d+), (\d{13})\]")

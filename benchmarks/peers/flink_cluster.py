@@ -13,7 +13,6 @@ from pyflink.table import EnvironmentSettings, TableEnvironment
 from benchmarks.child import Link
 from benchmarks.peers.ticks import KEYS, TICK_S
 
-SECONDS_MAX = 600
 SETTINGS = {
     "rest.port": "18081",
     "rest.bind-address": "localhost",
@@ -61,12 +60,16 @@ def ticks(link: Link, *, folder: str, workers: int) -> None:
         tables.get_config().set(name, value)
     rate = round(KEYS / TICK_S)
     tables.execute_sql(
-        "CREATE TABLE ticks (n INT, now AS PROCTIME()) WITH ('connector' = 'datagen', "
-        f"'rows-per-second' = '{rate}', 'scan.parallelism' = '1', 'fields.n.kind' = 'sequence', "
-        f"'fields.n.start' = '0', 'fields.n.end' = '{rate * SECONDS_MAX}')"
+        "CREATE TABLE events (v INT, now AS PROCTIME()) WITH ('connector' = 'datagen', "
+        f"'rows-per-second' = '{rate}', 'scan.parallelism' = '1')"
+    )
+    # datagen's own sequence checkpoints all its remaining numbers, and takes seconds to restore.
+    tables.execute_sql(
+        "CREATE VIEW ticks AS SELECT now, COUNT(v) OVER (ORDER BY now ROWS BETWEEN UNBOUNDED "
+        "PRECEDING AND CURRENT ROW) - 1 AS n FROM events"
     )
     tables.execute_sql(
-        "CREATE TABLE printed (k INT, total BIGINT, tick INT, made BIGINT) "
+        "CREATE TABLE printed (k BIGINT, total BIGINT, tick BIGINT, made BIGINT) "
         "WITH ('connector' = 'print')"
     )
     tables.execute_sql(
