@@ -10,7 +10,7 @@ from typing import Any
 import pyarrow.parquet as pq
 import ray
 import ray.data
-from ray.data.context import DataContext, ShuffleStrategy
+from ray.data.context import DataContext
 
 from benchmarks.child import Link
 from benchmarks.errors import PeerMissing
@@ -32,7 +32,7 @@ def _cluster(workers: int) -> Iterator[DataContext]:
     )
     try:
         context = DataContext.get_current()
-        context.shuffle_strategy = ShuffleStrategy.HASH_SHUFFLE
+        context.shuffle_compression = "none"  # on one machine it only costs CPU
         context.enable_progress_bars = False
         yield context
     finally:
