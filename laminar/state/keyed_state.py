@@ -160,7 +160,8 @@ class KeyedState:
     def delete(self, keys: ArrowData) -> None:
         """Remove the rows with these keys, where there are any."""
         _, slots = self._find(self._columns(single_batch(keys), len(self.by)))
-        self._remove(np.unique(slots[slots >= 0]))
+        slots = np.sort(slots)  # np.unique builds a hash set, which is many times slower
+        self._remove(slots[np.diff(slots, prepend=-1) > 0])  # neither repeated nor missing (-1)
 
     def rows(self) -> pa.Table:
         """All rows, in no particular order."""
