@@ -55,7 +55,7 @@ def download(settings: Settings) -> None:
     """Fetch Spark's S3 connector while the network is reachable."""
     try:
         connector = f"org.apache.spark:spark-hadoop-cloud_2.13:{metadata.version('pyspark')}"
-        os.environ["SPARK_S3_CLASSPATH"] = os.pathsep.join(jars(settings.cache, connector))
+        os.environ["SPARK_S3_JARS"] = ",".join(jars(settings.cache, connector))
     except (metadata.PackageNotFoundError, PeerMissing, ChildError) as error:
         say(f"Spark will be skipped: {error}")
 
@@ -111,7 +111,7 @@ def _duckdb() -> list[str]:
 def _start(name: str, run: Trial, source: Path, settings: Settings) -> Iterator[Trial]:
     if not is_isolated() or shutil.which("minio") is None:
         raise PeerMissing("S3 requires a network namespace and minio (conda-forge's minio-server)")
-    if name == SPARK and "SPARK_S3_CLASSPATH" not in os.environ:
+    if name == SPARK and "SPARK_S3_JARS" not in os.environ:
         raise PeerMissing("Spark's S3 connector was not downloaded")
     root = settings.scratch / "s3" / ("ours" if name == OURS else "theirs")
     shutil.rmtree(root, ignore_errors=True)

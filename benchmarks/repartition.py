@@ -34,7 +34,7 @@ checksum of all values, and each key must be in one partition; timed trials chec
 - Laminar has two processes that exchange rows over TCP.
 - polars runs `partition_by` with two threads in one process, so it serialises nothing.
 - Dask has two workers, Arrow-backed columns and the task shuffle; its P2P shuffle writes to disk.
-- Ray Data has two CPUs and materialises its default hash shuffle, uncompressed, in its object store.
+- Ray Data has two CPUs and runs its default hash shuffle, uncompressed, in its object store.
 - Spark runs as `local[2]` and holds input and output as local checkpoints. It has no in-memory
   shuffle; its shuffle files are uncompressed and not synced."""
 

@@ -18,7 +18,7 @@ def _s3() -> dict[str, str]:
     """Settings for S3, as Spark's guide to object stores advises."""
     s3a, cloud = "spark.hadoop.fs.s3a", "org.apache.spark.internal.io.cloud"
     return {
-        "spark.driver.extraClassPath": os.environ["SPARK_S3_CLASSPATH"],
+        "spark.jars": os.environ["SPARK_S3_JARS"],
         "spark.hadoop.fs.s3.impl": "org.apache.hadoop.fs.s3a.S3AFileSystem",
         f"{s3a}.endpoint": os.environ["AWS_ENDPOINT_URL"],
         f"{s3a}.endpoint.region": os.environ["AWS_REGION"],
