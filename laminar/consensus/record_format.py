@@ -39,5 +39,5 @@ class RecordFormat:
             last = memoryview(_elements.decode(data)[-1])
         except (msgspec.MsgspecError, IndexError) as error:
             raise CorruptObjectError(f"{where} has an invalid {self.name}: {error}") from error
-        if last[:-1] == _MARKER:
+        if last[:-1] == memoryview(_MARKER):
             check_version(self.name, where, last[-1], self.version)

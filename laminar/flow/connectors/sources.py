@@ -6,7 +6,7 @@ import dis
 import inspect
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
-from typing import Final, Protocol, TypeAlias, runtime_checkable
+from typing import Final, Protocol, TypeAlias, cast, runtime_checkable
 
 import pyarrow as pa
 
@@ -98,7 +98,8 @@ def decoded_rows(batch: pa.RecordBatch) -> pa.RecordBatch:
 
 def dead_letter_rows(batch: pa.RecordBatch) -> pa.RecordBatch:
     """The dead letters, with the fields of :data:`DEAD_LETTER` as columns."""
-    return pa.RecordBatch.from_struct_array(batch[DEAD_LETTER].drop_null())
+    letters = cast("pa.StructArray", batch[DEAD_LETTER].drop_null())
+    return pa.RecordBatch.from_struct_array(letters)
 
 
 @dataclass(frozen=True, slots=True)
