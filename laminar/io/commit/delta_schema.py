@@ -16,7 +16,7 @@ from laminar.io.commit.statistics import Column
 from laminar.io.dialects import logical_types, spark
 from laminar.io.dialects.delta import DECLARED_TYPE, members
 from laminar.io.hive import keys_of
-from laminar.io.nested import Field, FieldPath, map_children, storage, tag, with_tag
+from laminar.io.nested import Field, FieldPath, is_bytes, map_children, storage, tag, with_tag
 
 STRING_BOUND_LENGTH: Final = 32
 
@@ -131,7 +131,12 @@ def indexed_columns(schema: Any, folders: list[str], options: Mapping[str, str])
 
 
 def statistics(rows: int, columns: Mapping[FieldPath, Column], paths: Iterable[FieldPath]) -> str:
-    """The ``stats`` of an ``add`` action."""
+    """The ``stats`` of an ``add`` action.
+
+    ``deltalake``'s Arrow dataset skips a file that has bounds, but none for the filtered column.
+    So a file has bounds for all its non-binary columns with values, or for none.
+    """
+    is_bounded = True
     found: dict[str, Any] = {"minValues": {}, "maxValues": {}, "nullCount": {}}
     for path in filter(columns.__contains__, paths):
         column = columns[path]
@@ -139,12 +144,16 @@ def statistics(rows: int, columns: Mapping[FieldPath, Column], paths: Iterable[F
         least, most = (_bound(one, kind) for one in column.bounds(STRING_BOUND_LENGTH))
         if pa.types.is_floating(kind) and column.nans != 0:  # engines disagree on the order of NaN
             least = most = None
+        if None in (least, most) and column.nulls != rows and not is_bytes(kind):
+            is_bounded = False
         for section, value in zip(found.values(), (least, most, column.nulls), strict=True):
             if value is not None:
                 parent = section
                 for name in path[:-1]:
                     parent = parent.setdefault(name, {})
                 parent[path[-1]] = value
+    if not is_bounded:
+        del found["minValues"], found["maxValues"]
     return _JSON.encode({"numRecords": rows, **found}).decode()
 
 

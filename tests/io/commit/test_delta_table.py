@@ -2,6 +2,7 @@ import json
 from decimal import Decimal
 
 import pyarrow as pa
+import pyarrow.compute as pc
 import pyarrow.parquet as pq
 import pytest
 from deltalake import DeltaTable, QueryBuilder
@@ -125,8 +126,7 @@ def test_the_log_has_true_bounds_and_null_counts(append, lake):
         "d": [large, -large, None],
         "t": pa.array([0, 1, None], pa.timestamp("us", "UTC")),
         "f": [1.5, 2.5, None],
-        "nan": [1.0, float("nan"), None],
-        "long": ["a", "z" * 5000, None],
+        "binary": [b"a", b"z", None],
         "list": [[1], [], None],
     }
     append(columns, row_group_rows=1)
@@ -148,5 +148,32 @@ def test_the_log_has_true_bounds_and_null_counts(append, lake):
         },
         "nullCount": {"s": {"a": 1}, "id": 0} | dict.fromkeys(list(columns)[1:-1], 1),
     }
-    for where in ("long > 'b'", f"text = '{'z' * 40}'", f"t > '{time}Z'", "isnan(nan)"):
+    for where in (f"text = '{'z' * 40}'", f"t > '{time}Z'"):
         assert query(lake, f"select id from t where {where}") == {"id": [1]}
+
+
+@pytest.mark.parametrize(
+    "values",
+    [
+        pa.array([1.0, float("nan")]),
+        pa.array([1.0, float("inf")]),
+        pa.array([1.0, float("-inf")]),
+        pa.array(["a", "z" * 5000]),
+        pa.array([0, 3_000_000], pa.date32()),
+        pa.array([b"a", b"z"]),
+    ],
+)
+def test_filters_find_rows_in_a_column_without_bounds(append, lake, values):
+    append({"x": values})
+    rows = DeltaTable(lake).to_pyarrow_dataset().to_table(filter=pc.field("x") == values[0])
+    assert rows["id"].to_pylist() == [0]
+    assert query(lake, "select id from t where x is not null and id > 0") == {"id": [1]}
+
+
+def test_filters_find_rows_in_null_and_unindexed_columns(append, lake):
+    columns = {"null": pa.nulls(1, pa.int64()), "list": [[1]], "s": [{"a": 1, "b": 1}]}
+    numbers = {f"c{number}": [1] for number in range(34)}
+    append(columns | numbers)
+    dataset = DeltaTable(lake).to_pyarrow_dataset()
+    for condition in (pc.field("null").is_null(), *(pc.field(name) == 1 for name in numbers)):
+        assert dataset.to_table(filter=condition).num_rows == 1, condition
