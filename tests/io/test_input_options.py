@@ -198,10 +198,11 @@ def test_what_stays_text_is_noted_with_the_option_that_gives_a_type(tmp_path):
         '1,"1.234,56","0,5",7,NA,01067,a,14.01.2026\n2,"3,1",,1.5,3,10115,NA,15.01.2026\n'
     )
     _, plan = read(tmp_path)
+    line = f"{tmp_path}/a.csv: line"
     assert plan.notes == (
-        "'price', 'tax' stayed text: --csv-decimal-comma gives a type",
-        "'rate' stayed text: --csv-types 'rate'=double gives a type",
-        "'size' stayed text: --csv-null NA gives a type",
+        f"'price', 'tax' stayed text: --csv-decimal-comma gives a type ({line} 2 has '1.234,56')",
+        f"'rate' stayed text: --csv-types 'rate'=double gives a type ({line} 3 has '1.5')",
+        f"'size' stayed text: --csv-null NA gives a type ({line} 2 has 'NA')",
     )
     others = ("id", "price", "tax", "size", "zip", "name", "day")
     table, plan = read(tmp_path, select=others, **csv(decimal_comma=True, nulls=("NA",)))
@@ -210,6 +211,12 @@ def test_what_stays_text_is_noted_with_the_option_that_gives_a_type(tmp_path):
     )
     assert plan.notes == ()
     assert read(tmp_path, **csv(all_text=True))[1].notes == ()
+
+
+def test_the_line_in_a_note_counts_blank_multiline_and_bad_rows(tmp_path):
+    (tmp_path / "a.csv").write_bytes(b'id,t,n\n1,"a\nb",5\n\n2,short\n3,\xff,6\n4,c,\n5,d,NA\n')
+    _, plan = read(tmp_path / "a.csv", bad_rows=str(tmp_path / "bad.jsonl"))
+    assert "a.csv: line 8 has 'NA'" in "".join(plan.notes)
 
 
 def test_csv_numbers_beside_floats_of_other_files(tmp_path):

@@ -14,6 +14,7 @@ from laminar.io.hive import Keys
 from laminar.io.memory_budget import OUT_OF_MEMORY
 from laminar.io.read.plan import TableScan
 from laminar.io.read.sources import SourceFile, reason
+from laminar.io.read.text.csv_hints import Hint
 from laminar.io.read.text.csv_types import Types
 from laminar.io.read.where.pruning import Ranges
 
@@ -60,7 +61,7 @@ class FileFacts:
     """The types that each column of a CSV file may have."""
     numbers: tuple[str, ...] = ()
     """Those of its columns that other files have as floats."""
-    options: Mapping[str, str] = field(default_factory=dict)
+    options: Mapping[str, Hint] = field(default_factory=dict)
     """Which option would give a type to a column of text, by name."""
     categories: Categories = field(default_factory=dict)
     """Of the dictionary columns whose common type depends on their values."""

@@ -2,13 +2,16 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterable, Mapping, Sequence
+from itertools import islice
 from shlex import quote
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 import pyarrow as pa
 import pyarrow.compute as pc
 
+from laminar.io.location import is_uri, shown
 from laminar.io.read.text.csv_types import ANY_NUMBER, DATE_ORDERS, Types, fitting
 
 SAMPLE_ROWS: Final = 1_000
@@ -21,6 +24,9 @@ NULLS: Final = ("NA", "N/A", "n/a", "NULL", "null", "None", "NaN", "nan", "-", "
 _WITH_COMMA: Final = r"^-?(\d+|[1-9]\d{0,2}(\.\d{3})+)(,\d+)?$"
 _GROUPED: Final = r"^-?(\d+|[1-9]\d{0,2}(%s\d{3})+)(\.\d+)?$"
 _DATE_AND_TIME: Final = r"^\d\d?[-/.]\d\d?[-/.]\d{4} \d\d:\d\d:\d\d$"
+_EXAMPLES: Final = tuple(
+    map(re.compile, (f"^({'|'.join(map(re.escape, NULLS))})$", r"^ | $", r"[^-\d.]", r"\."))
+)
 _TYPES: Final = {
     "double": r"^[-+]?((0|[1-9]\d{0,14})(\.\d*)?|\.\d+)([eE][-+]?\d{1,2})?$",
     "timestamp": r"^\d{4}-\d\d-\d\d([ T]\d\d:\d\d(:\d\d(\.\d{1,6})?)?)$",
@@ -29,11 +35,40 @@ _TYPES: Final = {
 """Spellings that are converted on request only, because the text could not be restored."""
 
 
-def options_for(batch: pa.RecordBatch, types: Sequence[Types | None]) -> dict[str, str]:
+class Hint(NamedTuple):
+    """The option that converts a text column, and a value with its file and line."""
+
+    option: str
+    example: str
+
+
+def options_for(
+    batch: pa.RecordBatch, types: Sequence[Types | None], file: str, lines: Iterable[int]
+) -> dict[str, Hint]:
     """By name, the options for columns of text that would then have a type."""
     columns = zip(batch.schema.names, batch.columns, types, strict=True)
-    found = {name: _option_for(name, text, fitting) for name, text, fitting in columns}
-    return {name: option for name, option in found.items() if option is not None}
+    found = [
+        (name, option, text, _example_row(text))
+        for name, text, kinds in columns
+        if (option := _option_for(name, text, kinds))
+    ]
+    starts = list(islice(lines, max((row + 1 for _, _, _, row in found), default=0)))
+    file = shown(file) if is_uri(file) else file
+    return {
+        name: Hint(option, f"{file}: line {starts[row]:,} has {text[row].as_py()[:40]!r}")
+        for name, option, text, row in found
+    }
+
+
+def _example_row(text: Any) -> int:
+    """The first null marker, else the first value that is least like a plain number."""
+    compute: Any = pc
+    sample = text[:SAMPLE_ROWS].to_pylist()
+    for pattern in _EXAMPLES:
+        for row, value in enumerate(sample):
+            if value and pattern.search(value):
+                return row
+    return int(compute.indices_nonzero(text.is_valid())[0].as_py())
 
 
 def _option_for(name: str, text: Any, types: Types | None) -> str | None:
@@ -74,19 +109,19 @@ def _has_type(text: Any) -> bool:
     return (fitting(text, respell=True) or (pa.string(),))[0] != pa.string()
 
 
-def hints(found: Iterable[Mapping[str, str]], schema: pa.Schema) -> tuple[str, ...]:
+def hints(found: Iterable[Mapping[str, Hint]], schema: pa.Schema) -> tuple[str, ...]:
     """Notes on options for columns without a name, and for those ``found`` that are text.
 
     ``schema`` is that of all files together.
     """
     columns: dict[str, list[str]] = {}
-    known = {name: option for one in found for name, option in one.items()}
+    known = {name: hint for one in found for name, hint in one.items()}
     for name in schema.names:
         if name in known and schema.field(name).type == pa.string():
-            columns.setdefault(known[name], []).append(name)
+            columns.setdefault(known[name].option, []).append(name)
     notes = [
         f"{', '.join(map(repr, names[:COLUMNS_MAX]))}{', …' if len(names) > COLUMNS_MAX else ''} "
-        f"stayed text: {option} gives a type"
+        f"stayed text: {option} gives a type ({known[names[0]].example})"
         for option, names in columns.items()
     ]
     if "" in schema.names:

@@ -45,6 +45,8 @@ class CsvReader:
         self._dialect = partial(Syntax, self._delimiter, options, lenient=file.legacy)
         self._syntax = self._dialect(trim=bool(options.trim))
         self._skip_lines = options.skip_lines
+        self._block = Record(1, b"")
+        self._rejected: set[int] = set()
         self.notes: tuple[str, ...] = ()
         self.names = list(options.names) or self._read_header()
 
@@ -60,6 +62,7 @@ class CsvReader:
         everything = len(set(names)) < len(names) or self._file.on_bad_row is not None
         parse = partial(self._parse, [] if everything else chosen)
         for block in self._blocks(self._file, self._syntax):
+            self._block, self._rejected = block, set()
             try:
                 batches = [parse(block.text)]
             except pa.ArrowInvalid:
@@ -67,6 +70,12 @@ class CsvReader:
                 batches = list(bisect(records, parse, self._reject_value))
             if batches:
                 yield from pa.Table.from_batches(batches).combine_chunks().to_batches()
+
+    def lines(self) -> Iterator[int]:
+        """The line on which each row of the latest batch starts."""
+        for line, text in self._syntax.records(self._block):
+            if self._syntax.width(text) == len(self.names) and line not in self._rejected:
+                yield line
 
     def _read_header(self) -> list[str]:
         options = self._options
@@ -212,6 +221,7 @@ class CsvReader:
         return found == expected
 
     def _reject_value(self, record: Record, cause: str) -> None:
+        self._rejected.add(record.line)
         fault = encoding_fault(record.text)
         self._file.reject(record, f"{fault}: {_ENCODING_HINT}" if fault else cause)
 

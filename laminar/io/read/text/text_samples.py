@@ -15,7 +15,7 @@ from laminar.errors import InputError
 from laminar.io.input_options import CsvOptions
 from laminar.io.read.file_facts import FileFacts, Piece, row_bytes_of
 from laminar.io.read.sources import SourceFile
-from laminar.io.read.text.csv_hints import options_for
+from laminar.io.read.text.csv_hints import Hint, options_for
 from laminar.io.read.text.csv_reader import CsvReader
 from laminar.io.read.text.csv_types import ColumnTypes, Types
 from laminar.io.read.text.json_blocks import PIECE_BYTES, is_divisible
@@ -31,12 +31,12 @@ def inspect_csv(source: SourceFile, file: TextFile, whole: bool, options: CsvOpt
     columns = ColumnTypes(options, legacy=file.legacy)
     names, counted = reader.names, file.on_bad_row is not None
     types: list[Types | None] = [columns.fitting(name, pa.nulls(0, pa.string())) for name in names]
-    hints: dict[str, str] = {}
+    hints: dict[str, Hint] = {}
     rows = size_bytes = 0
     for batch in reader.batches():
         types = [columns.fitting(*each) for each in zip(names, batch.columns, types, strict=True)]
         if not options.all_text:
-            hints = hints or options_for(batch, types)
+            hints = hints or options_for(batch, types, file.name, reader.lines())
         rows, size_bytes = rows + batch.num_rows, size_bytes + batch.nbytes
         if rows and not (whole or counted):
             break
