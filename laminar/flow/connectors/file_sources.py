@@ -85,8 +85,11 @@ class Files:
     def planned(self) -> tuple[Source, Json]:
         """See :class:`~laminar.flow.connectors.sources.Source`."""
         options, kinds = self.options, Kinds(self.options.format)
-        _, legacy = _FIRST_RUN.get()
-        sources = find_sources(self.inputs, kinds, legacy=legacy)
+        first, legacy = _FIRST_RUN.get()
+        earlier = list(first) if legacy and isinstance(first, Mapping) else []
+        sources = find_sources(self.inputs, kinds, legacy=legacy, earlier=earlier)
+        if (by_name := {file.name: file for file in sources}).keys() == set(earlier):
+            sources = [by_name[name] for name in earlier]  # positions refer to this order
         check_report_path(options.bad_rows, (*self.inputs, *(file.name for file in sources)))
         facts = inspect_all(sources, partial(_inspect, options), options.bad_rows)
         facts = unify(facts, None, options.folder_types, self.columns or ())

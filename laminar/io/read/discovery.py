@@ -38,15 +38,20 @@ Listing: TypeAlias = LocalListing | FixedListing
 
 
 def find_sources(
-    inputs: Iterable[str], kinds: Kinds | None = None, *, legacy: bool = False
+    inputs: Iterable[str],
+    kinds: Kinds | None = None,
+    *,
+    legacy: bool = False,
+    earlier: Iterable[str] = (),
 ) -> list[SourceFile]:
     """The files of all inputs, each once: input by input, and in natural order within one.
 
-    ``legacy`` keeps the order of release 0.1, which stored positions refer to. Raises
+    ``legacy`` keeps the order of release 0.1, which stored positions refer to. That release hid
+    other names, so the ``earlier`` files of the resumed run decide where the rules differ. Raises
     :class:`~laminar.errors.InputError` if an input does not exist or has no readable file.
     """
     kinds = kinds or Kinds()
-    search = _Search(kinds, legacy)
+    search = _Search(kinds, legacy, earlier if legacy else ())
     found: dict[str, SourceFile] = {}
     for given in inputs:
         files = search.expand(given)
@@ -99,7 +104,8 @@ _LOCAL: Final = _Place(LocalListing(), pafs.LocalFileSystem(), str)
 class _Search:
     """Expands inputs. Each table is opened once, so all inputs see the same version of it."""
 
-    def __init__(self, kinds: Kinds, legacy: bool) -> None:
+    def __init__(self, kinds: Kinds, legacy: bool, earlier: Iterable[str] = ()) -> None:
+        self._earlier = {it for path in map(_as_path, earlier) for it in (path, *path.parents)}
         self.notes: list[str] = []
         self._kinds, self._legacy = kinds, legacy
         self._table_kinds: dict[str, str | None] = {}
@@ -134,7 +140,8 @@ class _Search:
             self._file(place, path)  # a file that is named explicitly must be readable
         elif entry is None:
             return
-        matches = _matches(place.listing, path, pattern) if pattern else [path]
+        was_read = partial(self._was_read, place)
+        matches = _matches(place.listing, was_read, path, pattern) if pattern else [path]
         for match in sorted(set(matches)):
             if found := place.listing.entry(match):
                 yield from self._visit(place, match, found, inside=True)
@@ -154,8 +161,22 @@ class _Search:
         else:
             for name in sorted(entries, key=lambda name: (entries[name].is_folder, name)):
                 child = os.path.join(path, name)
-                if not is_hidden(name) and not _leads_back(child, entries[name]):
+                if not self._skips(place, child, name) and not _leads_back(child, entries[name]):
                     yield from self._visit(place, child, entries[name])
+
+    def _was_read(self, place: _Place, path: str) -> bool:
+        """Whether the resumed run of release 0.1 had a file at or below a path."""
+        return bool(self._earlier) and _as_path(place.name_of(path)) in self._earlier
+
+    def _skips(self, place: _Place, path: str, name: str) -> bool:
+        """Whether to skip an entry of a folder."""
+        if not self._earlier or is_hidden(name) == name.startswith((".", "_")):
+            return is_hidden(name)
+        if self._was_read(place, path):
+            return False
+        if not is_hidden(name):
+            self._kinds.formerly_hidden.add(name)
+        return True
 
     def _file(self, place: _Place, path: str) -> SourceFile:
         name, size, kind = place.name_of(path), place.listing.size(path), self._kinds.of(path)
@@ -260,6 +281,10 @@ def _names_in(filesystem: pafs.FileSystem, parent: str, name: str) -> list[str]:
     return [info.base_name for info in found]
 
 
+def _as_path(name: str) -> PurePosixPath:
+    return PurePosixPath(unquote(name.partition("?")[0]) if is_uri(name) else name)
+
+
 def _canonical(name: str) -> str:
     if (local := local_path(name)) is not None:
         return os.path.realpath(local)
@@ -304,7 +329,9 @@ def _uri_start(given: str) -> tuple[_Place, str, Sequence[str]]:
     )
 
 
-def _matches(listing: Listing, path: str, pattern: Sequence[str]) -> Iterator[str]:
+def _matches(
+    listing: Listing, was_read: Callable[[str], bool], path: str, pattern: Sequence[str]
+) -> Iterator[str]:
     """As in a shell; a wildcard matches a hidden name only after that name's ``.`` or ``_``."""
     entry = listing.entry(path)
     if entry and not pattern:
@@ -313,18 +340,19 @@ def _matches(listing: Listing, path: str, pattern: Sequence[str]) -> Iterator[st
         return
     head, rest = pattern[0], pattern[1:]
     if not WILDCARD.search(head):
-        yield from _matches(listing, os.path.join(path, head), rest)
+        yield from _matches(listing, was_read, os.path.join(path, head), rest)
         return
     if head == ANY_DEPTH:
-        yield from _matches(listing, path, rest)
+        yield from _matches(listing, was_read, path, rest)
     for name, child in listing.entries(path).items():
         found = os.path.join(path, name)
-        if is_hidden(name) and not head.startswith((".", "_")):
+        if is_hidden(name) and not head.startswith((".", "_")) and not was_read(found):
             continue
         if head != ANY_DEPTH:
-            yield from _matches(listing, found, rest) if fnmatch.fnmatchcase(name, head) else ()
-        elif rest and child.is_folder and not _leads_back(found, child):
-            yield from _matches(listing, found, pattern)
+            if fnmatch.fnmatchcase(name, head):
+                yield from _matches(listing, was_read, found, rest)
+        elif (rest or was_read(found)) and child.is_folder and not _leads_back(found, child):
+            yield from _matches(listing, was_read, found, pattern)
 
 
 def _leads_back(path: str, entry: Entry) -> bool:

@@ -147,6 +147,8 @@ class Kinds:
         self._otherwise = otherwise
         """The format of files whose names do not tell."""
         self._unknown: Counter[str] = Counter()
+        self.formerly_hidden: set[str] = set()
+        """Names that are skipped only because release 0.1 started the job."""
 
     def of(self, name: str) -> SourceFormat | None:
         """The format of a file of that name, if it is known."""
@@ -161,6 +163,15 @@ class Kinds:
     @property
     def notes(self) -> tuple[str, ...]:
         """What users may not expect."""
+        if not self.formerly_hidden:
+            return self._unknown_notes()
+        skipped = (
+            f"names like {min(self.formerly_hidden)!r} are skipped, as in the job's first run "
+            "with Laminar 0.1: restart the job to read them"
+        )
+        return (*self._unknown_notes(), skipped)
+
+    def _unknown_notes(self) -> tuple[str, ...]:
         if not self._unknown:
             return ()
         most_first = sorted(self._unknown.items(), key=lambda kind: (-kind[1], kind[0]))

@@ -98,7 +98,8 @@ def _named_columns(spec: JobSpec) -> tuple[str, ...]:
 def _plan(request: PlanRequest, dry_run: bool) -> Plan:
     spec, reading, whole_csv = request.spec, request.spec.reading, request.whole_csv
     kinds = Kinds(reading.format)
-    sources = find_sources(spec.inputs, kinds, legacy=request.legacy)
+    earlier = {name for name, _, _ in request.division}
+    sources = find_sources(spec.inputs, kinds, legacy=request.legacy, earlier=earlier)
     check_report_path(reading.bad_rows, (*spec.inputs, *(source.name for source in sources)))
     check_apart(spec, [source.name for source in sources])
     look = partial(
