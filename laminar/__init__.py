@@ -1,43 +1,42 @@
 """Laminar: a shuffle fabric for Arrow record batches.
 
-Batches travel between the nodes of a dataflow job in order, with bounded memory, and with
-checkpoint barriers among them. Start with ``ShuffleSender`` and ``ShuffleReceiver`` (one
-connection), ``Exchange`` (an operator's view of many), ``Node`` (all of it, with discovery)
-or the ``laminar shuffle`` command, which is :func:`run_shuffle` in Python.
+Batches travel between the nodes of a dataflow job in order, with bounded memory and in-band
+checkpoint barriers. Start with ``ShuffleSender`` and ``ShuffleReceiver`` (point to point),
+``Exchange`` (all to all), ``Node`` (both, with discovery) or :func:`run_shuffle` (files).
 
-Where things are, from the top; an import only ever points down::
+Package layout; each layer imports only from the layers below it::
 
     laminar.testing       suites and fakes for tests; imports all, imported by none
     laminar.cli           the command line
     laminar.flow          exactly-once streaming jobs: sources, keyed state, windows, sinks
     laminar.repartition   the job behind ``laminar shuffle``: planner, coordinator, workers
     laminar.sharding      several processes behind the address of one node
-    laminar.hosting       who starts workers: this machine, Ray, Dask or Kubernetes
-    laminar.blocking      the fabric in a thread of its own, for ordinary synchronous code
+    laminar.hosting       worker launchers: local, Ray, Dask and Kubernetes
+    laminar.blocking      the synchronous API, with the event loop in a background thread
     laminar.checkpoint    exactly-once jobs: checkpoints, recovery, the log of decisions
     laminar.io            files and tables, in and out, for both kinds of job
     laminar.state         keyed state: columns, index, snapshots
     laminar.node          one member of a cluster: wires discovery and data plane together
-    laminar.admin         what operators ask a node over HTTP: health, members, metrics
-    laminar.metadata      what a whole cluster agrees on: a linearizable store, kept by voters
+    laminar.admin         the admin HTTP server: health, members, metrics
+    laminar.metadata      the linearizable metadata store
     laminar.bus           small control messages between nodes, at most once
-    laminar.consensus     one log that several nodes keep (Raft), and who of them leads
+    laminar.consensus     Raft: log replication and leader election
     laminar.shuffle       the data plane: sender, receiver, exchange, aligner, window; the two
                           halves of a session in outbound and inbound; arrow
-    laminar.partition     which node gets a row: hash contract, placement, partitioners
-    laminar.cluster       who is there: the KV protocol, in memory and on etcd; gossip
+    laminar.partition     hash contract, placement, partitioners
+    laminar.cluster       discovery: the KV protocol, in memory and on etcd; gossip
     laminar.compat        deprecated features with code of their own: online key rotation
     laminar.wire          frames, control codec, handshake, authentication, keepalive, acceptor
     laminar.storage       objects that are created once, in a folder or a bucket; an append log
                           and a superblock, which survive any crash
-    laminar.security      the keys that nodes share, and datagrams sealed with them
+    laminar.security      shared keys and datagram encryption
     laminar.net           streams, datagrams, TLS; the only place that touches a socket
-    laminar.reloading     values that are read from files, and again when they change
+    laminar.reloading     values that are reloaded when their files change
     laminar.config        limits and settings, each with its unit in its name
     laminar.model         the vocabulary: NodeId, Epoch, CheckpointBarrier, ...
     laminar.errors        every error, as one tree
 
-The names in ``__init__.pyi`` load when first used, so ``import laminar`` costs next to nothing.
+The names in ``__init__.pyi`` load lazily, which keeps ``import laminar`` fast.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Every error Laminar raises, named by who is to blame.
+"""The exception hierarchy, grouped by cause.
 
 ::
 
@@ -8,51 +8,51 @@
     │   │   └── NewerFormatError   stored data was written by a newer release
     │   ├── ClosedError            the object was closed (or never entered)
     │   ├── UnknownPeerError       no address: not registered, not in the KV
-    │   ├── Backpressure           ``try_send`` found no room; nothing was queued
+    │   ├── Backpressure           ``try_send`` found the window full; nothing was queued
     │   ├── ChannelEndedError      data after ``End`` on the same channel
     │   ├── BatchTooLargeError     one row does not fit the largest frame
-    │   ├── SchemaError            a schema cannot travel, or changed where it must not
+    │   ├── SchemaError            a schema is unsupported, or changed where it must not
     │   ├── UnsupportedKeyError    a key column is missing or cannot be hashed
     │   ├── PartitionerMismatchError  two nodes of an exchange would place a key differently
     │   ├── SpillError             rows cannot be spilled to disk or read back
-    │   └── NodeIdTakenError       another live node has this one's id and came later
+    │   └── NodeIdTakenError       a newer live node has the same id
     ├── RemoteError                the peer, or the network between us
     │   ├── PeerUnreachableError   no connection could be made in time
-    │   ├── PeerLostError          a connection died and did not come back in time
-    │   ├── PeerRestartedError     the peer came back without its memory
-    │   ├── ChannelClosedError     the peer has closed a channel, or its epoch is over there
-    │   ├── HandshakeRefusedError  the peer said no, and why
-    │   ├── ProtocolError          the peer broke the protocol: a connection or channel is over
-    │   ├── NotLeaderError         another node leads, or none does now
-    │   ├── KvUnavailableError     the store behind a ``ClusterKv`` did not answer in time
-    │   ├── KvRefusedError         the store behind a ``ClusterKv`` said no, and why
-    │   ├── ConflictError          somebody else has changed a key of the metadata store first
-    │   ├── LeaseLostError         a lease has ended, and the keys that hung on it are gone
-    │   ├── MetadataUnavailableError  the metadata store did not answer in time
-    │   ├── AdminRefusedError      a node's admin server said no, and why
+    │   ├── PeerLostError          a connection broke and was not restored in time
+    │   ├── PeerRestartedError     the peer restarted and lost its in-memory data
+    │   ├── ChannelClosedError     the peer closed the channel or its epoch
+    │   ├── HandshakeRefusedError  the peer rejected the handshake
+    │   ├── ProtocolError          the peer violated the protocol
+    │   ├── NotLeaderError         this node is not the Raft leader
+    │   ├── KvUnavailableError     a ``ClusterKv`` request timed out
+    │   ├── KvRefusedError         a ``ClusterKv`` request was rejected
+    │   ├── ConflictError          a metadata key was modified concurrently
+    │   ├── LeaseLostError         a lease ended and its keys were deleted
+    │   ├── MetadataUnavailableError  a metadata request timed out
+    │   ├── AdminRefusedError      the admin server rejected a request
     │   ├── KeyRotationError       not all members applied a key rotation
     │   └── FanOutError            some peers of a fan-out failed; it names each
-    ├── StreamError                the seam in ``laminar.net``; drivers turn it into the above
+    ├── StreamError                transport errors; drivers translate them into the above
     │   ├── StreamBrokenError      reset, unreachable, timed out
-    │   ├── StreamUntrustedError   the other side could not show who it is
+    │   ├── StreamUntrustedError   authentication failed
     │   └── StreamClosedError      closed on this side
-    ├── StoreError                 a store of objects failed; it says at which one
-    │   ├── AlreadyExistsError     the name is taken, by other content
+    ├── StoreError                 an object store operation failed
+    │   ├── AlreadyExistsError     the object exists with different content
     │   ├── NotFoundError          there is no object of that name
-    │   ├── CorruptObjectError     an object is torn, altered, or not what it should be
-    │   └── NotDurableError        a disk may have lost what it took: nothing there is safe
+    │   ├── CorruptObjectError     an object is truncated or corrupt
+    │   └── NotDurableError        syncing failed; written data may be lost
     └── JobError                   a job: a ``laminar shuffle`` run, or one with checkpoints
-        ├── InputError             an input file is missing, corrupt or does not fit
+        ├── InputError             an input file is missing, corrupt or incompatible
         │   ├── PartitioningError  an input is not partitioned as its file names say
         │   └── ColumnTypeError    a CSV column has values that its type would change
-        ├── OutputError            the output cannot be written or is in the way
-        │   └── ResumeError        what an earlier run has finished does not fit this one
+        ├── OutputError            the output cannot be written or already exists
+        │   └── ResumeError        the interrupted run is incompatible with this one
         ├── FunctionError          the function of ``map_partitions`` failed
         ├── WorkerError            a worker process died or reported a failure
         └── JobTakenError          another process coordinates the job instead of this one
 
-Each message says what happened, to what, and what to do about it. Only
-:mod:`laminar.net` ever sees an ``OSError`` of a socket.
+Each message states the problem, its subject and the remedy. A socket's ``OSError`` never leaves
+:mod:`laminar.net`.
 """
 
 from __future__ import annotations
@@ -67,17 +67,17 @@ if TYPE_CHECKING:
 Peer = TypeVar("Peer", bound=str)
 
 NAMED_MAX = 10
-"""How many nodes a message names."""
+"""Maximum nodes listed in one message."""
 
 
 class LaminarError(Exception):
-    """Root of all errors raised on purpose by this package."""
+    """Base class of all Laminar errors."""
 
     unsent: Mapping[str, Sequence[pa.RecordBatch]] = MappingProxyType({})
-    """Of a failed :meth:`laminar.Exchange.send`: what each node has not received."""
+    """After a failed :meth:`laminar.Exchange.send`, the undelivered batches for each node."""
 
     def __reduce__(self) -> tuple[object, ...]:
-        """What it says and knows, however it was made."""
+        """Pickle the message and attributes, whatever the constructor's signature."""
         return _restored, (type(self), self.args), self.__dict__
 
 
@@ -86,7 +86,7 @@ def _restored(kind: type[LaminarError], args: tuple[object, ...]) -> LaminarErro
 
 
 class LocalError(LaminarError):
-    """The caller can fix this."""
+    """Base class of errors that the caller can fix."""
 
 
 class ConfigError(LocalError, ValueError):
@@ -98,11 +98,11 @@ class ClosedError(LocalError):
 
 
 class UnknownPeerError(LocalError, LookupError):
-    """The peer has no address: nobody registered it and the KV does not know it."""
+    """The peer's address is neither registered nor published in the KV."""
 
 
 class Backpressure(LocalError):
-    """The peer takes what it is sent more slowly than it comes, and there is no room left.
+    """The window or queue for the peer is full.
 
     Nothing was queued. Try again later, or wait with ``send_to``.
     """
@@ -117,15 +117,15 @@ class ChannelEndedError(LocalError):
 
 
 class BatchTooLargeError(LocalError, ValueError):
-    """A single row is larger than the largest frame the fabric carries."""
+    """A single row exceeds the maximum frame size."""
 
 
 class SchemaError(LocalError, ValueError):
-    """Arrow IPC cannot carry the schema as it is, or it is not the one sent before."""
+    """Arrow IPC cannot preserve the schema, or the schema changed where it must not."""
 
 
 class UnsupportedKeyError(LocalError, ValueError):
-    """A key column does not exist, or its type has no place in the hash contract."""
+    """A key column does not exist, or its type cannot be hashed."""
 
 
 class PartitionerMismatchError(LocalError, ValueError):
@@ -145,7 +145,7 @@ class NodeIdTakenError(LocalError):
 
 
 class RemoteError(LaminarError):
-    """The peer, or the network on the way to it, is to blame."""
+    """Base class of errors caused by a peer or the network."""
 
     def __init__(self, *args: object, peer: str = "") -> None:
         super().__init__(*args)
@@ -162,23 +162,23 @@ class PeerLostError(RemoteError):
 
 
 class PeerRestartedError(RemoteError):
-    """The peer came back with a new incarnation: what it held in memory is gone."""
+    """The peer restarted with a new incarnation and lost its in-memory data."""
 
 
 class ChannelClosedError(RemoteError):
-    """The peer has closed a channel; its other channels go on.
+    """The peer closed this channel; its other channels are unaffected.
 
-    It has left the exchange, is in a later epoch of it, or could not read what came. Nothing more
-    gets through on this channel, so sending again is of no use: go on in the epoch of the others.
+    It left the exchange, moved to a later epoch or could not decode a frame. Retrying does not
+    help: reopen the exchange in the peers' epoch.
     """
 
 
 class HandshakeRefusedError(RemoteError):
-    """The peer refused the handshake and said why."""
+    """The peer rejected the handshake. The message includes its reason."""
 
 
 class ProtocolError(RemoteError):
-    """The peer sent something the protocol does not allow; that connection or channel is over.
+    """The peer violated the protocol, and the connection or channel was closed.
 
     ``reason`` is a short stable word, used as the label of the drop counter.
     """
@@ -190,10 +190,7 @@ class ProtocolError(RemoteError):
 
 
 class NotLeaderError(RemoteError):
-    """What only the leader of a replicated log can do was asked of another node.
-
-    ``leader`` is who leads, if anybody is known to.
-    """
+    """The operation requires the Raft leader. ``leader`` is the current one, if known."""
 
     def __init__(self, detail: str, leader: str | None = None) -> None:
         super().__init__(detail)
@@ -201,14 +198,14 @@ class NotLeaderError(RemoteError):
 
 
 class KvUnavailableError(RemoteError):
-    """The store behind a ``ClusterKv`` did not answer in time.
+    """A request to the backend of a ``ClusterKv`` timed out.
 
-    What was asked for was done or was not; asking again does no harm.
+    It may or may not have been applied, and is safe to retry.
     """
 
 
 class KvRefusedError(RemoteError):
-    """The store behind a ``ClusterKv`` refused what was asked for; nothing was done.
+    """The backend of a ``ClusterKv`` rejected a request, which had no effect.
 
     ``code`` is the gRPC status of the refusal.
     """
@@ -220,9 +217,9 @@ class KvRefusedError(RemoteError):
 
 
 class ConflictError(RemoteError):
-    """A key of the metadata store has another revision than a transaction asks for.
+    """A metadata key does not have the revision that a transaction expected.
 
-    Somebody else has changed it, or created or deleted it. Nothing was done: read it again.
+    The transaction had no effect. Read the key again and retry.
     """
 
     def __init__(self, key: str, wanted: int, found: int) -> None:
@@ -236,20 +233,20 @@ class ConflictError(RemoteError):
 
 
 class LeaseLostError(RemoteError):
-    """A lease on the metadata store has ended, and the keys that hung on it are gone."""
+    """A metadata lease has ended, and its keys were deleted."""
 
 
 class MetadataUnavailableError(RemoteError):
-    """The metadata store did not answer in time.
+    """A request to the metadata store timed out.
 
-    A transaction is done or is not, but never twice. Look before you try it again.
+    A transaction was applied at most once. Check its outcome before retrying.
     """
 
 
 class AdminRefusedError(RemoteError):
-    """A node's admin server refused what was asked for.
+    """A node's admin server rejected a request.
 
-    ``status`` is that of HTTP, and ``answer`` all that it said.
+    ``status`` is the HTTP status, and ``answer`` the response body.
     """
 
     def __init__(self, status: int, detail: str, answer: Mapping[str, object]) -> None:
@@ -294,7 +291,7 @@ class StreamBrokenError(StreamError):
 
 
 class StreamUntrustedError(StreamError):
-    """The other side could not show who it is, or did not trust this side; it is closed.
+    """Authentication failed on either side, and the stream was closed.
 
     ``reason`` is a short stable word, used as the label of the drop counter.
     """
@@ -310,11 +307,11 @@ class StreamClosedError(StreamError):
 
 
 class StoreError(LaminarError):
-    """A store of objects failed. What was being written is there, or is not."""
+    """An object store operation failed. A write may or may not have been applied."""
 
 
 class AlreadyExistsError(StoreError):
-    """An object of that name exists, with other content: somebody else created it."""
+    """Another writer created an object with this name and different content."""
 
 
 class NotFoundError(StoreError):
@@ -322,23 +319,23 @@ class NotFoundError(StoreError):
 
 
 class CorruptObjectError(StoreError):
-    """An object is torn, was altered, or is not what it should be."""
+    """An object is truncated, corrupt or has unexpected content."""
 
 
 class NotDurableError(StoreError):
-    """The disk may have lost what it took, so that nothing can rely on it: end the job."""
+    """Syncing to disk failed, so written data may be lost. Stop the job instead of retrying."""
 
 
 class JobError(LaminarError):
-    """A job failed. Of a ``laminar shuffle`` run no output was published."""
+    """A job failed. For ``laminar shuffle``, no output was published."""
 
 
 class InputError(JobError):
-    """An input is missing, unreadable, corrupt, or does not fit the others."""
+    """An input is missing, unreadable, corrupt or incompatible with the others."""
 
 
 class ColumnTypeError(InputError):
-    """A CSV column has values that the type of its first ones would change."""
+    """A CSV column has values that its inferred type cannot represent exactly."""
 
 
 class PartitioningError(InputError):
@@ -350,11 +347,11 @@ class FunctionError(JobError):
 
 
 class OutputError(JobError):
-    """The output cannot be written, or something is in its way."""
+    """The output cannot be written, or conflicts with existing files."""
 
 
 class ResumeError(OutputError):
-    """What an earlier run has finished does not fit this one, or is damaged. It stays as it is."""
+    """The interrupted run is incompatible with this one, or corrupt. It is left unmodified."""
 
 
 class WorkerError(JobError):
@@ -362,4 +359,4 @@ class WorkerError(JobError):
 
 
 class JobTakenError(JobError):
-    """Another process has begun to coordinate the job, so this one has stopped."""
+    """Another process took over as the job's coordinator, so this one stopped."""

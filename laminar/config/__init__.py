@@ -1,7 +1,6 @@
-"""Every limit of the fabric, with its default and its unit, checked once.
+"""Settings and limits, validated on construction.
 
-Each of these classes raises :class:`~laminar.errors.ConfigError` when a value is out of range, or
-two contradict each other.
+Each class raises :class:`~laminar.errors.ConfigError` for an out-of-range or conflicting value.
 """
 
 from laminar.config.checks import (

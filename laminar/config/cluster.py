@@ -1,4 +1,4 @@
-"""Limits of how nodes find each other: gossip, and etcd."""
+"""Discovery settings: gossip and etcd."""
 
 from __future__ import annotations
 
@@ -12,19 +12,19 @@ _FORGOTTEN_MAX = 16384
 
 @dataclass(frozen=True, slots=True)
 class DatagramConfig:
-    """Limits of what is said to and heard from other nodes in datagrams."""
+    """Size limits and replay protection for gossip datagrams."""
 
     datagram_bytes_max: int = 1200
-    """Largest datagram, all of its parts counted; fits what any network carries in one piece."""
+    """Maximum datagram size, including overhead. The default avoids IP fragmentation."""
 
     reordered_max: int = 1024
-    """How many datagrams of a sender may overtake one of its own before that is too late."""
+    """Size of the replay window per sender, in datagrams. Older datagrams are rejected."""
 
     senders_max: int = 16384
-    """Most senders whose datagrams are told from replayed ones; about 0.6 KB each."""
+    """Maximum senders tracked for replay protection; about 0.6 KB each."""
 
     sender_idle_s: float = 600.0
-    """A sender silent for longer than this makes room for a new one when there is none."""
+    """Idle time after which a sender can be evicted from a full replay table."""
 
     # Deprecated, without effect.
     amplification_max: int = 3
@@ -53,37 +53,37 @@ class DatagramConfig:
 
 @dataclass(frozen=True, slots=True)
 class EtcdConfig:
-    """Where the cluster's etcd is, and how long to wait for it."""
+    """Endpoints, credentials and timeouts for etcd."""
 
     endpoints: tuple[str, ...] = ("http://127.0.0.1:2379",)
     """Client URLs of the members of one etcd cluster; tried in turn."""
 
     prefix: str = "/laminar"
-    """What all keys of the cluster start with, before ``/<node>/<key>``."""
+    """Prefix of the cluster's keys, followed by ``/<node>/<key>``."""
 
     lease_s: int = 10
-    """How long the keys of a node outlive it when it dies without a word."""
+    """Lease TTL: how long a node's keys remain after it crashes."""
 
     busy_timeout_s: float = 600.0
-    """Longest time that the node's event loop may be blocked before its keys go all the same."""
+    """Maximum time that the lease is renewed while the event loop is blocked."""
 
     request_timeout_s: float = 5.0
-    """Longest time for one call, all attempts counted."""
+    """Timeout of one call, including retries."""
 
     watch_idle_s: float = 60.0
-    """A watch that hears nothing for this long asks anew, in case its connection is dead."""
+    """Idle time after which a watch reconnects, in case its connection is dead."""
 
     backoff_initial_s: float = 0.05
-    """First pause between two attempts; doubles, with jitter."""
+    """Initial retry delay; doubles with each attempt, with jitter."""
 
     backoff_max_s: float = 2.0
-    """Longest pause between two attempts."""
+    """Maximum retry delay."""
 
     page_keys_max: int = 128
-    """Most keys read by one request."""
+    """Maximum keys read per request."""
 
     response_bytes_max: int = 32 * MIB
-    """Largest answer, or message of a watch, that is read."""
+    """Maximum size of a response or watch message."""
 
     ca: str | None = None
     """PEM file of the CAs that sign etcd's certificates; by default the system's CAs."""
@@ -125,69 +125,64 @@ class EtcdConfig:
 
 @dataclass(frozen=True, slots=True)
 class GossipConfig:
-    """Settings of the gossip. All nodes of a cluster should have the same."""
+    """Gossip and failure detection settings. Use the same values on all nodes."""
 
     interval_s: float = 1.0
-    """Pause between two rounds. Everything about who is alive is in proportion to it."""
+    """Interval between gossip rounds. Failure detection times scale with it."""
 
     fanout_max: int = 3
-    """How many nodes are told news at once, and talked to in a round where views differ;
-    it is one where they do not."""
+    """Peers per pushed update, and per round while views differ. Other rounds contact one peer."""
 
     phi_threshold: float = 8.0
-    """A silence that happens once in 10 to the power of this makes a node suspect."""
+    """Phi accrual threshold: a silence with probability below ``10**-phi`` makes a node suspect."""
 
     silence_intervals_max: int = 10
-    """A silence this many times as long as usual is suspicious, however irregular a node was."""
+    """Multiple of its usual heartbeat interval after which a silent node is always suspect."""
 
     suspicion_intervals_max: float = 3.5
-    """How many intervals a node that does not answer has to show itself before it is taken for
-    dead; more in clusters of more than a hundred. A node that pauses for less is not."""
+    """Intervals before an unresponsive node is declared dead; scaled up above 100 nodes."""
 
     direct_evidence_s: float = 8.0
-    """How long, at most, what this node saw for itself counts for more than what it was told.
+    """Maximum time that evidence from this node's connections overrides gossip.
 
-    An idle connection shows only every two ``keepalive_interval_s`` that its peer lives.
+    Must be at least twice ``keepalive_interval_s``, the rate at which idle connections renew it.
     """
 
     forget_s: float = 600.0
-    """A node that has been dead or gone this long is forgotten."""
+    """Time after which a dead or departed node is removed."""
 
     tombstone_s: float = 300.0
-    """How long a deletion is kept. Who was away for longer takes a whole copy again."""
+    """Tombstone retention. A node that is disconnected for longer resynchronises in full."""
 
     tombstones_max: int = 1024
-    """Most deletions kept of one node; the oldest go early."""
+    """Maximum tombstones per node; the oldest are dropped first."""
 
     nodes_max: int = 8192
-    """Most nodes known at once, the dead ones included; further ones are ignored."""
+    """Maximum known nodes, including dead ones. Further nodes are ignored."""
 
     forgotten_max: int = _FORGOTTEN_MAX
-    """Most forgotten nodes remembered, so that they do not come back by rumour."""
+    """Maximum records of removed nodes, which keep stale gossip from reviving them."""
 
     keys_max: int = 4096
-    """Most keys of one node, deleted ones included."""
+    """Maximum keys per node, including tombstones."""
 
     slot_bytes_max: int = 1 * MIB
-    """Most bytes of keys and values of one node."""
+    """Maximum total size of one node's keys and values."""
 
     delta_datagrams_max: int = 8
-    """Most datagrams in answer to one, when it comes from a member's address."""
+    """Maximum datagrams in a reply to a known member's address."""
 
     incarnation_ahead_s: float = 86_400.0
-    """How far an incarnation may be ahead of the clock, or of the one before it."""
+    """Maximum lead of an incarnation over the local clock or the previous incarnation."""
 
     resolve_interval_s: float = 5.0
-    """How long what a DNS name stood for is used before the name is looked up again.
-
-    Only names that are sent to are looked up: of members, and of seeds now and then.
-    """
+    """DNS cache lifetime. Member and seed names are re-resolved only when they are used."""
 
     busy_timeout_s: float = 600.0
-    """Longest time that a node is kept alive whose event loop is blocked."""
+    """Maximum time that a node keeps gossiping while its event loop is blocked."""
 
     leave_timeout_s: float = 2.0
-    """Longest time that leaving waits until somebody has heard of it."""
+    """Maximum wait for a peer to acknowledge a graceful leave."""
 
     priority_prefixes: tuple[str, ...] = ("gossip:", "shuffle:addr")
     """Deprecated. Keys with a prefix added here are sent before other nodes' ordinary keys."""

@@ -1,4 +1,4 @@
-"""Settings of what a cluster agrees on: the replicated log and the metadata store."""
+"""Control plane settings: the Raft log and the metadata store."""
 
 from __future__ import annotations
 
@@ -10,30 +10,30 @@ from laminar.errors import ConfigError
 
 @dataclass(frozen=True, slots=True)
 class ConsensusConfig:
-    """Settings of a replicated log; the same on all its nodes."""
+    """Raft settings. Use the same values on all replicas."""
 
     election_timeout_s: float = 1.0
-    """A replica that hears nothing from a leader for this long, and at most half as long again,
-    stands for election. A leader that does not hear from a majority for this long steps down."""
+    """A follower starts an election after 1 to 1.5 times this long without a leader. A leader steps
+    down after this long without contact with a majority."""
 
     heartbeat_s: float = 0.1
-    """How often a leader with nothing to say gives a sign of life."""
+    """Interval between the heartbeats of an idle leader."""
 
     message_bytes_max: int = 128 * KIB
-    """Most bytes of entries, or of a snapshot, in one message. No command is larger."""
+    """Maximum entry or snapshot bytes per message; also the maximum command size."""
 
     in_flight_max: int = 16
-    """Most messages with entries on their way to one replica."""
+    """Maximum unacknowledged append messages per replica."""
 
     compact_bytes: int = 16 * MIB
-    """The log is compacted when it has grown by so much."""
+    """Log growth that triggers compaction."""
 
     log_bytes_max: int = 64 * MIB
-    """New commands are refused when entries of this size wait to be committed and compacted."""
+    """Size of the uncompacted log at which new commands are rejected."""
 
     entries_kept_max: int = 1024
-    """Entries that are kept when the log is compacted, for replicas that are a little behind. A
-    learner may be this far behind, too, to become a voter."""
+    """Entries retained after compaction for lagging replicas; also the maximum lag at which a
+    learner can be promoted to voter."""
 
     def __post_init__(self) -> None:
         check_positive(self)
@@ -54,26 +54,25 @@ class MetadataConfig:
     """Limits of the metadata store; the same on all nodes."""
 
     key_bytes_max: int = 512
-    """Largest key, as UTF-8."""
+    """Maximum key size, in UTF-8."""
 
     value_bytes_max: int = 64 * KIB
-    """Largest value."""
+    """Maximum value size."""
 
     transaction_bytes_max: int = 96 * KIB
-    """Most bytes of keys and values in one transaction."""
+    """Maximum total size of the keys and values in one transaction."""
 
     bytes_max: int = 32 * MIB
-    """Most bytes of all keys and values, each with 64 more. All voters have them in memory."""
+    """Maximum store size, counting 64 bytes of overhead per key. Voters hold it in memory."""
 
     history_bytes_max: int = 4 * MIB
-    """How much of the last transactions is remembered. A watch that is further behind is told all
-    keys again."""
+    """Size of the retained transaction history. A watch that lags further gets all keys again."""
 
     requests_max: int = 10_000
-    """Most requests that a voter works on at once. What comes beyond that has to be repeated."""
+    """Maximum concurrent requests per voter. Further requests must be retried."""
 
     request_timeout_s: float = 10.0
-    """Longest time for one call, all attempts and the election of a leader counted."""
+    """Timeout of one call, including retries and leader election."""
 
     leader_lease_s: float = 5.0
     """Duration of the lease behind ``Node.lead``. With voters it is capped at three times
@@ -92,23 +91,23 @@ class MetadataConfig:
 
 @dataclass(frozen=True, slots=True)
 class KubernetesConfig:
-    """Which ConfigMap holds the metadata store, and how to reach it.
+    """Location of the ConfigMap that holds the metadata store.
 
-    The pod's service account has to be allowed to get, create, update and watch it. What is not
-    said is as Kubernetes tells every pod.
+    The pod's service account needs get, create, update and watch permissions on it. The defaults
+    are the standard in-cluster configuration.
     """
 
     config_map: str = "laminar-metadata"
-    """Its name. There should be one for each cluster."""
+    """Name of the ConfigMap. Use one per Laminar cluster."""
 
     namespace: str = ""
-    """Its namespace; that of the pod, unless it is given."""
+    """Namespace of the ConfigMap; by default the pod's."""
 
     api_server: str = "https://kubernetes.default.svc"
-    """The URL of the API."""
+    """URL of the Kubernetes API server."""
 
     account_folder: str = "/var/run/secrets/kubernetes.io/serviceaccount"
-    """Where ``token``, ``ca.crt`` and ``namespace`` are."""
+    """Folder with the service account's ``token``, ``ca.crt`` and ``namespace``."""
 
     def __post_init__(self) -> None:
         if not self.config_map:

@@ -1,4 +1,4 @@
-"""Settings of jobs that survive the loss of their processes."""
+"""Settings of checkpointed jobs."""
 
 from __future__ import annotations
 
@@ -10,47 +10,46 @@ from laminar.errors import ConfigError
 
 @dataclass(frozen=True, slots=True)
 class JobConfig:
-    """Settings of a job that survives the loss of its processes; the same on all its nodes."""
+    """Checkpoint and recovery settings. Use the same values on all nodes of a job."""
 
     checkpoint_every_s: float = 1.0
-    """Pause between the beginnings of two checkpoints: so much is done again after a loss."""
+    """Interval between checkpoint starts; roughly the work that is replayed after a failure."""
 
     unaligned_after_s: float = 5.0
-    """After this time barriers overtake the rows before them, which become part of the checkpoint:
-    so it does not wait until a slow operator has processed them. ``inf``: never."""
+    """Time after which a checkpoint becomes unaligned: barriers overtake queued rows, which are
+    stored with it. ``inf`` keeps all checkpoints aligned."""
 
     checkpoints_in_flight_max: int = 4
-    """Most checkpoints under way at once; the next one waits."""
+    """Maximum concurrent checkpoints."""
 
     checkpoints_in_flight_bytes_max: int = 1 << 30
-    """Most captured state under way at once, of all nodes; each checkpoint is reckoned at what the
-    last one has written. One may always be under way, however large."""
+    """Maximum total size of concurrent checkpoints across all nodes, estimated from the last one. A
+    single checkpoint of any size is always allowed."""
 
     checkpoints_kept_max: int = 3
-    """Older checkpoints are deleted, with all that only they refer to."""
+    """Number of checkpoints retained. Older ones and their unreferenced chunks are deleted."""
 
     vnodes_max: int = 256
-    """Into how many parts keys are divided: also the most nodes that can share them. It cannot be
-    changed once there is a checkpoint."""
+    """Number of key groups, and thus the maximum parallelism. Fixed after the first checkpoint."""
 
     start_timeout_s: float = 30.0
-    """How long the first epoch waits for nodes that have not shown up."""
+    """Maximum time that the first epoch waits for missing nodes."""
 
     absence_s: float = 0.3
-    """A node whose connection broke counts as lost when it has not come back after this time."""
+    """Time after which a disconnected node is considered lost."""
 
     epochs_in_vain_max: int = 10
-    """The job fails when so many epochs in a row have ended without a checkpoint."""
+    """Number of consecutive epochs without a checkpoint after which the job fails."""
 
     repeat_s: float = 0.25
-    """How often the coordinator and the nodes repeat what they have told each other."""
+    """Retransmission interval of control messages between the coordinator and the nodes."""
 
     stuck_s: float = 10.0
-    """A function that has not returned so long after its epoch ended is named in the log."""
+    """Time after its epoch ends at which a function that is still running is logged."""
 
     @property
     def reconnected_s(self) -> float:
-        """How soon a node has to speak whose connection is there again."""
+        """Time within which a reconnected node must report."""
         return self.absence_s + 2 * self.repeat_s
 
     def __post_init__(self) -> None:

@@ -9,23 +9,22 @@ from laminar.config.checks import MIB, check_positive
 
 @dataclass(frozen=True, slots=True)
 class AdminConfig:
-    """Limits of the HTTP server for operators."""
+    """Settings of the admin HTTP server."""
 
     allow_remote: bool = False
-    """Listen beyond this machine. Whoever can connect then reads all that the node knows: nothing
-    asks who they are, and nothing is encrypted."""
+    """Allow listening beyond loopback. Reads are unauthenticated and traffic is unencrypted."""
 
     connections_max: int = 128
-    """Most connections at once; more are turned away."""
+    """Maximum concurrent connections; further ones are rejected."""
 
     watchers_max: int = 32
-    """Most requests with ``?watch`` at once."""
+    """Maximum concurrent ``?watch`` requests."""
 
     watch_stall_s: float = 10.0
-    """A watcher that takes nothing for this long is hung up on."""
+    """Time after which a watcher that does not read is disconnected."""
 
     watch_heartbeat_s: float = 15.0
-    """How often a watcher to whom there is nothing to tell gets an empty line."""
+    """Interval between the empty keepalive lines of an idle watch."""
 
     token_file: str | None = None
     """A file with the bearer token that every write request must present. It is read for each
@@ -49,16 +48,16 @@ class ShardsConfig:
     """Settings of several processes behind one address."""
 
     restart: bool = False
-    """When a shard fails to start, or dies, start all again. Otherwise all stop."""
+    """Restart all shards when one dies or fails to start, instead of stopping them."""
 
     start_timeout_s: float = 60.0
-    """Within this time all shards have to be ready."""
+    """Time within which all shards must be ready."""
 
     stop_timeout_s: float = 10.0
-    """Shards that have not left after this time are killed."""
+    """Grace period at shutdown, after which shards are killed."""
 
     restart_backoff_max_s: float = 30.0
-    """Longest pause before they are started again."""
+    """Maximum delay before a restart."""
 
     def __post_init__(self) -> None:
         check_positive(self)

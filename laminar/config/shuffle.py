@@ -22,21 +22,21 @@ from laminar.errors import ConfigError
 
 @dataclass(frozen=True, slots=True)
 class TlsConfig:
-    """Where TLS finds who this node is and whom it trusts: the paths of three files in PEM.
+    """Paths of the PEM files for mutual TLS 1.3.
 
-    Connections are TLS 1.3, and both sides show a certificate. That of a node names it by a
-    URI, ``laminar://<cluster>/<node>`` (see :func:`laminar.node_uri`), among its subject
-    alternative names. Files that change are read again for the next connection.
+    A certificate identifies its node by the URI subject alternative name
+    ``laminar://<cluster>/<node>`` (see :func:`laminar.node_uri`). Changed files are reloaded for
+    the next connection.
     """
 
     certificate: str
-    """This node's certificate, followed by those between it and the authority's, if any."""
+    """This node's certificate, followed by any intermediate certificates."""
 
     key: str
-    """The certificate's private key, not encrypted."""
+    """The certificate's unencrypted private key."""
 
     ca: str
-    """The certificates of the authorities whose nodes are trusted."""
+    """The trusted CA certificates."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -47,102 +47,98 @@ class ShuffleConfig:
     """Name of the cluster; a peer of another cluster is refused."""
 
     keys: tuple[bytes, ...] = field(default=(), repr=False)
-    """Keys that the nodes share, each of 16 to 64 random bytes (``secrets.token_bytes(32)``).
+    """Shared authentication keys, each 16 to 64 random bytes (``secrets.token_bytes(32)``).
 
-    With any, both sides of every connection prove that they have one in common before
-    anything else. The first one is tried first and all are valid. Nothing is encrypted: that
-    is what ``tls`` is for. Keys that are to be replaced while the program runs are given to
-    senders and receivers as a ``keyring`` instead.
+    Both ends of a connection must have a key in common; the first is preferred. Keys do not encrypt
+    data: use ``tls`` for that. To rotate keys at runtime, pass a ``keyring`` to senders and
+    receivers instead.
     """
 
     tls: TlsConfig | None = None
-    """Encrypt every connection, and have both sides show a certificate that names them."""
+    """Encrypt and authenticate every connection with mutual TLS."""
 
     allow_unauthenticated: bool = False
-    """Listen beyond this machine without ``keys`` or ``tls``, for whoever can connect."""
+    """Allow listening beyond loopback without ``keys`` or ``tls``. Anyone can then connect."""
 
     window_bytes: int = 8 * MIB
-    """Most bytes of data per channel that are sent and not yet consumed.
+    """Flow-control window: maximum data per channel that is sent but not yet consumed.
 
-    What a receiver holds for one channel of one peer never exceeds its own value, and what a
-    sender holds never exceeds the smaller of the two. A single frame larger than the window
-    travels alone.
+    A receiver enforces its own value, and a sender uses the smaller of the two. A single frame
+    larger than the window is sent alone.
     """
 
     control_frames_max: int = 16384
-    """Most barriers, watermarks and ends per channel that are sent and not yet consumed."""
+    """Maximum unconsumed barriers, watermarks and ends per channel."""
 
     target_frame_bytes: int = 1 * MIB
     """Batches larger than this are split by rows, smaller ones coalesced up to it."""
 
     max_frame_bytes: int = 64 * MIB
-    """No data frame larger than this is sent, or allocated for when announced by a peer."""
+    """Maximum size of a data frame, sent or received."""
 
     coalesce_bytes: int = 64 * KIB
-    """Batches up to this size are joined while they wait for the connection to be free."""
+    """Batches up to this size are coalesced while the connection is busy."""
 
     compression: Compression | None = None
     """Body compression of the Arrow batches that this side sends."""
 
     channels_max: int = 1024
-    """Most channels that one peer may open; no more than 1024, so that a greeting names all."""
+    """Maximum open channels per peer; at most 1024, so that the handshake can list them all."""
 
     validate: Validation | None = None
-    """Check every value of every batch received (``full``), or only its ``layout``.
+    """Validation of received batches: all values (``full``) or only the ``layout``.
 
-    pyarrow can be made to crash by a batch with forged offsets. Checking the values reads all
-    data once more, so by default it is done when peers are authenticated by neither ``keys``
-    nor ``tls``.
+    Forged offsets can crash pyarrow. Full validation costs an extra pass over the data, so it is
+    the default only without ``keys`` and ``tls``.
     """
 
     peers_max: int = 1024
-    """Most peers that a receiver serves at once."""
+    """Maximum concurrent peers of a receiver."""
 
     connections_max: int = 2048
-    """Most connections that a receiver has accepted and not closed yet."""
+    """Maximum open inbound connections."""
 
     handshakes_max: int = 256
-    """Most accepted connections that may be busy introducing themselves."""
+    """Maximum concurrent inbound handshakes."""
 
     handshakes_per_s: float = 500.0
-    """Most connections accepted in a second, on average; those of one second may come at once."""
+    """Rate limit for inbound connections, with bursts of up to one second's worth."""
 
     dial_timeout_s: float = 5.0
-    """Longest time for one attempt to connect and shake hands."""
+    """Timeout of one outbound connection attempt, including the handshake."""
 
     handshake_timeout_s: float = 5.0
-    """Longest time that an accepted connection may take to introduce itself."""
+    """Timeout of an inbound handshake."""
 
     reconnect_timeout_s: float = 30.0
-    """Longest time without a connection before the peer counts as lost."""
+    """Time without a connection after which a peer is considered lost."""
 
     backoff_initial_s: float = 0.05
-    """First pause between two attempts to connect; doubles, with jitter."""
+    """Initial reconnect delay; doubles with each attempt, with jitter."""
 
     backoff_max_s: float = 2.0
-    """Longest pause between two attempts to connect."""
+    """Maximum reconnect delay."""
 
     keepalive_interval_s: float = 3.0
-    """How often each side looks whether anything arrived, and asks for a sign of life if not."""
+    """Interval between keepalive checks; a ping is sent if nothing has arrived."""
 
     keepalive_timeout_s: float = 12.0
-    """A connection counts as broken when nothing has come from the other host for longer than this,
-    within two intervals more. Its operating system answers for a process that is busy."""
+    """Time without traffic from the peer's host after which a connection is closed; detection can
+    take two more intervals. The kernel's acknowledgements for a busy process count as traffic."""
 
     busy_timeout_s: float = 600.0
-    """Longest time that the process of a peer may be too busy to answer while its host does."""
+    """Maximum time that a peer process may be unresponsive while its host responds."""
 
     connection_age_max_s: float = 3600.0
-    """A connection is replaced by a new one at this age, or up to a quarter earlier: certificates
-    and keys that are no longer valid are then out of use. Nothing of the session is lost."""
+    """Age at which a connection is replaced, less up to 25% jitter, so that expired certificates
+    and removed keys go out of use. No data is lost."""
 
     connection_bytes_max: int = 256 * GIB
-    """A connection is replaced when this much was sent on it. A key of AES-GCM is good for 2**24.5
-    records of 16 KiB (RFC 8446, 5.5); smaller ones count as much."""
+    """Bytes sent after which a connection is replaced. An AES-GCM key is limited to 2**24.5 records
+    of up to 16 KiB (RFC 8446, 5.5)."""
 
     close_timeout_s: float = 10.0
-    """Longest time that a graceful close waits for a peer that is not there; one that is merely
-    busy has ``busy_timeout_s``."""
+    """Graceful close timeout for an unreachable peer. A busy peer gets ``busy_timeout_s``."""
 
     stall_warning_s: float = 30.0
     """A send, barrier alignment or checkpoint that waits this long logs what it waits for."""
@@ -178,7 +174,7 @@ class ShuffleConfig:
 
     @property
     def authenticated(self) -> bool:
-        """Whether peers have to show who they are, even without a keyring."""
+        """Whether these settings require authentication, even without a keyring."""
         return bool(self.keys) or self.tls is not None
 
     @property
@@ -199,16 +195,16 @@ class BusConfig:
     """Limits of the control bus."""
 
     send_queue_bytes: int = 4 * MIB
-    """Most bytes of messages that wait for the connection to one peer."""
+    """Capacity of the send queue of each peer."""
 
     receive_queue_bytes: int = 16 * MIB
-    """Most bytes of messages that wait for the subscriber of one topic."""
+    """Capacity of the receive queue of each topic."""
 
     drain_timeout_s: float = 2.0
-    """Longest time that closing waits until what was queued is sent."""
+    """Maximum wait on close for queued messages to be sent."""
 
     hangup_timeout_s: float = 1.0
-    """Longest time that closing waits, after that, for peers to hang up."""
+    """Maximum wait after draining for peers to disconnect."""
 
     def __post_init__(self) -> None:
         check_positive(self)

@@ -23,13 +23,12 @@ from laminar.net.address import is_unspecified, parse_addr
 
 @dataclass(frozen=True, slots=True)
 class NodeConfig:
-    """Who a node is, where it listens, and how it finds the others.
+    """A node's identity, addresses and discovery settings.
 
-    By gossip, unless ``peers`` or ``etcd`` say otherwise. :mod:`laminar.node.settings` reads one
-    from TOML and the environment.
+    Discovery uses gossip unless ``peers`` or ``etcd`` is set. :mod:`laminar.node.settings` loads
+    the settings from TOML and the environment.
 
-    Raises :class:`~laminar.errors.ConfigError` when a value is out of range or two contradict
-    each other.
+    Raises :class:`~laminar.errors.ConfigError` for an out-of-range or conflicting value.
     """
 
     node: str
@@ -39,67 +38,67 @@ class NodeConfig:
     """``host:port`` for data over TCP and gossip over UDP; port 0 lets the system choose."""
 
     advertise: str | None = None
-    """Where others reach this node, if not at ``listen``, by address or DNS name."""
+    """The ``host:port`` that peers connect to, if not ``listen``. The host can be a DNS name."""
 
     seeds: tuple[str, ...] = ()
-    """``host:port`` of some nodes, by address or DNS name; one that answers is enough."""
+    """Gossip seeds as ``host:port``, by address or DNS name. One reachable seed is enough."""
 
     peers: Mapping[str, str] = field(default_factory=dict)
-    """All other nodes and where they listen. With any, there is no gossip and nothing is found."""
+    """Static addresses of all other nodes, by node id. Disables gossip."""
 
     etcd: EtcdConfig | None = None
-    """Find the others in etcd (extra ``etcd``) instead of by gossip."""
+    """Use etcd for discovery instead of gossip. Requires the ``etcd`` extra."""
 
     keys_file: str | None = None
-    """A file of the keys that the nodes share, for data and gossip, which only its owner may read.
+    """File with the shared keys for data and gossip. It must be readable only by its owner.
 
     It is reloaded when it changes; see :mod:`laminar.security.keyring_file`.
     """
 
     state_file: str | None = None
-    """Where the node remembers its incarnation, so that its next life is newer in any case."""
+    """File that persists the incarnation, so that it increases even if the clock moves back."""
 
     voters: tuple[str, ...] = ()
-    """The nodes that elect leaders and keep the metadata store, the same on all nodes; any majority
-    goes on without the rest.
+    """Ids of the Raft voters that replicate the metadata store; the same on all nodes.
 
-    All of them have to be there once, to begin with. Each needs a ``replica_folder``.
+    All must be up to bootstrap the cluster; afterwards a majority is enough. Each needs a
+    ``replica_folder``.
     """
 
     replica_folder: str | None = None
-    """Where this node keeps what it has promised to ``voters``. Nobody else may have a copy."""
+    """Folder for this node's Raft log and vote. Never share it or copy it to another node."""
 
     dead_kept_s: float = 86_400.0
-    """How long a member that died is listed, and counted as dead, unless it returns: a day. What
-    alerts on dead members ends no earlier."""
+    """How long a dead member stays in listings and metrics, and thus keeps alerts firing."""
 
     admin: str | None = None
-    """``host:port`` of an HTTP server for operators; ``None`` or ``"none"``: there is none.
+    """``host:port`` of the admin HTTP server; ``None`` or ``"none"`` disables it.
 
-    ``laminar node`` takes ``None`` for 127.0.0.1:7947.
+    For ``laminar node``, ``None`` means 127.0.0.1:7947.
     """
 
     admin_server: AdminConfig = field(default_factory=AdminConfig)
-    """Its limits, and whether other machines may ask it."""
+    """Limits and access control of the admin server."""
 
     shuffle: ShuffleConfig = field(default_factory=ShuffleConfig)
-    """Settings of the data plane. Its ``cluster``, ``keys`` and ``allow_unauthenticated`` hold for
-    the gossip too."""
+    """Data plane settings. ``cluster``, ``keys`` and ``allow_unauthenticated`` also apply to
+    gossip."""
 
     bus: BusConfig = field(default_factory=BusConfig)
     """Limits of the control bus."""
 
     consensus: ConsensusConfig = field(default_factory=ConsensusConfig)
-    """Times and limits of what ``voters`` agree on."""
+    """Raft timeouts and limits."""
 
     kubernetes: KubernetesConfig | None = None
-    """Keep the metadata store in an object of Kubernetes. There are no ``voters`` then."""
+    """Keep the metadata store in a Kubernetes ConfigMap instead of on ``voters``."""
 
     metadata: MetadataConfig = field(default_factory=MetadataConfig)
     """Limits of the metadata store."""
 
     gossip: GossipConfig = field(default_factory=GossipConfig)
-    """Its ``interval_s``, ``suspicion_intervals_max`` and ``forget_s`` hold without gossip, too."""
+    """Gossip settings. ``interval_s``, ``suspicion_intervals_max`` and ``forget_s`` also apply
+    without gossip."""
 
     datagrams: DatagramConfig = field(default_factory=DatagramConfig)
 
