@@ -52,7 +52,8 @@ class Results:
                     raise FunctionError(
                         f"the results have different schemas: partition {first.partition} has "
                         f"{one} where partition {result.partition} has {other}; "
-                        "return the same columns and types for every partition"
+                        "return the same columns and types for every partition (with pandas, use "
+                        "read_pandas(types_mapper=pandas.ArrowDtype))"
                     )
 
     def keeps(self, partition: int) -> bool:

@@ -20,10 +20,14 @@ from laminar.repartition.planner.split_reader import SplitReader
 from laminar.repartition.protocol import InputPlan
 from laminar.repartition.spec import JobSpec
 from laminar.repartition.worker.heavy_hitters import HeavyHitters
+from laminar.shuffle.arrow.codec import size_of
 from laminar.shuffle.buffer.partition_buffer import BufferPool
 
 SAMPLED_ROWS: Final = 50_000
 """About so many rows of an oversized partition are searched for a hot key."""
+
+DECODED_ROWS: Final = 2048
+"""Rows decoded at a time to measure their size."""
 
 
 class FunctionInput:
@@ -43,6 +47,7 @@ class FunctionInput:
         self._schema = unpack_schema(plan.schema)
         self.buffer = pool.buffer(physical_schema(self._schema, plan.layout.dictionary_columns))
         self._reader = SplitReader(spec, plan.layout, scratch=self._scratch)
+        self._broadcast_bytes = 0
         self._in_place = bool(spec.by) and not plan.shuffled
         self._splits: dict[int | None, list[Split]] = defaultdict(list)
         for split in plan.splits if self._in_place else ():
@@ -58,7 +63,8 @@ class FunctionInput:
         for split in () if self._spec.by else self._plan.splits:
             for batch in self.batches(split):
                 self.buffer.add(batch, [(0, 0, batch.num_rows)])
-                if self.buffer.size_bytes[0] > limit:
+                self._broadcast_bytes += self._decoded_bytes(batch)
+                if max(self._broadcast_bytes, self.buffer.size_bytes[0]) > limit:
                     raise InputError(
                         f"broadcast input {self.name!r} exceeds the memory limit of "
                         f"{limit // MIB:,} MiB: partition it by a key, or raise the limit"
@@ -67,11 +73,13 @@ class FunctionInput:
     def check(self, partition: int) -> int:
         """Verify that a partition can be passed to the function; returns its size in bytes."""
         if not self._spec.by:
-            return self.buffer.size_bytes[0]
+            return max(self._broadcast_bytes, self.buffer.size_bytes[0])
         rows, size = self.buffer.rows[partition], self.buffer.size_bytes[partition]
         if self._in_place:
             rows = self._verified_rows(partition)
             size = round(rows * self._plan.layout.row_bytes)
+        elif rows * self._plan.layout.row_bytes > self._spec.memory_limit_bytes:
+            size = max(size, sum(map(self._decoded_bytes, self._rows(partition))))
         if size > self._spec.memory_limit_bytes:
             self._refuse_hot_key(partition, rows, size)
         return size
@@ -88,6 +96,15 @@ class FunctionInput:
                 raise
 
         return pa.RecordBatchReader.from_batches(self._schema, batches())
+
+    def _decoded_bytes(self, batch: pa.RecordBatch) -> int:
+        """The size that the function sees; the buffer keeps repeated text dictionary-encoded."""
+        size = size_of(batch)
+        for column, field in zip(batch.columns, self._schema, strict=True):
+            if column.type != field.type:
+                starts = range(0, len(column), DECODED_ROWS)
+                size += sum(column.slice(at, DECODED_ROWS).cast(field.type).nbytes for at in starts)
+        return size
 
     def _rows(self, partition: int) -> Iterable[pa.RecordBatch]:
         if self._in_place:

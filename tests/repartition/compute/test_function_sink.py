@@ -258,3 +258,23 @@ def test_invalid_calls_are_refused(options, why):
 def test_a_query_sees_nothing_of_other_partitions(sql):
     results = [Query(sql)(rows=pa.table({"k": [k]}).to_reader()) for k in range(2)]
     assert [result.fetchall() for result in results] == [[(0,)], [(1,)]]
+
+
+@pytest.mark.parametrize(("broadcast", "why"), [([], "has a hot key"), (["big"], "'big' exceeds")])
+async def test_repeated_text_counts_at_its_decoded_size(compute, rows, tmp_path, broadcast, why):
+    batch = pa.record_batch({"k": [None] * 1000 + [8], "text": ["x" * 1000] * 1001})
+    pq.write_table(pa.Table.from_batches([batch] * 70), tmp_path / "big.parquet")
+    inputs = rows | {"big": tmp_path / "big.parquet"}
+    with pytest.raises(InputError, match=why):
+        await compute(lambda rows, big: None, inputs, broadcast=broadcast)
+
+
+async def test_a_pandas_outer_join_keeps_its_types_as_the_error_advises(compute, rows, tmp_path):
+    def join(rows, most):
+        left, right = (one.read_pandas(types_mapper=pd.ArrowDtype) for one in (rows, most))
+        return left.merge(right, how="left")
+
+    pq.write_table(pa.table({"k": range(19), "v": range(19)}), tmp_path / "most.parquet")
+    await compute(join, rows | {"most": tmp_path / "most.parquet"})
+    joined = pq.read_table(tmp_path / "out").sort_by("k")
+    assert joined["v"] == pa.chunked_array([[*range(19), None]])
