@@ -18,7 +18,7 @@ import numpy as np
 import pyarrow as pa
 
 from laminar.config.sizes import parse_size
-from laminar.errors import ClosedError, ConfigError, SchemaError
+from laminar.errors import ClosedError, ConfigError, SchemaError, SpillError
 from laminar.model import NodeId
 from laminar.net.tasks import leave
 from laminar.partition.fingerprint import Agreement, fingerprint, key_classes
@@ -72,18 +72,22 @@ class PartitionedShuffle:
         ids = sorted(checked_nodes(nodes))
         if node not in ids:
             raise ConfigError(f"nodes must include this node, {node}; got {', '.join(ids)}")
-        if not isinstance(partitions, int) or not 1 <= partitions <= VNODES_MAX:
+        if type(partitions) is not int or not 1 <= partitions <= VNODES_MAX:
             raise ConfigError(f"partitions must be 1 to {VNODES_MAX}, got {partitions!r}")
+        key, placement = [by] if isinstance(by, str) else by, np.arange(partitions) % len(ids)
+        self._partitioner = HashPartitioner(key, ids, partitions, placement=placement, hash=hash)
         if not isinstance(memory_limit, BufferPool):
-            memory_limit = BufferPool(parse_size(memory_limit), spill_dir)
+            try:
+                memory_limit = BufferPool(parse_size(memory_limit), spill_dir)
+            except SpillError as error:  # only on this machine: its peers would wait forever
+                exchange(self._partitioner).fail(error)
+                raise
         elif spill_dir is not None:
             raise ConfigError("memory_limit is a BufferPool: pass spill_dir to the pool instead")
         self.pool = memory_limit
         """The memory budget. Pass it as ``memory_limit`` of another shuffle to share it."""
         self.partitions = range(ids.index(node), partitions, len(ids))
         """The partitions of this node."""
-        key, placement = [by] if isinstance(by, str) else by, np.arange(partitions) % len(ids)
-        self._partitioner = HashPartitioner(key, ids, partitions, placement=placement, hash=hash)
         self._exchange = exchange(self._partitioner)
         self.name = self._exchange.name
         self._stall_s = stall_warning_s

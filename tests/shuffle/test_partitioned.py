@@ -39,9 +39,13 @@ def member(name, *seeds, **settings):
         yield node
 
 
-def on_both(work):
+def on_both(work, **settings):
     """The finished futures of ``work(node)`` on two nodes."""
-    with ThreadPoolExecutor() as threads, member("a") as a, member("b", a.local_addr) as b:
+    with (
+        ThreadPoolExecutor() as threads,
+        member("a", **settings) as a,
+        member("b", a.local_addr, **settings) as b,
+    ):
         assert a.ready(2, timeout_s=30) == b.ready(2, timeout_s=30)
         futures = [threads.submit(work, node) for node in (a, b)]
         for future in futures:
@@ -161,6 +165,23 @@ def test_a_full_disk_on_one_node_is_named_on_all(monkeypatch):
     assert isinstance(a.exception(), laminar.SpillError)
     assert "No space left on device" in str(b.exception())
     assert all(file.closed for file in files)
+
+
+def test_a_missing_spill_directory_on_one_node_is_named_on_all(tmp_path):
+    (tmp_path / "b").mkdir()
+    a, b = on_both(
+        lambda node: run(node, numbered(0, 9), spill_dir=tmp_path / node.id), reconnect_timeout_s=3
+    )
+    assert isinstance(a.exception(), laminar.SpillError)
+    assert str(a.exception()) in str(b.exception())
+
+
+def test_a_differing_column_of_a_wide_table_is_named_on_all():
+    common = {"row": [1]} | {f"column_{n}": [n] for n in range(60)}
+    notes = {"a": [None], "b": ["text"]}
+    for done in on_both(lambda node: run(node, pa.table(common | {"note": notes[node.id]}))):
+        for part in ("column 62 ", "(note: null)", "(note: string)"):
+            assert part in str(done.exception())
 
 
 KILLED = """

@@ -14,6 +14,7 @@ import tempfile
 from collections import Counter
 from collections.abc import Iterable, Iterator
 from contextlib import closing, contextmanager
+from itertools import zip_longest
 from pathlib import Path
 from threading import RLock
 from typing import Any, Final, Self
@@ -116,10 +117,7 @@ class PartitionBuffer:
         ``SchemaError`` for another schema and ``SpillError`` if the disk is full.
         """
         if not batch.schema.equals(self.schema):
-            raise SchemaError(
-                f"expected columns ({_columns(self.schema)}), got ({_columns(batch.schema)}); "
-                "cast all batches of an input to one schema"
-            )
+            raise _schema_error(self.schema, batch.schema)
         runs = [run for run in runs if run[2] > run[1]]
         row_bytes = size_of(batch) / max(1, batch.num_rows)
         with self._pool._lock:
@@ -249,5 +247,19 @@ def _dictionary_buffers(array: Any) -> Iterator[pa.Buffer]:
         yield from _dictionary_buffers(array.values)
 
 
-def _columns(schema: pa.Schema) -> str:
-    return ", ".join(f"{f.name}: {f.type}{'' if f.nullable else ' not null'}" for f in schema)
+def _schema_error(expected: pa.Schema, found: pa.Schema) -> SchemaError:
+    """Name only the first difference: peers receive a truncated message."""
+    pairs = enumerate(zip_longest(expected, found), 1)
+    number, old, new = next(
+        (n, old, new) for n, (old, new) in pairs if old is None or new is None or old != new
+    )
+    return SchemaError(
+        f"column {number} differs between batches: expected {_column(old)}, got {_column(new)}; "
+        "cast all batches of an input to one schema"
+    )
+
+
+def _column(field: pa.Field[Any] | None) -> str:
+    if field is None:
+        return "no column"
+    return f"({field.name}: {field.type}{'' if field.nullable else ' not null'})"

@@ -79,6 +79,10 @@ def test_misuse_is_refused(tmp_path):
         buffer.add(rows(0), [(0, 0, 100)])
         with pytest.raises(SchemaError, match=r"got \(n: double\)"):
             buffer.add(pa.record_batch({"n": [1.0]}), [(0, 0, 1)])
+        with pytest.raises(SchemaError, match=r"expected \(view: string_view\), got no column"):
+            buffer.add(rows(0).select(["n"]), [(0, 0, 100)])
+        with pytest.raises(SchemaError, match=r"expected no column, got \(m: int64\)"):
+            buffer.add(rows(0).append_column("m", rows(0)["n"]), [(0, 0, 100)])
         reader = buffer.reader(0)
     with pytest.raises(ClosedError):
         reader.read_all()
