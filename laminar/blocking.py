@@ -59,9 +59,9 @@ AHEAD_BYTES_MAX = 4 * 1024 * 1024
 
 
 def connect(config: NodeConfig, *, kv: ClusterKv | None = None) -> BlockingNode:
-    """A member of a cluster for synchronous code; see :class:`~laminar.Node`.
+    """Create a :class:`~laminar.Node` for synchronous code.
 
-    It lives in its ``with`` block. Leaving that delivers what was sent, then says goodbye.
+    Use it in a ``with`` block. Exiting flushes pending data and leaves the cluster.
     """
     return BlockingNode(config, kv)
 
@@ -171,10 +171,9 @@ def _size_of(taken: object) -> int:
 class BlockingExchange(BlockingIterator[Aligned]):
     """An operator's :class:`~laminar.Exchange` for synchronous code.
 
-    Send in one thread and iterate in another: the windows are bounded, so a node that does not take
-    what it is sent holds up those who send. Send tables rather than many small batches, since each
-    call is one crossing to the event loop's thread. An input that was dismissed may still be
-    heard with what had been taken before.
+    Send in one thread and iterate in another: windows are bounded, so a node that does not consume
+    blocks its senders. Prefer tables to small batches, since each call switches threads. Prefetched
+    messages of a dismissed input may still be delivered.
     """
 
     def __init__(self, thread: _Thread, exchange: Exchange) -> None:
@@ -194,7 +193,7 @@ class BlockingExchange(BlockingIterator[Aligned]):
 
     @property
     def name(self) -> str:
-        """That of its channel."""
+        """The name of the exchange's channel."""
         return self._exchange.name
 
     def send(self, data: ArrowData) -> None:
@@ -368,7 +367,7 @@ class BlockingNode:
 
     @property
     def local_addr(self) -> str:
-        """Where it listens, ``host:port``."""
+        """The listening address, ``host:port``."""
         return self._require_node().local_addr
 
     def members(self) -> dict[NodeId, Member]:
@@ -382,7 +381,7 @@ class BlockingNode:
             yield members
 
     def ready(self, min_members: int = 1, *, timeout_s: float | None = None) -> list[NodeId]:
-        """Wait until so many can be sent to; see :meth:`Node.ready`.
+        """Wait until enough members are reachable; see :meth:`Node.ready`.
 
         Raises :class:`TimeoutError` after ``timeout_s``, if that is given.
         """

@@ -22,7 +22,7 @@ CheckpointId = NewType("CheckpointId", int)
 """Identifies one checkpoint attempt; allocated once, never reused for a retry."""
 
 Incarnation = NewType("Incarnation", int)
-"""One life of a node. A newer life has a larger number, also when the clock went back."""
+"""Identifies one run of a node. It increases on restart, even if the clock moved back."""
 
 NODE_ID_LENGTH_MAX = 128
 

@@ -133,15 +133,14 @@ class HttpServer:
 
 
 class Admin(HttpServer):
-    """Serves what a node knows, over HTTP.
+    """The admin HTTP server of a node.
 
     ::
 
         async with Node(config) as node, Admin(node) as admin:
             print(f"http://{admin.local_addr}/")
 
-    Only this machine can connect unless ``config`` says otherwise. It runs on asyncio, with or
-    without uvloop.
+    It listens only on loopback unless ``config`` allows more, and requires asyncio or uvloop.
     """
 
     def __init__(

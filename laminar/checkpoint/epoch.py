@@ -82,14 +82,13 @@ class JobEpoch:
         forwards: bool = False,
         aligned: bool = False,
     ) -> JobExchange:
-        """An exchange over the nodes of this epoch, by the columns of a key or any partitioner.
+        """Open an exchange over this epoch's nodes; ``by`` is key columns or a partitioner.
 
-        ``inputs`` are the nodes that send, by default all that receive. One that ``forwards`` is
-        sent what came out of another exchange, barriers included; any other has a source.
+        ``inputs`` are the sending nodes, by default all receivers. Set ``forwards`` if it is fed by
+        another exchange, including its barriers; otherwise it needs a source.
 
-        When a checkpoint takes longer than ``unaligned_after_s``, its barrier comes out in front of
-        rows that were sent before it. They are part of the checkpoint, and the first to come out
-        after a recovery. Not so if the exchange is to stay ``aligned``, or ``by`` is a partitioner.
+        After ``unaligned_after_s``, a barrier overtakes queued rows, which are checkpointed and
+        emitted first after a recovery. This is disabled with ``aligned`` or a partitioner.
         """
         self._participant.check_unused(f"the exchange {name!r}")
         restore = save = None
@@ -121,7 +120,7 @@ class JobEpoch:
     def save(self, message: Barrier, operator: str, state: Capturable) -> None:
         """Make the state of ``operator``, as it is now, part of the checkpoint of ``message``.
 
-        Returns at once; what was captured is stored in a thread, meanwhile.
+        Returns immediately; a background thread stores the snapshot.
         """
         self._hold(state)
         self._store(operator, operator, message.barrier.checkpoint_id, state.capture())
@@ -135,10 +134,10 @@ class JobEpoch:
         self._participant.save(checkpoint, operator, captured, to)
 
     def sink(self, name: str, commit: Commit) -> Sink:
-        """An output that commits with the checkpoints; every node has the same ones.
+        """Open a sink that commits with the checkpoints. All nodes must open the same sinks.
 
-        ``commit`` is called, in a thread, with transactions whose checkpoint is decided, in order.
-        After a recovery it is called for some of them again.
+        ``commit`` is called in a thread, in order, with the transactions of completed checkpoints.
+        It must be idempotent, because recovery repeats some calls.
         """
         self._participant.check_unused(f"the sink {name!r}")
         self._participant.sinks[name] = commit

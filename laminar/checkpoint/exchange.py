@@ -98,7 +98,7 @@ class JobExchange:
         return Source(self._participant, self, *others)
 
     async def send(self, data: ArrowData) -> None:
-        """Send rows that came out of another exchange; see :meth:`laminar.Exchange.send`."""
+        """Forward rows from an upstream exchange; see :meth:`laminar.Exchange.send`."""
         await self._exchange.send(data)
 
     async def watermark(self, timestamp: int) -> None:
@@ -106,12 +106,12 @@ class JobExchange:
         await self._exchange.watermark(timestamp)
 
     async def barrier(self, message: Barrier) -> None:
-        """Forward a barrier that came out of another exchange, behind all that was sent before."""
+        """Forward a barrier from an upstream exchange, after all rows sent so far."""
         await self._exchange.barrier(message.barrier)
         self._participant.mark(self._sent, message.barrier.checkpoint_id)
 
     async def end(self) -> None:
-        """Tell every node that nothing follows from here."""
+        """Send end-of-stream to every node."""
         await self._exchange.end()
 
     # -- receiving -----------------------------------------------------------------------------
@@ -137,7 +137,7 @@ class JobExchange:
         return peer, message
 
     def more_rows(self, rows: pa.RecordBatch, most: int) -> pa.RecordBatch:
-        """``rows``, which came out last, with those that are here and come next, up to ``most``.
+        """Extend ``rows``, the last batch emitted, with the buffered ones after it, up to ``most``.
 
         Many small batches take much longer than a large one.
         """

@@ -52,19 +52,18 @@ Work = Callable[[JobEpoch], Awaitable[None]]
 
 
 class Job:
-    """The job ``name`` on ``node``.
+    """The part of the checkpointed job ``name`` that runs on ``node``.
 
     ::
 
         await Job(node, "sums", nodes, store=store).run(work)
 
-    ``nodes`` are all that take part at the start. Without ``coordinator`` they coordinate among
-    themselves, and go on while more than half of them live. Otherwise that node does it
-    alone, whether it takes part or not; the others need not know ``nodes``, and one that lives is
-    enough. ``nodes_min`` says otherwise. A node that starts later joins the running job if its
-    own ``nodes`` name it and the others.
+    ``nodes`` are the initial participants. By default they elect a coordinator, and the job runs
+    while a majority is alive. A fixed ``coordinator`` need not participate; then only it needs
+    ``nodes``, and one live participant is enough. ``nodes_min`` overrides either minimum. A node
+    that starts later joins the running job if its own ``nodes`` name it and the others.
 
-    Decisions are in ``store``, or in another ``log``, the same for all nodes, such as a
+    The checkpoint log is kept in ``store``, unless all nodes pass the same ``log``, such as a
     :class:`~laminar.checkpoint.metadata_log.MetadataLog`.
     """
 
@@ -124,26 +123,26 @@ class Job:
 
     @property
     def checkpoint(self) -> Checkpoint | None:
-        """The last one that was decided, where the job is coordinated; elsewhere ``None``."""
+        """The last committed checkpoint on the coordinator; ``None`` on other nodes."""
         driver = self._channel.coordinator_driver
         return None if driver is None else driver.core.checkpoint
 
     @property
     def epochs(self) -> int:
-        """How many have begun since this node coordinates the job: a start, and all recoveries."""
+        """The number of epochs that this node has started as coordinator."""
         driver = self._channel.coordinator_driver
         return 0 if driver is None else driver.core.epochs
 
     async def run(self, work: Work | None) -> None:
-        """Take part until the job is finished; without ``work``, only coordinate.
+        """Run until the job finishes; without ``work``, only coordinate.
 
-        ``work`` is called at the start and once after each recovery, and cancelled when its epoch
-        ends. What it raises because others are gone ends the epoch. Any other exception ends
-        the job, and is raised here.
+        ``work`` is called at startup and after each recovery, and cancelled when its epoch ends. An
+        error caused by a lost peer ends the epoch. Any other exception fails the job and is
+        re-raised.
 
-        Raises :class:`~laminar.errors.WorkerError` when the job failed elsewhere,
-        :class:`~laminar.errors.JobTakenError` when another process coordinates it now instead of
-        this one, and :class:`~laminar.errors.StoreError`.
+        Raises :class:`~laminar.errors.WorkerError` if the job failed on another node,
+        :class:`~laminar.errors.JobTakenError` if another coordinator took over, and
+        :class:`~laminar.errors.StoreError`.
         """
         if self._run:
             raise ClosedError(f"the job {self.name!r} was run already: make another Job")

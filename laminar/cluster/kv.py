@@ -74,13 +74,12 @@ class ClusterKv(Protocol):
         """
 
     def watch(self, prefix: str = "") -> AbstractAsyncContextManager[AsyncIterator[KvEvent]]:
-        """Follow the keys that start with ``prefix``, in every slot.
+        """Watch the keys that start with ``prefix``, on every node.
 
-        The iterator first yields what is there, then what changes, deletions included;
-        it never ends by itself. It tells states, not writes: a slow reader gets the
-        latest state of each key and misses those in between, so memory is bounded by
-        the number of keys and the last state is never lost. Outside its ``async with``
-        block the iterator raises :class:`~laminar.errors.ClosedError`.
+        The iterator yields the current entries, then changes and deletions, indefinitely. Updates
+        are coalesced: a slow reader gets each key's latest state, so memory is bounded by the
+        number of keys. Outside its ``async with`` block, it raises
+        :class:`~laminar.errors.ClosedError`.
         """
 
 

@@ -16,24 +16,24 @@ from laminar.io.read.plan import SourceFormat
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class CsvOptions:
-    """How CSV files are written. Raises :class:`~laminar.errors.ConfigError` for nonsense."""
+    """The dialect of CSV input. Invalid values raise :class:`~laminar.errors.ConfigError`."""
 
     delimiter: str | None = None
-    """Between fields; None is a tab in ``.tsv`` files and a comma in others."""
+    """The field delimiter; by default a tab in ``.tsv`` files and otherwise a comma."""
     skip_lines: int = 0
-    """So many lines are above the header, or the first row."""
+    """Lines to skip before the header or first row."""
     names: tuple[str, ...] = ()
     """The columns of files without a header."""
     nulls: tuple[str, ...] = ()
-    """What stands for null in every column. Without it an empty field is null, but for text."""
+    """Null markers for all columns. By default an empty field is null, except in text columns."""
     types: Mapping[str, str] = field(default_factory=dict)
     """Types of some columns, by name; see :data:`~laminar.io.read.text.csv_types.TYPE_NAMES`."""
     all_text: bool = False
-    """Give no other column a type."""
+    """Disable type inference: columns not in ``types`` are text."""
     decimal_comma: bool = False
-    """Numbers have a comma where others have a point."""
+    """Use a comma as the decimal separator."""
     encoding: str = "utf-8"
-    """By a name that Python knows. A file that begins with a UTF-16 mark needs none."""
+    """A Python codec name. UTF-16 with a byte order mark is detected automatically."""
     quote: str = '"'
     """The character that encloses fields; empty if quotes are ordinary text."""
     escape: str = ""

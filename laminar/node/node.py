@@ -63,7 +63,7 @@ _T = TypeVar("_T")
 
 
 class Node:
-    """One member of a cluster that shuffles.
+    """A cluster member: discovery, data plane and control plane.
 
     ::
 
@@ -72,9 +72,9 @@ class Node:
             nodes = await node.ready(min_members=3)
             orders = node.exchange("orders", HashPartitioner(["id"], nodes))
 
-    Entering the block binds, joins and publishes the address; leaving it delivers what was sent,
-    then says goodbye. If another process takes over the node's id, the block is cancelled and
-    leaves with :class:`~laminar.errors.NodeIdTakenError`.
+    Entering the block binds, joins and publishes the address. Exiting flushes pending data and
+    leaves the cluster. If another process takes over the node id, the block is cancelled and raises
+    :class:`~laminar.errors.NodeIdTakenError`.
     """
 
     def __init__(
@@ -85,13 +85,12 @@ class Node:
         network: Network | None = None,
         datagram_network: DatagramNetwork | None = None,
     ) -> None:
-        """Prepare a node.
+        """Create a node without starting it.
 
-        ``kv`` is the engine's own way to find the others; it takes the place of gossip and is not
-        entered. ``network`` and ``datagram_network`` are there to be replaced in tests.
+        ``kv`` replaces gossip with custom discovery; the caller manages its lifetime. ``network``
+        and ``datagram_network`` are for tests.
 
-        Raises :class:`~laminar.errors.ConfigError` when ``config`` names files that are not what
-        they should be.
+        Raises :class:`~laminar.errors.ConfigError` if a file named in ``config`` is invalid.
         """
         self.config = config
         self.id: NodeId = node_id(config.node)
@@ -124,9 +123,8 @@ class Node:
     async def __aenter__(self) -> Self:
         """Bind, join, and publish the address.
 
-        Raises :class:`~laminar.errors.StreamBrokenError` when the address cannot be bound, and
-        :class:`~laminar.errors.ConfigError` when other machines can reach it and nothing would
-        keep strangers out.
+        Raises :class:`~laminar.errors.StreamBrokenError` if the address cannot be bound, and
+        :class:`~laminar.errors.ConfigError` for a non-loopback address without authentication.
         """
         if self._membership is not None:
             raise ClosedError("a Node is entered only once")
@@ -277,9 +275,9 @@ class Node:
 
     @property
     def metadata(self) -> MetadataStore:
-        """What the whole cluster agrees on.
+        """The replicated metadata store.
 
-        Raises :class:`~laminar.errors.ConfigError` when nobody decides that.
+        Raises :class:`~laminar.errors.ConfigError` if none is configured.
         """
         return self._require(self._control_plane).metadata
 
@@ -293,38 +291,38 @@ class Node:
 
     @property
     def local_addr(self) -> str:
-        """Where it listens, ``host:port``, for data, control messages and gossip."""
+        """The listening address, ``host:port``, for data, control messages and gossip."""
         return self.receiver.local_addr
 
     @property
     def admin_addr(self) -> str | None:
-        """Where its admin server listens, if it has one."""
+        """The admin server's address, if there is one."""
         return None if self._admin is None else self._admin.local_addr
 
     @property
     def error(self) -> LaminarError | None:
-        """Why this node has stopped, if it has."""
+        """The error that stopped this node, if any."""
         return self._error
 
     def members(self) -> dict[NodeId, Member]:
-        """All nodes that are known, this one included, as this one sees them.
+        """Return this node's view of all members, including itself.
 
-        One that died is among them until it returns, or for ``NodeConfig.dead_kept_s``.
+        A dead member is listed until it returns, for up to ``NodeConfig.dead_kept_s``.
         """
         return self._dead_members.among(self._require(self._membership).members(), time.time())
 
     def alive(self) -> list[NodeId]:
-        """The ids of those that are ``ALIVE``, sorted."""
+        """Return the sorted ids of the ``ALIVE`` members."""
         members = self.members().values()
         return sorted(member.node for member in members if member.state is MemberState.ALIVE)
 
     async def reachable(self) -> list[NodeId]:
-        """The ids of those that are ``ALIVE`` and publish where to send to, sorted."""
+        """Return the sorted ids of the ``ALIVE`` members that publish a data address."""
         published = await self.kv.scan(SHUFFLE_ADDR_KEY)
         return [node for node in self.alive() if SHUFFLE_ADDR_KEY in published.get(node, ())]
 
     def watch_members(self) -> AbstractAsyncContextManager[AsyncIterator[Member]]:
-        """Follow the members, beginning with those that are known; it tells changes only."""
+        """Stream the current members, then each membership change."""
         return self._require(self._membership).watch_members()
 
     async def ready(self, min_members: int = 1) -> list[NodeId]:
@@ -419,7 +417,7 @@ class Node:
         return self._require(self._control_plane).lead(name)
 
     def statistics(self) -> NodeStatistics:
-        """A snapshot."""
+        """Return a snapshot of the node's counters."""
         agent = self._agent
         return NodeStatistics(
             node=self.id,

@@ -45,7 +45,7 @@ class HashPartitioner:
     With ``hash="spark"`` or ``hash="iceberg"``, a row's vnode is its bucket in a table of that
     engine with ``vnodes`` buckets. Iceberg takes one key column; a null key goes to vnode 0.
 
-    Raises :class:`ConfigError` when the arguments make no sense together.
+    Raises :class:`ConfigError` for invalid or conflicting arguments.
     """
 
     def __init__(

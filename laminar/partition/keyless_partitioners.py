@@ -15,13 +15,12 @@ from laminar.partition.partitioner import Parts, checked_nodes
 
 
 class RoundRobinPartitioner:
-    """Deals rows, or whole batches, out to ``nodes`` in turn.
+    """Distributes rows, or whole batches, over ``nodes`` round-robin.
 
-    What was dealt so far decides where the next row goes: :attr:`next` is the index of the
-    node whose turn it is. One that starts with the ``next`` of another goes on as that one
-    would.
+    Its only state is :attr:`next`, the index of the next destination. Save and restore it to
+    continue the same sequence.
 
-    Raises :class:`~laminar.errors.ConfigError` when the arguments make no sense.
+    Raises :class:`~laminar.errors.ConfigError` for invalid arguments.
     """
 
     def __init__(
@@ -79,11 +78,10 @@ class SinglePartitioner:
 
 
 class CustomPartitioner:
-    """Sends each row to the node that ``function`` says.
+    """Sends each row to the node that ``function`` selects.
 
-    ``function`` is given a batch and returns one index in ``nodes`` for each row: a numpy or
-    Arrow array, or a list, of integers. The same row must always go to the same node only if
-    whoever receives it relies on that.
+    ``function`` takes a batch and returns one index into ``nodes`` per row, as a numpy array, Arrow
+    array or list of integers. It need be deterministic only if the consumer relies on that.
     """
 
     def __init__(self, function: Callable[[pa.RecordBatch], Any], nodes: Sequence[str]) -> None:
@@ -91,7 +89,7 @@ class CustomPartitioner:
         self._function = function
 
     def check(self, schema: pa.Schema) -> None:
-        """What the function needs only it knows."""
+        """Accept any schema; the function validates its own input."""
 
     def split(self, batch: pa.RecordBatch) -> Parts:
         """See :class:`~laminar.partition.partitioner.Partitioner`.

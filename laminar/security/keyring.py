@@ -51,10 +51,10 @@ def as_key_id(identity: bytes | _Primary) -> bytes:
 
 
 class Keyring:
-    """Keys by id. Never shows a key.
+    """Shared keys, indexed by id. Its ``repr`` never includes a key.
 
-    One ring may be shared by a gossip agent, a sender and a receiver. Changes count from the
-    next datagram and from the next connection on; what is connected stays so.
+    A gossip agent, a sender and a receiver can share one keyring. Changes apply to new datagrams
+    and connections; existing connections stay open.
     """
 
     def __init__(self, keys: Sequence[bytes]) -> None:
@@ -67,10 +67,10 @@ class Keyring:
         return f"Keyring({[identity.hex() for identity in self._keys]})"
 
     def replace(self, keys: Sequence[bytes]) -> None:
-        """Hold ``keys`` and no others from now on, the first one as the primary.
+        """Replace all keys; the first becomes the primary.
 
-        Raises :class:`~laminar.errors.ConfigError`, and changes nothing, when there is none, or
-        one that is no key.
+        Raises :class:`~laminar.errors.ConfigError`, and changes nothing, if ``keys`` is empty or
+        has an invalid key.
         """
         if not keys:
             raise ConfigError("a keyring needs at least one key")
@@ -84,12 +84,12 @@ class Keyring:
 
     @property
     def keys(self) -> tuple[bytes, ...]:
-        """All keys, the one that seals first."""
+        """All keys, primary first."""
         return tuple(self._keys.values())
 
     @property
     def primary(self) -> tuple[bytes, bytes]:
-        """The id of the key that seals, and the key."""
+        """The id and value of the key that encrypts."""
         return _Primary(next(iter(self._keys.items())))
 
     def key(self, identity: bytes) -> bytes | None:

@@ -49,7 +49,7 @@ def run_shards(
     *,
     settings: ShardsConfig | None = None,
 ) -> None:
-    """Run ``await function(node)`` in so many processes, which share the address of one node.
+    """Run ``await function(node)`` in several processes that share one address.
 
     ::
 
@@ -61,8 +61,8 @@ def run_shards(
         if __name__ == "__main__":
             run_shards(NodeConfig("a", listen="10.0.0.1:7946"), 4, work)
 
-    Each is a node of its own: ``a``, ``a/1``, ``a/2`` and ``a/3``. This returns when the function
-    has returned in all of them. It has to be importable, as with :mod:`multiprocessing`.
+    Each is a separate node: ``a``, ``a/1``, ``a/2`` and ``a/3``. Returns when all have finished.
+    The function must be importable, as with :mod:`multiprocessing`.
 
     Raises :class:`~laminar.errors.WorkerError` when a shard fails, and
     :class:`~laminar.errors.StreamBrokenError` when the address cannot be bound.

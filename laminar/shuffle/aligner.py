@@ -31,7 +31,7 @@ Item = TypeVar("Item")
 
 @dataclass(frozen=True, slots=True)
 class Superseded:
-    """``checkpoint_id`` is never aligned here: an input went on to ``by`` without it."""
+    """``checkpoint_id`` was abandoned here, because an input skipped to checkpoint ``by``."""
 
     checkpoint_id: CheckpointId
     by: CheckpointId
@@ -84,33 +84,21 @@ class _Input(Generic[Item]):
 
 
 class BarrierAligner(Generic[Item]):
-    """Lets the items of all inputs through, but none across a barrier.
+    """Aligns checkpoint barriers and watermarks across inputs, without I/O.
 
-    Items are opaque until they are processed: the driver hands each one in with :meth:`put`,
-    asks with :meth:`take` which may be processed now, decodes it, and gives the message to
-    :meth:`process`. What was not taken yet is not consumed, so its window bounds it.
+    The driver queues opaque items with :meth:`put`, gets the next eligible one with :meth:`take`,
+    decodes it, and passes the message to :meth:`process`. Queued items are not consumed, so their
+    flow-control window bounds them.
 
-    The items of one input are processed in order. An input that has delivered the barrier of
-    the checkpoint that is being aligned is *blocked*: what comes after waits, further barriers
-    included, until every live input has delivered it. Then the barrier comes out, once.
+    Each input is processed in order. One that has delivered the current barrier is *blocked* until
+    all live inputs have. The barrier is then emitted once, with the epoch and flags of the first
+    copy. An ended input counts as having delivered every barrier. The watermark is the minimum over
+    the live inputs and never regresses.
 
-    - Inputs are one set, fixed at the start. One that ends has thereby delivered every
-      barrier; one that leaves is no longer waited for. What nobody expects is refused and
-      counted (``stranger``).
-    - The departure of a blocked input keeps its place behind what is held of it. What an input
-      sends in its next life waits, untouched, until it is *readmitted*, or refused and counted
-      (``departed``) because it was *dismissed*. Of several such lives only the newest waits.
-    - A readmitted input counts like the others from then on. A checkpoint that is being aligned
-      comes out without it, and before anything of it.
-    - Checkpoint ids grow. An input that delivers one shows that it will never deliver an
-      older one, so the older one is over: if it was being aligned, :class:`Superseded` says so.
-    - A barrier of a checkpoint that is over, because it was aligned, superseded or aborted, is
-      dropped and counted (``duplicate`` of one that this input delivered, else ``late``). One
-      of a checkpoint aborted before anybody delivered it counts as ``aborted``. No checkpoint is
-      ever opened again, and to know that takes one number.
-    - The watermark is the minimum over the live inputs of what was processed, and only grows.
-    - Inputs that disagree on the epoch or flags of a checkpoint are not at fault here: the first
-      barrier of it is the one that comes out.
+    An input that skips a checkpoint causes :class:`Superseded`. Finished checkpoints are never
+    reopened. Dropped items are counted as ``duplicate`` or ``late`` (finished checkpoint),
+    ``aborted`` (aborted before any delivery), ``stranger`` (unknown input) or ``departed``
+    (dismissed input). See ``docs/design/alignment.md`` for lost and readmitted inputs.
     """
 
     def __init__(self, inputs: Iterable[str], channel: str = DEFAULT_CHANNEL) -> None:
@@ -142,15 +130,15 @@ class BarrierAligner(Generic[Item]):
 
     @property
     def done(self) -> bool:
-        """Whether nothing can come any more."""
+        """Whether all inputs are finished and nothing more will be emitted."""
         return not self._live
 
     # -- what arrives --------------------------------------------------------------------
 
     def put(self, peer: NodeId, item: Item, size: int = 0, *, last: bool = False) -> bool:
-        """Keep ``item`` of ``size`` bytes until its turn; ``False`` when it is refused.
+        """Queue ``item`` of ``size`` bytes; return ``False`` if it is rejected.
 
-        ``last`` says that nothing follows it in this life of the input.
+        ``last`` marks the final item of the input's incarnation.
         """
         source = self._live.get(peer)
         if source is None or source.leaving:
@@ -173,9 +161,9 @@ class BarrierAligner(Generic[Item]):
         return True
 
     def take(self) -> tuple[NodeId, Item] | None:
-        """The next item to process and its input; ``None`` when nothing may pass now.
+        """Return the next eligible item and its input, or ``None``.
 
-        Inputs take turns. The caller processes the item before it asks again.
+        Inputs are served round-robin. Process each item before taking the next.
         """
         while self._runnable:
             peer, source = self._runnable.popitem(last=False)
@@ -191,7 +179,7 @@ class BarrierAligner(Generic[Item]):
     # -- what it means -------------------------------------------------------------------
 
     def process(self, peer: NodeId, message: ChannelMessage, now: float) -> list[Aligned]:
-        """What comes out now that ``message`` of ``peer`` was taken at ``now`` (seconds)."""
+        """Process ``message`` from ``peer`` at ``now`` (seconds), and return what to emit."""
         if isinstance(message, Data):
             return [(peer, message)]
         source = self._live[peer]
@@ -204,9 +192,9 @@ class BarrierAligner(Generic[Item]):
         return [(peer, End(self._channel)), *self.leave(peer, now)]
 
     def leave(self, peer: NodeId, now: float) -> list[Aligned]:
-        """What comes out now that ``peer`` is gone for good, with or without its end.
+        """Remove ``peer`` from the live inputs, and return what to emit.
 
-        What is held of it is refused. Nothing happens when it was gone already.
+        Its queued items are dropped. Does nothing if it has already left.
         """
         source = self._live.pop(peer, None)
         if source is None:
@@ -226,11 +214,10 @@ class BarrierAligner(Generic[Item]):
             self._drops["departed"] += len(source.held)
 
     def readmit(self, peer: NodeId) -> None:
-        """Make ``peer``, an input that is gone, one again, with all that its new life sent.
+        """Restore the lost input ``peer``, with everything that its new incarnation sent.
 
-        Barriers and watermarks wait for it from now on, also if it has not come yet; only the
-        checkpoint that is being aligned does not. Nothing happens to one that is an input now.
-        Raises :class:`~laminar.errors.ConfigError` when it never was one.
+        Watermarks and later checkpoints wait for it, even if it has not connected yet. Does nothing
+        for a live input. Raises :class:`~laminar.errors.ConfigError` if it never was an input.
         """
         self._check_input(peer)
         if peer in self._live:
@@ -244,10 +231,9 @@ class BarrierAligner(Generic[Item]):
             self._runnable[peer] = source
 
     def dismiss(self, peer: NodeId, now: float) -> tuple[list[Aligned], list[Item]]:
-        """Neither wait for ``peer`` nor let anything of it through, until it is readmitted.
+        """Ignore ``peer`` until it is readmitted; return what to emit and its dropped items.
 
-        What comes out now that it is gone, and the items of it that are refused.
-        Raises :class:`~laminar.errors.ConfigError` when it never was an input.
+        Raises :class:`~laminar.errors.ConfigError` if it never was an input.
         """
         self._check_input(peer)
         self._dismissed.add(peer)
@@ -264,9 +250,9 @@ class BarrierAligner(Generic[Item]):
             )
 
     def abort(self, checkpoint_id: CheckpointId, now: float) -> list[Aligned]:
-        """Never align ``checkpoint_id``, whose barriers may come before or after this.
+        """Abort ``checkpoint_id``, before or after its barriers arrive.
 
-        The inputs that it blocks go on. Nothing happens when it is over already.
+        Unblocks its inputs. Does nothing if the checkpoint is finished.
         """
         if checkpoint_id <= self._over:
             return []
@@ -285,10 +271,10 @@ class BarrierAligner(Generic[Item]):
         return events
 
     def undelivered(self, checkpoint_id: CheckpointId) -> dict[NodeId, Held[Item]] | None:
-        """What is held of each live input that has yet to deliver the barrier of a checkpoint.
+        """Return the queued items of each live input that has not delivered this barrier.
 
-        ``None`` when that checkpoint is over, or another one is being aligned. The caller may put
-        another item in the place of one, if it means the same.
+        Returns ``None`` if the checkpoint is finished or another one is being aligned. The caller
+        may replace an item with an equivalent one.
         """
         current = self._current
         if (
@@ -301,10 +287,10 @@ class BarrierAligner(Generic[Item]):
         return {peer: source.held for peer, source in self._live.items() if not source.blocked}
 
     def overtake(self, barrier: Barrier, now: float) -> list[Aligned]:
-        """``barrier``, which comes out in front of all that is held.
+        """Emit ``barrier`` ahead of all queued items.
 
-        Every live input has delivered it, or it is among what is :meth:`undelivered`. There it is
-        dropped when its turn comes.
+        Each live input must have delivered it or have it in :meth:`undelivered`. Queued copies are
+        dropped when they are reached.
         """
         if self._current is None:
             self._current, self._since = barrier, now
@@ -320,7 +306,7 @@ class BarrierAligner(Generic[Item]):
         return None if self._current is None else self._since
 
     def statistics(self, now: float | None = None) -> AlignmentStatistics:
-        """A snapshot; with ``now`` the longest wait includes the one that still lasts."""
+        """Return a snapshot; with ``now``, the longest wait includes the current one."""
         longest = self._longest_wait_s
         current = self._current
         if current is not None and now is not None:

@@ -52,20 +52,20 @@ _log = logging.getLogger(__name__)
 class Exchange:
     """Repartitions the batches of one operator over ``partitioner.nodes``.
 
-    Every node of the exchange makes one of the same ``name`` and ``epoch``; sender and
-    receiver of a node have the same id. Rows of the own node never touch a socket.
-    ``inputs`` are the nodes that send; by default all of the partitioner's. What they send
-    comes out aligned: see :meth:`__anext__` and ``docs/design/alignment.md``.
+    Every node creates one with the same ``name`` and ``epoch``; a node's sender and receiver share
+    its id. Local rows bypass the network. ``inputs`` are the sending nodes, by default all of the
+    partitioner's. Their barriers are aligned: see :meth:`__anext__` and
+    ``docs/design/alignment.md``.
 
-    An async context manager: :meth:`aclose` ends its block. A name may be used again in a later
-    epoch, and a node is in one epoch at a time. What nodes in a later one send waits, within its
-    window, until this node gets there; nodes in an earlier one, and whoever waits for them, get
-    :class:`~laminar.errors.ChannelClosedError`. Raises :class:`~laminar.errors.ConfigError` when
-    the exchange is open here already, or its epoch is over.
+    Use it as an async context manager, which calls :meth:`aclose`. A name can be reused in a later
+    epoch, one epoch at a time. Data for a later epoch waits within its window. Nodes in an earlier
+    epoch, and callers waiting for them, get :class:`~laminar.errors.ChannelClosedError`. Raises
+    :class:`~laminar.errors.ConfigError` if the exchange is already open here or its epoch is
+    closed.
 
-    Send in one task and iterate in another: the windows are bounded, so a node that does not
-    take what it is sent holds up those who send. If the partitioners or key types of two inputs
-    differ, the exchange fails with :class:`~laminar.errors.PartitionerMismatchError`.
+    Send in one task and iterate in another: windows are bounded, so a node that does not consume
+    blocks its senders. If the partitioners or key types of two inputs differ, the exchange fails
+    with :class:`~laminar.errors.PartitionerMismatchError`.
     """
 
     def __init__(
@@ -122,14 +122,12 @@ class Exchange:
         await self.aclose()
 
     async def aclose(self) -> None:
-        """Leave the exchange, whatever the other nodes do. This epoch of it is over here.
+        """Close this epoch of the exchange without waiting for other nodes. Idempotent.
 
-        When all inputs have ended, or there are none, what this node has sent and ended still gets
-        there. Whoever leaves before that gives the exchange up, as TCP resets a connection that
-        is closed unread: all that is on its way, to this node or from it, is dropped on both
-        sides, and nodes that have yet to take or send something get
-        :class:`~laminar.errors.ChannelClosedError`. Calls under way here get
-        :class:`~laminar.errors.ClosedError`. Closing again does nothing.
+        If all inputs have ended, or there are none, this node's ended output is still delivered.
+        Otherwise the exchange is aborted: in-flight data to and from this node is dropped, and
+        unfinished peers get :class:`~laminar.errors.ChannelClosedError`. Pending local calls raise
+        :class:`~laminar.errors.ClosedError`.
         """
         self._close(None)
 
@@ -176,16 +174,14 @@ class Exchange:
     async def send(self, data: ArrowData) -> None:
         """Partition ``data`` and send each part to its node.
 
-        Parts for which there is room go at once; the call then waits for the others, all at
-        the same time. Raises what :meth:`ShuffleSender.send_to` raises, and
-        :class:`~laminar.errors.UnsupportedKeyError`. When the schema is to blame, no node gets
-        anything of the batch. An empty batch delivers its schema to each node that has got no
-        batch from this one yet.
+        Parts with credit are queued immediately, and the rest are awaited concurrently. Raises the
+        errors of :meth:`ShuffleSender.send_to`, and :class:`~laminar.errors.UnsupportedKeyError`.
+        After a schema error, no node gets any of the batch. An empty batch delivers its schema to
+        each node that has had no batch from this one.
 
-        When some nodes fail the others get all of ``data``, and then the error is raised. Its
-        ``unsent`` has for each node that failed what it has not consumed of ``data``, as far as
-        is known: sending just that again, there or elsewhere, completes the call. Of earlier
-        calls it has nothing.
+        If some nodes fail, the others get their parts before the error is raised. Its ``unsent``
+        maps each failed node to the rows of this call that it is not known to have consumed. Resend
+        those, to any node, to complete the call.
         """
         unsent = self._begin_send()
         for batch in batches_of(data):
@@ -210,7 +206,7 @@ class Exchange:
         unsent.raise_failures(f"exchange {self.channel!r}")
 
     async def watermark(self, timestamp: int) -> None:
-        """Tell every node that no row below ``timestamp`` follows from here."""
+        """Promise every node that this one will send no row older than ``timestamp``."""
         await self._output.broadcast(Watermark(timestamp, self.channel))
 
     async def barrier(self, barrier: CheckpointBarrier) -> None:
@@ -218,7 +214,7 @@ class Exchange:
         await self._output.broadcast(Barrier(barrier, self.channel))
 
     async def end(self) -> None:
-        """Tell every node that nothing follows from here."""
+        """Send end-of-stream to every node."""
         await self._output.broadcast(End(self.channel))
 
     # -- receiving -----------------------------------------------------------------------
@@ -226,18 +222,17 @@ class Exchange:
     def abort(self, checkpoint_id: int) -> None:
         """Stop aligning ``checkpoint_id`` at this node; its barriers are dropped from now on.
 
-        The inputs that have delivered it go on. Nothing happens when it is over already.
+        Unblocks its inputs. Does nothing if the checkpoint is finished.
         """
         self._events += self._aligner.abort(CheckpointId(checkpoint_id), anyio.current_time())
         self._inbox.wake()
 
     async def overtake(self, checkpoint_id: int) -> list[pa.RecordBatch] | None:
-        """Have the barrier of a checkpoint come out in front of the rows before it.
+        """Emit a checkpoint's barrier ahead of queued rows, and return those rows.
 
-        Returns these, once the barrier is the next message to come out. They are yet to come out
-        too, behind it; whoever goes back to this checkpoint needs them besides the state. To be
-        called beside the iteration, as it waits until all inputs have sent the barrier. Returns
-        ``None`` when that comes out in its turn, or the checkpoint is over.
+        The rows are still emitted after the barrier, and the snapshot must include them. Call this
+        concurrently with iteration: it waits until all inputs have sent the barrier. Returns
+        ``None`` if the barrier aligns normally or the checkpoint is finished.
         """
         number = CheckpointId(checkpoint_id)
         config = self._sender.config
@@ -258,23 +253,16 @@ class Exchange:
         return None
 
     def readmit(self, peer: str, incarnation: int = 0) -> None:
-        """Make ``peer``, an input that was lost, restarted or ended, an input again.
+        """Restore ``peer`` as an input and destination after it was lost, restarted or ended.
 
-        What its new life has sent was kept from its first message on, within its window, and
-        comes out now; what it will send does too. It may come back before this call or after
-        it: barriers and watermarks wait for it from now on, as they did in the beginning. Only
-        the checkpoint that is being aligned does not, and nothing of the new life comes out
-        before that one is over. See ``docs/design/alignment.md`` for what that means to
-        snapshots. Nothing happens to one that is an input now: if it is about to be lost, that
-        is told first.
+        Its new incarnation's messages are emitted from the first one, once any checkpoint being
+        aligned has finished. Watermarks and later checkpoints wait for it, even if it has not
+        reconnected yet; see ``docs/design/alignment.md``. Does nothing for a live input, so a
+        pending loss is still reported.
 
-        What is sent from now on goes to it again, too.
-
-        Who has dismissed a life, and knows of the next one whether or not it has come, gives its
-        ``incarnation``: nothing of an earlier one comes out then, nor that it ended, and what is
-        sent from now on gets to none. Raises
-        :class:`~laminar.errors.ConfigError` for a node that has no part in this exchange, or
-        this one itself.
+        After :meth:`dismiss`, pass the next ``incarnation`` if you know it. Earlier incarnations
+        are then ignored, including their loss, and are sent nothing. Raises
+        :class:`~laminar.errors.ConfigError` for the local node or one outside the exchange.
         """
         node = self._check_remote(peer)
         self._sender.peer_restarted(node, incarnation)
@@ -286,12 +274,12 @@ class Exchange:
         self._inbox.wake()
 
     def dismiss(self, peer: str) -> None:
-        """Do without ``peer`` until it is readmitted.
+        """Exclude ``peer`` until it is readmitted.
 
-        Nobody waits for it, and what comes of it is dropped and counted as ``departed``. Nothing is
-        sent to it either: its share of the rows is dropped, calls that wait for it go on, and
-        what it has not consumed of a channel that did not end is dropped there too. Raises
-        :class:`~laminar.errors.ConfigError` as :meth:`readmit` does.
+        Alignment stops waiting for it, and its messages are dropped and counted as ``departed``.
+        Rows destined for it are dropped, including unconsumed ones on a channel that has not ended,
+        and blocked sends resume. Raises :class:`~laminar.errors.ConfigError` as :meth:`readmit`
+        does.
         """
         node = self._check_remote(peer)
         self._output.dismiss(node)
@@ -314,27 +302,24 @@ class Exchange:
         return node
 
     def statistics(self) -> AlignmentStatistics:
-        """A snapshot of the inputs and the checkpoints among them."""
+        """Return a snapshot of the inputs and their alignment."""
         return self._aligner.statistics(anyio.current_time())
 
     def __aiter__(self) -> Self:
         return self
 
     async def __anext__(self) -> Aligned:
-        """The next message for this node, aligned; stops when no input is left.
+        """Return the next aligned message; iteration stops when no input is left.
 
-        That is ``(peer, Data)`` and ``(peer, End)`` of each input, and for all inputs together
-        ``(None, Barrier)`` once per checkpoint, when all of them have delivered it and nothing
-        behind it has come out; ``(None, Watermark)``, the minimum over them, when it grows; and
-        ``(None, Superseded)`` when a checkpoint was given up half-way.
+        Each input yields ``(peer, Data)`` and ``(peer, End)``. ``(None, Barrier)`` is emitted once
+        all inputs have delivered it, ``(None, Watermark)`` when their minimum advances, and
+        ``(None, Superseded)`` when a partly aligned checkpoint is abandoned.
 
-        Raises :class:`~laminar.errors.PeerLostError` or
-        :class:`~laminar.errors.PeerRestartedError`, once, behind everything that came of an
-        input which is gone before its end. From then on it is no input any more: iterating
-        further goes on without it, unless it is taken back with :meth:`readmit`. So it is with
-        :class:`~laminar.errors.ProtocolError`, when something of an input cannot be read. Raises
-        :class:`~laminar.errors.ConfigError`, once, when somebody sends who is not among the
-        inputs; that is dropped and counted.
+        An input that fails before its end raises :class:`~laminar.errors.PeerLostError`,
+        :class:`~laminar.errors.PeerRestartedError` or, for undecodable data,
+        :class:`~laminar.errors.ProtocolError`: once, after its received data. Iteration can
+        continue without it, or you can :meth:`readmit` it. Data from a node that is not an input is
+        dropped and counted, and raises :class:`~laminar.errors.ConfigError` once.
         """
         if self._inbox.slice.over():
             await self._inbox.slice.renew()
@@ -372,7 +357,7 @@ class Exchange:
         return inf
 
     def next_here(self) -> Aligned | None:
-        """What iterating would return, or raise, at once; ``None`` when it had to wait."""
+        """Like :meth:`__anext__`, but return ``None`` instead of waiting."""
         while not self._events:
             turn = self._aligner.take()
             if turn is not None:

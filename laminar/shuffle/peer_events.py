@@ -12,17 +12,17 @@ from laminar.watching import Watchers
 
 
 class PeerState(Enum):
-    """How a peer is, as far as one end of the fabric knows."""
+    """A peer's connection state, as seen by one sender or receiver."""
 
     CONNECTED = "connected"
     DISCONNECTED = "disconnected"
     """The connection broke; the session waits for another one."""
     LEFT = "left"
-    """The peer said goodbye."""
+    """The peer closed gracefully."""
     LOST = "lost"
-    """The peer did not come back in time: its session is over."""
+    """The peer did not reconnect in time; its session has ended."""
     RESTARTED = "restarted"
-    """The peer came back without its memory: its session is over."""
+    """The peer returned with a new incarnation; its old session has ended."""
 
     @property
     def dead(self) -> bool:
@@ -37,12 +37,11 @@ class PeerEvent:
     peer: NodeId
     state: PeerState
     reason: str
-    """Why, in words; empty when there is nothing to say. Who is connected after a death, and was
-    not seen dead, has it here."""
+    """The cause, or empty. For a connected peer, the cause of a failure that the watcher missed."""
     deaths: int
-    """How many of the peer's sessions are over: it tells of those that nobody looked at."""
+    """The number of the peer's ended sessions, including those that the watcher missed."""
     incarnation: int = 0
-    """The life of the peer that it is about; 0 when that was never reached."""
+    """The peer's incarnation; 0 if it was never reached."""
 
 
 class PeerBoard:

@@ -108,18 +108,17 @@ class ShuffleReceiver:
         rng: random.Random | None = None,
         incarnation: int | None = None,
     ) -> Self:
-        """A receiver that listens at ``addr`` (``host:port``; port 0 is chosen) in its block.
+        """Create a receiver that listens at ``addr`` (``host:port``; port 0 picks a free one).
 
-        With a ``kv`` it publishes its address there, or ``advertise`` where peers reach it
-        under another one. Entering raises :class:`~laminar.errors.StreamBrokenError` when the
-        address cannot be bound, and :class:`~laminar.errors.ConfigError` when other machines
-        can reach it and there are neither keys nor ``tls``, nor does ``config`` allow that by name.
+        With ``kv``, it publishes its address there, or ``advertise`` if given. Entering raises
+        :class:`~laminar.errors.StreamBrokenError` if the address cannot be bound, and
+        :class:`~laminar.errors.ConfigError` for a non-loopback address without keys, ``tls`` or
+        ``allow_unauthenticated``.
 
-        ``keyring``, in place of ``config.keys``, is one that others share; when it changes, the
-        next connection is let in by what it is then.
+        ``keyring`` replaces ``config.keys``; changes to it apply to new connections.
 
-        ``network``, ``rng`` and ``incarnation`` are there to be replaced in tests; with
-        ``config.tls``, whose files are read at once, the network's streams are encrypted.
+        ``network``, ``rng`` and ``incarnation`` are for tests. ``config.tls`` is loaded immediately
+        and applies to any network.
         """
         return cls(
             local_id,
@@ -211,7 +210,7 @@ class ShuffleReceiver:
         return await self._inboxes.unclaimed.recv()
 
     def drain_available(self) -> list[Envelope]:
-        """Everything of the unclaimed channels that is here now, barriers included."""
+        """Return all buffered messages of unclaimed channels, including barriers."""
         return self._inboxes.unclaimed.drain_available()
 
     def __aiter__(self) -> Inbox:
@@ -225,23 +224,23 @@ class ShuffleReceiver:
     def open_exchange(self, name: str, epoch: int, inputs: Collection[NodeId]) -> Inbox:
         """The receiving end of an :class:`~laminar.Exchange`, which waits for ``inputs``.
 
-        Its epochs until then are over. Raises :class:`~laminar.errors.ConfigError` when it is open
-        already, or this epoch is over too.
+        Closes its earlier epochs. Raises :class:`~laminar.errors.ConfigError` if it is already open
+        or this epoch is closed.
         """
         return self._inboxes.open_exchange(name, epoch, inputs, self._peers.sessions.values())
 
     def expect(self, channel: str, peer: NodeId, incarnation: int) -> None:
-        """The exchange of ``channel``, which is open, waits for ``peer``.
+        """Make the open exchange of ``channel`` wait for ``peer``.
 
-        Nothing of a life before ``incarnation`` comes out any more, nor that it ended.
+        Data and loss reports from before ``incarnation`` are dropped.
         """
         self._inboxes.expect(peer, channel, incarnation, self._peers.sessions.get(peer))
 
     def closed_by_peer(self, channel: str, error: ChannelClosedError) -> None:
-        """A peer has left the exchange of ``channel``, or was never in this epoch of it.
+        """Record that a peer left the exchange of ``channel``, or skipped this epoch.
 
-        What it had sent and ended before may still be on its way, for ``reconnect_timeout_s`` at
-        the most. Whoever waits for it hears of it then, if nothing has come.
+        Its ended output may still be in flight. Consumers get an error if nothing arrives within
+        ``reconnect_timeout_s``.
         """
         closing = self._tasks is None or self._tasks.cancel_scope.cancel_called
         if self._tasks is not None and not closing and self._inboxes.expects(error.peer, channel):
@@ -255,7 +254,7 @@ class ShuffleReceiver:
             self._inboxes.tell_closed(peer, channel, error)
 
     def close_exchange(self, channel: str, failure: str = "") -> None:
-        """Drop what is here of the exchange of ``channel``, and let the peers know."""
+        """Drop the buffered data of the exchange of ``channel``, and notify its peers."""
         self._inboxes.close_exchange(channel, self._peers.sessions.values(), failure)
 
     def _mailbox_of(self, peer: NodeId, channel: str) -> Inbox:
@@ -266,7 +265,7 @@ class ShuffleReceiver:
         return self._board.is_connected(node_id(peer))
 
     def watch_peers(self) -> AbstractAsyncContextManager[AsyncIterator[PeerEvent]]:
-        """Follow how the peers are; see :meth:`ShuffleSender.watch_peers`."""
+        """Stream peer states; see :meth:`ShuffleSender.watch_peers`."""
         return self._board.watch()
 
     async def wait_dead(self, peer: str) -> PeerEvent:
@@ -274,12 +273,12 @@ class ShuffleReceiver:
         return await self._board.wait_dead(node_id(peer))
 
     def peer_died(self, peer: str, incarnation: int, *, restarted: bool = False) -> None:
-        """Somebody who knows, such as a membership, says that this life of ``peer`` is over.
+        """Report, for example from a failure detector, that this incarnation of ``peer`` is dead.
 
-        ``restarted`` says whether it came back. Consumers that wait for that life hear of it even
-        if it never opened their channels. Of channels that it did open they hear as ever: when its
-        next life comes, or it does not come back in time. Its connection is only closed: a peer
-        that lives after all continues on another one. Later lives have nothing to do with it.
+        ``restarted`` says whether it returned. Waiting consumers are notified even if it never
+        opened their channels. Open channels fail as usual, on a restart or reconnect timeout. The
+        connection is closed, but a peer that is in fact alive can resume. Later incarnations are
+        unaffected.
         """
         node = node_id(peer)
         connection, session = self._connections.get(node), self._peers.sessions.get(node)
@@ -293,13 +292,13 @@ class ShuffleReceiver:
         self._inboxes.tell_dead(node, incarnation, session, error)
 
     def heard(self) -> dict[NodeId, float]:
-        """When each connected peer last lived; see :meth:`ShuffleSender.heard`."""
+        """When each connected peer was last heard from; see :meth:`ShuffleSender.heard`."""
         now = anyio.current_time()
         return {peer: by.watchdog.alive_at(now) for peer, by in self._connections.items()}
 
     @property
     def drops(self) -> dict[str, int]:
-        """How many connections were refused or cut off, and channels broke, by reason."""
+        """Counts of rejected connections, dropped connections and failed channels, by reason."""
         return dict(self._drops + self._inboxes.drops + self.acceptor.drops)
 
     def statistics(self) -> ReceiverStatistics:

@@ -61,16 +61,14 @@ JOINED_MAX = 1000
 class ShuffleSender:
     """Sends batches, barriers and watermarks to peers, over one lazy connection to each.
 
-    An async context manager: its connections live in its block. Leaving it waits until the peers
-    have received what was sent: ``close_timeout_s`` for one that cannot be reached, and
-    ``busy_timeout_s`` for one that is merely too busy to read. It raises
-    :class:`~laminar.errors.PeerLostError` for those who may lack something.
+    Use it as an async context manager. Exiting waits until the peers have received all data, up to
+    ``close_timeout_s`` for an unreachable peer and ``busy_timeout_s`` for a busy one. It raises
+    :class:`~laminar.errors.PeerLostError` if a peer may be missing data.
 
-    ``kv`` finds peers that nobody registered, and beats the registered address at every
-    dial. ``keyring``, in place of ``config.keys``, is one that others share; when it changes,
-    the next connection is made with what it is then. ``network``, ``rng`` and ``incarnation``
-    are there to be replaced in tests; with ``config.tls``, whose files are read at once, the
-    network's streams are encrypted.
+    ``kv`` resolves peers at each connection attempt, and overrides registered addresses.
+    ``keyring`` replaces ``config.keys``; changes to it apply to new connections. ``network``,
+    ``rng`` and ``incarnation`` are for tests. ``config.tls`` is loaded immediately and applies to
+    any network.
     """
 
     def __init__(
@@ -144,21 +142,19 @@ class ShuffleSender:
         self._addresses[node_id(peer)] = addr
 
     def peer_moved(self, peer: str, addr: str) -> None:
-        """``peer`` is at ``addr`` from now on: a connection to it that leads elsewhere is left.
+        """Report that ``peer`` moved to ``addr``, closing any connection to another address.
 
-        It would be found broken anyway, but only when nothing has come for
-        ``keepalive_timeout_s``. The next dial asks the KV as ever.
+        This avoids waiting for ``keepalive_timeout_s``. The next attempt still consults the KV.
         """
         link = self._links.get(node_id(peer))
         if link is not None:
             link.follow(addr)
 
     def peer_restarted(self, peer: str, incarnation: int) -> None:
-        """``peer`` lives, with ``incarnation``: a connection to an earlier life is left, once.
+        """Report the new ``incarnation`` of ``peer``, closing a connection to an older one once.
 
-        What is sent from now on does not get to that, and however long it was dialled in vain, the
-        new one has its full time. Behind a DNS name it may be elsewhere, though its address reads
-        the same. See :meth:`peer_moved`.
+        Later data never reaches an older incarnation, and the reconnect timeout restarts. This also
+        covers a peer that moved behind an unchanged DNS name. See :meth:`peer_moved`.
         """
         link = self._links.get(node_id(peer))
         if link is not None:
@@ -172,15 +168,14 @@ class ShuffleSender:
     async def send_to(self, peer: str, message: Sendable) -> None:
         """Send ``message`` to ``peer`` in order on its channel.
 
-        Returns as soon as the window has room for it; waits, and holds up no other peer or
-        channel, while it has not. A batch may be any object with the Arrow PyCapsule
-        interface. A large one travels in several frames; if the call is cancelled meanwhile,
-        those that were queued still arrive.
+        Returns once the message is queued. A full window blocks only this channel. A batch can be
+        any object with the Arrow PyCapsule interface. A large one is split into frames; if the call
+        is cancelled, those already queued are still delivered.
 
-        Raises :class:`~laminar.errors.UnknownPeerError`, a
-        :class:`~laminar.errors.RemoteError` when the peer is lost (told once on each channel; the
-        next call starts anew), :class:`~laminar.errors.ChannelEndedError`,
-        :class:`~laminar.errors.BatchTooLargeError`, or :class:`~laminar.errors.SchemaError`.
+        Raises :class:`~laminar.errors.UnknownPeerError`,
+        :class:`~laminar.errors.ChannelEndedError`, :class:`~laminar.errors.BatchTooLargeError` or
+        :class:`~laminar.errors.SchemaError`. A lost peer raises a
+        :class:`~laminar.errors.RemoteError` once per channel; the next call reconnects.
         """
         link = self._links.get(peer)
         if link is not None and type(message) is Data and self._joined < JOINED_MAX:
@@ -218,7 +213,7 @@ class ShuffleSender:
             raise Backpressure(f"no credit for {peer} on {message.channel!r} now")
 
     def progress(self, peer: str, channel: str) -> tuple[int, int]:
-        """Which frame was queued last for ``peer`` on ``channel``, and which consumed."""
+        """Return the last queued and last consumed frame numbers for ``peer`` on ``channel``."""
         link = self._links.get(peer)
         found = None if link is None else link.session.channels.get(channel)
         return (0, 0) if found is None else (found.last_queued, found.window.consumed)
@@ -241,11 +236,11 @@ class ShuffleSender:
     def close_channel(
         self, peer: str, channel: str, *, drop: bool = False, failure: str = ""
     ) -> None:
-        """Nobody sends on ``channel`` to ``peer`` any more, nor wants to hear of its losses.
+        """Close ``channel`` to ``peer`` without waiting; later losses are not reported.
 
-        After its end, what was sent still gets there, unless it is to ``drop``. Otherwise what
-        ``peer`` has not consumed is dropped, on both sides, and its consumer gets
-        :class:`~laminar.errors.ChannelClosedError`, which quotes ``failure``. Does not wait.
+        An ended channel is still delivered, unless ``drop`` is set. Otherwise unconsumed data is
+        dropped on both sides, and the consumer gets :class:`~laminar.errors.ChannelClosedError`,
+        which quotes ``failure``.
         """
         link = self._links.get(node_id(peer))
         if link is not None:
@@ -293,10 +288,10 @@ class ShuffleSender:
         return link is not None and link.alive
 
     def watch_peers(self) -> AbstractAsyncContextManager[AsyncIterator[PeerEvent]]:
-        """Follow how the peers are, beginning with how they are now.
+        """Stream each peer's current state, then its changes.
 
-        ``async with sender.watch_peers() as events: async for event in events: …``. Whoever
-        lags gets the newest event of each peer; ``deaths`` counts what it missed.
+        ``async with sender.watch_peers() as events: async for event in events: …``. A lagging
+        watcher gets each peer's latest event; ``deaths`` reveals missed failures.
         """
         return self._board.watch()
 
@@ -305,12 +300,10 @@ class ShuffleSender:
         return await self._board.wait_dead(node_id(peer))
 
     def heard(self) -> dict[NodeId, float]:
-        """When each connected peer last showed that it lives, by ``anyio.current_time``.
+        """When each connected peer was last heard from, by ``anyio.current_time``.
 
-        The operating system speaks for one that is too busy to answer. What came since the last
-        call counts as heard just now, so this is as exact as the calls are frequent, and at worst
-        ``keepalive_interval_s`` late. An idle peer gives a sign of life about every two such
-        intervals.
+        Kernel acknowledgements count for a busy peer. Traffic is timestamped at the next call, or
+        within ``keepalive_interval_s``. An idle peer is heard about every two intervals.
         """
         now = anyio.current_time()
         return {
@@ -320,7 +313,7 @@ class ShuffleSender:
         }
 
     def dialled_in_vain(self) -> list[NodeId]:
-        """Whom this sender tries to connect to, and could not when it last tried."""
+        """The peers being dialled whose last connection attempt failed."""
         return [link.session.peer for link in self._links.values() if link.dials_in_vain]
 
     def statistics(self) -> SenderStatistics:

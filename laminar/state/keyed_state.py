@@ -68,16 +68,14 @@ class _Found(NamedTuple):
 
 
 class KeyedState:
-    """Rows by the columns ``by``; for one thread at a time.
+    """An in-memory table with one row per key of the columns ``by``. Not thread-safe.
 
-    ``placed_by`` are those of them that place a row on a node: the columns of the exchange that
-    the rows come from; by default all. Keys are equal as values are in the hash contract: null is a
-    key, NaN is one, and −0.0 is 0.0.
+    ``placed_by`` names the key columns that the upstream exchange partitions by, by default all.
+    Equality follows the hash contract: null is a key, all NaNs are equal, and −0.0 equals 0.0.
 
-    The columns are those of the first rows, or of :meth:`expect`, with the values themselves where
-    these have dictionaries or run ends. Rows that do not fit raise
-    :class:`~laminar.errors.SchemaError`, or :class:`~laminar.errors.UnsupportedKeyError` when it is
-    about the key, and nothing is changed.
+    The schema comes from the first rows or :meth:`expect`, with dictionary and run-end encodings
+    decoded. Incompatible rows raise :class:`~laminar.errors.SchemaError`, or
+    :class:`~laminar.errors.UnsupportedKeyError` for key columns, and change nothing.
     """
 
     def __init__(self, by: Sequence[str], *, placed_by: Sequence[str] | None = None) -> None:
@@ -100,7 +98,7 @@ class KeyedState:
         return len(self._table)
 
     def expect(self, schema: pa.Schema) -> None:
-        """Have these columns, in any order; an error when the state has others already."""
+        """Declare the columns, in any order. Raises if the state already has different ones."""
         schema = pa.schema([field.with_type(kept_type(field.type)) for field in schema])
         if not len(self.schema):
             keys = [schema.field(column_index(schema, name)) for name in self.by]
@@ -127,9 +125,9 @@ class KeyedState:
             self._check_types(schema)
 
     def get(self, keys: ArrowData) -> pa.Table:
-        """A row for each key, in the order of ``keys``, whose other columns do not matter.
+        """Return one row per row of ``keys``, in order; non-key columns of ``keys`` are ignored.
 
-        The values are null where there is no such row.
+        Missing keys have null values.
         """
         arrays = self._columns(single_batch(keys), len(self.by))
         if not len(self.schema):
@@ -145,7 +143,7 @@ class KeyedState:
         return slots >= 0
 
     def put(self, rows: ArrowData) -> None:
-        """Add ``rows``, replacing those with the same keys; of equal keys in it the last counts."""
+        """Upsert ``rows``. If a key occurs more than once, its last row wins."""
         batch = single_batch(rows)
         self.expect(batch.schema)
         columns = self._columns(batch, len(self.schema))
@@ -158,7 +156,7 @@ class KeyedState:
         self._table.set(slots, values)
 
     def delete(self, keys: ArrowData) -> None:
-        """Remove the rows with these keys, where there are any."""
+        """Delete these keys, ignoring missing ones."""
         _, slots = self._find(self._columns(single_batch(keys), len(self.by)))
         slots = np.sort(slots)  # np.unique builds a hash set, which is many times slower
         self._remove(slots[np.diff(slots, prepend=-1) > 0])  # neither repeated nor missing (-1)
@@ -174,10 +172,7 @@ class KeyedState:
         return self._rows(self._table.select(self.schema.names, predicate))
 
     def capture(self) -> CapturedState:
-        """The rows as they are now, for a checkpoint.
-
-        It takes hold of what has changed since the last time, and of everything now and then.
-        """
+        """Take a snapshot for a checkpoint: usually incremental, periodically full."""
         if not len(self.schema):
             return CapturedState(())
         changed, removed = self._table.begin()
@@ -199,12 +194,11 @@ class KeyedState:
         return self._captured[-1]
 
     def restore(self, parts: StateParts, store: Store) -> None:
-        """Be what a checkpoint holds: of each list of chunks, the rows of its vnodes.
+        """Replace the state with a checkpoint's: from each list of chunks, the rows of its vnodes.
 
-        What the state had is gone, but chunks that it wrote itself are not read where it can go
-        back to that time. After an error it is empty. Raises
-        :class:`~laminar.errors.CorruptObjectError` for chunks that are not what was written, and
-        :class:`~laminar.errors.SchemaError` for those of another state.
+        Chunks that this instance wrote are restored by in-memory rollback where possible. After an
+        error the state is empty. Raises :class:`~laminar.errors.CorruptObjectError` for corrupt
+        chunks, and :class:`~laminar.errors.SchemaError` for those of a different state.
         """
         if isinstance(parts, AssignedParts):
             parts.held_by(self)

@@ -10,9 +10,10 @@ from laminar.storage.store import Store
 
 
 def open_store(where: str | Path | Store) -> Store:
-    """The store in a folder (``state/``) or a bucket (``s3://bucket/folder``); a store is itself.
+    """Open the store in a folder (``state/``) or a bucket (``s3://bucket/folder``).
 
-    Raises :class:`~laminar.errors.ConfigError` when there is no store of that kind.
+    A :class:`Store` is returned unchanged. Raises :class:`~laminar.errors.ConfigError` for an
+    unsupported location.
     """
     if isinstance(where, Path):
         return FolderStore(where)

@@ -26,30 +26,30 @@ _PART: Final = re.compile(r"[A-Za-z0-9_=+@,-][A-Za-z0-9_=+@,.-]*", re.ASCII)
 
 
 class Store(Protocol):
-    """Objects by name; names are parts joined by ``/``, see :func:`check_name`.
+    """Immutable objects with ``/``-separated names; see :func:`check_name`.
 
-    Every method raises :class:`~laminar.errors.StoreError`, naming the object, when the store
-    fails, and :class:`~laminar.errors.ConfigError` for a name that is none.
+    Methods raise :class:`~laminar.errors.StoreError`, naming the object, on failure, and
+    :class:`~laminar.errors.ConfigError` for an invalid name.
     """
 
     def create(self, name: str, data: Data | Sequence[Data]) -> None:
         """Store ``data`` as ``name``, durable on return.
 
-        Raises :class:`~laminar.errors.AlreadyExistsError` when ``name`` has other content. The
-        same content is no error: after any other error the object is there or is not, or will be
-        in a while, and the call can be repeated. Who competes for a name must therefore write
-        what nobody else does, such as an id of its own.
+        Raises :class:`~laminar.errors.AlreadyExistsError` if ``name`` has different content. After
+        any other error the write may have been applied, or may still be. Retrying is safe, because
+        identical content succeeds. Competing writers must therefore write distinct content, such as
+        a unique id.
         """
 
     def read(self, name: str, start: int = 0, size: int | None = None) -> pa.Buffer:
-        """The ``size`` bytes (one or more) of ``name`` from ``start`` on, or all that follow.
+        """Read ``size`` bytes (at least one) of ``name`` from ``start``; by default to the end.
 
-        What was read once is durable. Raises :class:`~laminar.errors.NotFoundError`, and
-        :class:`~laminar.errors.CorruptObjectError` when the object ends before.
+        Data that has been read is durable. Raises :class:`~laminar.errors.NotFoundError`, or
+        :class:`~laminar.errors.CorruptObjectError` if the object is too short.
         """
 
     def names(self, prefix: str = "") -> list[str]:
-        """The names that start with ``prefix``, sorted. Part of a name will do for one."""
+        """List the names that start with ``prefix``, sorted. It need not end at a ``/``."""
 
     def delete(self, name: str) -> None:
         """Delete ``name``, if it is there."""

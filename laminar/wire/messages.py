@@ -89,7 +89,7 @@ class End:
 
 @dataclass(frozen=True, slots=True)
 class Close:
-    """The peer left on purpose."""
+    """The peer closed the connection gracefully."""
 
     reason: str
 

@@ -48,7 +48,7 @@ LOOKUPS_MAX = 4
 
 
 class GossipAgent(KeyMethods):
-    """One node's part in the gossip, over UDP.
+    """Runs the gossip protocol for one node, over UDP.
 
     ::
 
@@ -57,8 +57,7 @@ class GossipAgent(KeyMethods):
             async with agent.watch_members() as members:
                 async for member in members: ...
 
-    Leaving the block says goodbye, and waits until somebody has heard it or
-    ``leave_timeout_s`` is over.
+    Exiting announces the departure and waits up to ``leave_timeout_s`` for an acknowledgement.
     """
 
     def __init__(
@@ -80,13 +79,11 @@ class GossipAgent(KeyMethods):
     ) -> None:
         """Prepare ``node`` to gossip at ``listen`` (``host:port``; port 0: any).
 
-        ``seeds`` are addresses or DNS names with ports; one that answers is enough.
-        ``advertise`` is where others reach this node, if not at the address that it listens on;
-        that may be a DNS name as well.
-        ``keyring`` protects the datagrams; without one anybody can take part.
-        ``incarnation`` is that of this life, higher than all before; by default the time of day.
-        A ``guest`` is not listed as a member once it is gone. A key rotation saves the keyring to
-        ``keys_file``. ``last_incarnation`` is deprecated.
+        ``seeds`` are addresses or DNS names with ports; one reachable seed is enough. ``advertise``
+        is the address or DNS name that peers use, if not ``listen``. ``keyring`` encrypts and
+        authenticates datagrams; without it, anyone can join. ``incarnation`` must exceed all
+        earlier ones, and defaults to the wall clock. A ``guest`` is not listed after it leaves. A
+        key rotation saves the keyring to ``keys_file``. ``last_incarnation`` is deprecated.
 
         Raises :class:`~laminar.errors.ConfigError` when ``node`` or an address is not valid.
         """
@@ -187,12 +184,12 @@ class GossipAgent(KeyMethods):
 
     @property
     def local_addr(self) -> str:
-        """Where it listens, ``host:port``."""
+        """The listening address, ``host:port``."""
         return self._require_socket().local_addr
 
     @property
     def incarnation(self) -> Incarnation:
-        """That of this life, which may grow. Keep it, and give it to the next one."""
+        """The current incarnation, which can increase. Persist it for the next start."""
         with self._require_core() as core:
             return core.incarnation
 
@@ -203,25 +200,25 @@ class GossipAgent(KeyMethods):
 
     @asynccontextmanager
     async def watch_members(self) -> AsyncIterator[AsyncIterator[Member]]:
-        """Follow the members, beginning with those that are known; it tells changes only.
+        """Stream the current members, then each membership change.
 
-        A watcher that lags gets one event for each member that changed, the newest. A member
-        that is forgotten is not told: it was gone for long.
+        A lagging watcher gets each changed member's latest state. Removal after ``forget_s``
+        produces no event.
         """
         async with self._watchers.watch(self.members()) as members:
             yield members
 
     def reachable(self, node: NodeId, incarnation: int = 0) -> None:
-        """``node`` was just heard of otherwise, say over a data connection.
+        """Report direct evidence that ``node`` is alive, such as traffic on a data connection.
 
-        It counts for no later life than ``incarnation``, if that is given.
+        With ``incarnation``, it does not apply to later incarnations.
         """
         with self._require_core() as core:
             core.reachable(node, self._now(), incarnation)
         self._hand_out()
 
     def unreachable(self, node: NodeId, incarnation: int = 0) -> None:
-        """``node`` could just not be reached otherwise; see :meth:`reachable`."""
+        """Report a failed attempt to reach ``node``; see :meth:`reachable`."""
         with self._require_core() as core:
             core.unreachable(node, self._now(), incarnation)
         self._hand_out()
@@ -235,12 +232,12 @@ class GossipAgent(KeyMethods):
 
     @property
     def error(self) -> NodeIdTakenError | None:
-        """Why the gossip of this node has stopped, if it has."""
+        """The error that stopped the agent, if any."""
         with self._require_core() as core:
             return core.error
 
     async def wait_stopped(self) -> NodeIdTakenError:
-        """Wait until the gossip of this node stops for good, and return why."""
+        """Wait until the agent stops permanently, and return the cause."""
         await self._stopped.wait()
         error = self.error
         if error is None:
@@ -255,7 +252,7 @@ class GossipAgent(KeyMethods):
         return replace(found, drops={**found.drops, "keys": invalid}) if invalid else found
 
     def seal_statistics(self) -> SealStatistics:
-        """A snapshot of what protects the datagrams."""
+        """Return a snapshot of the datagram encryption counters."""
         if self._sealer is None:
             raise ClosedError("a GossipAgent has statistics inside its `async with` block")
         with self._require_core():
@@ -263,7 +260,7 @@ class GossipAgent(KeyMethods):
 
     @property
     def network_errors(self) -> dict[str, int]:
-        """How often the system refused to ``send``, ``receive`` or ``resolve``."""
+        """Counts of failed ``send``, ``receive`` and ``resolve`` calls."""
         return dict(self._errors)
 
     # -- tasks ------------------------------------------------------------------------------------

@@ -16,11 +16,11 @@ from laminar.model import NodeId, node_id
 
 
 class GossipKv:
-    """One node's handle on what the nodes of its cluster tell of themselves.
+    """A ``ClusterKv`` that is replicated by gossip.
 
-    Made by :attr:`GossipAgent.kv <laminar.cluster.gossip.agent.GossipAgent.kv>`. Keys and values
-    together must fit a datagram, keys that begin with ``gossip:`` are reserved, and the keys of
-    a node are gone once it left, or was dead for long.
+    Get it from :attr:`GossipAgent.kv <laminar.cluster.gossip.agent.GossipAgent.kv>`. A key and its
+    value must fit in a datagram, and the prefix ``gossip:`` is reserved. A node's keys are removed
+    when it leaves or has long been dead.
     """
 
     def __init__(self, core: SharedCore, tell: Callable[[], None]) -> None:

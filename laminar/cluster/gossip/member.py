@@ -9,21 +9,21 @@ from laminar.model import Incarnation, NodeId
 
 
 class MemberState(Enum):
-    """How a node is, in the view of another one."""
+    """A member's liveness, as seen by another node."""
 
     JOINING = "joining"
-    """Heard of; has not shown yet that it lives."""
+    """Discovered, but not yet confirmed alive."""
     ALIVE = "alive"
     SUSPECT = "suspect"
-    """Silent for too long, or out of this node's reach. It may still show itself."""
+    """Silent for too long, or unreachable from this node. It may still recover."""
     LEFT = "left"
-    """It said goodbye."""
+    """Left gracefully."""
     DEAD = "dead"
-    """A suspect that did not show itself."""
+    """Did not refute a suspicion in time."""
 
     @property
     def gone(self) -> bool:
-        """Whether nobody expects to hear of it again."""
+        """Whether the member is dead or has left."""
         return self in (MemberState.LEFT, MemberState.DEAD)
 
 
@@ -35,7 +35,6 @@ class Member:
     incarnation: Incarnation
     state: MemberState
     addr: str | None
-    """Where it gossips, ``host:port``; ``None`` while that is not known."""
+    """Its gossip address, ``host:port``; ``None`` while unknown."""
     gone_at: float | None = None
-    """Of one that is dead or has left, as :class:`~laminar.Node` tells it: since when, in seconds
-    since 1970."""
+    """The Unix time at which it died or left. Set only by :class:`~laminar.Node`."""
