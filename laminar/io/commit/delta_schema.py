@@ -136,9 +136,13 @@ def statistics(rows: int, columns: Mapping[FieldPath, Column], paths: Iterable[F
     ``deltalake``'s Arrow dataset skips a file that has bounds, but none for the filtered column.
     So a file has bounds for all its non-binary columns with values, or for none.
     """
-    is_bounded = True
+    is_bounded = bool(columns)
     found: dict[str, Any] = {"minValues": {}, "maxValues": {}, "nullCount": {}}
-    for path in filter(columns.__contains__, paths):
+    written = {path[0] for path in columns}
+    for path in paths:
+        if path not in columns:
+            _put(found, path, (None, None, rows if written and path[0] not in written else None))
+            continue
         column = columns[path]
         kind = storage(column.field.type)
         least, most = (_bound(one, kind) for one in column.bounds(STRING_BOUND_LENGTH))
@@ -146,15 +150,20 @@ def statistics(rows: int, columns: Mapping[FieldPath, Column], paths: Iterable[F
             least = most = None
         if None in (least, most) and column.nulls != rows and not is_bytes(kind):
             is_bounded = False
-        for section, value in zip(found.values(), (least, most, column.nulls), strict=True):
-            if value is not None:
-                parent = section
-                for name in path[:-1]:
-                    parent = parent.setdefault(name, {})
-                parent[path[-1]] = value
+        _put(found, path, (least, most, column.nulls))
     if not is_bounded:
         del found["minValues"], found["maxValues"]
     return _JSON.encode({"numRecords": rows, **found}).decode()
+
+
+def _put(sections: dict[str, Any], path: FieldPath, values: Iterable[Any]) -> None:
+    """Set a leaf in each section. Its structs always get an entry, or IS NULL skips the file."""
+    for section, value in zip(sections.values(), values, strict=True):
+        parent = section
+        for name in path[:-1]:
+            parent = parent.setdefault(name, {})
+        if value is not None:
+            parent[path[-1]] = value
 
 
 def _bound(value: Any, kind: Any) -> Any:

@@ -177,3 +177,13 @@ def test_filters_find_rows_in_null_and_unindexed_columns(append, lake):
     dataset = DeltaTable(lake).to_pyarrow_dataset()
     for condition in (pc.field("null").is_null(), *(pc.field(name) == 1 for name in numbers)):
         assert dataset.to_table(filter=condition).num_rows == 1, condition
+
+
+@pytest.mark.parametrize("kind", [pa.int64(), pa.list_(pa.int64()), pa.struct({"a": pa.int64()})])
+def test_is_null_finds_omitted_and_all_null_columns(append, lake, kind):
+    DeltaTable.create(lake, pa.schema({"x": kind, "y": pa.int64(), "id": pa.int64()}))
+    append({"y": [1]})
+    append({"y": [1], "x": pa.nulls(1, kind)})
+    rows = DeltaTable(lake).to_pyarrow_dataset().to_table(filter=pc.field("x").is_null())
+    assert rows.to_pylist() == [{"x": None, "y": 1, "id": 0}] * 2
+    assert query(lake, "select id from t where x is null") == {"id": [0, 0]}
