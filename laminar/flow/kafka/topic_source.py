@@ -133,6 +133,10 @@ class Topic:
         """See :class:`.Source`."""
         return list(self.ends)
 
+    def initial_splits(self) -> Sequence[str]:
+        """The splits of the job's first run: all that a checkpoint of Laminar 0.1 covers."""
+        return list(self.starts)
+
     def split(self, topic: str, partition: int) -> str:
         """The split of a partition."""
         return str(partition) if topic == self.topic else f"{topic}:{partition}"

@@ -70,7 +70,9 @@ class SavedPositions:
             return BEGIN_OF_TIME
         else:
             known = self.splits(source)
-            entries = [known.get(split, {}) for split in source.source.splits()]
+            # A split without an entry held the watermark back only if it existed at the time.
+            splits = getattr(source.source, "initial_splits", source.source.splits)
+            entries = [known.get(split, {}) for split in splits()]
         return min((entry.get("time", BEGIN_OF_TIME) for entry in entries), default=END_OF_TIME)
 
 

@@ -147,6 +147,8 @@ class SourceReader:
     ) -> None:
         floor = saved.watermarks[branch.name]
         times = {split: floor if saved.too_far(branch, at) else at for split, at in times.items()}
+        if isinstance(self.stage.source, GrowingSource):  # a split that ended may have new rows
+            times = {split: floor if at == END_OF_TIME else at for split, at in times.items()}
         if self.stage.source.ordered and times:
             times = {"": min(times.values())}
         self._clocks[branch.name] = Clock(time, times, floor, self._describe)

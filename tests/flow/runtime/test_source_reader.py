@@ -7,7 +7,8 @@ from laminar import flow
 from laminar.errors import InputError
 from laminar.flow.connectors.sources import Batches
 from laminar.flow.execution_plan import make_plan
-from laminar.flow.operators.base import BEGIN_OF_TIME
+from laminar.flow.kafka.topic_source import Topic
+from laminar.flow.operators.base import BEGIN_OF_TIME, END_OF_TIME
 from laminar.flow.runtime import source_reader, watermarks
 from laminar.flow.runtime.source_positions import SavedPositions
 from laminar.flow.runtime.source_reader import SourceReader, initial_reports
@@ -77,6 +78,22 @@ def test_the_watermark_does_not_go_back_on_resume_even_with_a_new_split(splits):
     after = Worker(timed(splits), before.positions)
     assert after.restored == {"0": 9 * S}
     assert after.read(5) == 9 * S
+
+
+@pytest.mark.parametrize(("partitions", "watermark"), [(1, 9 * S), (2, BEGIN_OF_TIME)])
+def test_an_old_checkpoint_tells_an_added_partition_from_an_empty_one(partitions, watermark):
+    topic = Topic("unused", "t", True, {}, {"0": 1, "1": 0}).resumed(["t", partitions])
+    stream = flow.read(topic).event_time("at")
+    resumed = Worker(stream, {"0/0": {"at": 1, "time": 9 * S}})
+    assert resumed.restored == Worker(stream, resumed.positions).restored == {"0": watermark}
+
+
+def test_a_partition_that_had_ended_holds_the_watermark_for_its_new_messages():
+    stream = flow.read(Topic("unused", "t", False, {}, {"0": 9, "1": 9})).event_time("at")
+    ended, slow = (Worker(stream, worker=n, workers=2) for n in range(2))
+    slow.read(3, split="1")
+    positions = slow.positions | ended.readers[0].advance_to(END_OF_TIME).positions
+    assert Worker(stream, positions, 0, 2).read(20) == 20 * S
 
 
 def test_a_split_that_appears_is_resumed_by_the_worker_of_its_parent():
