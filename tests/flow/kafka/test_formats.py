@@ -3,6 +3,7 @@
 import json
 import random
 import threading
+import time
 from datetime import UTC, date, datetime
 from decimal import Decimal
 from http.server import BaseHTTPRequestHandler, HTTPServer
@@ -157,3 +158,15 @@ def test_confluent_reads_the_avro_that_the_sink_writes(registry):
         encode(pa.record_batch({"n": [2**40], "at": at}))
     with pytest.raises(ValueError, match="extra"):
         encode(pa.record_batch({"n": [1], "at": at, "extra": [1]}))
+
+
+def test_nested_avro_timestamps_do_not_depend_on_the_local_time_zone(registry, request):
+    times = {"type": "array", "items": {"type": "long", "logicalType": "timestamp-millis"}}
+    encode = kafka.avro(registry.url, writer_schema=record(at=times)).encoder("t")
+    batch = pa.record_batch({"at": pa.array([[10**9]], pa.list_(pa.timestamp("ms")))})
+    request.addfinalizer(time.tzset)
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setenv("TZ", "Asia/Tokyo")
+        time.tzset()
+        (value,) = encode(batch).to_pylist()
+    assert AvroDeserializer(registry.client)(value) == {"at": [datetime.fromtimestamp(10**6, UTC)]}
