@@ -36,6 +36,18 @@ def test_a_union_keeps_duplicates_and_refuses_different_columns():
         test.send({"n": ["3"]}, RIGHT)
 
 
+@pytest.mark.parametrize("layout", [pa.string_view(), pa.large_string()])
+def test_a_union_merges_strings_of_any_layout(layout):
+    both = flow.read(LEFT).union(flow.read(RIGHT))
+    test = start(both.key_by("key").at_end().aggregate(n="count"), workers=3)
+    keys = ["a", "long" * 9, None]
+    test.send({"key": pa.array(keys, layout)}, LEFT)
+    test.restart()
+    test.send({"key": keys}, RIGHT)
+    test.finish()
+    assert set(tuples(test)) == {(key, 2) for key in keys}
+
+
 def test_dead_letters_go_to_their_sink_without_changing_the_stored_plan():
     @dataclass(frozen=True)
     class Decoding(Batches):

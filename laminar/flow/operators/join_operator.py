@@ -59,9 +59,13 @@ class _Join(Operator):
         internal = (NUMBER, MATCHED) if self._join.left else (NUMBER,)
         names = [name for name in left.schema.names if name not in internal]
         pairs, declared = left.select(names), self._join.right_columns
-        for name in (right.schema if declared is None else declared).names:
+        right_names = (right.schema if declared is None else declared).names
+        for name in right_names:
             if name not in (*self._join.by, NUMBER):
-                pairs = pairs.append_column(f"{name}_right" if name in names else name, right[name])
+                label = name
+                while name in names and label in (*pairs.schema.names, *right_names):
+                    label += "_right"
+                pairs = pairs.append_column(label, right[name])
         return pairs
 
     def _unmatched(self, left: pa.RecordBatch) -> Batches:

@@ -15,7 +15,8 @@ import pyarrow as pa
 
 from laminar.errors import ConfigError
 from laminar.flow.operators.base import BEGIN_OF_TIME, Keep, remove, rows_before, times_of
-from laminar.flow.operators.grouping import Ints, expand, group, integers, plain, where
+from laminar.flow.operators.grouping import Ints, expand, group, integers, plain, where, with_column
+from laminar.io.nested import is_bytes, is_text
 from laminar.partition.gather import array_of, gather_rows
 from laminar.state.keyed_state import KeyedState
 
@@ -71,6 +72,7 @@ class RowBuffer:
         self, keys: pa.RecordBatch, low: Ints, high: Ints
     ) -> Iterator[tuple[Ints, pa.RecordBatch]]:
         """The numbered rows of each key in ``[low, high]``, with the index of that key."""
+        keys = self._as_stored(keys)
         for run, probes, start, stop in self._search(keys, low, high):
             for owners, places in expand(start, stop - start):
                 yield probes[owners], self._fetch(keys, probes[owners], run.numbers[places])
@@ -79,6 +81,7 @@ class RowBuffer:
         self, keys: pa.RecordBatch, low: Ints, high: Ints
     ) -> Iterator[tuple[Ints, pa.RecordBatch]]:
         """Like :meth:`between`, but only the latest row for each key; ties go by arrival."""
+        keys = self._as_stored(keys)
         numbers, times = np.full(len(low), -1), np.full(len(low), BEGIN_OF_TIME)
         for run, probes, start, stop in self._search(keys, low, high):
             better = (stop > start) & (run.times[stop - 1] >= times[probes])
@@ -86,6 +89,14 @@ class RowBuffer:
             times[probes[better]] = run.times[stop[better] - 1]
         if len(found := np.flatnonzero(numbers >= 0)):
             yield found, self._fetch(keys, found, numbers[found])
+
+    def _as_stored(self, keys: pa.RecordBatch) -> pa.RecordBatch:
+        """``keys`` in the state's string layout: pyarrow, polars and pandas each have their own."""
+        for name in self._by if len(self.state) else ():
+            given, stored = keys[name].type, self.state.schema.field(name).type
+            if given != stored and any(it(given) and it(stored) for it in (is_text, is_bytes)):
+                keys = with_column(keys, name, keys[name].cast(stored))
+        return keys
 
     def _search(
         self, keys: pa.RecordBatch, low: Ints, high: Ints

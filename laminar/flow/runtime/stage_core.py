@@ -24,6 +24,7 @@ from laminar.flow.operators.windows import ROWS, TopWindows, Windows
 from laminar.flow.runtime.source_positions import SavedPositions
 from laminar.flow.runtime.watermarks import format_time
 from laminar.flow.steps import Fold, Join, Session, Window
+from laminar.io.nested import is_bytes, is_text
 from laminar.state.keyed_state import KeyedState
 
 Emitted: TypeAlias = Iterator[tuple[Branch, pa.RecordBatch]]
@@ -94,6 +95,11 @@ class StageCore:
                     yield branch, result
 
     def _unify(self, side: int, batch: pa.RecordBatch) -> pa.RecordBatch:
+        # pyarrow, polars and pandas each have their own layout; all workers must choose the same.
+        for index, field in enumerate(batch.schema):
+            if is_text(field.type) or is_bytes(field.type):
+                kind = pa.string() if is_text(field.type) else pa.binary()
+                batch = batch.set_column(index, field.name, batch.column(index).cast(kind))
         expected = self._union_schemas.setdefault(side, batch.schema)
         if batch.schema != expected:
             raise SchemaError(

@@ -72,3 +72,23 @@ def test_pairs_have_the_same_columns_whichever_side_came_first():
     for source in (LEFT, RIGHT, LEFT):
         test.send({"kind": kind, "user": kind}, source)
     assert test.output() == pa.table({name: ["x", "x"] for name in ("user", "kind", "kind_right")})
+
+
+@pytest.mark.parametrize("join", [TIMED.join, TIMED.join_asof])
+@pytest.mark.parametrize("layout", [pa.string_view(), pa.large_string()])
+def test_string_keys_match_in_any_layout(join, layout):
+    test, keys = start(join(OTHER), workers=3), [letter * 20 for letter in "abcdef"]
+    batch = rows(*((key, 1) for key in keys))
+    test.send(batch[:3], LEFT)
+    test.send(batch.set_column(0, "key", pa.array(keys, layout)), RIGHT)
+    test.send(batch[3:], LEFT)
+    test.finish()
+    assert sorted(tuples(test)) == [(key, 1, 1) for key in keys]
+
+
+def test_chained_joins_give_distinct_column_names():
+    test = start(TIMED.join(OTHER).key_by("key").join(TIMED))
+    test.send(rows(("a", 1)), LEFT)
+    test.send(rows(("a", 2)), RIGHT)
+    assert test.output().column_names == ["key", "at", "at_right", "at_right_right"]
+    assert tuples(test) == [("a", 1, 2, 1)]
