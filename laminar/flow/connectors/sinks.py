@@ -11,10 +11,10 @@ from laminar.state.snapshot import Json
 
 
 class Transaction(Protocol):
-    """What one worker writes between two checkpoints. Nobody sees it before it is committed."""
+    """One worker's output between two checkpoints, invisible until it is committed."""
 
     def write(self, batch: pa.RecordBatch) -> None:
-        """Take rows. Runs in a thread."""
+        """Add rows to the transaction. Runs in a thread."""
 
     def prepare(self) -> Json:
         """Make everything durable, and return what :meth:`Sink.commit` needs; None for nothing.
@@ -26,21 +26,21 @@ class Transaction(Protocol):
 
 @runtime_checkable
 class Sink(Protocol):
-    """Where a job writes to. Travels to the workers by pickling; its methods run in threads."""
+    """A transactional output. It is pickled for the workers, and its methods run in threads."""
 
     @property
     def kind(self) -> str:
-        """What it is, in a word or two; the same in the next run."""
+        """A short name for the sink type, which must not change between runs."""
 
     def planned(self, *, resuming: bool) -> Sink:
-        """Look at the output once, before the first worker starts; returns what workers get.
+        """Inspect the output once, before workers start, and return the sink that they use.
 
-        Raises :class:`~laminar.errors.OutputError` when it cannot be written, or when
-        something is there already and the job is not ``resuming``.
+        Raises :class:`~laminar.errors.OutputError` if the output is not writable, or is not empty
+        and the job is not ``resuming``.
         """
 
     def begin(self, epoch: int, name: str) -> Transaction:
-        """Begin a transaction. No other one, of any job, has this ``name``, failed or not."""
+        """Begin a transaction. ``name`` is unique across all jobs and attempts."""
 
     def commit(self, prepared: Sequence[Json]) -> None:
         """Publish transactions, idempotently: a recovery repeats commits, even concurrently.
@@ -49,8 +49,7 @@ class Sink(Protocol):
         """
 
     def abandon(self, epoch: int, prepared: Sequence[Json]) -> None:
-        """Remove what transactions begun before ``epoch`` have left, but for those ``prepared``.
+        """Clean up the transactions begun before ``epoch``, except those in ``prepared``.
 
-        These are yet to be committed; nobody commits the others any more. A worker of each epoch
-        calls this when it begins.
+        Only those will still be committed. One worker calls this at the start of each epoch.
         """

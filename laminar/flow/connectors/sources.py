@@ -26,35 +26,35 @@ DEAD_LETTER: Final = "__dead_letter__"
 
 @runtime_checkable
 class Source(Protocol):
-    """Rows in splits, each of which one worker reads from any position that it had before.
+    """A replayable input, divided into splits that are each read by one worker.
 
-    From equal positions the same rows follow in the same order; batches may be cut elsewhere.
-    Sources travel to the workers by pickling.
+    Reading from the same position must give the same rows in the same order; batch boundaries may
+    differ. Sources are pickled for the workers.
     """
 
     @property
     def kind(self) -> str:
-        """What it is, in a word or two; the same in the next run."""
+        """A short name for the source type, which must not change between runs."""
 
     @property
     def ordered(self) -> bool:
-        """Whether a worker reads its splits in the order of time, one piece after the other.
+        """Whether a worker reads its splits sequentially, in time order.
 
-        If not, event time goes on when it does in every split.
+        Otherwise the watermark is the minimum over the splits.
         """
 
     def planned(self) -> tuple[Source, Json]:
-        """Look at the input once, before the first worker starts.
+        """Inspect the input once, before workers start.
 
-        Returns the source that workers get, and what must be the same when the job goes on after
-        a checkpoint. Raises :class:`~laminar.errors.InputError` when there is nothing to read.
+        Returns the source that workers use, and a fingerprint that must match when the job resumes.
+        Raises :class:`~laminar.errors.InputError` if there is nothing to read.
         """
 
     def splits(self) -> Sequence[str]:
         """The names of all splits."""
 
     def read(self, positions: Mapping[str, Json]) -> Iterator[Item | None]:
-        """The rows of these splits behind their positions; None is the beginning.
+        """Yield the rows of these splits after their positions; None is the beginning.
 
         Runs in a thread. Yields None when there is nothing to read now but may be later.
         """
@@ -157,8 +157,8 @@ def _check_uses_start(function: object) -> None:
 def batches(function: Callable[..., Iterator[ArrowData]], *, splits: int = 1) -> Source:
     """Read what ``function(start)`` yields: the batches from number ``start`` on.
 
-    Called again with another ``start`` it must yield the same ones, from there on. With ``splits``
-    it is called as ``function(start, split)`` for each number below that, on all workers.
+    The function must be deterministic, because recovery calls it again with another ``start``. With
+    ``splits``, the workers call ``function(start, split)`` for each split in ``range(splits)``.
     """
     if not callable(function):
         raise ConfigError(

@@ -56,20 +56,19 @@ def run(
 ) -> Progress | None:
     """Run ``job`` until its input ends, with worker processes on this machine, or on a cluster.
 
-    What was read, the state and the output are in ``store`` at every checkpoint, so that each row
-    counts once whatever process dies. The same call goes on from there, after any failure.
-    ``workers`` is the number of cores unless given. ``on`` names a cluster that runs them, like
-    ``ray`` or ``dask``: see :func:`~laminar.hosting.opening.cluster_host`, also for ``scheduler``
-    and ``advertise``. ``admin`` is ``host:port`` of a server with ``/metrics``. Progress is a line
-    on standard error unless ``on_progress`` takes it; so is why a worker was replaced, and what
-    workers print, unless ``on_event`` does.
+    Source positions, state and pending output are checkpointed to ``store``. After any failure, the
+    same call resumes with exactly-once results. ``workers`` defaults to the number of cores. ``on``
+    selects a cluster such as ``ray`` or ``dask``; see
+    :func:`~laminar.hosting.opening.cluster_host`, also for ``scheduler`` and ``advertise``.
+    ``admin`` is the ``host:port`` at which to serve ``/metrics``. Progress goes to ``on_progress``,
+    and worker failures and output to ``on_event``; both default to standard error.
 
-    With ``node``, one that can :meth:`~laminar.Node.lead`, the same call on the others stands by,
-    and goes on with the job when this node dies.
+    With a ``node`` that can :meth:`~laminar.Node.lead`, the same call on other nodes stands by and
+    takes over if this one dies.
 
-    Returns the last figures, or None when the job was finished before. Raises
-    :class:`~laminar.errors.ConfigError` when the job is another one than it was, and
-    :class:`~laminar.errors.JobError` when it cannot go on.
+    Returns the final progress, or None if the job had already finished. Raises
+    :class:`~laminar.errors.ConfigError` if the job is incompatible with its checkpoint, and
+    :class:`~laminar.errors.JobError` if it fails.
     """
     if workers is not None and not 1 <= workers <= WORKERS_MAX:
         raise ConfigError(f"workers is between 1 and {WORKERS_MAX}, got {workers}")

@@ -58,12 +58,12 @@ async def silent_node() -> AsyncIterator[None]:
 
 @dataclass(frozen=True, slots=True)
 class Progress(JobStatistics):
-    """How far a job is, and who works on it."""
+    """A snapshot of a job's progress and workers."""
 
     seconds: float
-    """Since the call."""
+    """Elapsed time of this run."""
     pids: tuple[int, ...]
-    """The processes of the workers that take part."""
+    """The process ids of the active workers."""
 
 
 class Supervisor:
