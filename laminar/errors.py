@@ -224,7 +224,7 @@ class ConflictError(RemoteError):
 
     def __init__(self, key: str, wanted: int, found: int) -> None:
         super().__init__(
-            f"{key!r} has revision {found}, not {wanted}: somebody else has changed it since"
+            f"{key!r} has revision {found}, not {wanted}: it was modified concurrently"
         )
         self.key = key
         self.wanted = wanted

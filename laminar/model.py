@@ -34,11 +34,13 @@ def node_id(text: str) -> NodeId:
     anything but printable ASCII without spaces.
     """
     if not isinstance(text, str):
-        raise ConfigError(f"a node id is a string, not {type(text).__name__}: {text!r}")
+        raise ConfigError(f"a node id must be a string, not {type(text).__name__}: {text!r}")
     if not 1 <= len(text) <= NODE_ID_LENGTH_MAX:
-        raise ConfigError(f"a node id has 1 to {NODE_ID_LENGTH_MAX} characters, got {len(text)}")
+        raise ConfigError(
+            f"a node id must have 1 to {NODE_ID_LENGTH_MAX} characters, got {len(text)}"
+        )
     if not (text.isascii() and text.isprintable()) or " " in text:
-        raise ConfigError(f"a node id is printable ASCII without spaces, got {text!r}")
+        raise ConfigError(f"a node id must be printable ASCII without spaces, got {text!r}")
     return NodeId(text)
 
 

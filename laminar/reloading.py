@@ -58,7 +58,7 @@ class Reloadable(Generic[T]):
         except ConfigError as error:
             self._failures += 1
             self._last_failure = str(error)
-            logger.warning("changed files cannot be used, those before stay in force: %s", error)
+            logger.warning("cannot reload the changed files, keeping the previous ones: %s", error)
             return False
         self._reloads += 1
         self._last_failure = None

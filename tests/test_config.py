@@ -162,7 +162,7 @@ def test_limits_of_datagrams_are_checked(settings, message):
     [
         ({"endpoints": ()}, "a tuple of URLs"),
         ({"endpoints": "http://one:2379"}, "a tuple of URLs"),
-        ({"endpoints": ("one:2379",)}, "starts with http"),
+        ({"endpoints": ("one:2379",)}, "must start with http"),
         ({"prefix": ""}, "prefix has 1 to 128"),
         ({"prefix": "/laminar/"}, "does not end with '/'"),
         ({"lease_s": 0}, "lease_s must be greater than 0"),

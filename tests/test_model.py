@@ -46,7 +46,7 @@ def test_anything_but_visible_ascii_is_refused(before, odd, after):
 
 @pytest.mark.parametrize("thing", [None, 1, b"a", ["a"]])
 def test_a_node_id_is_a_string(thing):
-    with pytest.raises(ConfigError, match="is a string"):
+    with pytest.raises(ConfigError, match="must be a string"):
         node_id(thing)
 
 

@@ -54,7 +54,7 @@ class AdminClient:
 
     async def __aenter__(self) -> Self:
         if self._session is not None:
-            raise ClosedError("an AdminClient is entered only once")
+            raise ClosedError("an AdminClient can be entered only once")
         timeout = aiohttp.ClientTimeout(
             total=None, connect=CONNECT_TIMEOUT_S, sock_read=ANSWER_TIMEOUT_S
         )
@@ -98,7 +98,7 @@ class AdminClient:
         self, path: str, parameters: dict[str, str], method: str = "GET", body: bytes = b""
     ) -> AsyncIterator[aiohttp.ClientResponse]:
         if self._session is None:
-            raise ClosedError("an AdminClient works inside its `async with` block")
+            raise ClosedError("an AdminClient must be used inside its `async with` block")
         try:
             asking = self._session.request(
                 method, path, params=parameters, data=body or None, allow_redirects=False
@@ -108,19 +108,19 @@ class AdminClient:
                     raise self._refusal(response.status, await self._body(response))
                 yield response
         except (aiohttp.ClientConnectorError, aiohttp.ConnectionTimeoutError) as error:
-            reason = getattr(error, "os_error", None) or "it took too long"
+            reason = getattr(error, "os_error", None) or "timed out"
             raise PeerUnreachableError(
-                f"no node's admin server answers at {self._addr} ({reason}): is `laminar node` "
-                "running there, and is --admin the address that it names when it starts?"
+                f"no admin server responds at {self._addr} ({reason}): is `laminar node` running "
+                "there, and is --admin the address that it prints at startup?"
             ) from error
         except asyncio.TimeoutError as error:  # noqa: UP041 - aiohttp's are of this one
             raise PeerLostError(
-                f"the node at {self._addr} has said nothing for {ANSWER_TIMEOUT_S:g} s"
+                f"the node at {self._addr} has not responded for {ANSWER_TIMEOUT_S:g} s"
             ) from error
         except (aiohttp.ClientConnectionError, aiohttp.ClientPayloadError) as error:
-            raise PeerLostError(f"the node at {self._addr} hung up") from error
+            raise PeerLostError(f"the node at {self._addr} closed the connection") from error
         except aiohttp.ClientError as error:
-            raise _stranger("is --admin what the node calls its admin server?") from error
+            raise _stranger("is --admin the address of the node's admin server?") from error
 
     async def _body(self, response: aiohttp.ClientResponse) -> bytes:
         body = bytearray()
@@ -140,7 +140,7 @@ class AdminClient:
                 if line.strip(b":"):  # else a sign of life
                     yield _decode(line.removeprefix(b"data: "))
             if len(rest) > LINE_BYTES_MAX:
-                raise _stranger("a line without an end")
+                raise _stranger("an unterminated line")
 
     def _refusal(self, status: int, body: bytes) -> AdminRefusedError | ProtocolError:
         try:
@@ -161,4 +161,4 @@ def _decode(body: bytes | bytearray) -> Any:
 
 
 def _stranger(detail: str) -> ProtocolError:
-    return ProtocolError("admin", f"what answers there is no Laminar node's admin server: {detail}")
+    return ProtocolError("admin", f"the response is not from a Laminar admin server: {detail}")

@@ -32,7 +32,7 @@ def _plain(value: object) -> object:
     """What JSON has, of what it has not."""
     if isinstance(value, Mapping):
         return dict(value)
-    raise NotImplementedError(f"{type(value).__name__} has no form in JSON")
+    raise NotImplementedError(f"{type(value).__name__} is not JSON serializable")
 
 
 _FORWARDED: Final = {"forwarded", "via", "x-forwarded-for"}
@@ -53,7 +53,9 @@ def guard(*, local: bool, token_file: str | None = None) -> Middleware:
             changes = request.method not in ("GET", "HEAD")
             forwarded = any(name in request.headers for name in _FORWARDED)
             if changes and (forwarded or not is_loopback_host(f"[{request.remote}]")):
-                raise web.HTTPForbidden(reason="changes are made on the node's own machine")
+                raise web.HTTPForbidden(
+                    reason="writes are accepted only from the node's own machine"
+                )
             if (local or changes) and not is_loopback_host(request.headers.get("Host", "")):
                 reason = "the Host header must be localhost or a loopback address"
                 raise web.HTTPForbidden(reason=reason)

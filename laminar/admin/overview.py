@@ -254,7 +254,7 @@ def _delays(waits: Sequence[Wait], workers: Sequence[Worker]) -> Iterator[str]:
     slowest = max((wait.whom for wait in notable), key=lambda it: held_up[it] - waiting.get(it, 0))
     longest = next(wait.share for wait in notable if wait.whom == slowest)
     if waiting.get(slowest, 0) >= longest / 2:
-        yield "all wait for each other: rows come faster than they are consumed"
+        yield "backpressure on all workers: rows arrive faster than they are consumed"
         return
     who = [wait.who for wait in notable if wait.whom == slowest]
     more = f" and {len(who) - NAMED_MAX} more" if len(who) > NAMED_MAX else ""
@@ -273,5 +273,5 @@ def _skew(partitions: Partitions | None) -> Iterator[str]:
         share = partitions.largest_rows / partitions.rows
         yield (
             f"partition {partitions.largest} has {share:.0%} of all rows, {times:.1f} times the "
-            "average: few keys have very many"
+            "average: the keys are skewed"
         )

@@ -23,7 +23,7 @@ def flag(parameters: Mapping[str, str], name: str) -> bool:
     """``?watch`` and ``?watch=1``, but not ``?watch=0``."""
     value = parameters.get(name, "0").lower()
     if value not in ("", "0", "1", "false", "true"):
-        raise web.HTTPBadRequest(reason=f"{name} is 0 or 1, got {value!r}")
+        raise web.HTTPBadRequest(reason=f"{name} must be 0 or 1, got {value!r}")
     return value in ("", "1", "true")
 
 
@@ -31,5 +31,5 @@ def number(parameters: Mapping[str, str], name: str, default: str = "") -> int:
     """``?revision=7``."""
     text = parameters.get(name, default)
     if not text.isascii() or not text.isdigit() or len(text) > _DIGITS_MAX:
-        raise web.HTTPBadRequest(reason=f"{name} is a number, got {text!r}")
+        raise web.HTTPBadRequest(reason=f"{name} must be a number, got {text!r}")
     return int(text)

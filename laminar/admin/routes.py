@@ -29,15 +29,15 @@ GET /events                  what the dashboard shows, as server-sent events
 GET /healthz                 200 while the node is a member of its cluster
 GET /readyz?min_members=N    200 when N nodes are alive and can be sent to
 GET /members                 the nodes of the cluster; ?watch follows them
-GET /statistics              all numbers, as JSON
-GET /metrics                 all numbers, for Prometheus
-GET /kv?prefix=P             what the nodes tell of themselves; ?watch follows it
+GET /statistics              all statistics, as JSON
+GET /metrics                 all metrics, for Prometheus
+GET /kv?prefix=P             the keys that nodes publish; ?watch follows it
 GET /kv/NODE/KEY             one value
 GET /keys                    deprecated: the key ids of each node; POST /keys/rotate replaces them
-GET /metadata?prefix=P       what the cluster agrees on; ?watch follows it
-GET /metadata/KEY            one value; PUT sets it, DELETE deletes it, ?revision=N if it has that
+GET /metadata?prefix=P       the metadata store; ?watch follows it
+GET /metadata/KEY            one value; PUT sets it, DELETE deletes it, ?revision=N as a condition
 GET /backup                  a backup of the metadata store; ?local works without a quorum
-GET /voters                  what their leader knows; PUT and DELETE /voters/NODE change them
+GET /voters                  the voters and their lag; PUT and DELETE /voters/NODE change them
 """
 
 

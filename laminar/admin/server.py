@@ -72,7 +72,7 @@ class HttpServer:
         that, or the event loop is not asyncio's.
         """
         if self._runner is not None:
-            raise ClosedError("an HTTP server is entered only once")
+            raise ClosedError("an HTTP server can be entered only once")
         try:
             loop = asyncio.get_running_loop()
         except RuntimeError as error:
@@ -83,8 +83,8 @@ class HttpServer:
             local = not reaches_beyond_loopback(self._local_addr)
             if not local and not self._config.allow_remote:
                 raise ConfigError(
-                    f"{self._listen} lets other machines read {self._shown}: "
-                    "listen at 127.0.0.1, or set AdminConfig.allow_remote=True if they may"
+                    f"{self._listen} lets other machines read {self._shown}: listen at 127.0.0.1, "
+                    "or set AdminConfig.allow_remote=True to allow that"
                 )
             self._runner = runner = self._make_runner(local)
             await runner.setup()
@@ -154,7 +154,7 @@ class Admin(HttpServer):
         def table(watchers: Watchers) -> list[web.RouteDef]:
             return Routes(node, watchers).table()
 
-        super().__init__(listen, table, f"all that {node.id} knows", config or AdminConfig())
+        super().__init__(listen, table, f"the full state of {node.id}", config or AdminConfig())
 
 
 class _TurnedAway(asyncio.Protocol):

@@ -150,7 +150,7 @@ class Bus:
             raise PeerUnreachableError(f"the bus has no connection to {peer} now", peer=peer)
         if not connection.try_send(frame):
             self._drops["backpressure"] += 1
-            raise Backpressure(f"{connection.queue.bytes} bytes wait for {peer} already")
+            raise Backpressure(f"{connection.queue.bytes} bytes are already queued for {peer}")
 
     def subscribe(self, topic: str) -> Subscription:
         """Receive the messages on ``topic`` from now on, until the result is let go of.

@@ -18,7 +18,9 @@ def encode_message(topic: str, payload: bytes) -> bytes:
     """
     name = topic.encode()
     if not 1 <= len(name) <= TOPIC_BYTES_MAX:
-        raise ConfigError(f"a topic has 1 to {TOPIC_BYTES_MAX} bytes, got {len(name)}: {topic!r}")
+        raise ConfigError(
+            f"a topic must have 1 to {TOPIC_BYTES_MAX} bytes, got {len(name)}: {topic!r}"
+        )
     if len(name) + len(payload) > CONTROL_BODY_BYTES_MAX:
         raise ConfigError(
             f"a message on {topic!r} has {len(payload)} bytes, and at most "

@@ -300,7 +300,7 @@ class ControlChannel:
         if history.checkpoint is not None and history.checkpoint.vnodes != vnodes:
             raise ConfigError(
                 f"the job {self._name!r} has {history.checkpoint.vnodes} vnodes in its store, and "
-                f"vnodes_max is {vnodes}: keep it as it was, or give the job another name"
+                f"vnodes_max is {vnodes}: restore the setting, or use another job name"
             )
         return history
 

@@ -99,7 +99,7 @@ class CoordinatorDriver:
         try:
             numbers = await anyio.to_thread.run_sync(self._log.numbers)
         except StoreError as error:  # waiting needs no store
-            _log.warning("the job's records cannot be listed, which is tried again: %s", error)
+            _log.warning("cannot list the job's records, retrying: %s", error)
             return
         if numbers and numbers[-1] > self.core.newest:
             raise AlreadyExistsError(

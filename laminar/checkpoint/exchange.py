@@ -234,8 +234,8 @@ class Source:
     def _check_whole(self) -> None:
         if self._torn:
             raise ClosedError(
-                f"a send into {self._exchange.name} was cancelled half-way, so nobody knows which "
-                "rows are in which checkpoint: let sends finish, or leave the epoch"
+                f"a send into {self._exchange.name} was cancelled half-way, so its rows cannot be "
+                "assigned to a checkpoint: let sends finish, or leave the epoch"
             )
 
     async def _inject(self) -> None:

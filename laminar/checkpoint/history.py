@@ -110,7 +110,7 @@ class _Reader:
                     raise CorruptObjectError(
                         f"{self.damage}. The checkpoint before it, {record.id}, can be read, but "
                         "output of what came after it may have been committed, and would be "
-                        f"written twice. To go back all the same, delete the records after {number}"
+                        f"written twice. To roll back anyway, delete the records after {number}"
                     )
                 return number, record
             number -= 1

@@ -300,19 +300,19 @@ class Job:
         except NotFoundError as error:
             if self._log.numbers()[-1:] > [epoch]:
                 raise PeerRestartedError(
-                    f"epoch {epoch} began in an earlier life of {self._node.id}"
+                    f"epoch {epoch} began in an earlier incarnation of {self._node.id}"
                 ) from error
             raise ConfigError(
                 f"{self._node.id} does not find what the coordinator of the job {self.name!r} has "
                 f"written ({error}): give all nodes the same store"
             ) from error
         if not isinstance(generation, Generation):
-            raise ConfigError(f"record {epoch} of the job {self.name!r} begins no epoch")
+            raise ConfigError(f"record {epoch} of the job {self.name!r} does not start an epoch")
         if generation.restores is None:
             return generation, None
         checkpoint = self._log.read(generation.restores)
         if not isinstance(checkpoint, Checkpoint):
-            raise ConfigError(f"record {generation.restores} of {self.name!r} is no checkpoint")
+            raise ConfigError(f"record {generation.restores} of {self.name!r} is not a checkpoint")
         return generation, checkpoint
 
     # -- orders and reports --------------------------------------------------------------------

@@ -71,7 +71,9 @@ class StoreLog:
         numbers = [name.removeprefix(self._prefix) for name in names]
         strange = [number for number in numbers if not number.isdecimal()]
         if strange:
-            raise ConfigError(f"{self._prefix}{strange[0]} is in the way: it is no record of a log")
+            raise ConfigError(
+                f"{self._prefix}{strange[0]} is not a log record: move it out of the store"
+            )
         return sorted(map(int, numbers))
 
     def read(self, number: int) -> Record:

@@ -113,7 +113,9 @@ class Decoder:
         Raises :class:`~laminar.errors.ProtocolError`.
         """
         if len(payload) < _HEADER.size or payload[0] != _VERSION:
-            raise ProtocolError("version", f"{peer} speaks of jobs in another version", peer=peer)
+            raise ProtocolError(
+                "version", f"{peer} uses an incompatible job protocol version", peer=peer
+            )
         _, number, count = _HEADER.unpack_from(payload)
         parts = self._parts.pop(peer, []) if number else []
         parts.append(payload[_HEADER.size :])
@@ -125,6 +127,6 @@ class Decoder:
         try:
             message: Message = msgspec.json.decode(b"".join(parts), type=Message)
         except msgspec.MsgspecError as error:
-            detail = f"{peer} sent what cannot be read: {error}"
+            detail = f"{peer} sent a malformed message: {error}"
             raise ProtocolError("job", detail, peer=peer) from error
         return message

@@ -193,8 +193,8 @@ class ParticipantDriver:
             self._part.forget(committed)
             if self._used and self.unclaimed:
                 raise ConfigError(
-                    f"the last checkpoint has rows on their way into {min(self.unclaimed)!r}, and "
-                    "this job has no exchange of that name by a key: nobody can take them"
+                    f"the last checkpoint has in-flight rows for {min(self.unclaimed)!r}, and "
+                    "this job has no keyed exchange of that name to restore them to"
                 )
             due = self._part.due(committed) if self._used else []
             if not due:
@@ -204,7 +204,7 @@ class ParticipantDriver:
             if sink not in self.sinks:
                 raise ConfigError(
                     f"the last checkpoint has transactions of the sink {sink!r}, and this job has "
-                    f"no such sink: nobody can commit {due[0].data!r}"
+                    f"no such sink: cannot commit {due[0].data!r}"
                 )
             mine = [each for each in due if each.sink == sink]
             commit = partial(self.sinks[sink], [each.data for each in mine])

@@ -139,7 +139,7 @@ def decode_record(name: str, data: bytes, job: str) -> Record:
     body, end = rest[:-1], rest[-1:]
     words = head[len(_MAGIC) :].split()
     if not head.startswith(_MAGIC) or len(words) != 2 or words[0] != b"%d" % FORMAT:
-        raise CorruptObjectError(f"{name} is no record of a job's log, or was altered")
+        raise CorruptObjectError(f"{name} is not a job log record, or was altered")
     if words[1] != b"%08x" % zlib.crc32(body) or end != b"\n":
         raise CorruptObjectError(f"{name} is truncated or was altered: its checksum is wrong")
     try:

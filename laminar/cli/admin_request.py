@@ -46,7 +46,7 @@ async def exit_code(work: Callable[[], Awaitable[None]]) -> int:
         give_up(sys.stdout)
         return EXIT_OK
     except OSError as error:
-        complain(f"laminar: the answer cannot be written: {error.strerror}")
+        complain(f"laminar: cannot write the response: {error.strerror}")
         give_up(sys.stdout)
         return EXIT_FAILURE
     except LaminarError as error:

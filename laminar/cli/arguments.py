@@ -34,7 +34,7 @@ def columns(text: str, option: str = "--by") -> list[str]:
         quoted = text[position:].lstrip().startswith('"')
         match = (_QUOTED if quoted else _PLAIN).match(text, position)
         if match is None:
-            raise ConfigError(f"{option} has a quote that does not end before a comma: {text}")
+            raise ConfigError(f"{option} has an unclosed or misplaced quote: {text}")
         found.append(match[1].replace('""', '"') if quoted else match[1].strip())
         if not match[2]:
             return found

@@ -154,9 +154,9 @@ def share(snapshot: Snapshot) -> float | None:
 def line(snapshot: Snapshot) -> str:
     """The state of a job in one plain line."""
     if snapshot.phase == "starting":
-        return f"starting {plural(len(snapshot.workers), 'worker')}, looking at the input"
+        return f"starting {plural(len(snapshot.workers), 'worker')}, inspecting the input"
     silent = "".join(
-        f", worker {number} says nothing for {duration(seconds)}"
+        f", worker {number} unresponsive for {duration(seconds)}"
         for number, seconds in enumerate(snapshot.silent_s)
         if seconds
     )
@@ -190,7 +190,7 @@ def render(snapshot: Snapshot, width: int) -> list[str]:
     lines = [head]
     shown = zip(snapshot.workers[:WORKERS_SHOWN], snapshot.silent_s, strict=False)
     for number, (worker, silent_s) in enumerate(shown):
-        state = f"says nothing for {duration(silent_s)}" if silent_s else worker_state(worker)
+        state = f"unresponsive for {duration(silent_s)}" if silent_s else worker_state(worker)
         lines.append(f"  worker {number}  {state}")
     hidden = len(snapshot.workers) - WORKERS_SHOWN
     if hidden > 0:

@@ -52,7 +52,7 @@ examples:
   laminar members --watch
   laminar doctor --seed 127.0.0.1:7946
 
-`laminar COMMAND --help` has more.
+Run `laminar COMMAND --help` for the options of a command.
 """
 
 

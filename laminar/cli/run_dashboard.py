@@ -28,7 +28,7 @@ async def with_dashboard(
     """
     shown = Shown(spec, display)
     config = AdminConfig(allow_remote=True)  # an address of other machines was given on purpose
-    server = HttpServer(listen, shown.dashboard.table, "how the run goes", config)
+    server = HttpServer(listen, shown.dashboard.table, "the run's progress", config)
     async with AsyncExitStack() as stack:
         try:
             await stack.enter_async_context(server)

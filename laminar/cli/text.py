@@ -83,7 +83,7 @@ def preview_lines(preview: Preview) -> list[str]:
     ]
     if preview.spilled_bytes is None or preview.spilled_bytes:
         on_disk = "all rows" if preview.spilled_bytes is None else size(preview.spilled_bytes)
-        lines.append(f"  disk: up to {on_disk} in temporary files, while rows wait for others")
+        lines.append(f"  disk: up to {on_disk} in temporary spill files")
     return [*lines, "nothing was written"]
 
 

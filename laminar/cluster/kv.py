@@ -89,10 +89,10 @@ def check_key(key: str) -> str:
     Raises :class:`~laminar.errors.ConfigError` otherwise.
     """
     if not isinstance(key, str):
-        raise ConfigError(f"a KV key is a string, not {type(key).__name__}: {key!r}")
+        raise ConfigError(f"a KV key must be a string, not {type(key).__name__}: {key!r}")
     if not 1 <= len(key) <= KEY_LENGTH_MAX:
         raise ConfigError(
-            f"a KV key has 1 to {KEY_LENGTH_MAX} characters, got {len(key)}: {key[:32]!r}"
+            f"a KV key must have 1 to {KEY_LENGTH_MAX} characters, got {len(key)}: {key[:32]!r}"
         )
     _utf8_length(key, f"the KV key {key!r}")
     return key
@@ -104,7 +104,9 @@ def check_value(key: str, value: str) -> str:
     Raises :class:`~laminar.errors.ConfigError`, naming ``key``, otherwise.
     """
     if not isinstance(value, str):
-        raise ConfigError(f"the value of KV key {key!r} is no string but {type(value).__name__}")
+        raise ConfigError(
+            f"the value of KV key {key!r} must be a string, got {type(value).__name__}"
+        )
     length = _utf8_length(value, f"the value of KV key {key!r}")
     if length > VALUE_BYTES_MAX:
         raise ConfigError(

@@ -48,7 +48,7 @@ _LIMITS = ("_bytes", "_max", "_s", "_threshold")
 def check_keys(keys: object) -> None:
     """Raise :class:`~laminar.errors.ConfigError`, which shows none, unless these are keys."""
     if not isinstance(keys, tuple) or not all(type(key) is bytes for key in keys):
-        raise ConfigError("keys is a tuple of bytes, also when it is only one: (key,)")
+        raise ConfigError("keys must be a tuple of bytes, also when it is only one: (key,)")
     if len(keys) > KEYS_MAX:
         raise ConfigError(f"at most {KEYS_MAX} keys are valid at once, got {len(keys)}")
     if len(set(keys)) < len(keys):

@@ -105,10 +105,14 @@ class EtcdConfig:
     def __post_init__(self) -> None:
         endpoints: object = self.endpoints
         if not isinstance(endpoints, tuple) or not endpoints:
-            raise ConfigError("endpoints is a tuple of URLs, at least one: ('http://host:2379',)")
+            raise ConfigError(
+                "endpoints must be a tuple of URLs, at least one: ('http://host:2379',)"
+            )
         for endpoint in self.endpoints:
             if not endpoint.startswith(("http://", "https://")):
-                raise ConfigError(f"an etcd endpoint starts with http:// or https://: {endpoint!r}")
+                raise ConfigError(
+                    f"an etcd endpoint must start with http:// or https://: {endpoint!r}"
+                )
         if not 1 <= len(self.prefix) <= 128 or self.prefix.endswith("/"):
             raise ConfigError(
                 f"prefix has 1 to 128 characters and does not end with '/', got {self.prefix!r}"

@@ -111,6 +111,6 @@ class KubernetesConfig:
 
     def __post_init__(self) -> None:
         if not self.config_map:
-            raise ConfigError("config_map is the name of a ConfigMap, and empty")
+            raise ConfigError("config_map must not be empty")
         if not self.api_server.startswith(("http://", "https://")):
-            raise ConfigError(f"api_server starts with https://, got {self.api_server!r}")
+            raise ConfigError(f"api_server must start with https://, got {self.api_server!r}")

@@ -150,12 +150,12 @@ class ShuffleConfig:
     def __post_init__(self) -> None:
         if self.schema_change not in (None, "announce", "refuse"):
             raise ConfigError(
-                f"schema_change is 'announce' or 'refuse', got {self.schema_change!r}"
+                f"schema_change must be 'announce' or 'refuse', got {self.schema_change!r}"
             )
         if self.schema_change is not None:
             deprecated("ShuffleConfig.schema_change", "compare batch.schema in the consumer")
         if not 1 <= len(self.cluster) <= 128:
-            raise ConfigError(f"cluster has 1 to 128 characters, got {len(self.cluster)}")
+            raise ConfigError(f"cluster must have 1 to 128 characters, got {len(self.cluster)}")
         check_positive(self)
         check_order(self, "coalesce_bytes", "target_frame_bytes", "max_frame_bytes")
         check_order(self, "backoff_initial_s", "backoff_max_s")
@@ -167,9 +167,11 @@ class ShuffleConfig:
                 f"channels_max must be at most {CHANNELS_MAX}, got {self.channels_max}"
             )
         if self.compression not in (None, "lz4", "zstd"):
-            raise ConfigError(f"compression is None, 'lz4' or 'zstd', got {self.compression!r}")
+            raise ConfigError(
+                f"compression must be None, 'lz4' or 'zstd', got {self.compression!r}"
+            )
         if self.validate not in (None, "full", "layout"):
-            raise ConfigError(f"validate is None, 'full' or 'layout', got {self.validate!r}")
+            raise ConfigError(f"validate must be None, 'full' or 'layout', got {self.validate!r}")
         check_keys(self.keys)
 
     @property

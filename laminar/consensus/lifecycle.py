@@ -142,8 +142,8 @@ class Lifecycle:
         if votes and not {*members} & {*membership.voters}:
             if node not in self._newcomers:
                 raise ConfigError(
-                    f"{node} has not asked to vote: run it with a `replica_folder`, and `voters` "
-                    "that name a voter of this cluster"
+                    f"{node} has not requested to join the voters: run it with a "
+                    "`replica_folder`, and `voters` that name a voter of this cluster"
                 )
             if reason := self._too_old(self._newcomers[node]):
                 raise ConfigError(reason)

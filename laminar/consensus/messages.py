@@ -154,5 +154,5 @@ def decode(peer: str, data: bytes) -> Envelope:
     try:
         return _decoder.decode(data)
     except msgspec.MsgspecError as error:
-        detail = f"{peer} sent what cannot be read: {error}"
+        detail = f"{peer} sent a malformed message: {error}"
         raise ProtocolError("consensus", detail, peer=peer) from error

@@ -180,7 +180,8 @@ class Replica:
         self._require_leadership()
         if not 1 <= len(command) <= self._config.message_bytes_max:
             raise ConfigError(
-                f"a command has 1 to {self._config.message_bytes_max} bytes, got {len(command)}"
+                f"a command must have 1 to {self._config.message_bytes_max} bytes, got "
+                f"{len(command)}"
             )
         if self.log.bytes > self._config.log_bytes_max:
             raise Backpressure(f"{self.log.bytes} bytes wait to be committed and compacted")
@@ -255,13 +256,13 @@ class Replica:
         """Nobody counts on a replica that would have to be waited for."""
         progress = leadership.progress.get(replica)
         if progress is None or progress.match + self._config.entries_kept_max < self.commit:
-            raise Backpressure(f"{replica} has to follow as a learner until it has the log")
+            raise Backpressure(f"{replica} must first catch up as a learner")
 
     def _require_leadership(self) -> Leadership:
         if self.leadership is None or self.leadership.resigning:
             leader = None if self.leader in (None, self.id) else node_of(self.leader)
-            known = "nobody does now" if leader is None else f"{self.leader} does"
-            raise NotLeaderError(f"{self.id} does not lead, {known}", leader=leader)
+            known = "no leader is known" if leader is None else f"{self.leader} does"
+            raise NotLeaderError(f"{self.id} is not the leader, {known}", leader=leader)
         return self.leadership
 
     # -- what goes out --------------------------------------------------------------------------

@@ -205,7 +205,7 @@ class ReplicatedLog:
         finally:
             self._blocks.discard(block)
         if block.cancelled_caught:
-            raise NotLeaderError(f"{self._node} does not lead any more: term {term} has ended")
+            raise NotLeaderError(f"{self._node} is no longer the leader: term {term} has ended")
 
     @property
     def cluster_version(self) -> int:
@@ -226,7 +226,9 @@ class ReplicatedLog:
             voters = {*map(node_of, self._replica.log.membership.voters)} - {node}
             there = sum(voter == self._node or is_connected(voter) for voter in voters)
             if not votes and there <= len(voters) // 2:
-                raise ConfigError(f"without {node} only {there} of {len(voters)} voters are there")
+                raise ConfigError(
+                    f"without {node} only {there} of {len(voters)} voters are reachable"
+                )
             with suppress(Backpressure):  # it is too early for it
                 if self._lifecycle.set_voter(self._replica, node, votes=votes):
                     return
@@ -279,7 +281,10 @@ class ReplicatedLog:
     @property
     def _replica(self) -> Replica:
         if self._lifecycle.replica is None:
-            raise NotLeaderError(f"{self._node} belongs to no cluster yet: {self._voters} found it")
+            raise NotLeaderError(
+                f"{self._node} belongs to no cluster yet: waiting for {self._voters} to bootstrap "
+                "it"
+            )
         return self._lifecycle.replica
 
     # -- driving -----------------------------------------------------------------------------------
@@ -343,7 +348,7 @@ class ReplicatedLog:
         for entry in output.committed:
             self._apply(entry)
         for number in output.lost_reads:
-            self._reads.pop(number).give(NotLeaderError(f"{self._node} does not lead any more"))
+            self._reads.pop(number).give(NotLeaderError(f"{self._node} is no longer the leader"))
         self._confirmed += [(index, self._reads.pop(number)) for number, index in output.reads]
         for index, reader in self._confirmed:
             if index <= self._applied:
@@ -365,7 +370,10 @@ class ReplicatedLog:
         self._machine.load(snapshot.state)
         self._applied = snapshot.index
         for index in [index for index in self._proposals if index <= snapshot.index]:
-            detail = f"{self._node} does not lead any more, and the command may be applied or not"
+            detail = (
+                f"{self._node} is no longer the leader, and the command may or may not have been "
+                "applied"
+            )
             self._proposals.pop(index)[1].give(NotLeaderError(detail))
 
     def _apply(self, entry: Entry) -> None:
@@ -391,10 +399,10 @@ class ReplicatedLog:
         """Let those who lead by this node know."""
         leadership = replica.leadership
         if self._term and (leadership is None or replica.term != self._term):
-            _log.info("%s does not lead any more", self._node)
+            _log.info("%s is no longer the leader", self._node)
             self._resign()
         if not self._term and leadership and self._applied >= leadership.first_index:
-            _log.info("%s leads in term %d", self._node, replica.term)
+            _log.info("%s is the leader in term %d", self._node, replica.term)
             self._term = replica.term
             self._elected.set()
 
@@ -421,7 +429,7 @@ class ReplicatedLog:
                 except NotDurableError:
                     raise
                 except StoreError as error:
-                    _log.warning("%s; trying again until it can", error)
+                    _log.warning("%s; retrying", error)
                     with self._gathered:
                         self._gathered.wait_for(lambda: self._closed, _RETRY_S)
             else:

@@ -128,7 +128,7 @@ def make_plan(job: Job, *, shared: bool = True) -> Plan:
     planner = _Planner(Plan(shared))
     for step in (job.last, *job.others):
         if not isinstance(step.operation, steps.Write):
-            raise TypeError("a job ends with write")
+            raise TypeError("a job must end with write")
         planner.write(step.inputs[0], step.operation.sink)
     _add_dead_letters(planner.plan)
     return planner.plan

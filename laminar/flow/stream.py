@@ -449,7 +449,7 @@ def micros(duration: Duration, what: str) -> int:
     """A validated duration in microseconds; ``what`` names the argument in the error."""
     seconds: object = duration.total_seconds() if isinstance(duration, timedelta) else duration
     if not isinstance(seconds, SupportsFloat) or not 0 <= float(seconds) < float("inf"):
-        raise ConfigError(f"{what} is a number of seconds or a timedelta, got {duration!r}")
+        raise ConfigError(f"{what} must be a number of seconds or a timedelta, got {duration!r}")
     return round(min(float(seconds), DURATION_MAX_S) * 1_000_000)
 
 

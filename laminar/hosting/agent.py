@@ -94,7 +94,7 @@ async def serve(ticket: Ticket) -> None:
             released = await _stay(bus)
             tasks.cancel_scope.cancel()
         if not released:
-            raise PeerLostError(f"{platform.node()} has lost the job's process", peer=JOB)
+            raise PeerLostError(f"{platform.node()} lost its connection to the driver", peer=JOB)
 
 
 def _to_one_process(dial: Dial) -> Dial:
@@ -122,7 +122,7 @@ async def _reach(bus: Bus, address: str) -> None:
                 if event.connected:
                     return
                 why = event.reason
-    raise PeerUnreachableError(f"{platform.node()} cannot reach the job's process: {why}", peer=JOB)
+    raise PeerUnreachableError(f"{platform.node()} cannot reach the driver: {why}", peer=JOB)
 
 
 async def _stay(bus: Bus) -> bool:

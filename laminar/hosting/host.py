@@ -129,7 +129,7 @@ class WorkerProcess(ABC):
         said = [line.strip() for line in self._stderr if line.strip()]
         # A fatal error of the interpreter is followed by where it happened, which tells users less.
         last = next((line for line in said if line.startswith(FATAL)), said[-1] if said else "")
-        return f"{self.name} {how}" + (f"; it last said: {last}" if last else "")
+        return f"{self.name} {how}" + (f"; last output: {last}" if last else "")
 
     def _keep(self, complained: Callable[[str], None] | None, line: bytes) -> None:
         text = line.decode(errors="replace").rstrip()

@@ -36,7 +36,7 @@ class KubernetesCluster:
     def __init__(self, workers: int | None) -> None:
         """Raises :class:`~laminar.errors.ConfigError` outside of such a pod."""
         if workers is None:
-            raise ConfigError("say how many pods there are: --workers N")
+            raise ConfigError("specify the number of pods: --workers N")
         self.workers = workers
         self.key = _key()
         self.address = f"{_variable(API_HOST)}:443"

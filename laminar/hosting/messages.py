@@ -109,4 +109,4 @@ def _decode(decoder: msgspec.msgpack.Decoder[Any], payload: bytes) -> Any:
     try:
         return decoder.decode(payload)
     except msgspec.MsgspecError as error:
-        raise ProtocolError("worker", f"a message that cannot be read: {error}") from error
+        raise ProtocolError("worker", f"malformed message: {error}") from error

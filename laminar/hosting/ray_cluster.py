@@ -108,7 +108,7 @@ def _reason(result: Any) -> str:
         return f"has failed: {error.cause}"
     except RayActorError as error:
         if "No module named 'laminar" in str(error):
-            return "has not this version of Laminar: install the same everywhere"
+            return "does not have this version of Laminar: install the same everywhere"
         return f"has ended: {str(error).splitlines()[0]}"
     except RayError as error:
         return f"has ended: {str(error).splitlines()[0]}"

@@ -353,10 +353,10 @@ class RemoteHost:
                 self._remove(agent, why)
             now = anyio.current_time()
             for agent in self._pool.lost(now):
-                self._remove(agent, "has not been heard of for too long")
+                self._remove(agent, "stopped responding")
             if not self._machines and now > too_late:
                 raise WorkerError(
-                    f"no worker has come to {self._address} within {self._cluster.start_max_s:g} s"
+                    f"no worker connected to {self._address} within {self._cluster.start_max_s:g} s"
                 )
             await anyio.sleep(LOOK_INTERVAL_S)
 

@@ -86,7 +86,9 @@ def check_folders(schema: pa.Schema, names: Sequence[str]) -> None:
         if pa.types.is_dictionary(kind):
             kind = kind.value_type
         if pa.types.is_nested(kind) or pa.types.is_floating(kind) or not _has_text(kind):
-            raise InputError(f"column {name!r} is {kind}: its values make no names of folders")
+            raise InputError(
+                f"column {name!r} is {kind}: this type cannot be used for partition folders"
+            )
     if len(names) == len(schema):
         raise InputError("--partition-by names all columns: nothing is left for the files")
 

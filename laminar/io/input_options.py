@@ -49,7 +49,7 @@ class CsvOptions:
     def __post_init__(self) -> None:
         delimiter = self.delimiter
         if delimiter is not None and not (len(delimiter) == 1 and delimiter.isascii()):
-            raise ConfigError(f"--csv-delimiter is one ASCII character, got {delimiter!r}")
+            raise ConfigError(f"--csv-delimiter must be one ASCII character, got {delimiter!r}")
         if delimiter is not None and delimiter in '"\r\n':
             raise ConfigError(f"--csv-delimiter cannot be {delimiter!r}")
         for option, mark in (("--csv-quote", self.quote), ("--csv-escape", self.escape)):
@@ -66,9 +66,9 @@ class CsvOptions:
         if self.date_order not in (None, "dmy", "mdy"):
             raise ConfigError(f"--csv-date-order must be dmy or mdy, got {self.date_order!r}")
         if self.skip_lines < 0:
-            raise ConfigError(f"--csv-skip is a number of lines, got {self.skip_lines}")
+            raise ConfigError(f"--csv-skip must be a number of lines, got {self.skip_lines}")
         if len(set(self.names)) < len(self.names) or not all(self.names or ("x",)):
-            raise ConfigError("--csv-names gives every column a name of its own")
+            raise ConfigError("--csv-names must give every column a unique name")
         try:
             codecs.lookup(self.encoding)
         except LookupError:
@@ -101,12 +101,12 @@ class InputOptions:
             raise ConfigError("--bad-rows requires a path")
         if self.select is not None:
             if not self.select or not all(self.select):
-                raise ConfigError("--select names one or more columns, separated by commas")
+                raise ConfigError("--select must name one or more columns, separated by commas")
             for column in self.select:
                 if self.select.count(column) > 1:
                     raise ConfigError(f"--select names column {column!r} twice")
         if self.format not in (None, *get_args(SourceFormat)):
             known = ", ".join(get_args(SourceFormat))
-            raise ConfigError(f"--input-format is one of {known}, got {self.format!r}")
+            raise ConfigError(f"--input-format must be one of {known}, got {self.format!r}")
         if self.where is not None and not self.where.strip():
-            raise ConfigError("--where is an SQL expression, and this is empty")
+            raise ConfigError("--where must not be empty")

@@ -85,18 +85,18 @@ class OutputOptions:
             if twice is not None:
                 raise ConfigError(f"{option} names column {twice!r} twice")
             if not all(columns):
-                raise ConfigError(f"{option} names one or more columns, separated by commas")
+                raise ConfigError(f"{option} must name one or more columns, separated by commas")
         if self.row_group_rows is not None and self.row_group_rows < 1:
-            raise ConfigError(f"--row-group-rows is at least 1, got {self.row_group_rows:,}")
+            raise ConfigError(f"--row-group-rows must be at least 1, got {self.row_group_rows:,}")
         if self.file_bytes is not None and self.file_bytes < 1:
-            raise ConfigError(f"--file-size is at least 1 byte, got {self.file_bytes:,}")
+            raise ConfigError(f"--file-size must be at least 1 byte, got {self.file_bytes:,}")
         if self.table is not None and not _TABLE.fullmatch(self.table):
             raise ConfigError(
-                "--table is delta:FOLDER, delta:URI or iceberg:CATALOG.NAMESPACE.TABLE, "
-                f"got {self.table}"
+                "--table must be delta:FOLDER, delta:URI or iceberg:CATALOG.NAMESPACE.TABLE, got "
+                f"{self.table}"
             )
         if self.replace_rows and self.table is None:
-            raise ConfigError("--replace-rows is about those of a --table: name it")
+            raise ConfigError("--replace-rows requires --table")
 
     @property
     def expressions(self) -> tuple[str, ...]:

@@ -150,7 +150,7 @@ def check_columns(schema: pa.Schema, columns: Sequence[str], name: str) -> None:
             known = ", ".join(schema.names[:12]) + (", …" if len(schema) > 12 else "")
             raise InputError(f"{name} has no column {column!r}; it has: {known}")
         if count > 1:
-            raise InputError(f"{name} has {count} columns named {column!r}: nobody knows which")
+            raise InputError(f"{name} has {count} columns named {column!r}: the name is ambiguous")
 
 
 def changed_fields(wanted: pa.Schema, written: pa.Schema) -> Mapping[str, str]:

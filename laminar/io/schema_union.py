@@ -47,8 +47,8 @@ def common_schema(schemas: Sequence[Named], *, union_by_name: bool = False) -> p
     for name, schema in distinct:
         if len(set(schema.names)) < len(schema.names):
             raise InputError(
-                f"{first_name} and {distinct[1][0]} have different schemas, and {name} has columns "
-                "of the same name: nobody knows which is which"
+                f"{first_name} and {distinct[1][0]} have different schemas, and {name} has "
+                "duplicate column names, which cannot be matched"
             )
     found = {field.name: (first_name, field) for field in first}
     for name, schema in distinct[1:]:

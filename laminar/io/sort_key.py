@@ -31,7 +31,7 @@ class SortKey(NamedTuple):
         """
         match = _KEY.fullmatch(text.strip())
         if match is None:
-            raise ConfigError("--sort-by names one or more columns, separated by commas")
+            raise ConfigError("--sort-by must name one or more columns, separated by commas")
         direction, nulls = (match[part] or "" for part in ("direction", "nulls"))
         descending = direction.lower() == "desc"
         nulls_first = nulls.lower() == "first" if nulls else nulls_low and not descending

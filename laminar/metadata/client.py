@@ -152,7 +152,8 @@ class MetadataClient:
                 self._session = None
                 if not once:  # it may have been done before the session was forgotten
                     raise MetadataUnavailableError(
-                        "the metadata store has forgotten this node: a transaction is done or not"
+                        "this node's metadata session expired: the outcome of the transaction is "
+                        "unknown"
                     )
 
     async def _begin(self) -> Session:
@@ -168,7 +169,7 @@ class MetadataClient:
         if isinstance(result, Conflict):
             raise ConflictError(result.key, when[result.key], result.revision)
         if result == Refused("lease"):
-            raise LeaseLostError("the lease of a transaction has ended: nothing was done")
+            raise LeaseLostError("the transaction's lease expired: nothing was written")
         if result == Refused("full"):
             raise ConfigError(
                 "the metadata store is full: delete keys with `laminar metadata delete`, or raise "
@@ -220,5 +221,5 @@ def answered_within(timeout_s: float, calls: Calls) -> Iterator[None]:
 def checked(answer: object, kind: type[_T]) -> _T:
     """``answer``, which has to be a ``kind``: who asks gets what was asked for."""
     if not isinstance(answer, kind):
-        raise ProtocolError("metadata", f"{answer} is no answer to what was asked")
+        raise ProtocolError("metadata", f"{answer} does not match the request")
     return answer

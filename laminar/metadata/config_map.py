@@ -166,5 +166,5 @@ def _held(answer: bytes) -> Held:
         version, uid = whole["metadata"]["resourceVersion"], whole["metadata"]["uid"]
         return Held(b64decode(data, validate=True), version, uid, whole)
     except (ValueError, KeyError, TypeError, AttributeError) as error:
-        detail = f"this is no ConfigMap: {answer[:80]!r} ({error!r})"
+        detail = f"not a ConfigMap: {answer[:80]!r} ({error!r})"
         raise ProtocolError("kubernetes", detail) from error

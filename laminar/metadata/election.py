@@ -53,7 +53,7 @@ async def lead(store: MetadataStore, name: str, node: str, lease_s: float) -> As
                 raise
             if granted:
                 raise NotLeaderError(
-                    f"{node} does not lead any more ({name!r}, fencing token {token}): {error}"
+                    f"{node} is no longer the leader ({name!r}, fencing token {token}): {error}"
                 ) from error
         except MetadataUnavailableError as error:
             if granted:  # from the block's own calls

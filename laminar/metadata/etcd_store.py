@@ -214,7 +214,7 @@ class EtcdMetadata:
                 entries = objects_of(object_of(response, "response_range"), "kvs")
                 if not entries:
                     self._marker_lease_until = -math.inf
-                    raise MetadataUnavailableError("etcd has lost its data: nobody knows")
+                    raise MetadataUnavailableError("etcd has lost its data: the outcome is unknown")
                 marker.revision = integer(entries[0], "mod_revision")
                 if data_of(entries[0], "value") == DONE:
                     inner = {"succeeded": True}
@@ -224,7 +224,7 @@ class EtcdMetadata:
             return marker.revision
         if found := conflict(inner, when):
             raise ConflictError(found[0], when[found[0]], found[1])
-        raise LeaseLostError("the lease of a transaction has ended: nothing was done")
+        raise LeaseLostError("the transaction's lease expired: nothing was written")
 
     async def _take_marker(self) -> _Marker:
         now = anyio.current_time()

@@ -103,7 +103,7 @@ class KubernetesCalls:
                 answer = await self._answer(question)
                 if answer is not None:
                     return answer, once
-                self.advice = "others write to its object all the time"
+                self.advice = "writes to its ConfigMap keep conflicting"
             except MetadataUnavailableError as error:
                 once = False
                 self.advice = str(error)
@@ -171,7 +171,7 @@ class KubernetesCalls:
     async def _follow(self) -> None:
         """Know what others write."""
         for attempt in count():
-            with _logged("cannot be followed"):
+            with _logged("cannot be watched"):
                 first, _ = await self._read()
                 async for held in self._object.watch(first.version):
                     self._take(held)
@@ -183,7 +183,7 @@ class KubernetesCalls:
             await anyio.sleep(TICK_S)
             ended = self._clock.tick(self._state.leases, anyio.current_time())
             if ended:
-                with _logged("cannot be rid of leases"):
+                with _logged("cannot expire leases"):
                     seen = self._seen.signs
                     held, content = await self._read()
                     silent = [each for each in ended if content.signs.get(each) == seen.get(each)]

@@ -62,7 +62,7 @@ class LeaderCalls:
     ``voters`` say who leads them; the first is asked first.
     """
 
-    advice = "most of the voters must be running and connected; see `laminar status`"
+    advice = "a majority of the voters must be running and connected; see `laminar status`"
 
     def __init__(self, bus: Bus, voters: Iterable[NodeId], rng: random.Random) -> None:
         self._bus, self._voters, self._rng = bus, tuple(voters), rng
@@ -130,7 +130,7 @@ class LeaderCalls:
             try:
                 number, answer = decode_answer(peer, payload)
             except ProtocolError as error:
-                _log.warning("refused an answer of the metadata store: %s", error)
+                _log.warning("rejected a metadata response: %s", error)
                 continue
             if number in self._asked:
                 self._asked[number].give(peer, answer)

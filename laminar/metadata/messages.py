@@ -109,5 +109,5 @@ def _decode(peer: str, data: bytes, decoder: msgspec.msgpack.Decoder[_T]) -> _T:
     try:
         return decoder.decode(data)
     except msgspec.MsgspecError as error:
-        detail = f"{peer} sent what cannot be read: {error}"
+        detail = f"{peer} sent a malformed message: {error}"
         raise ProtocolError("metadata", detail, peer=peer) from error

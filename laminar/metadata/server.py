@@ -106,9 +106,9 @@ class MetadataServer:
                 with suppress(Backpressure, PeerUnreachableError):
                     bus.try_send(peer, ANSWERS, encode(number, answer))
         except ProtocolError as error:
-            _log.warning("refused a question on the metadata store: %s", error)
+            _log.warning("rejected a metadata request: %s", error)
         except LaminarError as error:  # the node says so itself, if it has to end
-            _log.warning("no answer to a question on the metadata store: %s", error)
+            _log.warning("cannot answer a metadata request: %s", error)
         finally:
             self._answering -= 1
 

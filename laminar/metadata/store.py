@@ -113,8 +113,8 @@ def check_transaction(
     """Raise :class:`~laminar.errors.ConfigError` unless the transaction is within all limits."""
     if not changes or max(len(changes), len(when)) > KEYS_MAX:
         raise ConfigError(
-            f"a transaction changes 1 to {KEYS_MAX} keys, and looks at so many, got {len(changes)} "
-            f"and {len(when)}"
+            f"a transaction must change 1 to {KEYS_MAX} keys and compare at most as many, got "
+            f"{len(changes)} and {len(when)}"
         )
     size = 0
     for key in (*changes, *when):
@@ -122,7 +122,7 @@ def check_transaction(
     for key, value in changes.items():
         if value is not None:
             if not isinstance(value, bytes):
-                raise ConfigError(f"the value of {key!r} is no bytes but {type(value).__name__}")
+                raise ConfigError(f"the value of {key!r} must be bytes, got {type(value).__name__}")
             if len(value) > config.value_bytes_max:
                 raise ConfigError(
                     f"the value of {key!r} has {len(value)} bytes, at most "
@@ -141,14 +141,14 @@ def check_key(key: str, config: MetadataConfig) -> int:
     Raises :class:`~laminar.errors.ConfigError` when it is too long, or no text.
     """
     if not isinstance(key, str):
-        raise ConfigError(f"a key is a string, not {type(key).__name__}: {key!r}")
+        raise ConfigError(f"a key must be a string, not {type(key).__name__}: {key!r}")
     try:
         size = len(key.encode())
     except UnicodeEncodeError as error:
         raise ConfigError(f"the key {key!r} cannot be encoded as UTF-8: {error.reason}") from error
     if not 1 <= size <= config.key_bytes_max:
         raise ConfigError(
-            f"a key has 1 to {config.key_bytes_max} bytes of UTF-8, got {size}: {key[:32]!r}"
+            f"a key must have 1 to {config.key_bytes_max} bytes of UTF-8, got {size}: {key[:32]!r}"
         )
     return size
 
@@ -162,4 +162,4 @@ def check_prefix(prefix: str, config: MetadataConfig) -> None:
 def check_duration(duration_s: float) -> None:
     """Raise :class:`~laminar.errors.ConfigError` unless a lease may last so long."""
     if not 1 <= duration_s <= DURATION_S_MAX:
-        raise ConfigError(f"a lease lasts 1 to {DURATION_S_MAX} seconds, got {duration_s!r}")
+        raise ConfigError(f"a lease must last 1 to {DURATION_S_MAX} seconds, got {duration_s!r}")

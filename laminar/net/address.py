@@ -17,10 +17,10 @@ def parse_addr(addr: str) -> tuple[str, int]:
     Raises :class:`~laminar.errors.ConfigError` when it is not of that form.
     """
     if not isinstance(addr, str):
-        raise ConfigError(f"an address is a string like '127.0.0.1:4000', got {addr!r}")
+        raise ConfigError(f"an address must be a string like '127.0.0.1:4000', got {addr!r}")
     shard, at, rest = addr.rpartition("@")
     if at and (not shard.isascii() or not shard.isdigit() or int(shard) > SHARD_MAX):
-        raise ConfigError(f"before @ is the number of a shard, got {addr!r}")
+        raise ConfigError(f"expected a shard number before @, got {addr!r}")
     host, colon, port = rest.rpartition(":")
     if host.startswith("[") and host.endswith("]"):
         host = host[1:-1]

@@ -41,7 +41,7 @@ def trusting(
         context = ssl.create_default_context(cafile=authorities)
     except OSError as error:
         raise ConfigError(
-            f"the authorities in {authorities} cannot be used ({reason_of(error)})"
+            f"the CA certificates in {authorities} cannot be used ({reason_of(error)})"
         ) from error
     if certificate:
         try:
@@ -67,21 +67,23 @@ def _contexts(config: TlsConfig) -> tuple[ssl.SSLContext, ssl.SSLContext]:
         except OSError as error:  # of which ssl's are
             raise ConfigError(
                 f"TlsConfig: the certificate {config.certificate} and the key {config.key} cannot "
-                f"be used ({reason_of(error)}); they are PEM files that belong together"
+                f"be used ({reason_of(error)}); they must be matching PEM files"
             ) from error
         try:
             context.load_verify_locations(config.ca)
         except OSError as error:
             raise ConfigError(
-                f"TlsConfig: the authorities in {config.ca} cannot be used ({reason_of(error)}); "
-                "it is a PEM file of at least one certificate"
+                f"TlsConfig: the CA certificates in {config.ca} cannot be used "
+                f"({reason_of(error)}); expected a PEM file with at least one certificate"
             ) from error
     sides[1].num_tickets = 0
     return sides
 
 
 def _refuse_encrypted() -> NoReturn:
-    raise ConfigError("TlsConfig: the key is encrypted, and there is nobody to ask: decrypt it")
+    raise ConfigError(
+        "TlsConfig: the key is encrypted, and passphrases are not supported: decrypt it"
+    )
 
 
 def reason_of(error: OSError) -> str:

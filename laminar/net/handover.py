@@ -137,7 +137,7 @@ class HandedListener:
         if not data:
             raise self._closed_error()
         if not descriptors:
-            raise StreamBrokenError("a connection was lost: this process has too many files")
+            raise StreamBrokenError("a connection was lost: this process has too many open files")
         try:
             return TcpStream(socket.socket(fileno=descriptors[0]))
         except OSError as error:

@@ -267,7 +267,7 @@ def check_answers(addr: str, timeout_s: float) -> None:
     try:
         socket.create_connection(parse_addr(addr), timeout_s).close()
     except OSError as error:
-        raise StreamBrokenError(f"nobody answers at {addr}: {error}") from error
+        raise StreamBrokenError(f"cannot connect to {addr}: {error}") from error
 
 
 async def listening_socket(addr: str) -> socket.socket:

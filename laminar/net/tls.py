@@ -188,7 +188,7 @@ class TlsStream:
             self._received = memoryview(bytearray(CHUNK_BYTES))
         count = await self._inner.receive_into(self._received)
         if count == 0:
-            raise StreamBrokenError("the connection ended without the goodbye of TLS")
+            raise StreamBrokenError("the connection ended without a TLS close_notify")
         self._incoming.write(self._received[:count])
 
 
@@ -282,10 +282,11 @@ def _untrusted(error: ssl.SSLError) -> StreamUntrustedError:
         )
     if "CERTIFICATE" in reason or "UNKNOWN_CA" in reason:
         return StreamUntrustedError(
-            "certificate", f"{reason}: both sides show one that the other's TlsConfig.ca trusts"
+            "certificate",
+            f"{reason}: each side must present a certificate that the other's TlsConfig.ca trusts",
         )
     return StreamUntrustedError(
-        "tls", f"no handshake of TLS 1.3 ({reason}): set ShuffleConfig.tls on both sides"
+        "tls", f"TLS 1.3 handshake failed ({reason}): set ShuffleConfig.tls on both sides"
     )
 
 
@@ -294,4 +295,4 @@ def _broken(error: ssl.SSLError) -> StreamBrokenError:
     reason = reason_of(error)
     if "ALERT" in reason:
         return StreamBrokenError(f"the peer refused this side's certificate or TLS: {reason}")
-    return StreamBrokenError(f"what arrived is not what the peer encrypted: {reason}")
+    return StreamBrokenError(f"cannot decrypt a TLS record: {reason}")

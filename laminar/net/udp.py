@@ -146,7 +146,7 @@ async def source_host(addr: str) -> str:
             sock.connect(target)  # sends nothing
             host: str = sock.getsockname()[0]
     except OSError as error:
-        raise StreamBrokenError(f"there is no way to {addr}: {error}") from error
+        raise StreamBrokenError(f"no route to {addr}: {error}") from error
     return host
 
 
@@ -166,7 +166,7 @@ def _numeric(addr: str, family: int) -> tuple[str, int]:
         host, port = parse_addr(addr)
         version = ipaddress.ip_address(host).version
     except ValueError as error:
-        raise StreamBrokenError(f"{addr!r} is no numeric address: {error}") from error
+        raise StreamBrokenError(f"{addr!r} is not a numeric address: {error}") from error
     if version != (4 if family == socket.AF_INET else 6):
         raise StreamBrokenError(f"{addr} is not of the IP version of this socket")
     return host, port

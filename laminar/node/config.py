@@ -108,7 +108,9 @@ class NodeConfig:
             raise ConfigError(f"dead_kept_s must be positive, got {self.dead_kept_s!r}")
         seeds: object = self.seeds
         if isinstance(seeds, str):
-            raise ConfigError("seeds is a tuple of addresses, also when it is one: ('host:port',)")
+            raise ConfigError(
+                "seeds must be a tuple of addresses, also when it is one: ('host:port',)"
+            )
         self._check_voters()
         parse_addr(self.listen)
         for addr in (*self.seeds, *self.peers.values()):
@@ -128,15 +130,15 @@ class NodeConfig:
         given = [name for name, value in ways.items() if value]
         if len(given) > 1:
             raise ConfigError(
-                f"a node finds the others in one way, got {' and '.join(given)}: `seeds` is for "
-                "gossip, `peers` names all of them, `etcd` looks there"
+                f"choose one discovery method, got {' and '.join(given)}: `seeds` for gossip, "
+                "`peers` for a static list, or `etcd`"
             )
         idle_s = 2 * self.shuffle.keepalive_interval_s
         if not (self.peers or self.etcd) and self.gossip.direct_evidence_s < idle_s:
             raise ConfigError(
                 f"gossip.direct_evidence_s ({self.gossip.direct_evidence_s}) must be at least two "
-                f"shuffle.keepalive_interval_s ({idle_s}): idle connections show only so often "
-                "that their peers live"
+                f"shuffle.keepalive_interval_s ({idle_s}): idle connections prove liveness only "
+                "once per keepalive"
             )
         if self.keys_file is not None and self.shuffle.keys:
             raise ConfigError("keys come from `keys_file` or `shuffle.keys`, not from both")
@@ -144,18 +146,18 @@ class NodeConfig:
     def _check_voters(self) -> None:
         voters: object = self.voters
         if isinstance(voters, str) or len(set(self.voters)) < len(self.voters):
-            raise ConfigError(f"voters is a tuple of different nodes, got {self.voters!r}")
+            raise ConfigError(f"voters must be a tuple of distinct nodes, got {self.voters!r}")
         for voter in self.voters:
             node_id(voter)
         if self.replica_folder is not None and not self.voters:
-            raise ConfigError("`replica_folder` is for `voters`: say who they are")
+            raise ConfigError("`replica_folder` requires `voters`")
         if self.node in self.voters and self.replica_folder is None:
             raise ConfigError(f"{self.node} is one of the `voters`: give it a `replica_folder`")
         decide = {"voters": self.voters, "etcd": self.etcd, "kubernetes": self.kubernetes}
         given = [f"`{name}`" for name, value in decide.items() if value]
         if len(given) > 1:
             raise ConfigError(
-                f"one authority decides for the cluster, got {' and '.join(given)}: choose one"
+                f"only one metadata backend is allowed, got {' and '.join(given)}: choose one"
             )
         if self.metadata.transaction_bytes_max * 4 > self.consensus.message_bytes_max * 3:
             raise ConfigError(

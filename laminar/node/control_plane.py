@@ -112,8 +112,7 @@ class ControlPlane:
         """See :attr:`laminar.Node.metadata`."""
         if self._metadata is None:
             raise ConfigError(
-                f"{self._node} has no metadata store: give it `voters`, who keep one, `etcd` or "
-                "`kubernetes`"
+                f"{self._node} has no metadata store: configure `voters`, `etcd` or `kubernetes`"
             )
         return self._metadata
 

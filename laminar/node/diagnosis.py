@@ -21,10 +21,10 @@ from laminar.model import NodeId
 from laminar.node.status import Status
 
 ABSENT: Final = (
-    "see above who does not answer; the others have not met one that is not named there: "
-    "start it, with one of them as its --seed"
+    "unreachable nodes are listed above; a node that is not listed has not joined: start it with a "
+    "member as its --seed"
 )
-STRANGE: Final = "expect them too, or stop them"
+STRANGE: Final = "add them to --expect, or stop them"
 
 
 @dataclass(slots=True)
@@ -106,14 +106,16 @@ ADVICE: Final = {
     "unreachable": "start the node; if it runs, open its port for TCP, and have it advertise an "
     "address that others can reach",
     "cluster": "give both the same --cluster",
-    "key": "give both the same --keys file (`laminar keys show FILE` tells which key is which)",
-    "certificate": "have both certificates signed by an authority that the other's TLS trusts, "
-    "and name their nodes (--id says whom that of the doctor names)",
+    "key": "give both the same --keys file (`laminar keys show FILE` lists the key ids)",
+    "certificate": (
+        "each certificate must be signed by a CA that the other side trusts, and name its node "
+        "(set --id to match the doctor's certificate)"
+    ),
     "tls": "set TLS on both sides",
     "magic": "something else listens there: check host and port",
     "version": "run versions of Laminar that speak the same protocol",
-    "timeout": "something else listens there, or the process hangs: look at it",
-    "hangup": "it turns connections away: look at its limits and its log",
+    "timeout": "something else listens there, or the process is hung: check it",
+    "hangup": "it rejects connections: check its limits and its log",
 }
 
 
@@ -124,7 +126,9 @@ def diagnose(findings: Findings, expected: int | Collection[str] | None) -> list
     """
     verdicts: list[Verdict] = []
     if findings.trouble:
-        advice = "start etcd, correct etcd.endpoints, or see what lies between it and this machine"
+        advice = (
+            "start etcd, correct etcd.endpoints, or check the network between it and this machine"
+        )
         verdicts.append(Verdict(Level.WRONG, "etcd", findings.trouble, advice))
     told, present = _told(findings), findings.nodes
     found = {
@@ -167,11 +171,11 @@ def _answered(addr: str, answer: Answer, missing: Collection[NodeId]) -> Iterato
         yield Verdict(Level.WRONG, about, where + answer.detail, advice, what)
         return
     if missing:
-        advice = "see whether its process runs, and whether it advertises an address of its own"
+        advice = "check that its process is running and advertises its own address"
         yield Verdict(Level.WRONG, about, f"{addr}: {answer.node} answers there", advice)
     about = f"node {answer.node}"
     if answer.status is None:
-        text = f"{addr}: answers, but does not tell whom it sees"
+        text = f"{addr}: answers, but does not report its membership view"
         yield Verdict(
             Level.WRONG, about, text, "it is about to start, or a receiver without a node"
         )
@@ -200,9 +204,9 @@ def _views(statuses: Mapping[NodeId, Status]) -> Iterator[Verdict]:
         if len(viewers) == 1 and states.keys() == {MemberState.ALIVE.value}:
             yield Verdict(Level.OK, "views", text)
             return
-        advice = "see whether their processes run"
+        advice = "check that their processes are running"
         if len(viewers) > 1:
-            advice = "see what lies between them, and give each node seeds on both sides"
+            advice = "check the network between them, and give each node seeds on both sides"
         yield Verdict(Level.WRONG, "views", text, advice)
 
 
@@ -265,13 +269,13 @@ def _dead_since(node: NodeId, statuses: Iterable[Status]) -> str:
 def _presence(findings: Findings, expected: int | Collection[str] | None) -> Verdict:
     """Whether those that should be there are."""
     found = findings.nodes
-    advice = "see above why"
+    advice = "see the errors above"
     text = f"{len(found)} answered" + (f": {names(found)}" if found else "")
     if findings.unprobed:
         text += f"; {findings.unprobed} more addresses were not tried"
     elif expected is None and found:
-        text += ". Whether others should is not known"
-        return Verdict(Level.NOTE, "members", text, "say who or how many: --expect")
+        text += ". The expected membership is unknown"
+        return Verdict(Level.NOTE, "members", text, "pass node ids or a count with --expect")
     elif isinstance(expected, int) and len(found) != expected:
         text += f"; expected: {expected}"
         advice = ABSENT if len(found) < expected else STRANGE

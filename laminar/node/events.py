@@ -22,32 +22,31 @@ ALONE_S: Final = 5.0
 """How long a node looks for its seeds before it says that it has not found them."""
 
 DATAGRAMS: Final[Mapping[str, str]] = {
-    "cluster": "of another cluster: whoever sends them has this node as a seed, and another "
-    "--cluster",
-    "unsealed": "without a key, where this node asks for one: their sender needs --keys",
-    "key": "sealed with a key that this node has not: all nodes need the same --keys",
-    "version": "of another version of the gossip: run the same Laminar everywhere",
+    "cluster": "of another cluster: the sender has this node as a seed, but a different --cluster",
+    "unsealed": "without a key, but this node requires one: their sender needs --keys",
+    "key": "encrypted with an unknown key: all nodes need the same --keys",
+    "version": "with an incompatible gossip version: run the same Laminar everywhere",
     "too_old": "from release 5d7eed5, which is too old to join: upgrade that node",
-    "forged": "changed on the way, or made without the key that they name",
-    "malformed": "that are no gossip of Laminar's",
-    "short": "that are no gossip of Laminar's",
+    "forged": "that failed authentication (corrupt or forged)",
+    "malformed": "that are not Laminar gossip",
+    "short": "that are not Laminar gossip",
     "size": "larger than datagram_bytes_max",
     "sender": "from a sender with no valid name",
 }
 """Those worth telling: what comes twice or late is as the network is."""
 
 CONNECTIONS: Final[Mapping[str, str]] = {
-    "cluster": "of another cluster: whoever dials has another --cluster",
+    "cluster": "of another cluster: the peer has a different --cluster",
     "key": "without a key that this node has: all nodes need the same --keys",
     "certificate": "whose certificate is not trusted, or names another node",
     "tls": "with TLS on one side only, or none in common",
     "magic": "by something that is not Laminar",
     "version": "of another version of the protocol: run the same Laminar everywhere",
     "identity": "under this node's own id",
-    "peers": "because there are peers_max of them",
-    "connections": "because there are connections_max of them",
-    "handshakes": "because handshakes_max of them are introducing themselves",
-    "rate": "because more than handshakes_per_s came",
+    "peers": "because peers_max was reached",
+    "connections": "because connections_max was reached",
+    "handshakes": "because handshakes_max was reached",
+    "rate": "because handshakes_per_s was exceeded",
 }
 
 NETWORK: Final[Mapping[str, str]] = {
@@ -64,8 +63,8 @@ REFUSALS: Final[Mapping[str, Mapping[str, str]]] = {
 """The events that tell counters, with the words for each reason."""
 
 FATES: Final[Mapping[MemberState, tuple[str, str]]] = {
-    MemberState.SUSPECT: ("suspected", "is suspected: nothing is heard of it"),
-    MemberState.DEAD: ("died", "is dead: it was suspected and did not show itself"),
+    MemberState.SUSPECT: ("suspected", "is suspected: it is not responding"),
+    MemberState.DEAD: ("died", "is dead: it was suspected and did not respond"),
     MemberState.LEFT: ("left", "has left"),
 }
 
@@ -157,7 +156,7 @@ class EventLog:
     def peer(self, event: PeerEvent) -> Event | None:
         """What there is to tell now that a peer of the data plane is so."""
         if event.state is PeerState.RESTARTED:
-            text = f"{event.peer} restarted: what was on its way to or from it is lost"
+            text = f"{event.peer} restarted: data in flight to or from it is lost"
             return Event("peer_restarted", text, node=event.peer)
         if event.state is PeerState.LOST:
             return Event("peer_lost", event.reason, node=event.peer)
@@ -185,7 +184,7 @@ class EventLog:
         if before in (None, self._incarnation):
             return None
         text = (
-            f"{member.node} goes on with a newer incarnation: another process has or had its id, "
+            f"{member.node} continues with a newer incarnation: another process has or had its id, "
             "or its clock went back"
         )
         return _of(member, "renewed", text, member.addr)
@@ -210,7 +209,7 @@ class EventLog:
         if restarted:
             return _of(member, "restarted", f"{node} has restarted at {addr}", addr, restarted)
         if before.state is not MemberState.ALIVE:
-            return _of(member, "recovered", f"{node} is well again at {addr}", addr)
+            return _of(member, "recovered", f"{node} has recovered at {addr}", addr)
         if before.addr != addr:
             return _of(member, "moved", f"{node} has moved to {addr}", addr)
         return None

@@ -39,7 +39,7 @@ class IncarnationFile:
         except OSError as error:
             raise ConfigError(
                 f"cannot write the state file {self._path}: {error.strerror}; the node's next "
-                "life might be taken for an older one"
+                "incarnation might be mistaken for an older one"
             ) from error
         self._last = incarnation
 
@@ -54,7 +54,7 @@ class IncarnationFile:
             raise ConfigError(f"cannot read the state file {self._path}: {error}") from error
         if not text.isdigit() or len(text) > 19:
             raise ConfigError(
-                f"the state file {self._path} holds no incarnation but {text[:40]!r}; delete it "
-                "if this node's clock is right"
+                f"the state file {self._path} holds the invalid incarnation {text[:40]!r}; delete "
+                "it if this node's clock is right"
             )
         return int(text)

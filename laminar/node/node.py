@@ -127,7 +127,7 @@ class Node:
         :class:`~laminar.errors.ConfigError` for a non-loopback address without authentication.
         """
         if self._membership is not None:
-            raise ClosedError("a Node is entered only once")
+            raise ClosedError("a Node can be entered only once")
         wall_ns = time.time_ns()
         incarnation = (
             Incarnation(wall_ns) if self._state_file is None else self._state_file.begin(wall_ns)
@@ -473,5 +473,5 @@ class Node:
 
     def _require(self, part: _T | None) -> _T:
         if part is None:
-            raise ClosedError("a Node works inside its `async with` block")
+            raise ClosedError("a Node must be used inside its `async with` block")
         return part

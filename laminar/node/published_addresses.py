@@ -24,7 +24,7 @@ async def published(config: EtcdConfig) -> dict[NodeId, str]:
         from laminar.cluster.etcd.statistics import EtcdCounters
     except ImportError as error:
         raise ConfigError(
-            f"etcd is asked by the extra `etcd` (pip install 'laminar-fabric[etcd]'): {error}"
+            f"etcd requires the extra `etcd` (pip install 'laminar-fabric[etcd]'): {error}"
         ) from error
     counters = EtcdCounters()
     async with EtcdClient(config, None, random.Random(), counters) as client:

@@ -43,5 +43,5 @@ def decode(text: bytes) -> Status:
         for member in status.members:
             datetime.fromtimestamp(member.gone_at or 0.0, UTC)
     except (msgspec.MsgspecError, RecursionError, ValueError, OverflowError, OSError) as error:
-        raise ProtocolError("status", f"it tells no status: {error}") from error
+        raise ProtocolError("status", f"invalid status response: {error}") from error
     return status

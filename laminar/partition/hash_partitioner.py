@@ -128,7 +128,7 @@ def _checked_placement(
 ) -> Placement:
     array = np.asarray(placement)
     if array.ndim != 1 or not np.issubdtype(array.dtype, np.integer) or len(array) != vnodes:
-        raise ConfigError(f"placement is {vnodes} integers, one node index per vnode")
+        raise ConfigError(f"placement must be {vnodes} integers, one node index per vnode")
     if array.min() < 0 or array.max() >= nodes:
         raise ConfigError(
             f"placement holds node indices 0 to {nodes - 1}, got {array.min()} to {array.max()}"

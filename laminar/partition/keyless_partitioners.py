@@ -28,7 +28,7 @@ class RoundRobinPartitioner:
     ) -> None:
         self.nodes = checked_nodes(nodes)
         if by not in ("rows", "batches"):
-            raise ConfigError(f"round robin goes by 'rows' or 'batches', got {by!r}")
+            raise ConfigError(f"round robin must be by 'rows' or 'batches', got {by!r}")
         if not 0 <= start < len(self.nodes):
             raise ConfigError(f"start must be 0 to {len(self.nodes) - 1}, got {start}")
         self.by = by
@@ -107,13 +107,13 @@ class CustomPartitioner:
         destinations = np.asarray(indices)
         if destinations.shape != (batch.num_rows,) or destinations.dtype.kind not in "iu":
             raise ConfigError(
-                f"the partition function returns {batch.num_rows} integers for so many rows, "
-                f"but returned {destinations.dtype} of shape {destinations.shape}"
+                f"the partition function must return {batch.num_rows} integers, one per row, but "
+                f"returned {destinations.dtype} of shape {destinations.shape}"
             )
         least, most = int(destinations.min()), int(destinations.max())
         if least < 0 or most >= len(self.nodes):
             raise ConfigError(
-                f"the partition function returns node indices 0 to {len(self.nodes) - 1}, "
-                f"but returned {least} to {most}"
+                f"the partition function must return node indices 0 to {len(self.nodes) - 1}, but "
+                f"returned {least} to {most}"
             )
         return split_by_node(batch, destinations, len(self.nodes))

@@ -37,7 +37,7 @@ class Partitioner(Protocol):
 def checked_nodes(nodes: Sequence[str]) -> tuple[NodeId, ...]:
     """``nodes`` as ids; raises :class:`ConfigError` when there is none or one twice."""
     if isinstance(nodes, str):
-        raise ConfigError(f"nodes is a list of ids; write [{nodes!r}]")
+        raise ConfigError(f"nodes must be a list of ids; write [{nodes!r}]")
     ids = tuple(map(node_id, nodes))
     check_counts(1, ids)
     return ids
@@ -46,12 +46,12 @@ def checked_nodes(nodes: Sequence[str]) -> tuple[NodeId, ...]:
 def key_names(columns: Sequence[str]) -> tuple[str, ...]:
     """``columns`` as a key; raises :class:`ConfigError` when they are none."""
     if isinstance(columns, str):
-        raise ConfigError(f"columns is a list of names; write [{columns!r}]")
+        raise ConfigError(f"columns must be a list of names; write [{columns!r}]")
     names = tuple(columns)
     if not names:
         raise ConfigError("a partitioner needs at least one key column")
     if len(set(names)) != len(names):
-        raise ConfigError(f"each key column is named once, got {', '.join(names)}")
+        raise ConfigError(f"key columns must be distinct, got {', '.join(names)}")
     return names
 
 

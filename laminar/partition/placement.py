@@ -55,7 +55,7 @@ def check_counts(vnodes: int, nodes: Sequence[NodeId]) -> None:
     _check_range("the number of nodes", len(nodes), NODES_MAX)
     if len(set(nodes)) != len(nodes):
         twice = sorted({node for node in nodes if list(nodes).count(node) > 1})
-        raise ConfigError(f"each node is listed once, but twice or more: {', '.join(twice)}")
+        raise ConfigError(f"duplicate nodes: {', '.join(twice)}")
 
 
 def _check_range(what: str, value: int, most: int) -> None:

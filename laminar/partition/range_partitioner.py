@@ -50,7 +50,7 @@ class RangePartitioner:
         self.by = _orders(by)
         self.nodes: tuple[NodeId, ...] = checked_nodes(nodes)
         if nulls not in _PLACES:
-            raise ConfigError(f"nulls go 'at_start' or 'at_end', got {nulls!r}")
+            raise ConfigError(f"nulls must be 'at_start' or 'at_end', got {nulls!r}")
         self.nulls = nulls
         self._bounds = _key_columns(boundaries, self.by)
         self.boundaries = pa.table(dict(zip(self.by, self._bounds, strict=True)))
@@ -168,7 +168,7 @@ def _orders(by: Sequence[str] | Mapping[str, Order]) -> dict[str, Order]:
     key_names(list(orders))
     for name, order in orders.items():
         if order not in _ORDERS:
-            raise ConfigError(f"{name!r} goes 'ascending' or 'descending', got {order!r}")
+            raise ConfigError(f"{name!r} must be 'ascending' or 'descending', got {order!r}")
     return orders
 
 

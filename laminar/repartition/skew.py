@@ -34,5 +34,8 @@ def skew_notes(samples: Iterable[tuple[int, Mapping[str, int]]], spec: JobSpec) 
         if spec.partitions > 1 and count >= max(SAMPLED_MIN, hot_share(spec.partitions) * total):
             note = f"about {count / total:.0%} of all rows have {key}"
             if spec.workers > 1 and not spec.writing.split_hot_keys:
-                note += ", and one worker wrote them all: --split-hot-keys lets all take part"
+                note += (
+                    ", and one worker wrote them all: --split-hot-keys spreads them over all "
+                    "workers"
+                )
             yield note

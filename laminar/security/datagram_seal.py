@@ -87,18 +87,18 @@ class Refusals:
 
 REASONS: Final[Mapping[str, str]] = MappingProxyType(
     {
-        "size": "larger than any datagram that is sent",
-        "short": "too short for what it must hold",
+        "size": "larger than the datagram size limit",
+        "short": "truncated",
         "version": "of another version of the protocol",
         "cluster": "of another cluster",
         "too_old": "from release 5d7eed5, which is too old: upgrade that node",
-        "unsealed": "sealed with no key, where keys are asked for",
-        "key": "sealed with a key that is not in the keyring",
-        "forged": "changed on the way, or made without the key that it names",
+        "unsealed": "unencrypted, but a key is required",
+        "key": "encrypted with an unknown key",
+        "forged": "corrupt or forged",
         "sender": "from a sender with no valid name",
-        "echo": "made by this node itself, and sent back",
+        "echo": "a reflection of this node's own datagram",
         "replay": "opened before",
-        "late": "overtaken by so many others that it may have been opened before",
+        "late": "older than the replay window",
     }
 )
 """Why a datagram is refused, in the order in which it is looked at."""

@@ -45,8 +45,8 @@ def load(path: str | Path) -> Keyring:
             keys.append(_key(entry, f"{path}, line {number}"))
     if not keys:
         raise ConfigError(
-            f"{path} is no keyring: there is no key in it; `laminar keys new FILE` makes a file "
-            "with one"
+            f"{path} is not a keyring: there is no key in it; `laminar keys new FILE` makes a "
+            "file with one"
         )
     try:
         return Keyring(keys)
@@ -103,7 +103,7 @@ def _read(path: Path) -> str:
             f"cannot read the keyring {path}: {error.strerror}; `laminar keys new {path}` makes one"
         ) from error
     except IsADirectoryError as error:
-        raise ConfigError(f"{path} is no keyring: it is a folder; name a file in it") from error
+        raise ConfigError(f"{path} is not a keyring: it is a folder; name a file in it") from error
     except PermissionError as error:
         raise ConfigError(
             f"cannot read the keyring {path}: {error.strerror}; run this as the file's owner"
@@ -112,11 +112,13 @@ def _read(path: Path) -> str:
         raise ConfigError(f"cannot read the keyring {path}: {error.strerror}") from error
     check_header("keyring", path, data, 1)
     if len(data) > KEYRING_FILE_BYTES_MAX:
-        raise ConfigError(f"{path} is no keyring: it has more than {KEYRING_FILE_BYTES_MAX} bytes")
+        raise ConfigError(
+            f"{path} is not a keyring: it has more than {KEYRING_FILE_BYTES_MAX} bytes"
+        )
     try:
         return data.decode("ascii")
     except UnicodeDecodeError:
-        raise ConfigError(f"{path} is no keyring: it is not plain text") from None
+        raise ConfigError(f"{path} is not a keyring: it is not plain text") from None
 
 
 def _without_waiting(path: str, flags: int) -> int:
@@ -126,15 +128,15 @@ def _without_waiting(path: str, flags: int) -> int:
 
 def _check_private(path: Path, status: os.stat_result) -> None:
     if not stat.S_ISREG(status.st_mode):
-        raise ConfigError(f"{path} is no keyring: it is not a file")
+        raise ConfigError(f"{path} is not a keyring: it is not a file")
     mode = stat.S_IMODE(status.st_mode)
     # As PostgreSQL does: the group may read a file of root's, which nobody else could hand over.
     strangers = 0o037 if status.st_uid == 0 else 0o077
     if os.name == "posix" and mode & strangers:
         raise ConfigError(
-            f"others than its owner may use the keyring {path} (mode {mode:04o}): run "
-            f"`chmod 600 {path}`, in Kubernetes set the secret's defaultMode to 0400, and replace "
-            "its keys if somebody may have read them"
+            f"other users can access the keyring {path} (mode {mode:04o}): run `chmod 600 "
+            f"{path}`, in Kubernetes set the secret's defaultMode to 0400, and replace its keys "
+            "if somebody may have read them"
         )
 
 
@@ -142,7 +144,9 @@ def _key(entry: str, where: str) -> bytes:
     try:
         key = b64decode(entry, validate=True)
     except binascii.Error:
-        raise ConfigError(f"{where}: a key is in base64, as `laminar keys new` makes one") from None
+        raise ConfigError(
+            f"{where}: a key must be in base64; create one with `laminar keys new`"
+        ) from None
     try:
         check_keys((key,))
     except ConfigError as error:

@@ -88,12 +88,12 @@ class Supervisor:
         Raises :class:`~laminar.errors.ConfigError` for what cannot work.
         """
         if not 1 <= count <= SHARD_MAX + 1:
-            raise ConfigError(f"a node has 1 to {SHARD_MAX + 1} shards, got {count}")
+            raise ConfigError(f"a node must have 1 to {SHARD_MAX + 1} shards, got {count}")
         try:
             pickle.dumps((function, initializer))
         except (pickle.PicklingError, AttributeError, TypeError) as error:
             raise ConfigError(
-                f"each shard imports its function, which has to be one of a module: {error}"
+                f"the shard function must be importable from a module: {error}"
             ) from error
         self.processes: list[ShardProcess] = []
         """Those of now, by number."""
@@ -133,7 +133,7 @@ class Supervisor:
             failure = await self._live(dispatcher)
             if failure is None or not self._settings.restart:
                 return failure
-            log(Event("shards_failed", f"{failure}: all shards start again"))
+            log(Event("shards_failed", f"{failure}: restarting all shards"))
             in_vain = 0 if anyio.current_time() > began + longest_s else in_vain + 1
             await anyio.sleep(backoff_s(in_vain, RESTART_BACKOFF_S, longest_s, rng))
 

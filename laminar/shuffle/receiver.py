@@ -134,7 +134,7 @@ class ShuffleReceiver:
 
     async def __aenter__(self) -> Self:
         if self._tasks is not None:
-            raise ClosedError("a ShuffleReceiver is entered only once")
+            raise ClosedError("a ShuffleReceiver can be entered only once")
         self._tasks = await self._stack.enter_async_context(anyio.create_task_group())
         self._inboxes.close("")
         try:
@@ -179,8 +179,7 @@ class ShuffleReceiver:
         except Exception as error:  # noqa: BLE001 - logged: a store that is out keeps nobody here
             why = f"no answer within {limit_s:g} s" if isinstance(error, TimeoutError) else error
             _log.warning(
-                "%s has left, but the KV still has its address %s, where peers will look for it"
-                " in vain: %s",
+                "%s has left, but cannot remove its stale address %s from the KV: %s",
                 self.local_id,
                 own,
                 why,
@@ -286,9 +285,11 @@ class ShuffleReceiver:
             connection.session.awaiting = self._inboxes.awaiting(node, incarnation)
             connection.cut()
             return
-        error: RemoteError = PeerLostError(f"peer {node} died, as other nodes say", peer=node)
+        error: RemoteError = PeerLostError(f"peer {node} died, according to other nodes", peer=node)
         if restarted:
-            error = PeerRestartedError(f"peer {node} restarted, as other nodes say", peer=node)
+            error = PeerRestartedError(
+                f"peer {node} restarted, according to other nodes", peer=node
+            )
         self._inboxes.tell_dead(node, incarnation, session, error)
 
     def heard(self) -> dict[NodeId, float]:
@@ -399,7 +400,9 @@ class ShuffleReceiver:
         """The peer begins anew: as another process, or because it had given this session up."""
         peer = hello.node
         if hello.incarnation == session.incarnation:
-            lost = PeerLostError(f"peer {peer} was out of reach, and gave up", peer=peer)
+            lost = PeerLostError(
+                f"peer {peer} was unreachable, and abandoned the session", peer=peer
+            )
             self._note(session, PeerState.LOST, str(lost))
             self._inboxes.tell(session, lost)
         else:

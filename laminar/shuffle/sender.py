@@ -112,7 +112,7 @@ class ShuffleSender:
 
     async def __aenter__(self) -> Self:
         if self._tasks is not None:
-            raise ClosedError("a ShuffleSender is entered only once")
+            raise ClosedError("a ShuffleSender can be entered only once")
         self._tasks = await self._stack.enter_async_context(anyio.create_task_group())
         return self
 
@@ -334,7 +334,7 @@ class ShuffleSender:
             except UnknownPeerError:
                 raise  # it is the caller's to mend, at once
             except Exception as error:  # noqa: BLE001 - the link tries again, and tells in the end
-                _log.debug("where %s is has yet to be found out: %r", peer, error)
+                _log.debug("cannot resolve the address of %s yet: %r", peer, error)
         return self._links.get(peer) or self._start_link(peer)
 
     def _start_link(self, peer: NodeId) -> Link:

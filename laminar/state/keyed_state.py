@@ -109,11 +109,11 @@ class KeyedState:
             for field in ordered:
                 if any_type(field.type, _is_encoded):
                     raise SchemaError(
-                        f"column {field.name!r} ({field.type}) has dictionaries or run ends "
-                        "within, which belong to a batch, not to state: cast it"
+                        f"column {field.name!r} ({field.type}) has nested dictionaries or run-end "
+                        "encoding, which state does not support: cast it"
                     )
             if len(set(ordered.names)) < len(ordered):
-                raise SchemaError(f"two columns have one name: {', '.join(schema.names)}")
+                raise SchemaError(f"duplicate column names: {', '.join(schema.names)}")
             self.schema = ordered
             self._table = SlotTable([field.type for field in ordered], len(keys))
         elif sorted(schema.names) != sorted(self.schema.names):
@@ -245,9 +245,9 @@ class KeyedState:
         found = (schema.metadata or {}).get(_METADATA)
         if found != self._identity:
             raise SchemaError(
-                f"the checkpoint has state by {(found or b'').decode()}, where this is by "
-                f"{self._identity.decode()} (the key, and what places it): give the operator "
-                "another name, or its old key"
+                f"the checkpoint has state keyed by {(found or b'').decode()}, but this operator "
+                f"is keyed by {self._identity.decode()} (key and partitioning columns): give the "
+                "operator another name, or its old key"
             )
 
     def _find(self, keys: Sequence[pa.Array[Any]]) -> tuple[Hashes, Slots]:

@@ -151,7 +151,9 @@ class Acceptor:
     def local_addr(self) -> str:
         """The address it listens at, ``host:port``."""
         if self._listener is None:
-            raise ClosedError("nobody listens yet: there is an address within the async with block")
+            raise ClosedError(
+                "not listening yet: the address is available inside the async with block"
+            )
         return self._listener.local_addr
 
     @property
@@ -165,8 +167,8 @@ class Acceptor:
         asks = self._keyring is not None or config.authenticated
         if not asks and not config.allow_unauthenticated and reaches_beyond_loopback(addr):
             raise ConfigError(
-                f"{self._addr} lets other machines connect to {self._local}, and nothing asks "
-                "who they are: share a keyring, set ShuffleConfig.keys or tls, or "
+                f"{self._addr} lets other machines connect to {self._local} without "
+                "authentication: share a keyring, set ShuffleConfig.keys or tls, or "
                 "allow_unauthenticated=True if everybody who can connect may send"
             )
 

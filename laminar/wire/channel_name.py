@@ -21,9 +21,9 @@ def channel_of(name: str, epoch: int) -> str:
     """
     check_channel_name(name)
     if _WITH_EPOCH.fullmatch(name):
-        raise ConfigError(f"the epoch is no part of an exchange's name: {name!r}")
+        raise ConfigError(f"an exchange name must not include an epoch: {name!r}")
     if not 0 <= epoch <= U64_MAX:
-        raise ConfigError(f"an epoch is an integer from 0 to {U64_MAX}, got {epoch!r}")
+        raise ConfigError(f"an epoch must be an integer from 0 to {U64_MAX}, got {epoch!r}")
     channel = f"{name}@{epoch:d}" if epoch else name
     check_channel_name(channel)
     return channel

@@ -153,14 +153,14 @@ def decode_vnode(prefix: bytes) -> int:
 def check_channel_name(name: str) -> None:
     """Raise :class:`~laminar.errors.ConfigError` when a channel cannot have that name."""
     if not isinstance(name, str):
-        raise ConfigError(f"a channel's name is a string, got {name!r}")
+        raise ConfigError(f"a channel's name must be a string, got {name!r}")
     try:
         size = len(name.encode())
     except UnicodeEncodeError as error:
-        raise ConfigError(f"a channel's name is Unicode text, got {name!r}") from error
+        raise ConfigError(f"a channel's name must be Unicode text, got {name!r}") from error
     if not 1 <= size <= CHANNEL_NAME_BYTES_MAX:
         raise ConfigError(
-            f"a channel's name has 1 to {CHANNEL_NAME_BYTES_MAX} bytes as UTF-8, got {size}"
+            f"a channel's name must have 1 to {CHANNEL_NAME_BYTES_MAX} bytes as UTF-8, got {size}"
         )
 
 
@@ -226,7 +226,7 @@ def encode_watermark(timestamp: int, channel: int, sequence: int) -> bytes:
             TIMESTAMP.size, Kind.WATERMARK, 0, channel, sequence, timestamp
         )
     except struct.error as error:
-        raise ConfigError(f"a watermark is a signed 64-bit integer: {timestamp!r}") from error
+        raise ConfigError(f"a watermark must be a signed 64-bit integer: {timestamp!r}") from error
 
 
 def decode_timestamp(body: bytes) -> int:
@@ -242,7 +242,7 @@ def _index(what: str, value: int, maximum: int = U64_MAX) -> int:
     try:
         number = operator.index(value)
     except TypeError as error:
-        raise ConfigError(f"{what} is an integer, got {value!r}") from error
+        raise ConfigError(f"{what} must be an integer, got {value!r}") from error
     if not 0 <= number <= maximum:
-        raise ConfigError(f"{what} is an integer from 0 to {maximum}, got {value!r}")
+        raise ConfigError(f"{what} must be an integer from 0 to {maximum}, got {value!r}")
     return number

@@ -57,7 +57,7 @@ def attempt(budget: DialBudget) -> Iterator[None]:
 def trouble(error: Exception, budget: DialBudget) -> str:
     """Why the newest attempt failed, in words."""
     if isinstance(error, TimeoutError):
-        return "it accepts, and then says nothing" if budget.accepted else "no answer"
+        return "it accepted the connection but did not respond" if budget.accepted else "no answer"
     return str(error) or repr(error)
 
 

@@ -73,7 +73,7 @@ class Keepalive:
         self._busy_s += elapsed
         self._silent_s = 0.0 if host_heard else self._silent_s + elapsed
         if self._silent_s > self._timeout_s:
-            self.cause = f"nothing was heard for {self._timeout_s:g} s"
+            self.cause = f"no data received for {self._timeout_s:g} s"
         elif self._busy_s > self._busy_timeout_s:
             self.cause = f"the process was too busy to answer for {self._busy_timeout_s:g} s"
         return Verdict.DEAD if self.dead else Verdict.PING

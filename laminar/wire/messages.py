@@ -68,7 +68,7 @@ class Barrier:
     def __post_init__(self) -> None:
         if not isinstance(self.barrier, CheckpointBarrier):
             raise TypeError(
-                f"a barrier is a CheckpointBarrier(checkpoint_id), got {self.barrier!r}"
+                f"a barrier must be a CheckpointBarrier(checkpoint_id), got {self.barrier!r}"
             )
 
 

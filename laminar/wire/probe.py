@@ -70,10 +70,12 @@ class Prober:
                 with anyio.fail_after(self._timeout_s):
                     return await self._ask(stream)
             except TimeoutError as error:
-                detail = f"it accepts, and then says nothing for {self._timeout_s:g} s"
+                detail = (
+                    f"it accepted the connection but did not respond within {self._timeout_s:g} s"
+                )
                 raise ProtocolError("timeout", detail) from error
             except StreamBrokenError as error:
-                raise ProtocolError("hangup", f"it hung up: {error}") from error
+                raise ProtocolError("hangup", f"it closed the connection: {error}") from error
 
     async def _ask(self, stream: ByteStream) -> tuple[NodeId, bytes]:
         uris = await certified(stream)

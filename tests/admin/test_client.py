@@ -104,7 +104,7 @@ async def test_somebody_says_nothing(monkeypatch):
     monkeypatch.setattr(module, "ANSWER_TIMEOUT_S", 0.05)
     with silent_listener() as addr:
         async with AdminClient(addr) as client:
-            with pytest.raises(PeerLostError, match="has said nothing"):
+            with pytest.raises(PeerLostError, match="has not responded"):
                 await client.get("/members")
 
 
@@ -121,7 +121,7 @@ async def test_somebody_says_nothing(monkeypatch):
 )
 async def test_somebody_else_answers(said):
     async with answering(said) as client:
-        with pytest.raises(ProtocolError, match="no Laminar node's admin server") as raised:
+        with pytest.raises(ProtocolError, match="not from a Laminar admin server") as raised:
             await client.get("/members")
         assert "\n" not in str(raised.value)
 
@@ -129,7 +129,7 @@ async def test_somebody_else_answers(said):
 @limited
 async def test_a_node_that_dies_within_an_answer():
     async with answering(http(b"[", length=9)) as client:
-        with pytest.raises(PeerLostError, match="hung up"):
+        with pytest.raises(PeerLostError, match="closed the connection"):
             await client.get("/members")
 
 
@@ -145,7 +145,7 @@ async def test_what_is_too_large(monkeypatch):
 async def test_a_line_without_an_end(monkeypatch):
     monkeypatch.setattr(module, "LINE_BYTES_MAX", 1000)
     async with answering(http(b"x" * 100_000)) as client, client.watch("/kv") as events:
-        with pytest.raises(ProtocolError, match="a line without an end"):
+        with pytest.raises(ProtocolError, match="an unterminated line"):
             await anext(events)
 
 

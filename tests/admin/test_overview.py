@@ -72,7 +72,7 @@ def test_who_waits_is_told_in_shares_of_the_last_seconds():
     ("waits", "slowest"),
     [
         ({("a", "b"): 0.9, ("b", "c"): 0.6}, "c (reading) is slow: b waits"),
-        ({("a", "b"): 0.9, ("b", "a"): 0.8}, "all wait"),
+        ({("a", "b"): 0.9, ("b", "a"): 0.8}, "backpressure on all workers"),
         ({("a", "b"): 0.9, ("b", "a"): 0.1}, "b (reading) is slow: a waits"),
         ({("a", "b"): 0.1}, None),
     ],

@@ -201,9 +201,11 @@ async def test_requests_that_make_no_sense_are_told_so():
         assert "takes none" in await refused(client, "/healthz?verbose")
         assert "it takes watch" in await refused(client, "/members?watched")
         assert "it takes prefix and watch" in await refused(client, "/kv?suffix=x")
-        assert await refused(client, "/kv?watch=maybe") == "watch is 0 or 1, got 'maybe'"
+        assert await refused(client, "/kv?watch=maybe") == "watch must be 0 or 1, got 'maybe'"
         for count in ("-1", "1e3", "", "٣", "9" * 19):
-            assert "is a number" in await refused(client, "/readyz", params={"min_members": count})
+            assert "must be a number" in await refused(
+                client, "/readyz", params={"min_members": count}
+            )
         assert "printable ASCII" in await refused(client, "/kv/%C3%A9/key")
         async with client.post("/members") as answer:
             assert (answer.status, answer.headers["Allow"]) == (405, "GET")

@@ -321,5 +321,5 @@ async def test_a_job_is_run_once(cluster):
 def test_a_store_without_anything_to_go_back_to_is_refused():
     store = FaultyStore(random.Random(0))
     store.create("sums/log/000000000001", b"what is this")
-    with pytest.raises(CorruptObjectError, match="no record of a job's log"):
+    with pytest.raises(CorruptObjectError, match="not a job log record"):
         read_history(StoreLog(store, "sums"))

@@ -90,5 +90,5 @@ async def test_a_job_without_the_exchange_is_refused(tmp_path):
         driver = ParticipantDriver("a", 1, FolderStore(tmp_path), tasks, {}, lambda: None)
         driver.unclaimed = exchanges_in(["sums", in_flight_into("by user")])
         driver.use()
-        with pytest.raises(ConfigError, match="on their way into 'by user'"):
+        with pytest.raises(ConfigError, match="in-flight rows for 'by user'"):
             await driver.commit()

@@ -33,7 +33,7 @@ def test_columns(text, expected):
 
 @pytest.mark.parametrize("text", ['"a', '"a"b', 'x,"a', '"a" b,c'])
 def test_open_quotes_are_refused(text):
-    with pytest.raises(ConfigError, match="--by has a quote"):
+    with pytest.raises(ConfigError, match="--by has an unclosed or misplaced quote"):
         columns(text)
 
 

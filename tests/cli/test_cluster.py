@@ -155,7 +155,7 @@ def test_what_the_cluster_agrees_on(start, tmp_path):
         head, log, _, *members = run("status", *admin).stdout.splitlines()
         assert (head, log.split()[0]) == ("leader  v, term 1", "log")
         assert [line.split() for line in members[1:]] == [["v", "leader", "0", "connected"]]
-        assert "has not asked to vote" in run("voters", "add", "w", *admin).stderr
+        assert "has not requested to join the voters" in run("voters", "add", "w", *admin).stderr
 
 
 @pytest.mark.nightly
@@ -173,11 +173,13 @@ def test_metadata_is_watched_while_a_voter_is_added_and_removed(start, tmp_path)
                 run("metadata", "set", "reports/owner", "a", *admin)
                 assert watch.stdout.readline().endswith("  reports/owner = a\n")
                 for action, voters in (("add", ["v", "w"]), ("remove", ["v"])):
-                    while "has not asked" in (done := run("voters", action, "w", *admin)).stderr:
+                    while (
+                        "has not requested" in (done := run("voters", action, "w", *admin)).stderr
+                    ):
                         pass
                     assert (done.returncode, done.stderr) == (0, "")
                     assert [row.split()[0] for row in done.stdout.splitlines()[1:]] == voters
-                assert "zz is no voter" in run("voters", "remove", "zz", *admin).stderr
+                assert "zz is not a voter" in run("voters", "remove", "zz", *admin).stderr
                 revision = run("metadata", "delete", "reports/owner", *admin).stdout.split()[1]
                 assert watch.stdout.readline() == f"{revision}  reports/owner deleted\n"
             finally:
@@ -224,14 +226,14 @@ def test_nobody_to_ask():
     addr = free_addr()
     done = run("members", "--admin", addr)
     assert (done.returncode, done.stdout) == (1, "")
-    assert done.stderr.startswith(f"laminar: no node's admin server answers at {addr}")
+    assert done.stderr.startswith(f"laminar: no admin server responds at {addr}")
     assert done.stderr.count("\n") == 1
 
 
 def test_somebody_else_to_ask(pair):
     done = run("members", "--admin", pair[0].addr)
     assert done.returncode == 1
-    assert "is no Laminar node's admin server" in done.stderr
+    assert "is not from a Laminar admin server" in done.stderr
     assert done.stderr.count("\n") == 1
 
 
@@ -268,7 +270,7 @@ def test_the_doctor_on_another_cluster(pair, settings):
 def test_the_doctor_is_told_whom_to_examine():
     done = run("doctor")
     assert done.returncode == 2
-    assert done.stderr.startswith("laminar: whom to examine?")
+    assert done.stderr.startswith("laminar: no cluster to check:")
 
 
 @pytest.fixture(scope="module")

@@ -115,7 +115,7 @@ def test_a_lost_worker_is_told_once(kind):
 
 
 def test_plain_line_of_the_start():
-    assert line(snapshot(phase="starting")) == "starting 2 workers, looking at the input"
+    assert line(snapshot(phase="starting")) == "starting 2 workers, inspecting the input"
 
 
 def test_what_cannot_be_shown_is_not_shown():
@@ -129,6 +129,6 @@ def test_what_cannot_be_shown_is_not_shown():
 
 def test_a_silent_worker_is_shown():
     silent = snapshot(silent_s=(0.0, 7.0))
-    assert render(silent, 80)[2] == "  worker 1  says nothing for 7.0 s"
-    assert line(silent).endswith("2.0 s, worker 1 says nothing for 7.0 s")
-    assert "nothing" not in "".join([line(snapshot()), *render(snapshot(), 80)])
+    assert render(silent, 80)[2] == "  worker 1  unresponsive for 7.0 s"
+    assert line(silent).endswith("2.0 s, worker 1 unresponsive for 7.0 s")
+    assert "unresponsive" not in "".join([line(snapshot()), *render(snapshot(), 80)])

@@ -165,13 +165,13 @@ def test_a_node_without_admin_server_cannot_be_asked(line, monkeypatch, capsys):
         main(line)
     assert exit_.value.code == 2
     told = capsys.readouterr().err
-    assert "nobody can be asked at 'none', as LAMINAR_ADMIN says: give --admin HOST:PORT" in told
+    assert "the admin address is 'none', set by LAMINAR_ADMIN: pass --admin HOST:PORT" in told
     assert told.count("\n") == 1
     assert build_parser().parse_args([*line, "--admin", "b:1"]).admin == "b:1"
     monkeypatch.delenv("LAMINAR_ADMIN")
     with pytest.raises(SystemExit):
         main([*line, "--admin", "none"])
-    assert "nobody can be asked at 'none': give" in capsys.readouterr().err
+    assert "the admin address is 'none': pass" in capsys.readouterr().err
 
 
 def test_version(capsys):

@@ -16,7 +16,7 @@ def test_keys_that_fit(key):
     [
         ("", "1 to 256 characters, got 0"),
         ("k" * (KEY_LENGTH_MAX + 1), "1 to 256 characters, got 257"),
-        (b"k", "a KV key is a string, not bytes"),
+        (b"k", "a KV key must be a string, not bytes"),
         ("\udc80", "cannot be encoded as UTF-8"),
     ],
 )
@@ -35,7 +35,7 @@ def test_values_that_fit(value):
     [
         ("v" * (VALUE_BYTES_MAX + 1), "key 'k' has 65537 bytes, at most 65536 fit"),
         ("€" * (VALUE_BYTES_MAX // 2), "key 'k' has 98304 bytes"),
-        (None, "key 'k' is no string but NoneType"),
+        (None, "key 'k' must be a string, got NoneType"),
         ("\ud800", "cannot be encoded as UTF-8"),
     ],
 )

@@ -108,7 +108,7 @@ def test_a_leader_alone_steps_down_before_another_can_be_elected():
     leader.tick(6.0)
     assert leader.role is Role.FOLLOWER
     assert leader.take(6.0).lost_reads == [number]
-    with pytest.raises(NotLeaderError, match="nobody does"):
+    with pytest.raises(NotLeaderError, match="no leader is known"):
         leader.propose(b"x")
 
 
@@ -151,7 +151,7 @@ def test_voters_change_one_at_a_time_and_when_they_have_the_log():
     leader.change_membership(THREE.with_learner("d@1"))
     step(leader, 5.0)
     leader.receive("b@1", AppendReply(1, True, 7), 5.0)
-    with pytest.raises(Backpressure, match="learner until it has the log"):
+    with pytest.raises(Backpressure, match="must first catch up as a learner"):
         leader.change_membership(THREE.with_voter("d@1"))
     leader.receive("d@1", AppendReply(1, True, 7), 5.0)
     leader.change_membership(THREE.with_voter("d@1"))

@@ -95,7 +95,7 @@ async def test_what_one_proposes_all_apply(tmp_path):
         assert await trio.propose(b"two") == 2
         await until(lambda: all(each.texts == ["one", "two"] for each in trio.machines.values()))
         follower = next(log for log in trio.logs.values() if trio.role(log) == "follower")
-        with pytest.raises(NotLeaderError, match="does not lead"):
+        with pytest.raises(NotLeaderError, match="is not the leader"):
             await follower.propose(b"three")
 
 
@@ -168,7 +168,7 @@ async def test_a_block_ends_when_its_node_is_alone(tmp_path):
                 trio.cut = True
                 await anyio.sleep_forever()
 
-        with pytest.raises(NotLeaderError, match="any more"), anyio.fail_after(5):
+        with pytest.raises(NotLeaderError, match="is no longer the leader"), anyio.fail_after(5):
             await lead()
         assert trio.role(leader) != "leader"
 

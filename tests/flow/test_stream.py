@@ -31,7 +31,7 @@ def test_a_stream_can_be_used_again():
         (lambda: SOURCE.key_by("a").window(10), "a window needs times"),
         (lambda: TIMED.key_by("a").window(), "pass a window length"),
         (lambda: TIMED.key_by("a").window(10, 3), "a multiple of `every`"),
-        (lambda: TIMED.key_by("a").window(-1), "length is a number of seconds"),
+        (lambda: TIMED.key_by("a").window(-1), "length must be a number of seconds"),
         (
             lambda: TIMED.key_by("a").window(5).aggregate(n="count").event_time("n"),
             "before the fir",
@@ -46,7 +46,7 @@ def test_a_stream_can_be_used_again():
             "needs .event_time on both",
         ),
         (lambda: TIMED.key_by("a").join(TIMED.key_by("a").window(1)), "a join takes `within`"),
-        (lambda: KEYED.window("1h"), "length is a number of seconds"),
+        (lambda: KEYED.window("1h"), "length must be a number of seconds"),
         (lambda: KEYED.window(60, timezone="Berlin"), "unknown time zone 'Berlin'"),
         (lambda: KEYED.window(5400, timezone="UTC"), "a divisor or a multiple of one hour"),
         (lambda: KEYED.session(0), "gap must be positive"),
@@ -66,7 +66,7 @@ def test_a_stream_can_be_used_again():
         (lambda: flow.combine(SOURCE.write(SINK), TIMED.write(SINK)), "the same sink"),
         (flow.files, "name at least one input"),
         (lambda: flow.files("in", columns="a"), "write \\['a'\\]"),
-        (lambda: flow.parquet("out", file_age_s=-1), "file_age_s is a number of seconds"),
+        (lambda: flow.parquet("out", file_age_s=-1), "file_age_s must be a number of seconds"),
     ],
 )
 def test_jobs_that_cannot_be_are_refused_at_once(build, reason):

@@ -54,7 +54,7 @@ def test_forked_workers_behave_like_spawned_ones(workers, state, forked, tmp_pat
     monkeypatch.setenv("PYTHONPATH", str(tmp_path))
     command = [sys.executable, "-c", JOB, str(workers), state]
     lines = subprocess.check_output(command, env=environment(), timeout=60).splitlines()
-    failure = "exited with code 1; it last said: ZeroDivisionError: division by zero"
+    failure = "exited with code 1; last output: ZeroDivisionError: division by zero"
     assert list(map(json.loads, lines)) == [
         [f"{forked[0]} True 300000", "exited with code 0"],
         [f"{forked[1]} True 300000", failure],

@@ -173,7 +173,7 @@ async def test_an_agent_does_not_go_on_with_the_next_job_process_at_the_same_add
         for connection in host._bus._connections.values():
             connection.abort()
         _, end = await follow(process)
-        assert "has lost the job's process" in end
+        assert "lost its connection to the driver" in end
 
 
 JOB = """
@@ -238,7 +238,7 @@ async def test_a_cluster_that_starts_nothing_ends_the_job():
     cluster = ProcessCluster(1, "input()")
     cluster.start_max_s = 0.1
     cluster.ended = dict
-    assert "no worker has come" in await _fails(cluster)
+    assert "no worker connected" in await _fails(cluster)
 
 
 # -- whole jobs ------------------------------------------------------------------------------
@@ -285,7 +285,7 @@ async def test_a_worker_that_is_late_gets_its_part(job, monkeypatch):
 
 def test_the_output_has_to_be_where_all_workers_see_it(tmp_path):
     check_shared(tmp_path)
-    with pytest.raises(OutputError, match="a folder that all of them share"):
+    with pytest.raises(OutputError, match="a shared output folder"):
         check_shared(tmp_path / "elsewhere")
 
 

@@ -118,7 +118,9 @@ def test_columns_that_make_no_folders_are_refused():
         {"x": pa.float64(), "b": pa.binary(), "xs": pa.list_(pa.int8()), "i": pa.int8()}
     )
     for name in ("x", "b", "xs"):
-        with pytest.raises(InputError, match=f"column '{name}' is .*no names of folders"):
+        with pytest.raises(
+            InputError, match=f"column '{name}' is .*this type cannot be used for partition folders"
+        ):
             check_folders(schema, [name])
     check_folders(schema, ["i"])
     with pytest.raises(InputError, match="nothing is left"):

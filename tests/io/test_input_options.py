@@ -130,16 +130,16 @@ def test_what_makes_no_sense_is_refused_at_once():
         with pytest.raises(ConfigError, match=r"--select leaves out 'ts', which --\w+-by needs"):
             JobSpec(**given, reading=InputOptions(select=("id",)), writing=writing)
     for options, said in [
-        ({"select": ()}, "--select names one or more"),
+        ({"select": ()}, "--select must name one or more"),
         ({"select": ("a", "a")}, "'a' twice"),
-        ({"where": " "}, "this is empty"),
+        ({"where": " "}, "must not be empty"),
     ]:
         with pytest.raises(ConfigError, match=said):
             InputOptions(**options)
     for options, said in [
         ({"delimiter": "||"}, "one ASCII character"),
         ({"delimiter": '"'}, "cannot be"),
-        ({"names": ("a", "a")}, "a name of its own"),
+        ({"names": ("a", "a")}, "a unique name"),
         ({"encoding": "latin-0"}, "'latin-0' is not known"),
     ]:
         with pytest.raises(ConfigError, match=said):
@@ -265,7 +265,7 @@ def test_types_are_as_users_say(tmp_path):
 @pytest.mark.parametrize(
     ("types", "error", "said"),
     [
-        ({"id": "number"}, ConfigError, "'number' is no type; known are text"),
+        ({"id": "number"}, ConfigError, "'number' is not a type; choose from text"),
         ({"nope": "int"}, InputError, "no CSV file has a column 'nope', which --csv-types names"),
         ({"name": "int"}, InputError, r"x\.csv: .*column 'name' is not all int32: .*'b'"),
     ],

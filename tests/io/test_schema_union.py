@@ -96,7 +96,7 @@ def test_an_integer_that_no_float_holds_is_not_changed():
 def test_columns_of_one_name_are_not_guessed():
     twice = pa.schema([("a", pa.int64()), ("a", pa.int64())])
     assert common_schema([("one", twice), ("two", twice)]) == twice
-    with pytest.raises(InputError, match="two has columns of the same name"):
+    with pytest.raises(InputError, match="two has duplicate column names,"):
         common_schema([("one", BASE), ("two", twice)], union_by_name=True)
 
 

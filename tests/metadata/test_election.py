@@ -64,5 +64,5 @@ async def test_a_leader_that_cannot_renew_its_lease_stops(etcd):
 
     limits = MetadataConfig(leader_lease_s=2)
     async with Node(NodeConfig("a", etcd=EtcdConfig((etcd.endpoint,)), metadata=limits)) as node:
-        with pytest.raises(NotLeaderError, match="a does not lead any more"):
+        with pytest.raises(NotLeaderError, match="a is no longer the leader"):
             await lead(node)

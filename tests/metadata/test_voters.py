@@ -24,7 +24,7 @@ async def test_a_node_gets_a_vote_and_another_loses_its(tmp_path, caplog):
     async with running(tmp_path, "abc", "x") as nodes:
         other = next(node for node in nodes if node.id == "x")
         leader = (await other.voters.status()).leader
-        with pytest.raises(ConfigError, match="d has not asked to vote"):
+        with pytest.raises(ConfigError, match="d has not requested to join the voters"):
             await other.voters.add("d")
         config = config_of(
             "d", other.local_addr, voters=tuple("abc"), replica_folder=tmp_path / "d"

@@ -97,7 +97,7 @@ def test_files_that_cannot_be_used_are_the_callers_error(authority, tmp_path, fi
 
 def test_a_key_of_another_certificate_is_refused(authority):
     mine, yours = authority.certify("a"), authority.certify("b")
-    with pytest.raises(ConfigError, match="belong together"):
+    with pytest.raises(ConfigError, match="matching PEM files"):
         Certificates(replace(mine, key=yours.key))
 
 

@@ -144,7 +144,7 @@ async def test_a_descriptor_that_got_lost_ends_one_connection_only():
     async with opened() as (dispatcher, networks, _):
         listener = await networks[0].listen("-")
         dispatcher.inlets[0]._connections.send(b"\0")
-        with pytest.raises(StreamBrokenError, match="too many files"):
+        with pytest.raises(StreamBrokenError, match="too many open files"):
             await listener.accept()
         caller = await TcpNetwork().connect(dispatcher.local_addr)
         await caller.send_vectored([b"hello"])

@@ -220,7 +220,7 @@ async def test_an_end_without_goodbye_is_a_broken_stream(mine, yours):
         await near.send_vectored([b"hello"])
         assert await receive_exactly(far, 5) == b"hello"
         await network.streams[0].send_eof()
-        with pytest.raises(StreamBrokenError, match="without the goodbye"):
+        with pytest.raises(StreamBrokenError, match="without a TLS close_notify"):
             await far.receive_into(memoryview(bytearray(1)))
 
 
@@ -230,7 +230,7 @@ async def test_a_flipped_bit_is_noticed(mine, yours):
     async with connected(mine, yours, network) as (near, far):
         network.meddle = lambda data: data[:-1] + bytes([data[-1] ^ 1])
         await far.send_vectored([b"hello"])
-        with pytest.raises(StreamBrokenError, match="not what the peer encrypted"):
+        with pytest.raises(StreamBrokenError, match="cannot decrypt a TLS record"):
             await near.receive_into(memoryview(bytearray(5)))
         assert network.streams[0].closed
 

@@ -111,7 +111,7 @@ async def test_ipv6_has_brackets():
 @limited
 @pytest.mark.parametrize("addr", ["localhost:4000", "nonsense", "1.2.3.4:x", ":1"])
 async def test_a_name_is_never_looked_up_while_sending(pair, addr):
-    with pytest.raises(StreamBrokenError, match="no numeric address"):
+    with pytest.raises(StreamBrokenError, match="not a numeric address"):
         await pair[0].send_to(addr, b"x")
 
 

@@ -19,7 +19,10 @@ from laminar.node.config import NodeConfig
         ({"peers": {"b": "c"}}, "address"),
         ({"peers": {"b c": "h:1"}}, "printable"),
         ({"seeds": ("h:1",), "etcd": EtcdConfig()}, "seeds and etcd"),
-        ({"voters": ("b",), "etcd": EtcdConfig()}, "one authority .* `voters` and `etcd`"),
+        (
+            {"voters": ("b",), "etcd": EtcdConfig()},
+            "only one metadata backend is allowed.* `voters` and `etcd`",
+        ),
         ({"voters": ("b",), "kubernetes": KubernetesConfig()}, "`voters` and `kubernetes`"),
         ({"etcd": EtcdConfig(), "kubernetes": KubernetesConfig()}, "`etcd` and `kubernetes`"),
         ({"shuffle": ShuffleConfig(keepalive_interval_s=4.5)}, r"must be at least .* \(9\.0\)"),

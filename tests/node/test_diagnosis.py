@@ -40,7 +40,12 @@ def test_exactly_those_that_are_expected(expected, wrong):
 
 @pytest.mark.parametrize(
     ("expected", "advice"),
-    [(3, "--seed"), ({"a", "b", "c"}, "--seed"), (1, "expect them"), ({"a"}, "expect them")],
+    [
+        (3, "--seed"),
+        ({"a", "b", "c"}, "--seed"),
+        (1, "add them to --expect"),
+        ({"a"}, "add them to --expect"),
+    ],
 )
 def test_what_to_do_about_one_that_nobody_has_heard_of(expected, advice):
     findings = Findings({A: None}, {A: [answer("a")], B: [answer("b")]})
@@ -57,7 +62,7 @@ def test_refusals_are_noted():
 def test_who_does_not_tell_whom_it_sees_is_not_well():
     findings = Findings({A: None}, {A: [answer("a")], B: [Answer(node="b")]})
     (wrong,) = judged(findings, Level.WRONG)
-    assert wrong == ("node b", f"{B}: answers, but does not tell whom it sees")
+    assert wrong == ("node b", f"{B}: answers, but does not report its membership view")
 
 
 def test_a_name_that_stands_for_several_nodes():

@@ -127,7 +127,7 @@ async def test_all_well_takes_those_that_are_expected():
         assert (last.level, wrong) == (Level.OK, [])
         last, wrong = await examine(nodes[2].local_addr)
         assert (last.level, wrong) == (Level.NOTE, [])
-        assert last.text == "5 answered: a, b, c, d, e. Whether others should is not known"
+        assert last.text == "5 answered: a, b, c, d, e. The expected membership is unknown"
 
 
 @limited

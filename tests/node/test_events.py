@@ -146,7 +146,9 @@ def test_the_words_for_a_refusal(kind, reason, text):
 def test_where_datagrams_came_from_is_told():
     (event,) = event_log().refusals("datagrams_refused", {"key": 2}, 0.0, {"key": "10.0.0.7:1"})
     assert event.addr == "10.0.0.7:1"
-    assert event.text.startswith("refused 2 datagrams (the last one from 10.0.0.7:1) sealed with")
+    assert event.text.startswith(
+        "refused 2 datagrams (the last one from 10.0.0.7:1) encrypted with"
+    )
 
 
 def test_what_is_as_the_network_is_is_not_told():

@@ -75,12 +75,12 @@ async def test_a_node_without_voters_elects_nobody_and_keeps_no_metadata():
     async with Node(config_of("a")) as node:
         with pytest.raises(ConfigError, match="replica_folder"):
             node.lead("reports")
-        with pytest.raises(ConfigError, match="give it `voters`"):
+        with pytest.raises(ConfigError, match="configure `voters`"):
             node.metadata  # noqa: B018
 
 
 def test_voters_need_a_folder():
     with pytest.raises(ConfigError, match="a is one of the `voters`"):
         config_of("a", voters=VOTERS)
-    with pytest.raises(ConfigError, match="say who they are"):
+    with pytest.raises(ConfigError, match="`replica_folder` requires `voters`"):
         config_of("d", replica_folder="d")

@@ -210,9 +210,9 @@ def test_keys_that_cannot_be_are_named(columns, message, rows):
     [
         (("key", ["a"]), {}, r"write \['key'\]"),
         (([], ["a"]), {}, "at least one key column"),
-        ((["k", "k"], ["a"]), {}, "named once"),
+        ((["k", "k"], ["a"]), {}, "columns must be distinct"),
         ((["k"], []), {}, "number of nodes"),
-        ((["k"], ["a", "a"]), {}, "listed once"),
+        ((["k"], ["a", "a"]), {}, "duplicate nodes"),
         ((["k"], ["a"], 0), {}, "vnodes must be"),
         ((["k"], ["a"], VNODES_MAX + 1), {}, "vnodes must be"),
         ((["k"], ["a"], 2), {"placement": [0]}, "2 integers"),

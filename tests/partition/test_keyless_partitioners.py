@@ -114,7 +114,7 @@ def test_the_function_is_not_asked_about_nothing():
 @pytest.mark.parametrize(
     ("indices", "message"),
     [
-        ([0, 1], "returns 4 integers"),
+        ([0, 1], "must return 4 integers"),
         ([0.0, 1.0, 0.0, 1.0], "but returned float64"),
         ([True] * 4, "but returned bool"),
         ([[0, 1, 0, 1]], "of shape"),
@@ -134,7 +134,7 @@ def test_what_the_function_returns_is_checked(indices, message):
     ("make", "message"),
     [
         (lambda: RoundRobinPartitioner([]), "number of nodes"),
-        (lambda: BroadcastPartitioner(["a", "a"]), "listed once"),
+        (lambda: BroadcastPartitioner(["a", "a"]), "duplicate nodes"),
         (lambda: BroadcastPartitioner("abc"), r"write \['abc'\]"),
         (lambda: CustomPartitioner(len, ["a b"]), "printable"),
         (lambda: SinglePartitioner(""), "1 to"),

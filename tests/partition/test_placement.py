@@ -86,7 +86,7 @@ def test_the_load_is_what_chance_gives():
         (0, ["a"], "vnodes must be 1 to"),
         (131_073, ["a"], "vnodes must be 1 to"),
         (4, [], "number of nodes must be 1 to"),
-        (4, ["a", "b", "a"], "listed once.*: a$"),
+        (4, ["a", "b", "a"], "duplicate nodes.*: a$"),
     ],
 )
 def test_arguments_are_checked(vnodes, nodes, message):

@@ -176,7 +176,7 @@ def test_no_rows_give_no_parts():
     [
         ("x", "ab", {"x": [1]}, {}, r"write \['x'\]"),
         ([], "ab", {"x": [1]}, {}, "at least one key column"),
-        (["x", "x"], "ab", {"x": [1]}, {}, "named once"),
+        (["x", "x"], "ab", {"x": [1]}, {}, "columns must be distinct"),
         ({"x": "up"}, "ab", {"x": [1]}, {}, "'ascending' or 'descending'"),
         (["x"], "ab", {"x": [1, 2]}, {}, "need 1 boundaries, got 2"),
         (["x"], "abc", {"x": [2, 1]}, {}, "not in the order"),

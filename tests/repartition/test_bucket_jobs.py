@@ -230,7 +230,7 @@ async def test_what_is_wrong_is_said_in_a_line(service, lake, monkeypatch):
         await run_job(spec(lake, out="s3://no/x"))
     with pytest.raises(OutputError, match=r"the output folder s3://.* is inside the input"):
         await run_job(spec(lake, out=f"{lake}/in/out"))
-    with pytest.raises(OutputError, match="no output of laminar shuffle"):
+    with pytest.raises(OutputError, match="not output of laminar shuffle"):
         await run_job(spec(lake, out=lake, overwrite=True))
     monkeypatch.setenv("AWS_ENDPOINT_URL", "http://127.0.0.1:1")
     with pytest.raises(InputError, match="no answer"):

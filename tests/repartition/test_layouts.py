@@ -52,7 +52,7 @@ async def test_folders_come_back_as_they_were(orders, write, tmp_path):
     await run_job(spec(tmp_path / "a", tmp_path / "b", by=("id",)))
     assert rows_of(duckdb.read_parquet(str(tmp_path / "b/*.parquet"))) == expected
     (tmp_path / "a" / "status=lost" / "mine").touch()
-    with pytest.raises(OutputError, match="it holds 'status=lost/mine', which is no output"):
+    with pytest.raises(OutputError, match="it holds 'status=lost/mine', which is not output"):
         await run_job(spec(source, tmp_path / "a", writing, overwrite=True))
 
 
@@ -82,7 +82,7 @@ async def test_a_hot_key_is_named_and_its_partition_written_by_all(tmp_path):
         assert len(sizes[hot]) == (2 if split else 1)
         notes = "; ".join(summary.notes)
         assert re.search("about (49|5.)% of all rows have id = 7", notes)
-        assert ("--split-hot-keys lets all" in notes) != split
+        assert ("--split-hot-keys spreads them over all" in notes) != split
         assert (f"partition {hot} has about 6" in notes) == split
     assert max(sizes[hot]) < 1.3 * min(sizes[hot])
 
@@ -127,10 +127,16 @@ def earlier(orders, tmp_path_factory):
         ({"by": ("note",)}, "has rows that --by and --partitions put elsewhere"),
         ({"partitions": 3}, "it has 4 --partitions"),
         ({"partitions": 5}, "it has 4 --partitions"),
-        ({"output_format": "arrow"}, "is of another --format"),
-        ({"writing": OutputOptions(append=True, partition_by=("status",))}, "in other folders"),
+        ({"output_format": "arrow"}, "has a different --format"),
+        (
+            {"writing": OutputOptions(append=True, partition_by=("status",))},
+            "does not match the --partition-by layout",
+        ),
         ({"source": "other.parquet"}, "has other columns"),
-        ({"source": "narrow.parquet"}, "has column 'id' as int64, and what is added as int32"),
+        (
+            {"source": "narrow.parquet"},
+            "has column 'id' as int64, and the new rows have it as int32",
+        ),
     ],
 )
 def test_what_does_not_fit_is_not_added(earlier, monkeypatch, changes, message):

@@ -104,7 +104,7 @@ def test_finished_files_have_to_be_there_as_they_were(tmp_path):
     files = [dataclasses.replace(FILES[0], receipt=fingerprint(str(path)))]
     FolderFiles(tmp_path).check(files)
     path.write_text("some rowz")
-    with pytest.raises(OutputError, match="not as it was written"):
+    with pytest.raises(OutputError, match="was modified"):
         FolderFiles(tmp_path).check(files)
     path.unlink()
     with pytest.raises(OutputError, match="No such file"):

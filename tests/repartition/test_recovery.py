@@ -171,7 +171,7 @@ async def test_a_file_that_crashes_whoever_reads_it_is_named(orders, write, tmp_
     with anyio.fail_after(TEST_LIMIT_S), pytest.raises(WorkerError) as refused:
         await run_job(spec(tmp_path / "in", tmp_path / "out"))
     assert "was killed by SIGABRT" in str(refused.value)
-    assert f"so ends everybody who reads {tmp_path}/in/poison.parquet (" in str(refused.value)
+    assert f"every worker fails while reading {tmp_path}/in/poison.parquet (" in str(refused.value)
 
 
 async def test_who_has_finished_its_files_need_not_do_it_again(orders, source, multiset, tmp_path):

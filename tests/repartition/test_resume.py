@@ -76,7 +76,7 @@ async def test_sorted_files_in_folders_are_resumed(rows, write, multiset, tmp_pa
 
 
 async def test_without_resume_it_is_not_thrown_away_unasked(stopped, rows, multiset):
-    with pytest.raises(OutputError, match="--resume goes on with them, --overwrite begins anew"):
+    with pytest.raises(OutputError, match="--resume continues from them, --overwrite starts over"):
         await run_job(spec(stopped))
     with anyio.fail_after(TEST_LIMIT_S):
         await run_job(spec(stopped, overwrite=True))
@@ -92,11 +92,11 @@ async def test_what_does_not_fit_is_refused_and_stays(stopped):
     os.utime(stopped / "in" / "b.parquet")
     with (
         anyio.fail_after(TEST_LIMIT_S),
-        pytest.raises(ResumeError, match=r"b\.parquet has changed: begin anew, with --overwrite"),
+        pytest.raises(ResumeError, match=r"b\.parquet has changed: start over with --overwrite"),
     ):
         await run_job(spec(stopped, resume=True))
     os.truncate(saved_file(stopped), 1_000)
-    with anyio.fail_after(TEST_LIMIT_S), pytest.raises(ResumeError, match="not as it was written"):
+    with anyio.fail_after(TEST_LIMIT_S), pytest.raises(ResumeError, match="was modified"):
         await run_job(spec(stopped, resume=True))
     assert len(list(stopped.glob(f".out*/{MANIFEST}"))) == 1
 

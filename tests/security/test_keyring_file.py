@@ -116,9 +116,9 @@ def test_the_group_may_read_a_file_of_roots(path, owned_by):
     [
         ("", "there is no key in it"),
         ("# nothing\n", "there is no key in it"),
-        (f"{OLD64}\nnot base64!\n", "line 2: a key is in base64"),
-        (f"{OLD64[:-1]}\n", "line 1: a key is in base64"),
-        (f"{OLD64} # mine\n", "line 1: a key is in base64"),
+        (f"{OLD64}\nnot base64!\n", "line 2: a key must be in base64"),
+        (f"{OLD64[:-1]}\n", "line 1: a key must be in base64"),
+        (f"{OLD64} # mine\n", "line 1: a key must be in base64"),
         ("c2hvcnQ=\n", "line 1: keys have 16 to 64 random bytes"),
         (b64encode(bytes(65)), "line 1: keys have 16 to 64"),
         (f"{OLD64}\n#\n{OLD64}\n", "the same key twice"),
@@ -139,7 +139,7 @@ def test_what_is_no_keyring_is_told(path, text, why):
 def test_a_file_that_is_not_there_is_told(path, tmp_path):
     with pytest.raises(ConfigError, match=r"No such file.*laminar keys new"):
         keyring_file.load(path)
-    with pytest.raises(ConfigError, match=rf"{tmp_path} is no keyring: it is a folder"):
+    with pytest.raises(ConfigError, match=rf"{tmp_path} is not a keyring: it is a folder"):
         keyring_file.load(tmp_path)
     for write in (lambda file: keyring_file.save(file, Keyring([OLD])), keyring_file.create):
         with pytest.raises(ConfigError, match=r"cannot (save|make) the keyring .*No such file"):

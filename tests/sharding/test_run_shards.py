@@ -181,5 +181,5 @@ def test_a_number_that_no_address_holds_is_refused(shards):
 
 
 def test_a_function_that_no_process_can_import_is_refused():
-    with pytest.raises(ConfigError, match="imports its function"):
+    with pytest.raises(ConfigError, match="must be importable"):
         Supervisor(NodeConfig("a"), 2, lambda node: None)

@@ -47,5 +47,5 @@ def test_in_etcd_nobody_needs_a_seed():
 
 @pytest.mark.parametrize("addr", ["x@127.0.0.1:1", "65536@127.0.0.1:1", "-1@127.0.0.1:1"])
 def test_an_address_names_a_shard_by_its_number(addr):
-    with pytest.raises(ValueError, match="number of a shard"):
+    with pytest.raises(ValueError, match="expected a shard number"):
         NodeConfig("a", seeds=(addr,))

@@ -923,7 +923,7 @@ async def test_a_name_belongs_to_one_exchange_of_a_receiver():
         node.exchange(("a",))
         with pytest.raises(ConfigError, match="exchange 'orders' is open here already"):
             node.exchange(("a",))
-        with pytest.raises(ConfigError, match="a channel's name has 1 to"):
+        with pytest.raises(ConfigError, match="a channel's name must have 1 to"):
             node.exchange(("a",), name="")
 
 

@@ -128,7 +128,9 @@ async def test_a_node_in_an_epoch_that_is_over_is_told_and_does_not_hang(first):
             await enter(everywhere(a, epoch=8))
         with pytest.raises(ChannelClosedError, match="peer a is in epoch 8 of exchange 'orders'"):
             await rows(late)
-        with pytest.raises(ChannelClosedError, match=r"takes nothing more .* it is in epoch 8"):
+        with pytest.raises(
+            ChannelClosedError, match=r"no longer accepts data on .* it is in epoch 8"
+        ):
             await for_ever(late.watermark, 1)
         await late.aclose()
         await enter(everywhere(b, epoch=8))

@@ -202,7 +202,7 @@ async def test_a_receiver_leaves_while_its_kv_is_down(caplog, silent):
     async with ShuffleReceiver.bind("b", kv=Down("b"), config=config) as receiver:
         addr = receiver.local_addr
     (message,) = caplog.messages
-    assert f"the KV still has its address {addr}" in message
+    assert f"cannot remove its stale address {addr}" in message
     assert ("no answer within 0.05 s" if silent else "etcd is away") in message
 
 
@@ -418,7 +418,7 @@ async def test_a_sender_that_gave_up_and_begins_anew_has_not_restarted():
             await sender.flush()
         wire.open = True
         await sender.send_to("b", Data(numbered(2, 1)))
-        with pytest.raises(PeerLostError, match="a was out of reach"):
+        with pytest.raises(PeerLostError, match="a was unreachable"):
             await receiver.recv()
         assert rows_of((await receiver.recv())[1].batch) == [2]
 

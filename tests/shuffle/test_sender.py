@@ -898,7 +898,10 @@ def test_a_peer_that_restarted_has_its_full_time_however_long_the_last_life_was_
 @limited
 async def test_leaving_ends_when_a_peer_was_busy_for_too_long():
     config = replace(QUICK, dial_timeout_s=0.05, busy_timeout_s=1.5, close_timeout_s=0.7)
-    with silent_listener() as addr, pytest.raises(PeerUnreachableError, match="says nothing"):
+    with (
+        silent_listener() as addr,
+        pytest.raises(PeerUnreachableError, match="but did not respond"),
+    ):
         async with ShuffleSender("a", config=config) as sender:
             sender.register_peer("b", addr)
             await sender.send_to("b", Watermark(1))
@@ -1220,7 +1223,7 @@ async def test_what_is_no_message_or_address_is_told_so():
         ShuffleReceiver.bind("b", config=QUICK) as receiver,
         ShuffleSender("a", config=QUICK) as sender,
     ):
-        with pytest.raises(ConfigError, match="an address is a string"):
+        with pytest.raises(ConfigError, match="an address must be a string"):
             sender.register_peer("b", ("127.0.0.1", 4000))
         sender.register_peer("b", receiver.local_addr)
         for wrong in (numbered(0, 1), "text"):

@@ -339,7 +339,7 @@ def test_what_cannot_be_kept_is_refused_at_once():
         KeyedState(["user"], placed_by=["window"])
     with pytest.raises(UnsupportedKeyError, match="'k'"):
         KeyedState(["k"]).put(pa.table({"k": pa.array([{}], pa.map_(pa.string(), pa.int8()))}))
-    with pytest.raises(SchemaError, match="one name"):
+    with pytest.raises(SchemaError, match="duplicate column names"):
         KeyedState(["k"]).put(pa.table([[1], [2], [3]], names=["k", "v", "v"]))
 
 
@@ -368,7 +368,7 @@ def test_state_of_another_operator_is_refused():
     store, chunks = saved(10)
     parts = [(chunks, range(VNODES), VNODES)]
     with pytest.raises(
-        SchemaError, match=r"state by \[\['k'\]|state by .*give the operator another"
+        SchemaError, match=r"state keyed by \[\['k'\]|state keyed by .*give the operator another"
     ):
         KeyedState(["k", "v"]).restore(parts, store)
     state = KeyedState(["k"])

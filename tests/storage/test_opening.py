@@ -22,11 +22,11 @@ def test_a_store_is_itself(tmp_path):
 
 def test_a_bucket_takes_a_package(monkeypatch):
     monkeypatch.setitem(sys.modules, "obstore", None)
-    with pytest.raises(ConfigError, match=r"s3://bucket takes a package .*laminar-fabric\[objects"):
+    with pytest.raises(ConfigError, match=r"s3://bucket requires obstore.*laminar-fabric\[objects"):
         open_store("s3://bucket")
 
 
 def test_an_unknown_kind_is_refused():
     pytest.importorskip("obstore")
-    with pytest.raises(ConfigError, match="ftp://host is no store"):
+    with pytest.raises(ConfigError, match="ftp://host is not a valid store"):
         open_store("ftp://host")

@@ -37,7 +37,7 @@ def test_both_sides_notice_a_cut_cable_and_go_on_over_the_next():
                     event = await anext(events)
                     while event.state is not PeerState.DISCONNECTED:
                         event = await anext(events)
-                    assert event.reason == "nothing was heard for 12 s"
+                    assert event.reason == "no data received for 12 s"
             assert anyio.current_time() - cut_at <= 12 + 2 * 3
             network.heal("a", "b")
             network.heal("b", "a")
@@ -78,7 +78,7 @@ def test_a_process_that_is_busy_for_ever_is_lost_in_the_end():
     async def scenario(simulation):
         network = simulation.network
         config = ShuffleConfig(busy_timeout_s=100)
-        with pytest.raises(PeerLostError, match="says nothing"):  # noqa: PT012 - by leaving
+        with pytest.raises(PeerLostError, match="but did not respond"):  # noqa: PT012 - by leaving
             async with far_apart(network, config) as (sender, _):
                 await sender.send_to("b", Data(numbered(10, 10)))
                 network.host("b").pause()
@@ -173,7 +173,7 @@ def test_a_host_that_is_gone_for_good_is_lost_once_on_either_side():
             for side, peer in ((sender, "b"), (receiver, "a")):
                 event = await side.wait_dead(peer)
                 assert (event.state, event.deaths) == (PeerState.LOST, 1)
-            with pytest.raises(PeerLostError, match="nothing was heard") as told:
+            with pytest.raises(PeerLostError, match="no data received") as told:
                 await receiver.recv()
             assert told.value.peer == "a"
             assert receiver.drain_available() == []

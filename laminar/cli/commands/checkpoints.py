@@ -27,7 +27,7 @@ def run(arguments: argparse.Namespace) -> int:
     Raises :class:`~laminar.errors.ConfigError` when the store has no such job or checkpoint.
     """
     if "://" not in arguments.store and not Path(arguments.store).is_dir():
-        raise ConfigError(f"{arguments.store} is no folder")
+        raise ConfigError(f"{arguments.store} is not a folder")
     try:
         return _run(open_store(arguments.store), arguments)
     except StoreError as error:
@@ -97,7 +97,7 @@ def _verify(store: Store, names: list[str]) -> int:
         if found:
             code = EXIT_DAMAGED
         else:
-            print(f"{name}: all checkpoints are whole")
+            print(f"{name}: all checkpoints are intact")
     return code
 
 

@@ -43,7 +43,7 @@ def run(arguments: argparse.Namespace) -> int:
     Raises :class:`~laminar.errors.ConfigError` for settings that make no sense.
     """
     if not arguments.timeout > 0:
-        raise ConfigError(f"--timeout is greater than 0, got {arguments.timeout:g}")
+        raise ConfigError(f"--timeout must be greater than 0, got {arguments.timeout:g}")
     if arguments.admin:
         deprecated("`laminar doctor --admin`", "use --seed or --config")
     wrong = 0
@@ -83,7 +83,7 @@ async def _settings(arguments: argparse.Namespace) -> NodeConfig:
             return replace(config, seeds=(), peers={asked["node"]: asked["addr"]})
         return replace(config, seeds=(asked["addr"],))
     if not (config.seeds or config.peers or config.etcd):
-        raise ConfigError("whom to examine? Give --seed HOST:PORT, or --config FILE of a node")
+        raise ConfigError("no cluster to check: pass --seed HOST:PORT, or a node's --config FILE")
     return config
 
 
@@ -137,7 +137,7 @@ def lines(verdicts: Sequence[Verdict]) -> list[str]:
     elif verdicts[-1].level is Level.OK:
         end = "all well"
     else:
-        end = "nothing wrong among those that are known"
+        end = "no problems among the known nodes"
     return [*out, "", end]
 
 

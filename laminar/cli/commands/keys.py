@@ -19,7 +19,7 @@ from laminar.errors import NAMED_MAX, ConfigError, KeyRotationError
 from laminar.security import keyring_file
 from laminar.security.keyring import Keyring, key_id
 
-_THEN: Final = "copy {file} to all nodes, and see `laminar kv scan node:keys` for who has it"
+_THEN: Final = "copy {file} to all nodes, and verify with `laminar kv scan node:keys`"
 
 
 def run(arguments: argparse.Namespace) -> int:
@@ -33,7 +33,7 @@ def run(arguments: argparse.Namespace) -> int:
     file, action = arguments.file, arguments.action
     if action == "new":
         identity = keyring_file.create(file).ids[0].hex()
-        print(f"made {file} with key {identity}: copy it to all nodes")
+        print(f"created {file} with key {identity}: copy it to all nodes")
     elif action == "show":
         print(_shown(keyring_file.load(file), as_json=arguments.json))
     else:
@@ -51,11 +51,14 @@ def _changed(keyring: Keyring, action: str, chosen: str | None) -> tuple[bytes, 
     key = next((key for key in keyring.keys if key_id(key).hex() == chosen), None)
     others = tuple(other for other in keyring.keys if other != key)
     if key is None:
-        raise ConfigError(f"there is no key {chosen}; `laminar keys show` tells the ids")
+        raise ConfigError(f"there is no key {chosen}; `laminar keys show` lists the ids")
     if action == "use":
         return (key, *others)
     if key == keyring.keys[0]:
-        raise ConfigError(f"key {chosen} seals: have another one used before it is removed")
+        raise ConfigError(
+            f"key {chosen} is the primary key: switch to another with `laminar keys use` before "
+            "removing it"
+        )
     return others
 
 

@@ -52,7 +52,7 @@ def run(arguments: argparse.Namespace) -> int:
         print_log = partial(_print_log, formatter)
         work = Supervisor(config, arguments.shards, function, settings, print_log).run
     elif arguments.restart:
-        raise ConfigError("--restart is for --shards")
+        raise ConfigError("--restart requires --shards")
     options = {"use_uvloop": find_spec("uvloop") is not None}
     return anyio.run(_until_signal, work, backend="asyncio", backend_options=options)
 

@@ -46,13 +46,13 @@ def run(arguments: argparse.Namespace) -> int:
     except ConfigError:
         raise
     except KeyboardInterrupt:
-        complain("laminar: interrupted; the same command goes on from the last checkpoint")
+        complain("laminar: interrupted; the same command resumes from the last checkpoint")
         return EXIT_INTERRUPTED
     except LaminarError as error:
         complain(f"laminar: {one_line(error)}")
         if isinstance(error, WorkerError):  # others come before there is anything to go on with
             complain(
-                "laminar: once that is mended, the same command goes on from the last checkpoint"
+                "laminar: once that is fixed, the same command resumes from the last checkpoint"
             )
         return EXIT_FAILURE
     return 0

@@ -156,7 +156,7 @@ async def _run(
         complain("laminar: interrupted; there is no output")
     if rows_saved:
         kept = f"{count(rows_saved)} rows are in finished files"
-        complain(f"laminar: {kept}: the same command with --resume goes on from there")
+        complain(f"laminar: {kept}: the same command with --resume continues from there")
     return EXIT_FAILURE if stopped_by is None else EXIT_SIGNAL + stopped_by
 
 
@@ -177,7 +177,7 @@ def _dry_run(spec: JobSpec, as_json: bool) -> int:
     said = json.dumps(dataclasses.asdict(found)) if as_json else "\n".join(preview_lines(found))
     failure = _print(said)
     if failure:
-        complain(f"laminar: this cannot be written: {failure}")
+        complain(f"laminar: cannot write to standard output: {failure}")
     return EXIT_FAILURE if failure else EXIT_OK
 
 

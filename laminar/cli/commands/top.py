@@ -61,7 +61,7 @@ async def _overviews(events: AsyncIterator[Any]) -> AsyncIterator[Overview]:
         try:
             yield msgspec.convert(event, Overview)
         except msgspec.ValidationError as error:
-            reason = f"it shows something else than this version of laminar knows: {error}"
+            reason = f"the response is incompatible with this version of laminar: {error}"
             raise ProtocolError("admin", reason) from error
 
 
@@ -78,7 +78,7 @@ def render(overview: Overview, width: int) -> list[str]:
         rows = [
             (worker.name, worker.state, *map(_value, worker.figures)) for worker in overview.workers
         ]
-        lines += ["", *table([("WHO", "STATE", *names), *rows])]
+        lines += ["", *table([("NAME", "STATE", *names), *rows])]
     if overview.workers_hidden:
         lines.append(f"and {count(overview.workers_hidden)} more")
     if overview.waits:

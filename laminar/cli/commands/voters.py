@@ -28,7 +28,7 @@ async def _work(action: str, client: AdminClient, *, node: str, as_json: bool) -
     if action == "remove":
         before = await client.get("/voters")
         if node not in (*before["voters"], *before["learners"]):
-            complain(f"laminar: {printable(node)} is no voter; nothing changes")
+            complain(f"laminar: {printable(node)} is not a voter; nothing changed")
     if action == "list":
         status = await client.get("/voters")
     else:

@@ -15,7 +15,7 @@ examples:
   laminar checkpoints show state/ 17 --json
   laminar checkpoints verify s3://bucket/state
 
-exit codes: 0 nothing is wrong, 1 something is damaged or cannot be reached, 2 usage
+exit codes: 0 success, 1 the store is corrupt or unreachable, 2 usage
 """
 
 
@@ -25,19 +25,21 @@ def register(add: Adder) -> None:
         add,
         "checkpoints",
         "list, show and verify the checkpoints of streaming jobs",
-        "Look into the store of streaming jobs, also while they run.",
+        "Inspect a checkpoint store. This is safe while jobs are running.",
         EXAMPLES,
     )
     actions = checkpoints.add_subparsers(dest="action", metavar="ACTION", required=True)
     for name, title in (
-        ("list", "list all checkpoints that are kept"),
-        ("show", "show what is in one checkpoint, by default the newest"),
-        ("verify", "read all checkpoints, and name what is missing or damaged"),
+        ("list", "list the retained checkpoints"),
+        ("show", "show the contents of one checkpoint"),
+        ("verify", "read all checkpoints and report missing or corrupt files"),
     ):
         action = actions.add_parser(name, help=title, description=f"{title.capitalize()}.")
-        action.add_argument("store", metavar="STORE", help="a folder or a URI, as jobs have it")
+        action.add_argument("store", metavar="STORE", help="checkpoint store: a folder or a URI")
         if name == "show":
-            action.add_argument("id", metavar="ID", nargs="?", type=int)
-        action.add_argument("--job", metavar="NAME", help="only of this job (default: all)")
+            action.add_argument(
+                "id", metavar="ID", nargs="?", type=int, help="checkpoint id (default: the latest)"
+            )
+        action.add_argument("--job", metavar="NAME", help="select one job (default: all jobs)")
         if name != "verify":
             action.add_argument("--json", action="store_true", help="print JSON")

@@ -26,11 +26,16 @@ def add_hosting(parser: argparse.ArgumentParser) -> None:
         choices=["ray", "dask", "kubernetes"],
         help="run the workers on a cluster (default: on this machine)",
     )
-    add("--scheduler", metavar="ADDR", help="of that cluster, like tcp://10.0.0.1:8786")
+    add(
+        "--scheduler",
+        metavar="ADDR",
+        help="address of the Ray or Dask scheduler, like tcp://10.0.0.1:8786",
+    )
     add(
         "--advertise",
         metavar="HOST:PORT",
-        help="where the cluster reaches this process, if that is not the address that leads there",
+        help="address at which workers connect to this process (default: detected from the route "
+        "to the cluster)",
     )
 
 
@@ -56,25 +61,26 @@ def add_settings(parser: argparse.ArgumentParser) -> None:
     add(
         "--config",
         metavar="FILE",
-        help="settings in TOML; the environment (LAMINAR_SEEDS, …) beats them, and flags beat both",
+        help="TOML settings file; environment variables (LAMINAR_SEEDS, …) override it, and flags "
+        "override both",
     )
     add(
         "--seed",
         action="append",
         metavar="HOST:PORT",
-        help="where some node of the cluster listens; may be repeated",
+        help="address of a seed node; may be repeated",
     )
-    add("--cluster", metavar="NAME", help="only nodes of one name see each other")
-    add("--keys", metavar="FILE", help="the keys that the nodes share; see laminar keys")
+    add("--cluster", metavar="NAME", help="cluster name; must match on all nodes")
+    add("--keys", metavar="FILE", help="shared keyring file; see laminar keys")
 
 
 def _addr(text: str) -> str:
     """An address, also as a URL: that is how a node prints where its admin server is."""
     if text == "none":  # as a node may have it
-        whence = f", as {ADMIN_VARIABLE} says" if os.environ.get(ADMIN_VARIABLE) == text else ""
+        whence = f", set by {ADMIN_VARIABLE}" if os.environ.get(ADMIN_VARIABLE) == text else ""
         raise argparse.ArgumentTypeError(
-            f"nobody can be asked at 'none'{whence}: give --admin HOST:PORT, that of a node with "
-            "an admin server"
+            f"the admin address is 'none'{whence}: pass --admin HOST:PORT of a node with an admin "
+            "server"
         )
     return text.removeprefix("http://").rstrip("/")
 
@@ -86,7 +92,7 @@ def add_asking(parser: argparse.ArgumentParser) -> None:
         metavar="HOST:PORT",
         type=_addr,
         default=os.environ.get(ADMIN_VARIABLE, ADMIN_ADDR),
-        help=f"the admin address of the node to ask (default ${ADMIN_VARIABLE}, or {ADMIN_ADDR})",
+        help=f"address of the node's admin server (default ${ADMIN_VARIABLE}, or {ADMIN_ADDR})",
     )
     parser.add_argument("--json", action="store_true", help="print JSON")
 
@@ -125,5 +131,5 @@ def size(text: str) -> int:
 def folder(text: str) -> str:
     """A path; an empty one, as of a variable that was never set, would be the current folder."""
     if not text.strip():
-        raise argparse.ArgumentTypeError("a folder has a name, and this is empty")
+        raise argparse.ArgumentTypeError("the folder path must not be empty")
     return text

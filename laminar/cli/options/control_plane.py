@@ -15,7 +15,7 @@ examples:
 VOTERS_EXAMPLES: Final = """\
 examples:
   laminar voters list
-  laminar voters add d          d runs already, with a replica_folder
+  laminar voters add d          d must be running, with a replica_folder
   laminar voters remove c       c may be dead
 """
 
@@ -56,7 +56,7 @@ def _add_voters(add: Adder) -> None:
         add,
         "voters",
         "list, add or remove voters",
-        "List or change the nodes that elect leaders and keep the metadata store.",
+        "List or change the Raft voters, which elect leaders and replicate the metadata store.",
         VOTERS_EXAMPLES,
     )
     actions = voters.add_subparsers(dest="action", metavar="ACTION", required=True)
@@ -66,7 +66,7 @@ def _add_voters(add: Adder) -> None:
         ("remove", "remove a voter"),
     ):
         action = actions.add_parser(name, help=title)
-        action.add_argument("node", metavar="NODE")
+        action.add_argument("node", metavar="NODE", help="node id of the voter")
         add_token(action)
         add_asking(action)
 
@@ -81,14 +81,14 @@ def _add_metadata(add: Adder) -> None:
     )
     actions = metadata.add_subparsers(dest="action", metavar="ACTION", required=True)
     for name, title in (
-        ("get", "one value"),
+        ("get", "print the value of a key"),
         ("set", "set a key"),
         ("delete", "delete a key"),
     ):
         action = actions.add_parser(name, help=title)
-        action.add_argument("key", metavar="KEY")
+        action.add_argument("key", metavar="KEY", help="metadata key")
         if name == "set":
-            action.add_argument("value", metavar="VALUE")
+            action.add_argument("value", metavar="VALUE", help="new value")
         if name != "get":
             add_token(action)
             action.add_argument(
@@ -96,18 +96,20 @@ def _add_metadata(add: Adder) -> None:
             )
         add_asking(action)
     for name, title in (
-        ("list", "all keys that begin with PREFIX"),
-        ("watch", "list them, then follow every change"),
+        ("list", "list the keys that start with PREFIX"),
+        ("watch", "list the keys that start with PREFIX, then stream changes"),
     ):
         action = actions.add_parser(name, help=title)
-        action.add_argument("prefix", metavar="PREFIX", nargs="?", default="")
+        action.add_argument(
+            "prefix", metavar="PREFIX", nargs="?", default="", help="key prefix (default: all keys)"
+        )
         add_asking(action)
     _add_recovery(actions.add_parser)
 
 
 def _add_recovery(add: Adder) -> None:
     backup = add("backup", help="save a consistent backup from a running voter")
-    backup.add_argument("file", metavar="FILE")
+    backup.add_argument("file", metavar="FILE", help="backup file to write")
     backup.add_argument(
         "--local",
         action="store_true",
@@ -121,7 +123,7 @@ def _add_recovery(add: Adder) -> None:
         "Create a new cluster from a backup. Writes made after the backup are lost.",
         RECOVERY_STEPS.format("Run this on the voter with the lowest id, with an empty folder."),
     )
-    restore.add_argument("file", metavar="FILE")
+    restore.add_argument("file", metavar="FILE", help="backup file to read")
     recover = add_command(
         add,
         "recover",
@@ -135,6 +137,6 @@ def _add_recovery(add: Adder) -> None:
             "--config", metavar="FILE", help="the voter's settings (default: LAMINAR_* variables)"
         )
         action.add_argument(
-            "--id", metavar="NODE", help="the voter's id, unless the settings have it"
+            "--id", metavar="NODE", help="the voter's node id (default: from the settings)"
         )
         action.add_argument("--json", action="store_true", help="print JSON")

@@ -16,7 +16,7 @@ examples:
   laminar doctor --seed 10.0.0.1:7946 --keys laminar.keys --expect 5
   laminar doctor --config node.toml --expect a,b,c
 
-exit codes: 0 nothing is wrong, 1 something is, 2 usage
+exit codes: 0 healthy, 1 problems found, 2 usage
 """
 
 
@@ -25,9 +25,10 @@ def register(add: Adder) -> None:
     doctor = add_command(
         add,
         "doctor",
-        "find out what is wrong in a cluster",
-        "Probe the seeds and all members that anybody knows, the dead ones too, over TCP and UDP, "
-        "and compare whom they see. Says that all is well only if those answer that are expected.",
+        "diagnose cluster connectivity and quorum",
+        "Probe the seeds and all known members, including dead ones, over TCP and UDP,\n"
+        "and compare their membership views. Pass --expect to check that no node is\n"
+        "missing.",
         EXAMPLES,
     )
     add_settings(doctor)
@@ -35,20 +36,20 @@ def register(add: Adder) -> None:
         "--expect",
         type=_expected,
         metavar="N|ID,ID",
-        help="how many nodes there should be, or which",
+        help="expected number of nodes, or their ids",
     )
     doctor.add_argument(
         "--id",
         metavar="ID",
-        help="as whom it introduces itself (default doctor-HOST); with TLS, one that its "
-        "certificate names",
+        help="node id to use in handshakes (default doctor-HOST); with TLS, it must match the "
+        "certificate",
     )
     doctor.add_argument(
         "--timeout",
         type=float,
         default=3.0,
         metavar="SECONDS",
-        help="longest time to wait for each answer (default 3)",
+        help="timeout for each probe (default 3)",
     )
     doctor.add_argument("--json", action="store_true", help="print JSON")
     back = doctor.add_argument_group("reverse probe").add_argument
@@ -63,5 +64,5 @@ def _expected(text: str) -> int | frozenset[str]:
     """``5``, or ``a,b,c``."""
     names = frozenset(filter(None, map(str.strip, text.split(","))))
     if not names:
-        raise argparse.ArgumentTypeError("give a number, or the ids of nodes: a,b,c")
+        raise argparse.ArgumentTypeError("expected a number, or node ids like a,b,c")
     return int(text) if text.isascii() and text.isdigit() else names

@@ -26,12 +26,12 @@ def add_input_options(parser: argparse.ArgumentParser) -> None:
     add(
         "--where",
         metavar="SQL",
-        help="keep only rows for which this is true, like \"amount > 0 and country = 'DE'\"",
+        help="keep only rows that match this SQL condition, like \"amount > 0 and country = 'DE'\"",
     )
     add(
         "--union-by-name",
         action="store_true",
-        help="files may lack columns that others have; they are null there",
+        help="allow files with different columns; missing columns are filled with nulls",
     )
     add(
         "--input-format",
@@ -55,12 +55,18 @@ def add_input_options(parser: argparse.ArgumentParser) -> None:
         metavar="CHAR",
         help="field delimiter: ';', '|', TAB (default: a comma, or a tab in .tsv files)",
     )
-    add("--csv-skip", type=int, default=0, metavar="N", help="lines above the header")
+    add(
+        "--csv-skip",
+        type=int,
+        default=0,
+        metavar="N",
+        help="number of lines to skip before the header",
+    )
     add(
         "--csv-names",
         action="append",
         metavar="COL[,COL]",
-        help="the files have no header, and these columns",
+        help="column names, for files without a header",
     )
     add(
         "--csv-null",
@@ -75,10 +81,24 @@ def add_input_options(parser: argparse.ArgumentParser) -> None:
         help="the type of a column, like zip=text or price='decimal(12,2)'; may be repeated",
     )
     add("--csv-all-text", action="store_true", help="do not infer types")
-    add("--csv-decimal-comma", action="store_true", help="numbers are written like 1,5")
-    add("--csv-encoding", default="utf-8", metavar="NAME", help="like cp1252 (default utf-8)")
+    add(
+        "--csv-decimal-comma",
+        action="store_true",
+        help="parse a comma as the decimal separator, as in 1,5",
+    )
+    add(
+        "--csv-encoding",
+        default="utf-8",
+        metavar="NAME",
+        help="text encoding, like cp1252 (default utf-8)",
+    )
     add("--csv-quote", default='"', metavar="CHAR", help="quote character, or '' for none")
-    add("--csv-escape", default="", metavar="CHAR", help="escapes quotes; Spark writes '\\'")
+    add(
+        "--csv-escape",
+        default="",
+        metavar="CHAR",
+        help="escape character for quotes; Spark writes '\\'",
+    )
     add(
         "--csv-trim",
         action=argparse.BooleanOptionalAction,
@@ -125,5 +145,5 @@ def _names(given: list[str] | None, option: str) -> tuple[str, ...] | None:
 def _typed(text: str, option: str) -> tuple[str, str]:
     match = _TYPE.fullmatch(utf8(text, option))
     if match is None:
-        raise ConfigError(f"{option} is COLUMN=TYPE, got {text!r}")
+        raise ConfigError(f"{option} must be COLUMN=TYPE, got {text!r}")
     return match[1], match[2]

@@ -24,23 +24,24 @@ def register(add: Adder) -> None:
     keys = add_command(
         add,
         "keys",
-        "make, show and change the file of a cluster's keys",
-        "Make, show and change keyring files. Nodes read theirs again when it changes, so a key is "
-        "replaced while they run: add, use, remove, and copy the file to all nodes after each.",
+        "manage a cluster's keyring file",
+        "Create, inspect and edit keyring files. Nodes reload the file when it changes.\n"
+        "To rotate a key without downtime, run add, use and remove, and copy the file to\n"
+        "all nodes after each step.",
         EXAMPLES,
     )
     actions = keys.add_subparsers(dest="action", metavar="ACTION", required=True)
     for name, title in (
-        ("new", "make a file with one new key"),
-        ("show", "show the ids of the keys in a file, never the keys"),
-        ("add", "add a new key, which opens and does not seal yet"),
-        ("use", "have the key ID seal from now on"),
-        ("remove", "remove the key ID, which must not be the one that seals"),
+        ("new", "create a keyring file with one new key"),
+        ("show", "list the key ids, without revealing the keys"),
+        ("add", "add a decrypt-only key"),
+        ("use", "make a key the primary key, which is used to encrypt"),
+        ("remove", "remove a key other than the primary key"),
     ):
         action = actions.add_parser(name, help=title, description=f"{title.capitalize()}.")
-        action.add_argument("file", metavar="FILE")
+        action.add_argument("file", metavar="FILE", help="keyring file")
         if name in ("use", "remove"):
-            action.add_argument("id", metavar="ID")
+            action.add_argument("id", metavar="ID", help="key id, as listed by `laminar keys show`")
         if name == "show":
             action.add_argument("--json", action="store_true", help="print JSON")
     title = "deprecated: replace the key of a running cluster through gossip"

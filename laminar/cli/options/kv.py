@@ -24,19 +24,21 @@ def register(add: Adder) -> None:
     kv = add_command(
         add,
         "kv",
-        "read the keys of the nodes",
-        "Read what the nodes tell of themselves, as one node sees it.",
+        "read the key-value pairs that nodes publish",
+        "Read the key-value pairs that nodes publish, as seen by one node.",
         EXAMPLES,
     )
     actions = kv.add_subparsers(dest="action", metavar="ACTION", required=True)
-    get = actions.add_parser("get", help="one value", description="Print one value.")
-    get.add_argument("node", metavar="NODE", help="whose")
-    get.add_argument("key", metavar="KEY")
+    get = actions.add_parser("get", help="print one value", description="Print one value.")
+    get.add_argument("node", metavar="NODE", help="id of the node that publishes the key")
+    get.add_argument("key", metavar="KEY", help="key to read")
     add_asking(get)
     for name, title in (
-        ("scan", "all keys that begin with PREFIX"),
-        ("watch", "the same, and then every change"),
+        ("scan", "the keys that start with PREFIX"),
+        ("watch", "the keys that start with PREFIX, then stream changes"),
     ):
-        action = actions.add_parser(name, help=title, description=f"Print {title}.")
-        action.add_argument("prefix", metavar="PREFIX", nargs="?", default="")
+        action = actions.add_parser(name, help=f"print {title}", description=f"Print {title}.")
+        action.add_argument(
+            "prefix", metavar="PREFIX", nargs="?", default="", help="key prefix (default: all keys)"
+        )
         add_asking(action)

@@ -47,7 +47,7 @@ def register(add_parser: Adder) -> None:
     for option, metavar, text in (
         ("input", "NAME=PATH", "a file, folder, glob, table or URI; a NAME may have several"),
         ("by", "NAME=COL[,COL]", "the key of an input"),
-        ("broadcast", "NAME", "a small input without a key, which every partition sees whole"),
+        ("broadcast", "NAME", "broadcast a small input without a key to every partition"),
         ("select", "NAME=COL[,COL]", "read and shuffle only these columns of an input"),
         ("where", "NAME=SQL", "filter an input before the shuffle"),
         ("csv-types", "NAME=COL=TYPE", "the type of a CSV column, like orders=zip=text"),

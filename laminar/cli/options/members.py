@@ -24,9 +24,9 @@ def register(add: Adder) -> None:
         add,
         "members",
         "show the members of a cluster",
-        "Show the members of a cluster as one node sees them: SINCE is when each one started, or "
-        "died or left, and DATA whether rows have a connection from (in) or to it (out).",
+        "Show the cluster membership as seen by one node. SINCE is when a member started,\n"
+        "died or left. DATA shows the inbound (in) and outbound (out) data connections.",
         EXAMPLES,
     )
-    members.add_argument("--watch", action="store_true", help="go on, with a line per change")
+    members.add_argument("--watch", action="store_true", help="keep running and print each change")
     add_asking(members)

@@ -18,8 +18,8 @@ examples:
   laminar node --config node.toml --keys laminar.keys --state /var/lib/laminar/state
   laminar node --id c --shards 4 --call engine:main      four processes, one address
 
-exit codes: 0 left after SIGTERM, SIGINT or SIGHUP, 1 failed (another node has its id, say),
-2 usage, 129 130 143 ended at once by a second signal
+exit codes: 0 left after SIGTERM, SIGINT or SIGHUP, 1 failed (such as a duplicate node id),
+2 usage, 129 130 143 terminated by a second signal
 """
 
 
@@ -28,48 +28,54 @@ def register(add: Adder) -> None:
     node = add_command(
         add,
         "node",
-        "run a member of a cluster",
-        "Run a member of a cluster until a signal ends it, and print what happens there. It is a "
-        "member for discovery and the KV, and to try things with: nobody consumes the rows that "
-        "are sent to it, so whoever sends some waits once its window is full.",
+        "run a cluster node",
+        "Run a cluster node until it receives a signal, and log its events. The node\n"
+        "takes part in discovery and the KV. Without --call it consumes no rows, so\n"
+        "senders block once their credit window is full.",
         EXAMPLES,
     )
     node.add_argument("--id", metavar="ID", help="the node's id, unique in its cluster")
     add_settings(node)
-    node.add_argument("--listen", metavar="HOST:PORT", help="for data over TCP and gossip over UDP")
     node.add_argument(
-        "--advertise", metavar="HOST:PORT", help="where others reach it, if not at --listen"
+        "--listen", metavar="HOST:PORT", help="bind address for data (TCP) and gossip (UDP)"
+    )
+    node.add_argument(
+        "--advertise", metavar="HOST:PORT", help="address that peers connect to (default: --listen)"
     )
     node.add_argument(
         "--allow-unauthenticated",
         action="store_true",
-        help="listen beyond this machine without keys or TLS, for whoever can connect",
+        help="allow a non-loopback --listen address without keys or TLS; anyone who can connect "
+        "can join",
     )
     node.add_argument(
         "--call", metavar="MODULE:FUNCTION", help="run `await FUNCTION(node)` until it returns"
     )
     node.add_argument(
-        "--shards", type=int, metavar="N", help="run N processes behind the address of the node"
+        "--shards",
+        type=int,
+        metavar="N",
+        help="run N shard processes that share the node's address",
     )
     node.add_argument(
         "--restart",
         action="store_true",
-        help="when a shard dies, start all again (default: all stop)",
+        help="restart all shards when one fails (default: stop all)",
     )
     node.add_argument(
         "--state",
         metavar="FILE",
-        help="where the node remembers its incarnation, so that its next life is newer even if "
-        "the clock went back",
+        help="file that persists the node's incarnation, so that it increases across restarts "
+        "even if the clock moves backwards",
     )
     node.add_argument(
         "--admin",
         metavar="HOST:PORT",
-        help=f"where operators ask over HTTP (default {ADMIN_ADDR}), or none",
+        help=f"bind address of the admin HTTP server (default {ADMIN_ADDR}), or none to disable it",
     )
     node.add_argument(
         "--admin-allow-remote",
         action="store_true",
-        help="let other machines ask there, too: whoever can connect, without a key",
+        help="allow a non-loopback --admin address; reads are not authenticated",
     )
-    node.add_argument("--json", action="store_true", help="one JSON object per line")
+    node.add_argument("--json", action="store_true", help="log events as JSON lines")

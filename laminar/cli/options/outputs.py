@@ -17,36 +17,46 @@ def add_output_options(parser: argparse.ArgumentParser, size: Callable[[str], in
         action="append",
         default=[],
         metavar="COL[,COL]",
-        help="sort the rows of each file: 'ts desc, id'; nulls are last, but for 'ts nulls first'",
+        help="sort the rows of each file: 'ts desc, id'; nulls sort last unless you write 'ts "
+        "nulls first'",
     )
     add(
         "--partition-by",
         action="append",
         default=[],
         metavar="COL[,COL]",
-        help="put rows into folders by value, day=3/, as Hive, Spark and DuckDB do; without --by, "
-        "the rows of a folder are in one partition. Derive a column with 'date(ts) as day' "
-        "(also year, month, day, hour)",
+        help="write Hive-style partition folders, like day=3/; without --by, the rows of a folder "
+        "are in one partition. Derive a column with 'date(ts) as day' (also year, month, "
+        "day, hour)",
     )
-    add("--row-group-rows", type=int, metavar="N", help="rows of a row group, memory permitting")
+    add(
+        "--row-group-rows",
+        type=int,
+        metavar="N",
+        help="target number of rows per row group, memory permitting",
+    )
     add(
         "--file-size",
         type=size,
         metavar="SIZE",
-        help="begin another file when one has grown to this size",
+        help="roll over to a new file at this size",
     )
     add(
         "--append",
         action="store_true",
-        help="add files to an earlier output with the same columns, key and partitions",
+        help="add files to an existing output with the same columns, key and partitions",
     )
     add(
         "--table",
         metavar="TABLE",
-        help="then add the output to a table, in one transaction: delta:FOLDER, delta:URI or "
+        help="commit the output to a table, in one transaction: delta:FOLDER, delta:URI or "
         "iceberg:CATALOG.NAMESPACE.TABLE",
     )
-    add("--replace-rows", action="store_true", help="of that table, in the same transaction")
+    add(
+        "--replace-rows",
+        action="store_true",
+        help="replace all existing rows of --table in the same transaction",
+    )
 
 
 def output_options(arguments: argparse.Namespace) -> OutputOptions:

@@ -20,8 +20,8 @@ job.py defines the job:
   job = flow.read(flow.files("clicks/*.parquet")).key_by("user").aggregate(
       clicks="count").write(flow.parquet("out/"))
 
-exit codes: 0 finished, now or before, 1 failed, 2 usage, 130 interrupted; after the last two the
-same command goes on from the last checkpoint
+exit codes: 0 finished or already finished, 1 failed, 2 usage, 130 interrupted; after 1 or 130 the
+same command resumes from the last checkpoint
 """
 
 
@@ -31,12 +31,12 @@ def register(add: Adder) -> None:
         add,
         "run",
         "run the streaming job that a Python file defines",
-        "Run the job in the variable `job` of a Python file, with worker processes on this "
-        "machine. Every row counts once, whatever process dies: workers are replaced, and the same "
-        "command goes on from the last checkpoint.",
+        "Run the job in the variable `job` of a Python file, with exactly-once\n"
+        "processing. Failed workers are replaced, and running the same command again\n"
+        "resumes from the last checkpoint.",
         EXAMPLES,
     )
-    run.add_argument("file", metavar="FILE")
+    run.add_argument("file", metavar="FILE", help="Python file that defines `job`")
     run.add_argument(
         "--workers", type=int, metavar="N", help="worker processes (default: one per core)"
     )
@@ -44,25 +44,25 @@ def register(add: Adder) -> None:
         "--store",
         default="state",
         metavar="DIR",
-        help="where checkpoints are kept: a folder or a URI (default state)",
+        help="checkpoint store: a folder or a URI (default state)",
     )
-    run.add_argument("--name", help="of the job in the store (default: that of the file)")
+    run.add_argument("--name", help="job name in the store (default: from the file name)")
     run.add_argument(
         "--checkpoint-every",
         type=float,
         default=1.0,
         metavar="SECONDS",
-        help="pause between two checkpoints (default 1)",
+        help="checkpoint interval (default 1)",
     )
     run.add_argument(
         "--admin",
         metavar="HOST:PORT",
-        help="serve a dashboard and /metrics there (default: do not)",
+        help="serve a dashboard and /metrics at this address (default: disabled)",
     )
     run.add_argument(
         "--node",
         metavar="FILE",
-        help="the settings of a node with `voters`: the same command on the others stands by, and "
-        "goes on when this one dies",
+        help="settings file of a node with `voters`, for failover: the same command on the other "
+        "nodes runs as a standby and takes over if this one fails",
     )
     add_hosting(run)

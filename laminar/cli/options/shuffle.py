@@ -24,7 +24,7 @@ examples:
   laminar shuffle 'logs/2026-*.parquet' --by host,service --out by_host \\
       --partitions 64 --compression zstd --memory-limit 512MiB
   laminar shuffle s3://lake/events --by user --partitions 256 --out s3://lake/by_user
-  laminar shuffle sales.csv --by customer --out by_customer --csv-delimiter ';' \
+  laminar shuffle sales.csv --by customer --out by_customer --csv-delimiter ';' \\
       --select customer,day,amount --where "amount > 0 and day >= '2026-01-01'"
 
 exit codes: 0 done, 1 failed (and no output), 2 usage, 3 done but the summary could not be
@@ -37,10 +37,13 @@ def register(add_parser: Adder) -> None:
     shuffle = add_parser(
         "shuffle",
         help="repartition Parquet, Arrow, CSV or JSON files by key",
-        description="Repartition files by the hash of one or more columns: every row ends up in "
-        "exactly one partition, and all rows with equal keys in the same one. The schema stays "
-        "as it is, and folders named like day=3 add a column each. The output appears at the end, "
-        "whole or not at all.",
+        description="Hash-partition files by one or more columns, so that rows with equal keys "
+        "are in\n"
+        "the same partition. The schema is preserved, and Hive partition folders "
+        "like\n"
+        "day=3 each add a column. The output is committed when the run succeeds; a "
+        "failed\n"
+        "run publishes nothing.",
         epilog=EXAMPLES,
         formatter_class=argparse.RawDescriptionHelpFormatter,
     )
@@ -57,8 +60,8 @@ def register(add_parser: Adder) -> None:
         action="append",
         default=[],
         metavar="COL[,COL]",
-        help="the key: one or more columns, also as several --by; quote a name with commas or "
-        "outer spaces like in CSV: --by '\"a, b\",c'",
+        help="key columns; may be repeated. Quote names with commas or surrounding spaces as in "
+        "CSV: --by '\"a, b\",c'",
     )
     add_job_options(shuffle)
     add("--partitions", type=int, default=16, metavar="N", help="number of partitions (default 16)")
@@ -85,8 +88,8 @@ def register(add_parser: Adder) -> None:
     add(
         "--split-hot-keys",
         action="store_true",
-        help="let all workers write partitions that are much larger than others, because of a key "
-        "with very many rows: several files part-00007-…, instead of one that takes long",
+        help="spread skewed partitions over all workers; each such partition is written as "
+        "several files, part-00007-…",
     )
     add(
         "--dry-run",
@@ -105,7 +108,8 @@ def add_job_options(parser: argparse.ArgumentParser) -> None:
         required=True,
         type=folder,
         metavar="DIR",
-        help="output folder, also in a bucket (s3://, gs://, az://); must be empty or not exist",
+        help="output folder or object storage URI (s3://, gs://, az://); must be empty or not "
+        "exist",
     )
     add("--workers", type=int, metavar="N", help="worker processes (default: one per core)")
     add(
@@ -113,7 +117,7 @@ def add_job_options(parser: argparse.ArgumentParser) -> None:
         type=size,
         default=1 << 30,
         metavar="SIZE",
-        help="memory for rows, per worker (default 1GiB)",
+        help="memory limit for row data, per worker (default 1GiB)",
     )
     add(
         "--compression",
@@ -128,7 +132,7 @@ def add_job_options(parser: argparse.ArgumentParser) -> None:
         "--dashboard",
         action="store_const",
         const=DASHBOARD_ADDR,
-        help="show the run in a browser: prints the address of a page, on this machine",
+        help="serve a web dashboard on localhost and print its URL",
     )
     add(
         "--dashboard-listen",
@@ -137,4 +141,4 @@ def add_job_options(parser: argparse.ArgumentParser) -> None:
         help="serve the dashboard at this address, without authentication",
     )
     add("--json", action="store_true", help="print one JSON object instead of a summary")
-    add("--quiet", action="store_true", help="no progress and no summary")
+    add("--quiet", action="store_true", help="suppress progress and the summary")

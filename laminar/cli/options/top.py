@@ -23,9 +23,10 @@ def register(add: Adder) -> None:
     top = add_command(
         add,
         "top",
-        "show what goes on at a node, or in a run",
-        "Show the dashboard of a node, or of a `laminar shuffle --dashboard`, in the terminal: how "
-        "far it is, how fast, and who waits for whom. Elsewhere, or with --json, once.",
+        "monitor a node or a running job",
+        "Show the progress, throughput and backpressure of a node or of `laminar shuffle\n"
+        "--dashboard`. Prints a single snapshot with --json, or when the output is not a\n"
+        "terminal.",
         EXAMPLES,
     )
     add_asking(top)

@@ -103,7 +103,7 @@ class EtcdKv:
     async def __aenter__(self) -> Self:
         """Take a lease."""
         if self._entered:
-            raise ClosedError("an EtcdKv is entered only once")
+            raise ClosedError("an EtcdKv can be entered only once")
         self._entered = True
         async with AsyncExitStack() as stack:
             await stack.enter_async_context(self._client)

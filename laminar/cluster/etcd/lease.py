@@ -136,14 +136,14 @@ class LeasedKeys:
         was_up, self._counters.up = self._counters.up, error is None
         if error is not None and was_up:
             _logger.warning(
-                "etcd does not keep the keys of %s: %s. Others take it for dead %d s after the "
-                "last renewal; it tries on",
+                "cannot renew the etcd lease of %s: %s. Peers declare it dead %d s after the last "
+                "renewal; retrying",
                 self._node,
                 error,
                 self._lease_s,
             )
         elif error is None and not was_up:
-            _logger.info("etcd keeps the keys of %s again", self._node)
+            _logger.info("the etcd lease of %s is restored", self._node)
 
     async def _renew(self, client: EtcdClient) -> bool:
         """Return whether the lease goes on."""

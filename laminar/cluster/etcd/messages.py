@@ -84,9 +84,9 @@ def parse(data: bytes | bytearray) -> Json:
     try:
         message = json.loads(data)
     except (ValueError, RecursionError) as error:
-        raise _unexpected(f"no JSON but {bytes(data[:80])!r}") from error
+        raise _unexpected(f"expected JSON, got {bytes(data[:80])!r}") from error
     if not isinstance(message, dict):
-        raise _unexpected(f"no JSON object but {bytes(data[:80])!r}")
+        raise _unexpected(f"expected a JSON object, got {bytes(data[:80])!r}")
     if "error" in message or {"code", "message"} <= message.keys():  # etcd 3.6 omits "error"
         raise _refusal(message)
     return message
@@ -100,7 +100,7 @@ def integer(message: Json, name: str) -> int:
             return int(value)
         except ValueError:
             pass
-    raise _unexpected(f"{name} is no integer but {value!r}")
+    raise _unexpected(f"{name} must be an integer, got {value!r}")
 
 
 def data_of(entry: Json, name: str) -> bytes:
@@ -109,14 +109,14 @@ def data_of(entry: Json, name: str) -> bytes:
     try:
         return b64decode(value, validate=True)
     except (ValueError, TypeError) as error:
-        raise _unexpected(f"{name} is no base64 but {value!r}") from error
+        raise _unexpected(f"{name} must be base64, got {value!r}") from error
 
 
 def object_of(message: Json, name: str) -> Json:
     """The object ``name``, empty when it is left out."""
     value = message.get(name, {})
     if not isinstance(value, dict):
-        raise _unexpected(f"{name} is no object but {value!r}")
+        raise _unexpected(f"{name} must be an object, got {value!r}")
     return value
 
 
@@ -124,7 +124,7 @@ def objects_of(message: Json, name: str) -> list[Json]:
     """The list of objects ``name``, empty when it is left out."""
     value = message.get(name, [])
     if not isinstance(value, list) or not all(isinstance(entry, dict) for entry in value):
-        raise _unexpected(f"{name} is no list of objects but {value!r}")
+        raise _unexpected(f"{name} must be a list of objects, got {value!r}")
     return value
 
 
@@ -199,4 +199,4 @@ def _string(data: bytes) -> str | None:
 
 
 def _unexpected(what: str) -> ProtocolError:
-    return ProtocolError("etcd", f"the answer of etcd has an unexpected form: {what}")
+    return ProtocolError("etcd", f"unexpected response from etcd: {what}")

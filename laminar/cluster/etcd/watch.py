@@ -52,7 +52,7 @@ class EtcdWatch:
                 # Whatever it was, only what is read anew can be trusted.
                 self._view.lose()
                 if self._fruitless == 1:  # once is no news: etcd forgets revisions
-                    _logger.warning("what nodes tell in etcd cannot be followed: %s", error)
+                    _logger.warning("cannot watch the node keys in etcd: %s", error)
             self._counters.watch_restarts += 1
             await self._client.pause(self._fruitless)
             self._fruitless += 1

@@ -127,7 +127,7 @@ class GossipAgent(KeyMethods):
         :class:`~laminar.errors.ConfigError` when others could not reach it.
         """
         if self._socket is not None:
-            raise ClosedError("a GossipAgent is entered only once")
+            raise ClosedError("a GossipAgent can be entered only once")
         self._socket = sock = await self._network.bind(self._listen)
         try:
             # In a simulation there is but one thread, whose clock is a virtual one.
@@ -401,7 +401,7 @@ class GossipAgent(KeyMethods):
 
     def _require_core(self) -> SharedCore:
         if self._core is None:
-            raise ClosedError("a GossipAgent works inside its `async with` block")
+            raise ClosedError("a GossipAgent must be used inside its `async with` block")
         return self._core
 
     def _require_socket(self) -> DatagramSocket:

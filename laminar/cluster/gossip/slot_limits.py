@@ -24,7 +24,7 @@ def check_room(
     check_value(check_key(key), value)
     check_writable(key)
     if ttl_s is not None and not 0 < ttl_s < 2**32:
-        raise ConfigError(f"a time to live is greater than 0 s, got {ttl_s!r} for {key!r}")
+        raise ConfigError(f"the TTL must be greater than 0 s, got {ttl_s!r} for {key!r}")
     size = len(key.encode()) + len(value.encode())
     if size > entry_bytes_max or len(key.encode()) > KEY_LENGTH_MAX:
         raise ConfigError(
@@ -35,8 +35,8 @@ def check_room(
     old = own.keys.entry(key)
     if old is None and len(own.keys) >= config.keys_max:
         raise ConfigError(
-            f"there is no room for the KV key {key!r}: this node has {len(own.keys)} of at "
-            f"most {config.keys_max} keys (keys_max), those deleted lately included"
+            f"there is no room for the KV key {key!r}: this node has {len(own.keys)} of at most "
+            f"{config.keys_max} keys (keys_max), including tombstones"
         )
     replaced = 0 if old is None else len(key.encode()) + len((old.value or "").encode())
     if own.keys.size_bytes - replaced + size > config.slot_bytes_max:

@@ -11,9 +11,9 @@ from laminar.cluster.gossip.member import MemberState
 
 REFUSED: Final[Mapping[str, str]] = MappingProxyType(
     {
-        "malformed": "a payload that is no message",
+        "malformed": "a malformed payload",
         "version": "a message of another version",
-        "sender": "a message in the name of another than who sealed it",
+        "sender": "a message whose sender differs from the authenticated sender",
         "echo": "this node's own words",
     }
 )
@@ -21,15 +21,15 @@ REFUSED: Final[Mapping[str, str]] = MappingProxyType(
 
 DOUBTED: Final[Mapping[str, str]] = MappingProxyType(
     {
-        "incarnation": "a life further ahead than any clock may be",
-        "ghost": "word of a node that was forgotten, with no sign of life since",
-        "nodes": "one node more than are remembered",
-        "unknown": "a change of a node or a life that is not known here, or of this node's own",
-        "repeated": "a change that was known",
-        "gap": "a change before which others are missing",
-        "large": "a value that fits no datagram of some node",
+        "incarnation": "an incarnation too far in the future",
+        "ghost": "stale gossip about a removed node",
+        "nodes": "a node beyond the membership limit",
+        "unknown": "a delta for an unknown node or incarnation, or for this node",
+        "repeated": "a duplicate delta",
+        "gap": "a delta that follows a version gap",
+        "large": "a value too large for some node's datagrams",
         "full": "more keys or bytes than a node may have",
-        "small": "a question that may not be answered: its address allows too few bytes",
+        "small": "a request whose reply would exceed the amplification limit",
     }
 )
 """Why a part of a message has no effect; the rest of it has."""

@@ -168,7 +168,7 @@ class Folder:
         while True:
             changed = files.poll()
             for name in (name for name in begun if name not in files):
-                raise InputError(f"{self.path}/{name}: moved away before it was read whole")
+                raise InputError(f"{self.path}/{name}: moved away before it was fully read")
             fresh = False
             for name in dict.fromkeys([*begun, *changed]):  # a position holds one begun file
                 lane, path = lane_of(name), os.path.join(self.path, name)
@@ -381,5 +381,5 @@ def _absolute(given: str | os.PathLike[str]) -> str:
 
 def _names(columns: Sequence[str] | None) -> tuple[str, ...] | None:
     if isinstance(columns, str):
-        raise ConfigError(f"columns is a list of names; write [{columns!r}]")
+        raise ConfigError(f"columns must be a list of names; write [{columns!r}]")
     return None if columns is None else tuple(columns)

@@ -97,9 +97,11 @@ class ParquetFolder:
 
     def __post_init__(self) -> None:
         if self.compression.lower() not in get_args(Codec):
-            raise ConfigError(f"compression is one of {get_args(Codec)}, got {self.compression!r}")
+            raise ConfigError(
+                f"compression must be one of {get_args(Codec)}, got {self.compression!r}"
+            )
         if not _is_at_least(self.file_age_s, 0):
-            raise ConfigError(f"file_age_s is a number of seconds, got {self.file_age_s!r}")
+            raise ConfigError(f"file_age_s must be a number of seconds, got {self.file_age_s!r}")
 
     def planned(self, *, resuming: bool) -> Sink:
         """Check that the folder is writable, and empty for a new job."""
@@ -341,7 +343,7 @@ def file_options(
 ) -> OutputOptions:
     """The validated arguments that all file sinks share."""
     if file_bytes is not None and not _is_at_least(file_bytes, 1):
-        raise ConfigError(f"file_bytes is a positive number of bytes, got {file_bytes!r}")
+        raise ConfigError(f"file_bytes must be a positive number of bytes, got {file_bytes!r}")
     folders = (partition_by,) if isinstance(partition_by, str) else tuple(partition_by)
     return OutputOptions(partition_by=folders, file_bytes=file_bytes, table=table)
 

@@ -154,6 +154,6 @@ def iceberg(
     partitioned by the table's spec. The other arguments are those of :func:`parquet`.
     """
     if str(table).count(".") < 2:
-        raise ConfigError(f"an Iceberg table is named CATALOG.NAMESPACE.TABLE, got {table!r}")
+        raise ConfigError(f"an Iceberg table must be named CATALOG.NAMESPACE.TABLE, got {table!r}")
     writing = file_options((), file_bytes, f"iceberg:{table}")
     return TableSink(table, compression, "iceberg", writing, file_age_s)

@@ -85,7 +85,7 @@ class Outcome:
             for failure in self._earlier or ():
                 self._store.delete(failure)
         except StoreError as error:
-            _log.warning("job %s: other nodes are not told of its failure: %s", self.name, error)
+            _log.warning("job %s: cannot notify other nodes of its failure: %s", self.name, error)
 
 
 async def run_in_turn(

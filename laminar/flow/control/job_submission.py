@@ -71,7 +71,7 @@ def run(
     :class:`~laminar.errors.JobError` if it fails.
     """
     if workers is not None and not 1 <= workers <= WORKERS_MAX:
-        raise ConfigError(f"workers is between 1 and {WORKERS_MAX}, got {workers}")
+        raise ConfigError(f"workers must be between 1 and {WORKERS_MAX}, got {workers}")
     serve_elsewhere(on, advertise, scheduler)
     opened = open_store(store)
     log = StoreLog(opened, check_name(name))
@@ -95,7 +95,10 @@ def run(
     work: Callable[[], Awaitable[Progress | None]]
     if node is not None:
         if on is not None:
-            raise ConfigError("`node` is for workers on the machines of the nodes, not `on` others")
+            raise ConfigError(
+                "`node` cannot be combined with `on`: failover runs workers on the nodes' own "
+                "machines"
+            )
         loaded = LoadedHost(workers or default_workers())
         ending = Outcome(opened, name)
         work = partial(run_in_turn, node, ending, loaded, partial(begin, loaded), say)

@@ -83,8 +83,8 @@ def outcome(progress: Progress) -> str:
     speed = progress.rows_read / seconds if seconds else 0.0
     text = f"finished: {progress.rows_read:,} rows read, {progress.rows_written:,} written"
     if progress.rows_late:
-        text += f", {progress.rows_late:,} too late to count"
+        text += f", {progress.rows_late:,} late"
     if progress.restarts:
         who = "a worker was" if progress.restarts == 1 else f"{progress.restarts} workers were"
-        text += f", with what was done again when {who} replaced"
+        text += f", including replays after {who} replaced"
     return f"{text}, in {seconds:.1f} s ({speed:,.0f} rows/s)"

@@ -46,7 +46,7 @@ class Staging:
         try:
             self._out = Path(os.path.realpath(out))
         except OSError as error:
-            raise OutputError(f"cannot look at {out}: {error.strerror}") from error
+            raise OutputError(f"cannot access {out}: {error.strerror}") from error
         self._shown = out
         self._run_id = run_id
         self._overwrite = overwrite
@@ -220,7 +220,7 @@ class Staging:
             if next(outputs.entries(self._out), None) is not None:
                 self._check_replaceable()
         except OSError as error:
-            raise OutputError(f"cannot look at {self._shown}: {error.strerror}") from error
+            raise OutputError(f"cannot access {self._shown}: {error.strerror}") from error
 
     def _check_replaceable(self) -> None:
         outputs.check_replaceable(
@@ -233,8 +233,8 @@ class Staging:
         )
         if self._append and outputs.is_fixed(self._out):
             raise OutputError(
-                f"{self._shown} is a mount point, or in a folder that we may not write to: files "
-                "cannot be added at one go; write to a folder in it"
+                f"{self._shown} is a mount point, or its parent is not writable, so files cannot "
+                "be added atomically; write to a subfolder"
             )
         if not os.access(self._out, os.W_OK | os.X_OK):
             is_read_only = os.statvfs(self._out).f_flag & os.ST_RDONLY
@@ -264,7 +264,7 @@ class Staging:
         left = outputs.resumable(*place)
         self.resumed = left is not None and self._resume
         if left is not None and not (self._resume or self._overwrite):
-            anew = f"without {left} it begins anew" if self._append else "--overwrite begins anew"
+            anew = f"delete {left} to start over" if self._append else "--overwrite starts over"
             raise outputs.stopped_run(self._shown, anew)
         outputs.remove_leftovers(*place, but=left if self.resumed else None)
         if left is not None and self.resumed:

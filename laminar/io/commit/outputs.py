@@ -50,7 +50,7 @@ def check_replaceable(
     if foreign is not None and (overwrite or append):
         what = "added to" if append else "replaced"
         raise OutputError(
-            f"{shown} is not {what}: it holds {foreign!r}, which is no output of laminar shuffle"
+            f"{shown} is not {what}: it holds {foreign!r}, which is not output of laminar shuffle"
         )
     if not overwrite and not (append and not unfinished):
         what = "is not empty"
@@ -61,11 +61,11 @@ def check_replaceable(
         raise OutputError(f"{shown} exists and {what} (see --overwrite)")
 
 
-def stopped_run(shown: object, anew: str = "--overwrite begins anew") -> OutputError:
+def stopped_run(shown: object, anew: str = "--overwrite starts over") -> OutputError:
     """What to say when nobody has said what to do with a run that was stopped."""
     return OutputError(
-        f"a run into {shown} was stopped, and has left finished files: "
-        f"--resume goes on with them, {anew}"
+        f"a run into {shown} was stopped, and has left finished files: --resume continues from "
+        f"them, {anew}"
     )
 
 

@@ -182,8 +182,7 @@ class _Search:
         name, size, kind = place.name_of(path), place.listing.size(path), self._kinds.of(path)
         if kind is None:
             raise InputError(
-                f"{name}: unknown kind of file (known are {_KNOWN}): "
-                "say what it is with --input-format"
+                f"{name}: unknown file format (supported: {_KNOWN}): specify it with --input-format"
             )
         try:
             name.encode()

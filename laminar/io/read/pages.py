@@ -73,7 +73,7 @@ def page_header(file: pa.NativeFile, offset: int) -> PageHeader:
         numbers.append(number >> 1)  # zigzag: none is negative
     inner = header[position + 1 : position + 2]
     if len(numbers) < 3 or inner != _I32_FIELD:
-        raise ValueError(f"no header of a page at byte {offset}")
+        raise ValueError(f"no page header at byte {offset}")
     values, _ = _varint(header, position + 2)
     return PageHeader(numbers[1], values >> 1)
 

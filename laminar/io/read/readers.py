@@ -116,7 +116,7 @@ class Reader:
             raise unreadable(split.source, FORMATS[split.format], error) from error
         if split.rows not in (None, rows):
             raise InputError(
-                f"{split.source}: {rows:,} rows instead of the {split.rows:,} it names"
+                f"{split.source}: {rows:,} rows instead of the {split.rows:,} in its metadata"
             )
 
     def _wanted(self, batch: pa.RecordBatch, split: Split) -> pa.RecordBatch:
@@ -335,7 +335,8 @@ def _check_unchanged(split: Split) -> None:
         raise InputError(f"{split.source}: {reason(error)}, since the run began") from error
     if found != split.fingerprint.partition(" scan ")[0]:
         raise InputError(
-            f"{split.source}: changed since the run began: run it again when nobody writes there"
+            f"{split.source}: changed since the run began: run it again when the input is no "
+            "longer being written"
         )
 
 

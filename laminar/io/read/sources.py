@@ -180,8 +180,8 @@ class Kinds:
             for kind, count in most_first[:KINDS_SHOWN_MAX]
         ]
         more = ", …" if len(self._unknown) > KINDS_SHOWN_MAX else ""
-        left = f"files of unknown kinds are left out: {', '.join(kinds)}{more}"
-        return (f"{left} (--input-format says what they are)",)
+        left = f"skipped files of unknown format: {', '.join(kinds)}{more}"
+        return (f"{left} (--input-format sets their format)",)
 
 
 def format_of(name: str) -> SourceFormat | None:

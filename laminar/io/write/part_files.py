@@ -115,7 +115,7 @@ class FolderFiles:
             except OSError as error:
                 raise ResumeError(f"cannot resume: {path}: {reason(error)}") from error
             if not same:
-                raise ResumeError(f"cannot resume: {path} is not as it was written: {ANEW}")
+                raise ResumeError(f"cannot resume: {path} was modified: {ANEW}")
 
 
 class FolderFile:

@@ -64,7 +64,7 @@ def _worker(number: int, progress: Progress | None, silent_s: float) -> Worker:
     state = progress.state if progress else "starting"
     return Worker(
         _name(number),
-        f"says nothing for {silent_s:.0f} s" if silent_s else state,
+        f"unresponsive for {silent_s:.0f} s" if silent_s else state,
         (
             Figure("read", progress.rows_read if progress else 0, "rows"),
             Figure("wrote", progress.rows_written if progress else 0, "rows"),

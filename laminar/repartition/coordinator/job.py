@@ -277,7 +277,7 @@ class _Run:
             case Unreachable(worker, life, reason):
                 other = self._crew.members[worker]
                 if other.life == life:
-                    other.process.kill(f"was out of reach of {member.name}: {reason}")
+                    other.process.kill(f"was unreachable from {member.name}: {reason}")
             case Ended(how):
                 self._losses.add(self._results.lost(by, how), self._progress[by])
                 self._progress[by] = None
@@ -378,7 +378,7 @@ class _Run:
                 )
         if written != read or (plan.rows is not None and read != plan.rows):
             raise JobError(
-                f"the rows do not add up: {plan.rows or read:,} in the files, {read:,} read, "
+                f"row count mismatch: {plan.rows or read:,} in the files, {read:,} read, "
                 f"{written:,} written; nothing was published"
             )
 

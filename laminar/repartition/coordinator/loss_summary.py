@@ -49,13 +49,13 @@ class Losses:
     def last_straw(self, splits: Sequence[Split] = ()) -> WorkerError:
         """Why the run is given up after the last loss: ``splits`` end everybody who reads them."""
         if not splits:
-            return WorkerError(f"{self._how}; it was lost before, again and again")
+            return WorkerError(f"{self._how}; this worker has failed repeatedly")
         first, last = splits[0], splits[-1]
         what = f"{first.source} (pieces {first.pieces[0]} to {first.pieces[-1]})"
         if len(splits) > 1:
             what = f"one of {len(splits)} files, {first.source} to {last.source}"
         return WorkerError(
-            f"{self._how}; so ends everybody who reads {what}: leave it out, or give more memory"
+            f"{self._how}; every worker fails while reading {what}: exclude it, or add memory"
         )
 
     def notes(self) -> tuple[str, ...]:

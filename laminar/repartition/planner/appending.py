@@ -60,11 +60,11 @@ def check_appendable(spec: JobSpec, schema: pa.Schema) -> None:
     folders = spec.writing.partition_by
     for name in names:
         if not name.endswith(EXTENSION[spec.output_format]):
-            raise _unlike(spec, name, "is of another --format")
+            raise _unlike(spec, name, "has a different --format")
         if hash_of(name) != spec.hash:
             raise _unlike(spec, name, f"was written with --hash {hash_of(name)}, not {spec.hash}")
         if tuple(key for key, _ in keys_of(name)) != folders:
-            raise _unlike(spec, name, "is in other folders than --partition-by makes")
+            raise _unlike(spec, name, "does not match the --partition-by layout")
     there = {partition_of(name) for name in names}
     fits = there <= set(range(spec.partitions)) and (folders or len(there) == spec.partitions)
     if spec.by and not fits:  # the result of a function has no key
@@ -122,7 +122,10 @@ def _difference(there: pa.Schema, added: pa.Schema) -> str | None:
         return "has other columns"
     for one, other in zip(there, added, strict=True):
         if not one.equals(other, check_metadata=False):
-            return f"has column {one.name!r} as {_shown(one)}, and what is added as {_shown(other)}"
+            return (
+                f"has column {one.name!r} as {_shown(one)}, and the new rows have it as "
+                f"{_shown(other)}"
+            )
     return None
 
 

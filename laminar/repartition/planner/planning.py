@@ -318,7 +318,7 @@ def _folder_notes(first: FileFacts, kept: pa.Schema) -> tuple[str, ...]:
 def _save_notes(spec: JobSpec) -> tuple[str, ...]:
     note = (
         f"this run cannot be resumed: {spec.workers:,} workers and {spec.partitions:,} partitions "
-        "are too many to save how far each is"
+        "are too many to checkpoint their progress"
     )
     return () if spec.has_saves else (note,)
 

@@ -158,8 +158,8 @@ def check_shared(folder: Path) -> None:
     """
     if not os.access(folder, os.W_OK):
         raise OutputError(
-            f"the worker on {platform.node()} cannot write to {folder.parent}: the output of "
-            "workers on several machines goes to a folder that all of them share"
+            f"the worker on {platform.node()} cannot write to {folder.parent}: workers on several "
+            "machines require a shared output folder"
         )
 
 

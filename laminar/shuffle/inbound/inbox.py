@@ -313,7 +313,7 @@ class Inbox:
         except ProtocolError as error:
             raise self._broken(channel, error) from error
         except Exception as error:
-            logger.exception("a frame of peer %s cannot be taken", channel.session.peer)
+            logger.exception("cannot process a frame from peer %s", channel.session.peer)
             raise self._broken(channel, ProtocolError("internal", repr(error))) from error
         if type(message) is SchemaChanged:
             self._queue.appendleft(item)

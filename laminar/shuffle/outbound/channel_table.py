@@ -139,7 +139,7 @@ class ChannelTable:
         return True
 
     def _closed_error(self, name: str, reason: str) -> ChannelClosedError:
-        why = f"peer {self._peer} takes nothing more of channel {name!r}: {reason}"
+        why = f"peer {self._peer} no longer accepts data on channel {name!r}: {reason}"
         return ChannelClosedError(why, peer=self._peer)
 
     def consumed(self, channel: OutboundChannel) -> None:

@@ -240,7 +240,9 @@ class Link:
                     self._abandon(error, PeerState.LOST)
                 except Exception as error:  # noqa: BLE001 - told to the users, and logged
                     _log.exception("the link to %s failed unexpectedly", self.session.peer)
-                    lost = PeerLostError(f"peer {self.session.peer} is lost to a bug: {error!r}")
+                    lost = PeerLostError(
+                        f"peer {self.session.peer} is lost after an internal error: {error!r}"
+                    )
                     self._abandon(lost, PeerState.LOST)
                 await self._sleep_until_needed()
         except _Unused:

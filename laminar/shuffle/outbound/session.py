@@ -388,12 +388,12 @@ class OutboundSession:
             return
         if before[0] == incarnation:
             self.over = PeerLostError(
-                f"peer {self.peer} gave up the session: what it had not consumed is lost",
+                f"peer {self.peer} abandoned the session: unconsumed data is lost",
                 peer=self.peer,
             )
         else:
             self.over = PeerRestartedError(
-                f"peer {self.peer} restarted: what it had not consumed is lost", peer=self.peer
+                f"peer {self.peer} restarted: unconsumed data is lost", peer=self.peer
             )
         if any(channel.exposed for channel in self.channels.values()):
             self.lost = self.over

@@ -82,7 +82,9 @@ def _profile(*, needed: bool) -> dict[str, str]:
     try:
         parser.read(map(os.path.expanduser, files))
     except (configparser.Error, UnicodeDecodeError):  # whose text would show secrets
-        raise ConfigError(f"{' or '.join(files)} is no file of profiles: correct it") from None
+        raise ConfigError(
+            f"{' or '.join(files)} is not a valid AWS profile file: correct it"
+        ) from None
     sections = [each for each in (f"profile {name}", name) if each in parser]
     if needed and not sections and name != "default":
         raise ConfigError(f"AWS_PROFILE is {name!r}, which is not in {' or '.join(files)}")

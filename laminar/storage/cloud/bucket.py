@@ -113,7 +113,7 @@ def open_bucket(uri: str, *, known: bool = False) -> Bucket:
             return AzureBucket(uri, known=known)
     except ImportError as error:
         raise ConfigError(
-            f"{uri} takes a package that is not installed ({error.name}): "
-            f"pip install 'laminar-fabric[{extra}]'"
+            f"{uri} requires a package that is not installed ({error.name}): pip install "
+            f"'laminar-fabric[{extra}]'"
         ) from error
-    raise ConfigError(f"{uri}: no kind of bucket that can be written to")
+    raise ConfigError(f"{uri}: unsupported URI scheme for output")

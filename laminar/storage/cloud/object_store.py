@@ -36,8 +36,7 @@ class ObjectStore:
             from obstore.exceptions import AlreadyExistsError, BaseError
         except ImportError as error:
             raise ConfigError(
-                f"{bucket} takes a package that is not installed: "
-                "pip install 'laminar-fabric[objects]'"
+                f"{bucket} requires obstore: pip install 'laminar-fabric[objects]'"
             ) from error
         self._api: Any = obstore
         self._exists: type[Exception] = AlreadyExistsError
@@ -47,7 +46,9 @@ class ObjectStore:
             try:
                 bucket = open_obstore(bucket)
             except BaseError as error:
-                raise ConfigError(f"{self._shown} is no store: {_first_line(error)}") from error
+                raise ConfigError(
+                    f"{self._shown} is not a valid store: {_first_line(error)}"
+                ) from error
         self._bucket: Any = bucket
 
     def __str__(self) -> str:

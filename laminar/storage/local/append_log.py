@@ -80,10 +80,10 @@ class AppendLog:
         if header := re.match(rb"laminar append log (\d{1,9})\n", data):
             check_version("append log", self._where, int(header[1]), 1)
         if len(data) < START or not data.startswith(_MAGIC):
-            raise CorruptObjectError(f"{self._where} has no proper header")
+            raise CorruptObjectError(f"{self._where} has an invalid header")
         synced, self._slot = max((_decode_mark(data, slot), slot) for slot in (1, 2))
         if not synced:
-            raise CorruptObjectError(f"{self._where} does not say how far it was written")
+            raise CorruptObjectError(f"{self._where} has no valid synced length")
         records, self._hash, end = _read_records(data)
         if end < synced:
             raise CorruptObjectError(

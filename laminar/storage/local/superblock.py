@@ -98,8 +98,8 @@ class Superblock:
     def _check_place(self, copy: _Copy) -> None:
         if copy.fingerprint != self._disk.fingerprint(copy.name):
             raise CorruptObjectError(
-                f"{self._disk} was copied or came back from a backup, and the original may have "
-                "promised more since"
+                f"{self._disk} was copied or restored from a backup, and the original may have "
+                "cast votes or acknowledged entries since"
             )
 
 

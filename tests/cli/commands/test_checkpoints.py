@@ -42,7 +42,7 @@ def test_checkpoints_are_listed_and_shown(tmp_path, store, capsys):
 
 def test_damage_is_named(tmp_path, store, capsys):
     assert main(["checkpoints", "verify", str(tmp_path)]) == 0
-    assert "all checkpoints are whole" in capsys.readouterr().out
+    assert "all checkpoints are intact" in capsys.readouterr().out
     store.delete("sums/state/2/a/totals")
     damage(tmp_path, 2, "truncated")
     assert main(["checkpoints", "verify", str(tmp_path)]) == 1
@@ -55,7 +55,7 @@ def test_damage_is_named(tmp_path, store, capsys):
 @pytest.mark.parametrize(
     ("arguments", "complaint"),
     [
-        (["list", "{}/nowhere"], "is no folder"),
+        (["list", "{}/nowhere"], "is not a folder"),
         (["list", "{}", "--job", "other"], "has no job other; there are sums"),
         (["show", "{}", "99"], "no such checkpoint"),
     ],

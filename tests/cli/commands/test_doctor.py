@@ -23,7 +23,7 @@ def test_lines_are_for_people():
 def test_all_is_well_only_if_it_is_known():
     assert lines([WELL])[-1] == "all well"
     unknown = Verdict(Level.NOTE, "members", "1 answered: a")
-    assert lines([WELL, unknown])[-1] == "nothing wrong among those that are known"
+    assert lines([WELL, unknown])[-1] == "no problems among the known nodes"
 
 
 @pytest.mark.parametrize(("text", "expected"), [("5", 5), ("a, b", {"a", "b"}), ("a", {"a"})])

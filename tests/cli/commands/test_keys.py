@@ -37,7 +37,7 @@ def test_ids_are_shown_and_never_keys(tmp_path, capsys):
     ("text", "mode", "said"),
     [
         ("nonsense!", 0o600, "line 1"),
-        ("", 0o600, "no keyring: there is no key in it; `laminar keys new FILE` makes"),
+        ("", 0o600, "not a keyring: there is no key in it; `laminar keys new FILE` makes"),
         ("# nothing\n", 0o600, "there is no key in it"),
         ("", 0o644, "chmod 600"),
     ],
@@ -53,7 +53,7 @@ def test_no_keyring_is_bad_usage(text, mode, said, tmp_path, capsys):
 def test_a_folder_is_no_keyring(tmp_path, capsys):
     assert main(["keys", "show", str(tmp_path)]) == 2
     told = capsys.readouterr().err
-    assert told == f"laminar: {tmp_path} is no keyring: it is a folder; name a file in it\n"
+    assert told == f"laminar: {tmp_path} is not a keyring: it is a folder; name a file in it\n"
 
 
 def test_a_key_is_replaced_step_by_step(tmp_path, capsys):
@@ -67,7 +67,7 @@ def test_a_key_is_replaced_step_by_step(tmp_path, capsys):
     (old,) = ids("new")
     _, new = ids("add")
     assert ids("remove", old, code=2) == [old, new]
-    assert f"key {old} seals" in capsys.readouterr().err
+    assert f"key {old} is the primary key" in capsys.readouterr().err
     for _ in range(2):  # a step that is repeated does nothing
         assert ids("use", new) == [new, old]
     assert "laminar kv scan node:keys" in capsys.readouterr().out

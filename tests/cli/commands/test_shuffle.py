@@ -314,8 +314,8 @@ def test_an_interrupted_run_says_how_to_go_on(large, tmp_path):
     interrupted, hint = said.splitlines()[-2:]
     assert interrupted == "laminar: interrupted; there is no output"
     rows = re.fullmatch(
-        r"laminar: ([\d,]+) rows are in finished files: the same command with --resume goes on "
-        "from there",
+        r"laminar: ([\d,]+) rows are in finished files: the same command with --resume continues "
+        r"from there",
         hint,
     )
     part = saved_file(tmp_path)

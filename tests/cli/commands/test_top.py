@@ -153,7 +153,7 @@ def test_a_terminal_shows_what_the_page_shows():
         "! x !",
         "rows read 600 300 rows/s",
         "4 partitions of 4 rows on average, the largest is 1 with 8 ▅█▁▄",
-        "worker 1 says nothing for 6 s",
+        "worker 1 unresponsive for 6 s",
         "worker 0 waits for worker 1 100% of the time",
     ):
         assert part in text

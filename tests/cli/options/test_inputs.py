@@ -50,7 +50,7 @@ def test_all_options():
 @pytest.mark.parametrize(
     ("options", "said"),
     [
-        (("--select", '"id'), "--select has a quote that does not end"),
+        (("--select", '"id'), "--select has an unclosed or misplaced quote"),
         (("--select", "a"), "--select leaves out 'id'"),
         (("--csv-types", "id"), "COLUMN=TYPE, got 'id'"),
         (("--csv-skip", "-1"), "a number of lines"),

@@ -35,5 +35,5 @@ async def test_an_outage_is_logged_and_counted(monkeypatch, caplog):
             await eventually(lambda: kv.statistics().up)
             levels = [(record.name, record.levelname) for record in caplog.records]
             assert levels == [("laminar.etcd", "WARNING"), ("laminar.etcd", "INFO")] * (outage + 1)
-    assert "etcd does not keep the keys of a: " in caplog.text
+    assert "cannot renew the etcd lease of a: " in caplog.text
     assert "no way" in caplog.text

@@ -70,13 +70,13 @@ def test_errors_of_etcd(answer, code, detail):
 
 @pytest.mark.parametrize("data", [b"", b"{", b"[]", b"1", b"\xff", b"[" * 100_000])
 def test_no_object_is_no_answer(data):
-    with pytest.raises(ProtocolError, match="unexpected form"):
+    with pytest.raises(ProtocolError, match="unexpected response from etcd"):
         parse(data)
 
 
 @pytest.mark.parametrize("value", [None, 1.5, "x", [], {}, ""])
 def test_a_number_is_a_number(value):
-    with pytest.raises(ProtocolError, match="revision is no integer"):
+    with pytest.raises(ProtocolError, match="revision must be an integer, got"):
         integer({"revision": value}, "revision")
 
 

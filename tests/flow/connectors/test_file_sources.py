@@ -100,7 +100,7 @@ def test_files_that_were_moved_away_are_forgotten_unless_they_were_not_done(fold
     done = whole(source) | {split: at for split, at, _ in items}
     begun = whole(source) | {items[0][0]: items[0][1]}
     os.unlink(folder / "0.parquet")
-    with pytest.raises(InputError, match=r"0\.parquet: moved away before it was read whole"):
+    with pytest.raises(InputError, match=r"0\.parquet: moved away before it was fully read"):
         next(source.read(begun))
     reading = source.read(done)
     assert next(reading) is None

@@ -115,7 +115,7 @@ def test_an_output_folder_that_is_in_use_is_refused(numbers):
 
 @pytest.mark.parametrize("workers", [0, 1000])
 def test_a_number_of_workers_that_makes_no_sense(numbers, workers):
-    with pytest.raises(ConfigError, match="workers is between"):
+    with pytest.raises(ConfigError, match="workers must be between"):
         flow.run(counting(numbers), workers=workers, store=numbers / "state")
 
 

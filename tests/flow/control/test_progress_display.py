@@ -64,5 +64,5 @@ def test_the_last_line_has_the_final_numbers():
     assert outcome(replace(PROGRESS, restarts=0, rows_late=0)) == (
         "finished: 2,000,000 rows read, 1,000 written, in 4.0 s (500,000 rows/s)"
     )
-    assert "again when a worker was replaced, in" in outcome(PROGRESS)
-    assert "1,000 written, 7 too late to count," in outcome(replace(PROGRESS, rows_late=7))
+    assert "including replays after a worker was replaced, in" in outcome(PROGRESS)
+    assert "1,000 written, 7 late," in outcome(replace(PROGRESS, rows_late=7))

@@ -125,9 +125,11 @@ def test_what_a_delta_table_does_not_take(lake):
 
 def test_options_that_tables_do_not_have(lake):
     for table in ("lake", "delta:", "iceberg:orders", "hudi:x"):
-        with pytest.raises(ConfigError, match="--table is delta:FOLDER, delta:URI or iceberg:"):
+        with pytest.raises(
+            ConfigError, match="--table must be delta:FOLDER, delta:URI or iceberg:"
+        ):
             job(lake / "1", table)
-    with pytest.raises(ConfigError, match="--replace-rows is about those of a --table"):
+    with pytest.raises(ConfigError, match="--replace-rows requires --table"):
         job(lake / "1", None, replace_rows=True)
     with pytest.raises(ConfigError, match="may still have the files of an earlier output"):
         job(lake / "1", f"delta:{lake}", append=True)

@@ -18,7 +18,7 @@ def test_the_headers_of_pages_tell_their_size(tmp_path, options, version):
         assert dictionary == (5 * (4 + 1_200_000), 5)
         assert page_header(file, group.column(0).data_page_offset).values == 15
         assert pages_of(file, group.column(0)).dictionary_bytes == dictionary.size_bytes
-        with pytest.raises(ValueError, match="no header"):
+        with pytest.raises(ValueError, match="no page header"):
             page_header(file, group.column(0).data_page_offset + 1)
 
 

@@ -55,12 +55,12 @@ def test_files_of_unknown_kinds_are_counted(tree):
         kinds = Kinds()
         find_sources([given], kinds)
         (note,) = kinds.notes
-        assert "left out: 2 .txt, 1 without an extension, 1 .gz (--input-format" in note
+        assert "unknown format: 2 .txt, 1 without an extension, 1 .gz (--input-format" in note
     kinds = Kinds("csv")
     found = find_sources([str(tree / "data" / "*")], kinds)
     assert {os.path.basename(file.name): file.format for file in found}["export"] == "csv"
     assert kinds.notes == ()
-    with pytest.raises(InputError, match=r"unknown kind of file .*: say what it is with --input"):
+    with pytest.raises(InputError, match=r"unknown file format .*: specify it with --input"):
         find_sources([str(tree / "data" / "export")])
 
 
@@ -128,7 +128,7 @@ def test_uris(tree):
     ("given", "said"),
     [
         ("{}/nothing.parquet", "No such file"),
-        ("{}/data/readme.txt", "unknown kind of file"),
+        ("{}/data/readme.txt", "unknown file format"),
         ("{}/data/*.feather", "no input file there"),
         ("file://{}/nothing", "not found"),
         ("nonsense://{}/x.parquet", "not a location"),

@@ -32,7 +32,7 @@ def test_keys_as_in_sql(text, key):
 
 
 def test_a_key_has_a_column():
-    with pytest.raises(ConfigError, match="--sort-by names one or more columns"):
+    with pytest.raises(ConfigError, match="--sort-by must name one or more columns"):
         SortKey.parse(" ")
 
 

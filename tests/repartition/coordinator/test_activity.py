@@ -23,7 +23,7 @@ def test_what_a_run_shows():
     assert found.headline.left_s == pytest.approx(15)  # 0.4 of reading and writing took 10 s
     assert [(worker.name, worker.state) for worker in found.workers] == [
         ("worker 0", "reading"),
-        ("worker 1", "says nothing for 6 s"),
+        ("worker 1", "unresponsive for 6 s"),
         ("worker 2", "starting"),
     ]
     assert found.partition_rows == [5, 8, 0, 3]

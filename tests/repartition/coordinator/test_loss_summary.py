@@ -26,7 +26,9 @@ def test_a_file_that_ends_its_readers_is_named():
     losses = Losses()
     losses.add("worker 1 (pid 7) was killed by SIGSEGV", None)
     assert str(losses.last_straw([SPLIT])) == (
-        "worker 1 (pid 7) was killed by SIGSEGV; so ends everybody who reads in.parquet "
-        "(pieces 3 to 4): leave it out, or give more memory"
+        "worker 1 (pid 7) was killed by SIGSEGV; every worker fails while reading in.parquet "
+        "(pieces 3 to 4): exclude it, or add memory"
     )
-    assert "reads one of 2 files, in.parquet to in.parquet: " in str(losses.last_straw([SPLIT] * 2))
+    assert "reading one of 2 files, in.parquet to in.parquet: " in str(
+        losses.last_straw([SPLIT] * 2)
+    )

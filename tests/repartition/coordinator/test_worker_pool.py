@@ -63,7 +63,7 @@ async def test_the_last_word_of_a_dead_worker_is_passed_on():
         stdin=subprocess.PIPE,
     ) as process:
         how = await _end_of(Member(4, PooledWorker(ChildProcess("worker 4", process))))
-    text = f"worker 4 (pid {process.pid}) exited with code 1; it last said: the disk is on fire"
+    text = f"worker 4 (pid {process.pid}) exited with code 1; last output: the disk is on fire"
     assert how == text
 
 
@@ -75,7 +75,7 @@ async def test_the_likely_cause_of_a_death_is_named():
     ) as process:
         how = await _end_of(Member(0, PooledWorker(ChildProcess("worker 0", process))))
     assert "was killed by SIGABRT (most likely memory ran out" in how
-    assert how.endswith("; it last said: Fatal Python error: too bad")
+    assert how.endswith("; last output: Fatal Python error: too bad")
 
 
 async def _end_of(member):

@@ -1007,7 +1007,9 @@ class TestStop:
         assert kinds(taken(out)) == [Kind.RESET]
         assert not out.outstanding
         for _ in range(3):
-            with pytest.raises(ChannelClosedError, match="more of channel 'a': it is late") as told:
+            with pytest.raises(
+                ChannelClosedError, match="no longer accepts data on channel 'a': it is late"
+            ) as told:
                 out.offer(Data(rows(), "a"))
             assert told.value.peer == "you"
         out.release("a")

@@ -36,7 +36,10 @@ def test_the_uri_beats_the_environment_and_that_the_profile(monkeypatch):
 
 @pytest.mark.parametrize(
     ("text", "why"),
-    [("[profile q]", "AWS_PROFILE is 'p', which is not in"), ("x", "is no file of")],
+    [
+        ("[profile q]", "AWS_PROFILE is 'p', which is not in"),
+        ("x", "is not a valid AWS profile file"),
+    ],
 )
 def test_a_profile_that_cannot_be_read_is_named(config, text, why):
     config.write_text(text)

@@ -101,7 +101,7 @@ def test_what_is_wrong_is_said_in_a_line_within_seconds(service, monkeypatch, tm
     service.environment(monkeypatch)
     with pytest.raises(StoreError, match=r"^s3://other/x: there is no such bucket$"):
         open_bucket("s3://other/x")
-    with pytest.raises(ConfigError, match="no kind of bucket"):
+    with pytest.raises(ConfigError, match="unsupported URI scheme for output"):
         open_bucket("hdfs://other/x")
     with socket.create_server(("127.0.0.1", 0)) as silent:
         monkeypatch.setattr("laminar.storage.cloud.s3_bucket.FIRST_TIMEOUT_S", 0.1)

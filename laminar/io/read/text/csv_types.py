@@ -129,7 +129,7 @@ def type_named(name: str, option: str = "--csv-types") -> pa.DataType:
         return kind
     except ValueError:
         known = ", ".join([*TYPE_NAMES, "double", "decimal(12,2)"])
-        raise ConfigError(f"{option}: {name!r} is no type; known are {known}") from None
+        raise ConfigError(f"{option}: {name!r} is not a type; choose from {known}") from None
 
 
 class ColumnTypes:
