@@ -70,11 +70,10 @@ oslo: \d+ orders of \d+ customers
 tokyo: \d+ orders of \d+ customers
 the join is complete and right
 """,
-    "streaming.py": """\
-
+    "streaming.py": r"""
 half of the clicks are read: killing a worker
-worker-[12] \\(pid \\d+\\) was killed by SIGKILL .*
-finished: [\\d,]+ rows read, [\\d,]+ written, including replays after a worker was replaced, .*
+worker-[12] \(pid \d+\) was killed by SIGKILL .*
+finished: [\d,]+ rows read, [\d,]+ written, including replays after a worker was replaced, .*
 200,000 clicks of 1,000 users; DuckDB sees 0 of them differently
 """,
     "synchronous.py": r"""
