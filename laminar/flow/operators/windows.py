@@ -8,8 +8,10 @@ windows are closed.
 from __future__ import annotations
 
 from dataclasses import replace
+from datetime import UTC, datetime, timedelta
 from functools import partial
 from typing import Any, Final
+from zoneinfo import ZoneInfo
 
 import numpy as np
 import pyarrow as pa
@@ -45,6 +47,9 @@ ROWS: Final = "#rows"
 
 TOP_PENDING_ROWS_MAX: Final = 1024
 HOUR_US: Final = 3600 * 10**6
+_RULES_US: Final = [
+    int(datetime(year, 1, 1, tzinfo=UTC).timestamp()) * 10**6 for year in (2037, 9999)
+]
 _REFERENCE_US: Final = 1_735_689_600 * 10**6  # 2025-01-01; changing it moves stored windows
 _compute: Any = pc  # pyarrow's stubs lack most of its functions
 
@@ -77,7 +82,8 @@ class Grid:
         if self._zone is None:
             return local - self._offset if self._offset else local
         options = {"ambiguous": "earliest", "nonexistent": "latest"}
-        return integers(_compute.assume_timezone(timestamps(local), self._zone, **options))
+        starts = integers(_compute.assume_timezone(timestamps(local), self._zone, **options))
+        return _by_rule(local, starts, self._zone, to_local=False)
 
     def first_open(self, watermark: int, skip: int = 0) -> int:
         """The start of the earliest window that is open at ``watermark``, or ``skip`` later."""
@@ -102,7 +108,25 @@ class Grid:
         return with_column(batch, WINDOW, self.labels(self.numbers(batch), batch))
 
     def _local(self, times: Ints) -> Ints:
-        return integers(_compute.local_timestamp(timestamps(times, self._zone)))
+        local = integers(_compute.local_timestamp(timestamps(times, self._zone)))
+        return _by_rule(times, local, self._zone or "UTC", to_local=True)
+
+
+def _by_rule(times: Ints, converted: Ints, name: str, *, to_local: bool) -> Ints:
+    """Correct ``converted`` from 2037 on, where Arrow's list of clock changes ends."""
+    far = (times >= _RULES_US[0]) & (times < _RULES_US[1])
+    if not far.any() or name[0] in "+-":
+        return converted
+    zone, step = ZoneInfo(name), HOUR_US // 4  # clocks change at a full quarter of an hour
+    quarters, indices = np.unique(times[far] // step, return_inverse=True)
+    shifts = []
+    for quarter in quarters.tolist():
+        time = datetime.fromtimestamp(quarter * step // 1_000_000, UTC)
+        moved = time.astimezone(zone).replace(tzinfo=UTC) if to_local else time.replace(tzinfo=zone)
+        shifts.append((moved - time) // timedelta(microseconds=1))
+    converted = converted.copy()
+    converted[far] = times[far] + np.array(shifts)[indices]
+    return converted
 
 
 def _with_nulls_of(model: Any, values: Any) -> Any:

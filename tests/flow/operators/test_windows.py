@@ -99,12 +99,13 @@ def test_a_fold_sees_each_window_of_a_row():
 
 @pytest.mark.parametrize("hours", [1, 24])
 @pytest.mark.parametrize("zone", ["Europe/Berlin", "Asia/Kathmandu", "America/Santiago"])
-def test_windows_follow_the_local_clock_through_daylight_saving_time(zone, hours):
+@pytest.mark.parametrize("start_s", [1_704_067_200, 2_366_841_600], ids=["2024", "2045"])
+def test_windows_follow_the_local_clock_through_daylight_saving_time(zone, hours, start_s):
     def local_start(second):
         local = at(second).astimezone(ZoneInfo(zone)).replace(minute=0, second=0)
         return (local if hours == 1 else local.replace(hour=0, fold=0)).timestamp()
 
-    year = range(1_704_067_200, 1_735_689_600, 3000)
+    year = range(start_s, start_s + 366 * 86_400, 3000)
     test = start(counts(3600 * hours, timezone=zone))
     test.send(rows(*(("a", second) for second in year)))
     expected = [("a", *each) for each in sorted(Counter(map(local_start, year)).items())]
