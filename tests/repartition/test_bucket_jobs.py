@@ -101,7 +101,7 @@ async def test_from_a_bucket_to_a_bucket_with_a_busy_service(service, lake, orde
 
 
 def test_objects_are_read_whatever_their_names(service, lake):
-    names = sorted(["a%41", "aA", "a b", "a+b", "a#1", "a?b", "ü", "h=10%3A00/a"])
+    names = [*sorted(["a%41", "aA", "a b", "a+b", "a#1", "a?b", "ü"]), "h=10%3A00/a"]
     for name in names:
         key = f"{lake.removeprefix('s3://lake/')}/öd d/{name}.csv"
         service.client.put_object(Bucket="lake", Key=key, Body=name.encode())

@@ -1,5 +1,6 @@
 """What strangers send: no crash, no change, no answer, and each is counted by its reason."""
 
+import hmac
 import random
 import struct
 from unittest.mock import patch
@@ -111,6 +112,12 @@ def of_another_version(sender, answer):
     return [b"\x02" + sender.good()[1:]]
 
 
+def of_release_5d7eed5(sender, answer):
+    datagram = bytearray(sender.good())
+    datagram[5:9] = hmac.digest(KEY, b"laminar gossip key id", "sha256")[:4]
+    return [bytes(datagram)]
+
+
 def oversized(sender, answer):
     return [sender.good().ljust(DATAGRAMS.datagram_bytes_max + 1, b"\0")]
 
@@ -156,6 +163,7 @@ BAD = {
     not_keyed: "unsealed",
     of_another_cluster: "cluster",
     of_another_version: "version",
+    of_release_5d7eed5: "too_old",
     oversized: "size",
     as_large_as_udp_allows: "size",
     random_bytes: "version",
