@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from typing import Any, Final
 
 import dask
@@ -25,6 +25,35 @@ def _run(ticket: Ticket) -> None:
     agent.run(ticket)
 
 
+def _current_client() -> Any:
+    try:
+        return Client.current()
+    except ValueError:
+        return None
+
+
+def _connect(address: str | None) -> Any:
+    address = address or dask.config.get("scheduler-address", None)
+    if address is None and (current := _current_client()):
+        address = current.scheduler.address
+    if address is None:
+        raise ConfigError("the Dask scheduler is not set: pass --scheduler tcp://HOST:8786")
+    try:
+        return Client(address, timeout=CONNECT_S, set_as_default=False)
+    except (OSError, ValueError) as error:
+        raise ConfigError(f"cannot connect to the Dask scheduler at {address}: {error}") from error
+
+
+@contextmanager
+def computing_on(address: str | None) -> Iterator[None]:
+    """Compute Dask collections on the program's client, or else on the scheduler at ``address``."""
+    with ExitStack() as stack:
+        # Persisted partitions belong to the program's client.
+        client = _current_client() or stack.enter_context(_connect(address))
+        with dask.config.set(scheduler=client.get):
+            yield
+
+
 class DaskCluster:
     """See :class:`~laminar.hosting.remote.Cluster`."""
 
@@ -36,14 +65,8 @@ class DaskCluster:
         Raises :class:`~laminar.errors.ConfigError` where there is no scheduler, and
         :class:`~laminar.errors.WorkerError` when there is no room.
         """
-        address = address or dask.config.get("scheduler-address", None)
-        if address is None:
-            raise ConfigError("name the scheduler of Dask: --scheduler tcp://HOST:8786")
-        try:
-            self._client = Client(address, timeout=CONNECT_S, set_as_default=False)
-        except (OSError, ValueError) as error:
-            raise ConfigError(f"no scheduler of Dask answers at {address}: {error}") from error
-        self.address = address.rpartition("://")[2]
+        self._client = _connect(address)
+        self.address: str = self._client.scheduler.address.rpartition("://")[2]
         self._tasks: dict[str, tuple[str, Future]] = {}
         """Where each agent runs, and what it will return."""
         free = sum(max(0, free) for free in self._free_threads().values())

@@ -24,11 +24,17 @@ class PackedFunction:
 
     pickled: bytes
     path: tuple[str, ...]
+    modules: str = ""
+    """The user's modules, for workers on other machines."""
 
     @classmethod
-    def of(cls, function: Callable[..., object], inputs: Iterable[str]) -> PackedFunction:
+    def of(
+        cls, function: Callable[..., object], inputs: Iterable[str], *, remote: bool = False
+    ) -> PackedFunction:
         """Raises :class:`~laminar.errors.ConfigError` if workers could not call ``function``."""
         import cloudpickle
+
+        from laminar.hosting.user_modules import pack_modules
 
         names = dict.fromkeys(inputs)
         try:
@@ -38,15 +44,19 @@ class PackedFunction:
                 f"the function must take one argument per input ({', '.join(names)}): {error}"
             ) from error
         try:
-            return cls(cloudpickle.dumps(function), tuple(map(str, sys.path)))
+            pickled = cloudpickle.dumps(function)
         except (TypeError, pickle.PicklingError) as error:
             raise ConfigError(
                 f"cannot send the function to the workers: {error}; "
                 "create connections, locks and files inside it"
             ) from error
+        return cls(pickled, tuple(map(str, sys.path)), pack_modules() if remote else "")
 
     def load(self) -> Callable[..., object]:
         """Unpickle it in a worker. Raises :class:`~laminar.errors.FunctionError`."""
+        from laminar.hosting.user_modules import install_modules
+
+        install_modules(self.modules)
         sys.path[:] = dict.fromkeys([*self.path, *sys.path])
         with user_code("cannot load the function on a worker"):
             function: Callable[..., object] = pickle.loads(self.pickled)

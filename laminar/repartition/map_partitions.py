@@ -13,9 +13,11 @@ from typing import TYPE_CHECKING, Any, TypeAlias, TypeVar, overload
 
 from laminar.errors import ConfigError
 from laminar.hosting.cores import default_workers
+from laminar.hosting.opening import serve_elsewhere
 from laminar.io.input_options import CsvOptions, InputOptions
 from laminar.io.output_options import OutputFormat, OutputOptions
 from laminar.io.read.plan import SourceFormat
+from laminar.repartition.distributed_input import engine_of, staged_blocks
 from laminar.repartition.function import PackedFunction
 from laminar.repartition.run_shuffle import (
     ArrowStream,
@@ -77,6 +79,7 @@ def map_partitions(  # type: ignore[misc] # the overloads take these options and
     on: str | None = None,
     scheduler: str | None = None,
     advertise: str | None = None,
+    staging: Name | None = None,
     on_progress: OnProgress | None = None,
 ) -> Summary | pa.RecordBatchReader:
     """Partition ``inputs`` by key and call ``function`` once per partition, in worker processes.
@@ -103,7 +106,9 @@ def map_partitions(  # type: ignore[misc] # the overloads take these options and
     :class:`~laminar.errors.FunctionError` has the partition and the function's traceback.
     """
     data = _all_inputs(inputs, broadcast)
-    streams = {name: one for name, one in data.items() if isinstance(one, ArrowStream)}
+    streams = [
+        name for name, one in data.items() if isinstance(one, ArrowStream) and not engine_of(one)
+    ]
     if on is not None and streams:
         raise ConfigError(f"input {min(streams)!r} is in memory, but a cluster reads shared files")
     if out is None and (table or partition_by or append):
@@ -130,15 +135,14 @@ def map_partitions(  # type: ignore[misc] # the overloads take these options and
         table=table,
         replace_rows=replace_rows,
     )
-    host = open_cluster(
-        on, workers, memory_limit_bytes=memory_limit_bytes, scheduler=scheduler, advertise=advertise
-    )
+    serve_elsewhere(on, advertise, scheduler)
     with ExitStack() as inputs_kept, ExitStack() as result_kept:
         spec = compute_spec(
             function,
             named,
             partitions,
-            host.workers if host else workers,
+            1 if on and workers is None else workers,  # the cluster chooses below
+            remote=on is not None,
             out=_temporary(result_kept) if out is None else os.fspath(out),
             writing=writing,
             memory_limit_bytes=memory_limit_bytes,
@@ -146,7 +150,17 @@ def map_partitions(  # type: ignore[misc] # the overloads take these options and
             compression=compression,
             overwrite=overwrite,
         )
-        summary = run_blocking(_with_streams(spec, streams, inputs_kept), on_progress, host)
+        spec = _with_staged(spec, data, inputs_kept, staging=staging, on=on, scheduler=scheduler)
+        host = open_cluster(
+            on,
+            workers,
+            memory_limit_bytes=memory_limit_bytes,
+            scheduler=scheduler,
+            advertise=advertise,
+        )
+        if host is not None:
+            spec = replace(spec, workers=host.workers)
+        summary = run_blocking(spec, on_progress, host)
         return _result(Path(spec.out), result_kept) if out is None else summary
 
 
@@ -199,10 +213,12 @@ def compute_spec(
     inputs: tuple[NamedInput, ...],
     partitions: int | None,
     workers: int | None,
+    *,
+    remote: bool = False,
     **options: Any,
 ) -> JobSpec:
     """The job that runs ``function``; ``options`` are further fields of it."""
-    packed = PackedFunction.of(function, [one.name for one in inputs])
+    packed = PackedFunction.of(function, [one.name for one in inputs], remote=remote)
     return JobSpec(
         inputs=tuple(source for one in inputs for source in one.sources),
         compute=Compute(packed, inputs, choose_partitions=partitions is None),
@@ -222,17 +238,21 @@ def _all_inputs(inputs: object, broadcast: object) -> dict[str, Data]:
     return {**inputs, **more}
 
 
-def _with_streams(spec: JobSpec, streams: Mapping[str, ArrowStream], kept: ExitStack) -> JobSpec:
-    """Write the in-memory inputs to files; a reader that is given twice is read once."""
-    if spec.compute is None or not streams:
+def _with_staged(spec: JobSpec, data: Mapping[str, Data], kept: ExitStack, **where: Any) -> JobSpec:
+    """Write the inputs that are not files to files; one that is given twice is read once."""
+    if spec.compute is None:
         return spec
     specs, inputs = spec.input_specs, []
-    folders: dict[int, tuple[str]] = {}
+    sources: dict[int, tuple[str, ...]] = {}
     for one in spec.compute.inputs:
-        stream = streams.get(one.name)
-        if stream is not None and id(stream) not in folders:
-            folders[id(stream)] = (str(kept.enter_context(staged(stream, specs[one.name]))),)
-        inputs.append(replace(one, sources=folders.get(id(stream), one.sources)))
+        given = data[one.name]
+        if id(given) not in sources:
+            if engine_of(given):
+                blocks = staged_blocks(given, f"input {one.name!r}", out=spec.out, **where)
+                sources[id(given)] = kept.enter_context(blocks)
+            elif isinstance(given, ArrowStream):
+                sources[id(given)] = (str(kept.enter_context(staged(given, specs[one.name]))),)
+        inputs.append(replace(one, sources=sources.get(id(given), one.sources)))
     return replace(spec, compute=replace(spec.compute, inputs=tuple(inputs)))
 
 

@@ -30,6 +30,7 @@ from laminar.io.output_options import OutputFormat, OutputOptions
 from laminar.io.read.plan import SourceFormat
 from laminar.partition.hash_names import HashName
 from laminar.repartition.coordinator.job import run_job
+from laminar.repartition.distributed_input import DaskFrame, RayDataset, engine_of, staged_blocks
 from laminar.repartition.spec import JobSpec
 from laminar.repartition.summary import OnProgress, Summary
 
@@ -49,7 +50,7 @@ class ArrowStream(Protocol):
 
 
 Name: TypeAlias = str | os.PathLike[str]
-Data: TypeAlias = Name | Iterable[Name] | ArrowStream
+Data: TypeAlias = Name | Iterable[Name] | ArrowStream | RayDataset | DaskFrame
 
 
 @overload
@@ -87,6 +88,7 @@ def run_shuffle(
     on: str | None = ...,
     scheduler: str | None = ...,
     advertise: str | None = ...,
+    staging: Name | None = ...,
     on_progress: OnProgress | None = ...,
     dry_run: Literal[False] = ...,
 ) -> Summary: ...
@@ -122,6 +124,7 @@ def run_shuffle(  # type: ignore[misc] # a dry run takes the same options, and n
     on: str | None = None,
     scheduler: str | None = None,
     advertise: str | None = None,
+    staging: Name | None = None,
     on_progress: OnProgress | None = None,
     dry_run: bool = False,
 ) -> Summary | Preview:
@@ -139,54 +142,65 @@ def run_shuffle(  # type: ignore[misc] # a dry run takes the same options, and n
     ``laminar shuffle``; with ``dry_run`` nothing is written, and what would be is returned. Raises
     a :class:`~laminar.errors.LaminarError` with a message of one line when it fails; there is no
     output then. The same after a Ctrl-C.
+
+    A Ray Dataset or Dask DataFrame is first written by its own tasks to a temporary folder in
+    ``staging``, by default beside ``out``.
     """
-    if on is not None and isinstance(data, ArrowStream):
+    if on is not None and isinstance(data, ArrowStream) and not engine_of(data):
         raise ConfigError("a cluster reads files that all its machines see, and this is a stream")
-    host = None
     if not dry_run:
-        host = open_cluster(
-            on,
-            workers,
-            memory_limit_bytes=memory_limit_bytes,
-            scheduler=scheduler,
-            advertise=advertise,
-        )
-    if host is not None:
-        workers = host.workers
-    spec = JobSpec(
-        inputs=input_names(data),
-        by=column_names(by),
-        out=os.fspath(out),
-        reading=InputOptions(
-            select=None if select is None else column_names(select),
-            where=where,
-            union_by_name=union_by_name,
-            format=input_format,
-            csv=csv,
-            folder_types=dict(folder_types or {}),
-            bad_rows=None if bad_rows is None else os.fspath(bad_rows),
-        ),
-        writing=OutputOptions(
-            sort_by=column_names(sort_by),
-            partition_by=column_names(partition_by),
-            row_group_rows=row_group_rows,
-            file_bytes=file_bytes,
-            split_hot_keys=split_hot_keys,
-            append=append,
-            table=table,
-            replace_rows=replace_rows,
-        ),
-        partitions=partitions,
-        hash=hash,
-        workers=default_workers() if workers is None else workers,
-        memory_limit_bytes=memory_limit_bytes,
-        output_format=output_format,
-        compression=compression,
-        overwrite=overwrite,
-        resume=resume,
-        save_every_s=save_every_s,
-    )
+        serve_elsewhere(on, advertise, scheduler)
     with ExitStack() as stack:
+        if engine_of(data):
+            if resume:
+                raise ConfigError("resume requires input files: write the Ray or Dask data first")
+            data = stack.enter_context(
+                staged_blocks(data, STREAM, out=out, staging=staging, on=on, scheduler=scheduler)
+            )
+        host = None
+        if not dry_run:
+            host = open_cluster(
+                on,
+                workers,
+                memory_limit_bytes=memory_limit_bytes,
+                scheduler=scheduler,
+                advertise=advertise,
+            )
+        if host is not None:
+            workers = host.workers
+        spec = JobSpec(
+            inputs=input_names(data),
+            by=column_names(by),
+            out=os.fspath(out),
+            reading=InputOptions(
+                select=None if select is None else column_names(select),
+                where=where,
+                union_by_name=union_by_name,
+                format=input_format,
+                csv=csv,
+                folder_types=dict(folder_types or {}),
+                bad_rows=None if bad_rows is None else os.fspath(bad_rows),
+            ),
+            writing=OutputOptions(
+                sort_by=column_names(sort_by),
+                partition_by=column_names(partition_by),
+                row_group_rows=row_group_rows,
+                file_bytes=file_bytes,
+                split_hot_keys=split_hot_keys,
+                append=append,
+                table=table,
+                replace_rows=replace_rows,
+            ),
+            partitions=partitions,
+            hash=hash,
+            workers=default_workers() if workers is None else workers,
+            memory_limit_bytes=memory_limit_bytes,
+            output_format=output_format,
+            compression=compression,
+            overwrite=overwrite,
+            resume=resume,
+            save_every_s=save_every_s,
+        )
         if isinstance(data, ArrowStream):
             folder = stack.enter_context(staged(data, spec))
             spec = replace(spec, inputs=(str(folder),))
@@ -252,9 +266,9 @@ def staged(stream: ArrowStream, spec: JobSpec) -> AbstractContextManager[Path]:
     return stream_files(reader)
 
 
-def input_names(data: Name | Iterable[Name] | ArrowStream) -> tuple[str, ...]:
+def input_names(data: Data) -> tuple[str, ...]:
     """The paths and URIs of ``data``, or a placeholder for a stream."""
-    if isinstance(data, ArrowStream):
+    if isinstance(data, ArrowStream) or engine_of(data):
         return (STREAM,)
     names = [data] if isinstance(data, str | os.PathLike) else data
     if not isinstance(names, Iterable):

@@ -192,6 +192,8 @@ class RayServers(_Servers):
                 _, pid, self.address, self.dashboard, self._logs = line.split()
                 self._raylet = psutil.Process(int(pid))
                 return
+        self._stack.close()
+        pytest.fail(f"Ray did not start: {_texts(self.folder)}")
 
     def connect(self):
         """As a job does."""

@@ -53,6 +53,8 @@ def test_manifests_are_valid(manifest):
     shuffle = ["shuffle", "/lake/a 'b'", '--by="x, y"', "--out=/lake/out", "--workers=3"]
     check(manifest("--volume=lake:/lake", "--volume=more:/more", *shuffle))
     check(manifest("--volume=lake:/lake", "run", "job.py", "--store=/lake/state", "--workers=2"))
+    query = ["map", "--input=t=/lake/t", "--by=t=id", "--sql=from t", "--out=/lake/out"]
+    check(manifest("--volume=lake:/lake", *query, "--workers=2"))
     check(yaml.safe_load_all(EXAMPLE.read_text()))
 
 
@@ -105,6 +107,8 @@ def pods(manifest, tmp_path):
         )
         laminar = (sys.executable, "-m", "laminar.cli")
         container = job["spec"]["template"]["spec"]["containers"][0]
+        # As the kubelet does:
+        words = [word.replace("$$", "$") for word in container["command"][1:]]
         keys = tmp_path / "secret"
         keys.write_text(secret["stringData"]["keys"])
         keys.chmod(0o400)
@@ -113,7 +117,7 @@ def pods(manifest, tmp_path):
 
         def start(index):
             pod = subprocess.Popen(
-                [*hosts.inside(f"lan-{index}"), *laminar, *container["command"][1:]],
+                [*hosts.inside(f"lan-{index}"), *laminar, *words],
                 env={**os.environ, **environment, INDEX: str(index)},
                 stderr=subprocess.PIPE,
                 stdout=subprocess.PIPE,
@@ -159,6 +163,20 @@ def test_pods_do_the_job(pods, tmp_path):
     assert "100,000 rows in 16 partitions" in printed
     assert "on the wire between 2 workers" in printed
     check_output(tmp_path, 100_000)
+
+
+@lan.missing
+@missing("kubernetes")
+def test_pods_run_a_query_and_a_replaced_first_pod_restarts_it(pods, tmp_path):
+    _, file, _, out = shuffle_of(tmp_path, 10_000)
+    sql = "select id from t\nwhere text = $$some text$$ group by id"
+    start = pods("map", f"--input=t={file}", "--by=t=id", f"--sql={sql}", out)
+    first = start(0)  # waits for the other pod
+    wait_for(lambda: list(tmp_path.glob(".out.*")))
+    kill_all(psutil.Process(first.pid))
+    first.wait()
+    assert "between 2 workers" in finish(start(0), start(1))
+    check_output(tmp_path, 10_000)
 
 
 @pytest.mark.nightly

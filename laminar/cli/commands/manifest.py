@@ -7,7 +7,8 @@ import re
 import secrets
 from typing import Final
 
-from laminar.cli.commands.shuffle import job_spec
+from laminar.cli.commands.map import job_spec as map_spec
+from laminar.cli.commands.shuffle import job_spec as shuffle_spec
 from laminar.cli.main import build_parser
 from laminar.config import KEY_BYTES_TYPICAL
 from laminar.errors import ConfigError
@@ -34,17 +35,20 @@ def run(arguments: argparse.Namespace) -> int:
     if job.on is not None:
         raise ConfigError("a manifest is for Kubernetes: leave --on out")
     volumes = [_volume(text) for text in arguments.volume]
-    shared = job.out if arguments.job == "shuffle" else job.store
+    shared = job.store if arguments.job == "run" else job.out
     if "://" not in shared and not any(shared.startswith(volume.path) for volume in volumes):
         raise ConfigError(
             f"pods do not share {shared}: mount a volume there with --volume CLAIM:PATH"
         )
     memory_bytes = None
-    if arguments.job == "shuffle":
+    if arguments.job != "run":
+        spec = map_spec(job) if arguments.job == "map" else shuffle_spec(job)
         # A fixed part for the worker, and one for the command itself.
-        memory_bytes = job_spec(job).memory_limit_bytes + 2 * FIXED_PART_BYTES
-        if not job.resume:
+        memory_bytes = spec.memory_limit_bytes + 2 * FIXED_PART_BYTES
+        if arguments.job == "shuffle" and not job.resume:
             command.append("--resume")  # should the first pod be replaced
+    if arguments.job == "map":  # Kubernetes would reduce $$, which is a quote in SQL, to $
+        command = [word.replace("$$", "$$$$") for word in command]
     key = arguments.key_secret or secrets.token_bytes(KEY_BYTES_TYPICAL)
     print(
         manifest(

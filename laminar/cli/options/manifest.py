@@ -25,9 +25,9 @@ def register(add: Adder) -> None:
     manifest = add_command(
         add,
         "manifest",
-        "have Kubernetes run a shuffle or a streaming job",
-        "Print the manifest of an Indexed Job whose pods run `laminar shuffle` or `laminar run`, "
-        "and of all that it needs.",
+        "print a Kubernetes manifest for a batch or streaming job",
+        "Print the manifest of an Indexed Job whose pods run `laminar shuffle`, `laminar map` or "
+        "`laminar run`, with its Service and Secret.",
         EXAMPLES,
     )
     option = manifest.add_argument
@@ -63,5 +63,5 @@ def register(add: Adder) -> None:
         metavar="NAME",
         help="use the entry `keys` of this existing Secret instead of generating a key",
     )
-    option("job", choices=["shuffle", "run"], help="what the pods are to run")
+    option("job", choices=["shuffle", "map", "run"], help="what the pods are to run")
     option("arguments", nargs=argparse.REMAINDER, metavar="…", help="as that command has them")

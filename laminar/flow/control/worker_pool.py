@@ -22,6 +22,8 @@ from laminar.flow.control.worker_membership import WorkerMembership
 from laminar.flow.runtime.worker import EXIT_FAILED, Assignment
 from laminar.hosting.host import Host, WorkerProcess
 from laminar.hosting.pool import PooledWorker, WorkerPool
+from laminar.hosting.remote import RemoteHost
+from laminar.hosting.user_modules import pack_modules
 
 FAILURE_NOTICE_S: Final = 3.0
 """A worker is replaced that has failed by itself, and the job has not within this time."""
@@ -59,6 +61,8 @@ class JobWorkers:
         self.membership = WorkerMembership(host.workers, random.Random())
         self.workers: dict[str, Worker] = {}
         self._pool = WorkerPool(host, "laminar.flow")
+        # Packed once, so that replacements run the same code even if the files change.
+        self._modules = pack_modules() if isinstance(host, RemoteHost) else ""
         self._assign = assign
         self._say = say
         self._running: set[str] = set()
@@ -97,7 +101,7 @@ class JobWorkers:
     async def _run_one(self, name: str) -> None:
         """Run one worker until it ends, and note its end."""
         body = await anyio.to_thread.run_sync(_pickled, self._assign(name))
-        head = json.dumps({"path": sys.path, "size": len(body)}).encode()
+        head = json.dumps({"path": sys.path, "modules": self._modules, "size": len(body)}).encode()
         worker = await self._pool.spawn(name)
         child = worker.process
         self.workers[name] = Worker(child)

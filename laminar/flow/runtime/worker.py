@@ -34,6 +34,7 @@ from laminar.flow.operators.aggregates import Aggregates
 from laminar.flow.operators.reducers import AggregateReducer
 from laminar.flow.runtime.job_executor import Runtime
 from laminar.hosting.host import WorkerNetwork
+from laminar.hosting.user_modules import install_modules
 from laminar.node.config import NodeConfig
 from laminar.node.node import Node
 from laminar.state.keyed_state import KeyedState
@@ -79,6 +80,7 @@ def main() -> NoReturn:
     head = json.loads(source.readline() or leave(0))
     # Where the user's modules are found; on another machine the libraries may be elsewhere.
     sys.path[:] = [*head["path"], *(path for path in sys.path if path not in head["path"])]
+    install_modules(head["modules"])
     assignment: Assignment = pickle.loads(source.read(head["size"]))
     shuffle = replace(assignment.node.shuffle, keys=(bytes.fromhex(network.key),))
     node = replace(assignment.node, listen=network.listen, shuffle=shuffle)

@@ -62,7 +62,7 @@ def stream_files(reader: pa.RecordBatchReader) -> Iterator[Path]:
 
 def _write(reader: pa.RecordBatchReader, folder: Path) -> None:
     schema = physical_schema(reader.schema, ()).with_metadata(reader.schema.metadata)
-    batches = (part for batch in reader for part in _parts(batch))
+    batches = (part for batch in reader for part in small_batches(batch))
     written = files = 0
     more = True
     while more:
@@ -78,7 +78,8 @@ def _write(reader: pa.RecordBatchReader, folder: Path) -> None:
         files += 1
 
 
-def _parts(batch: pa.RecordBatch) -> Iterator[pa.RecordBatch]:
+def small_batches(batch: pa.RecordBatch) -> Iterator[pa.RecordBatch]:
+    """Slices of ``batch`` of about ``BATCH_BYTES`` each."""
     rows = max(1, batch.num_rows * BATCH_BYTES // max(1, batch.nbytes))
     for start in range(0, batch.num_rows, rows):
         yield batch.slice(start, rows)

@@ -1,0 +1,159 @@
+"""Sends the source of the user's own modules from the driver to cluster workers."""
+
+from __future__ import annotations
+
+import base64
+import importlib.util
+import json
+import logging
+import pkgutil
+import re
+import sys
+import sysconfig
+import zlib
+from collections.abc import Iterator, Mapping, Sequence
+from functools import cache
+from importlib.abc import MetaPathFinder
+from importlib.machinery import ModuleSpec, SourceFileLoader
+from pathlib import Path
+from types import CodeType, ModuleType
+from typing import Final, NamedTuple
+
+log = logging.getLogger(__name__)
+
+SOURCE_BYTES_MAX: Final = 32 << 20
+_IMPORT: Final = re.compile(
+    r"^[ \t]*(?:from +(\w+)[\w.]* +import\b|import +([\w., ]+))", re.MULTILINE
+)
+
+
+class _Module(NamedTuple):
+    file: str | None
+    """None for a namespace package."""
+    is_package: bool
+    source: str
+    """The file's bytes as Latin-1, which preserves any encoding."""
+
+
+def pack_modules() -> str:
+    """The modules that this program imports and that are not installed, for a worker."""
+    modules: dict[str, _Module] = {}
+    size = 0
+    for name, module in _user_modules():
+        size += len(module.source)
+        if size > SOURCE_BYTES_MAX:
+            log.warning(
+                "your modules exceed %d MiB and are not sent: install them on every machine",
+                SOURCE_BYTES_MAX >> 20,
+            )
+            return ""
+        modules[name] = module
+    return base64.b64encode(zlib.compress(json.dumps(modules).encode(), 1)).decode()
+
+
+@cache
+def install_modules(packed: str) -> None:
+    """Make the result of :func:`pack_modules` importable in this process."""
+    if packed:
+        modules = json.loads(zlib.decompress(base64.b64decode(packed)))
+        sys.meta_path.insert(0, _Finder({name: _Module(*it) for name, it in modules.items()}))
+
+
+def _user_modules() -> Iterator[tuple[str, _Module]]:
+    pending: list[ModuleSpec | None] = []
+    for loaded in list(sys.modules.values()):
+        if issubclass(type(loaded), ModuleType):
+            fields = object.__getattribute__(loaded, "__dict__")  # does not load a lazy module
+            if isinstance(spec := fields.get("__spec__"), ModuleSpec):
+                pending.append(spec)
+            elif (script := str(fields.get("__file__"))).endswith(".py"):
+                pending += _imports(_read(script) or "")
+    seen = {"__main__"}
+    while pending:
+        spec = pending.pop()
+        if spec is None or spec.name in seen:
+            continue
+        seen.add(spec.name)
+        if not _is_users(spec) or (source := _read(spec.origin) if spec.origin else "") is None:
+            continue
+        folders = spec.submodule_search_locations
+        yield spec.name, _Module(spec.origin, folders is not None, source)
+        pending += _imports(source)
+        for child in pkgutil.iter_modules(list(folders or ()), f"{spec.name}."):
+            pending.append(child.module_finder.find_spec(child.name, None))
+
+
+def _read(file: str) -> str | None:
+    try:
+        return Path(file).read_bytes().decode("latin-1")
+    except OSError:  # deleted or in an archive; a worker that lacks it reports the failed import
+        return None
+
+
+def _imports(source: str) -> Iterator[ModuleSpec | None]:
+    """The top-level modules that ``source`` has yet to import, for example inside a function."""
+    for package, listed in _IMPORT.findall(source):
+        for name in re.findall(r"(?:^|,) *(\w+)", package or listed):
+            if name not in sys.modules:
+                yield importlib.util.find_spec(name)
+
+
+def _is_users(spec: ModuleSpec) -> bool:
+    if spec.name.partition(".")[0] == "laminar":
+        return False
+    if spec.origin is None:
+        folders = [Path(folder) for folder in spec.submodule_search_locations or ()]
+    else:
+        folders = [Path(spec.origin).parent] if spec.origin.endswith(".py") else []
+    return bool(folders) and not any(map(_is_installed, folders))
+
+
+@cache
+def _is_installed(folder: Path) -> bool:
+    if folder.name in ("site-packages", "dist-packages"):
+        return True
+    if str(folder) in sys.path and any(folder.glob("*.dist-info")):  # pip install --target
+        return True
+    if folder != folder.parent and _is_installed(folder.parent):
+        return True
+    return folder == Path(sysconfig.get_path("stdlib"))
+
+
+class _Finder(MetaPathFinder):
+    """Prefers the driver's source to a copy on this machine, which may be out of date."""
+
+    def __init__(self, modules: Mapping[str, _Module]) -> None:
+        self._modules = modules
+
+    def find_spec(
+        self, fullname: str, path: Sequence[str] | None, target: ModuleType | None = None
+    ) -> ModuleSpec | None:
+        if (module := self._modules.get(fullname)) is None:
+            return None
+        others = (finder for finder in sys.meta_path if not isinstance(finder, _Finder))
+        local = next(filter(None, (it.find_spec(fullname, path, target) for it in others)), None)
+        if module.file is None:
+            return local or ModuleSpec(fullname, None, is_package=True)
+        # The location of a local copy leads to its data files and extension modules.
+        file = (local.origin if local else None) or module.file
+        if local and _read(file) == module.source:
+            return local
+        return importlib.util.spec_from_file_location(
+            fullname,
+            file,
+            loader=_Loader(fullname, file, module.source),
+            submodule_search_locations=[str(Path(file).parent)] if module.is_package else None,
+        )
+
+
+class _Loader(SourceFileLoader):
+    def __init__(self, name: str, file: str, source: str) -> None:
+        super().__init__(name, file)
+        self._source = source.encode("latin-1")
+
+    def get_data(self, path: str) -> bytes:
+        return self._source if path == self.path else super().get_data(path)
+
+    def get_code(self, fullname: str) -> CodeType:
+        """Bypass the bytecode cache, which belongs to the local copy."""
+        return compile(self._source, self.path, "exec", dont_inherit=True)

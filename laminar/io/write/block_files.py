@@ -1,0 +1,79 @@
+"""Temporary Arrow files that tasks on many machines write to shared storage."""
+
+from __future__ import annotations
+
+import logging
+import os
+import platform
+import secrets
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+from typing import Final
+
+import pyarrow as pa
+
+from laminar.errors import ConfigError, OutputError
+from laminar.io.location import below, is_uri, location, shown
+from laminar.io.read.sources import locate, reason
+from laminar.io.schema import conform, physical_schema
+from laminar.io.write.stream_files import small_batches
+
+log = logging.getLogger(__name__)
+
+REMEDY: Final = "set staging to a folder or URI that every machine can write to"
+
+
+def parent_of(out: str) -> str:
+    """The prefix above a URI, or the nearest existing folder above a path."""
+    if not is_uri(out):
+        return str(next(filter(Path.is_dir, Path(out).resolve().parents), out))
+    place, question, query = out.partition("?")
+    parent = place.rstrip("/").rpartition("/")[0]
+    if not is_uri(parent):
+        raise ConfigError(f"cannot stage the input beside the bucket {shown(out)}: {REMEDY}")
+    return f"{parent}{question}{query}"
+
+
+@contextmanager
+def block_folder(parent: str) -> Iterator[str]:
+    """A new hidden folder in ``parent``, deleted on exit."""
+    parent = parent if is_uri(parent) else os.path.abspath(parent)
+    folder = below(parent, f".laminar-input-{secrets.token_hex(8)}")
+    with _writing(folder):
+        filesystem, path = locate(folder)
+        filesystem.create_dir(path)
+    try:
+        yield folder
+    finally:
+        try:
+            locate(folder)[0].delete_dir(path)  # the first credentials may have expired
+        except OSError as error:  # must not replace the job's result
+            log.warning("cannot delete %s: %s", shown(location(folder)), reason(error))
+
+
+def write_block(block: pa.Table, *, folder: str) -> str:
+    """Write a block and return its file.
+
+    A retried task writes another file, so read the returned files, not the whole folder.
+    """
+    schema = physical_schema(block.schema, ()).with_metadata(block.schema.metadata)
+    file = below(folder, f"{secrets.token_hex(16)}.arrow")
+    with _writing(folder):
+        filesystem, path = locate(file)
+        with filesystem.open_output_stream(path) as sink, pa.ipc.new_stream(sink, schema) as writer:
+            for batch in block.to_batches():
+                for part in small_batches(batch):
+                    writer.write_batch(conform(part, schema))
+    return file
+
+
+@contextmanager
+def _writing(folder: str) -> Iterator[None]:
+    try:
+        yield
+    except OSError as error:
+        raise OutputError(
+            f"{platform.node()} cannot stage the input in {shown(location(folder))}: "
+            f"{reason(error)}; {REMEDY}"
+        ) from error
