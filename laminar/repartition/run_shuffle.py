@@ -135,16 +135,17 @@ def run_shuffle(  # type: ignore[misc] # a dry run takes the same options, and n
         laminar.run_shuffle("orders/", by="customer", out="by_customer")
         laminar.run_shuffle(frame, by=["day", "host"], out="by_host", where="status >= 500")
 
-    ``data`` is a file, folder, glob or URI, several of them, or anything with
+    ``data`` is a file, folder, glob or URI, a list of these, or anything with
     ``__arrow_c_stream__``: a pyarrow table or reader, a polars or pandas frame, a DuckDB relation.
-    Such a stream is first written to a temporary folder, in ``TMPDIR`` or ``/var/tmp``. A list is
-    of names of files, but ``by`` may be one column. The other options are those of
-    ``laminar shuffle``; with ``dry_run`` nothing is written, and what would be is returned. Raises
-    a :class:`~laminar.errors.LaminarError` with a message of one line when it fails; there is no
-    output then. The same after a Ctrl-C.
+    A stream is first written to a temporary folder in ``TMPDIR`` or ``/var/tmp``. ``by`` is one
+    column or a list. The other options match ``laminar shuffle``; ``dry_run`` returns the plan
+    without writing output.
 
     A Ray Dataset or Dask DataFrame is first written by its own tasks to a temporary folder in
     ``staging``, by default beside ``out``.
+
+    Raises a :class:`~laminar.errors.LaminarError` with a one-line message on failure. Nothing is
+    published after a failure or Ctrl-C.
     """
     if on is not None and isinstance(data, ArrowStream) and not engine_of(data):
         raise ConfigError("a cluster reads files that all its machines see, and this is a stream")
