@@ -100,7 +100,7 @@ class DaskCluster:
             if self._client.status == "running" and not isinstance(error, OSError):
                 raise
             raise WorkerError(
-                f"the scheduler of Dask at {self.address} is gone: run this again when it is back"
+                f"the Dask scheduler at {self.address} is gone: run this again when it is back"
             ) from error
 
     def launch(self, ticket: Ticket) -> None:

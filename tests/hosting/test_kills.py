@@ -140,7 +140,7 @@ def test_a_run_waits_for_the_workers_of_dask_and_ends_with_its_scheduler(source,
         servers.scheduler.kill()
         _, said = process.communicate(timeout=RUN_LIMIT_S)
     assert process.returncode == 1
-    assert f"the scheduler of Dask at {servers.address.removeprefix('tcp://')} is gone" in said
+    assert f"the Dask scheduler at {servers.address.removeprefix('tcp://')} is gone" in said
     assert "Traceback" not in said
 
 

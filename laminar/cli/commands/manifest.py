@@ -28,10 +28,11 @@ def run(arguments: argparse.Namespace) -> int:
     job = build_parser().parse_args(command)
     if NAME.fullmatch(arguments.name) is None:
         raise ConfigError(
-            f"--name is up to 52 small letters, digits and dashes, got {arguments.name!r}"
+            "--name must be at most 52 lowercase letters, digits and dashes, got "
+            f"{arguments.name!r}"
         )
     if job.workers is None:
-        raise ConfigError(f"say how many pods are to run this: {arguments.job} … --workers N")
+        raise ConfigError(f"specify the number of pods: {arguments.job} … --workers N")
     if job.on is not None:
         raise ConfigError("a manifest is for Kubernetes: leave --on out")
     volumes = [_volume(text) for text in arguments.volume]
@@ -78,5 +79,5 @@ def _user(text: str) -> tuple[int, int]:
 def _volume(text: str) -> Volume:
     claim, colon, path = text.partition(":")
     if not (claim and colon and path.startswith("/")):
-        raise ConfigError(f"--volume is CLAIM:/PATH, got {text!r}")
+        raise ConfigError(f"--volume must be CLAIM:/PATH, got {text!r}")
     return Volume(claim=claim, path=path)

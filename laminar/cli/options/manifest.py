@@ -31,27 +31,30 @@ def register(add: Adder) -> None:
         EXAMPLES,
     )
     option = manifest.add_argument
-    option("--name", default="laminar", help="of the job (default laminar)")
+    option("--name", default="laminar", help="name of the Kubernetes Job (default laminar)")
     option(
         "--image",
         default=f"laminar:{laminar.__version__}",
-        help="that has Laminar, and what your functions import (default %(default)s)",
+        help="container image with Laminar and your job's dependencies (default %(default)s)",
     )
     option(
         "--volume",
         action="append",
         default=[],
         metavar="CLAIM:PATH",
-        help="mount a volume claim, which all pods may write to; may be repeated",
+        help="mount a PersistentVolumeClaim that all pods can write to; may be repeated",
     )
     option(
         "--env-secret",
         action="append",
         default=[],
         metavar="NAME",
-        help="a Secret whose keys become variables, such as AWS_ACCESS_KEY_ID; may be repeated",
+        help="a Secret whose keys become environment variables, such as AWS_ACCESS_KEY_ID; may be "
+        "repeated",
     )
-    option("--service-account", default="default", metavar="NAME", help="as whom the pods run")
+    option(
+        "--service-account", default="default", metavar="NAME", help="service account of the pods"
+    )
     option(
         "--user",
         default=str(USER),
@@ -63,5 +66,5 @@ def register(add: Adder) -> None:
         metavar="NAME",
         help="use the entry `keys` of this existing Secret instead of generating a key",
     )
-    option("job", choices=["shuffle", "map", "run"], help="what the pods are to run")
-    option("arguments", nargs=argparse.REMAINDER, metavar="…", help="as that command has them")
+    option("job", choices=["shuffle", "map", "run"], help="command that the pods run")
+    option("arguments", nargs=argparse.REMAINDER, metavar="…", help="arguments of that command")

@@ -119,7 +119,7 @@ class JobWorkers:
             await anyio.sleep(FAILURE_NOTICE_S)  # usually it is the job that has failed
         self._say(child.obituary(code))
         if not self.membership.went(name, anyio.current_time()):
-            raise WorkerError(f"workers end before they are ready: {child.obituary(code)}")
+            raise WorkerError(f"workers exited during startup: {child.obituary(code)}")
         self._change()
 
     def _report_silence(self, workers: Sequence[PooledWorker]) -> None:
