@@ -20,15 +20,13 @@ def serve_elsewhere(on: str | None, advertise: str | None, scheduler: str | None
     """
     if on is None and (scheduler or advertise):
         option = "--scheduler" if scheduler else "--advertise"
-        raise ConfigError(
-            f"{option} is of a cluster: say of which kind, with --on ray or --on dask"
-        )
+        raise ConfigError(f"{option} requires --on ray or --on dask")
     if on != "kubernetes":
         return
     from laminar.hosting import kubernetes
 
     if advertise is None:
-        raise ConfigError("say where the first pod is: --advertise HOST:PORT")
+        raise ConfigError("specify the address of the first pod: --advertise HOST:PORT")
     if not kubernetes.is_first():
         kubernetes.serve(advertise)
         raise SystemExit(0)
@@ -72,6 +70,6 @@ def cluster_host(
             raise ConfigError(f"workers run on one of {', '.join(KINDS)}, and not on {on!r}")
     except ImportError as error:
         raise ConfigError(
-            f"{on} is an extra (pip install 'laminar-fabric[{on}]'): {error}"
+            f"{on} requires an extra (pip install 'laminar-fabric[{on}]'): {error}"
         ) from error
     return RemoteHost(cluster, advertise)

@@ -148,7 +148,7 @@ def run_shuffle(  # type: ignore[misc] # a dry run takes the same options, and n
     published after a failure or Ctrl-C.
     """
     if on is not None and isinstance(data, ArrowStream) and not engine_of(data):
-        raise ConfigError("a cluster reads files that all its machines see, and this is a stream")
+        raise ConfigError("a cluster requires input files on shared storage, but this is a stream")
     if not dry_run:
         serve_elsewhere(on, advertise, scheduler)
     with ExitStack() as stack:
@@ -274,8 +274,8 @@ def input_names(data: Data) -> tuple[str, ...]:
     names = [data] if isinstance(data, str | os.PathLike) else data
     if not isinstance(names, Iterable):
         raise ConfigError(
-            "the data is names of files, or a frame, table or reader, "
-            f"got a {type(data).__name__}: collect it first"
+            "the data must be file paths, or a frame, table or reader, got a "
+            f"{type(data).__name__}: collect it first"
         )
     return tuple(os.fspath(name) for name in names)
 

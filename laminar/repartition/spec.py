@@ -120,7 +120,7 @@ class JobSpec:
         if not self.inputs or not all(self.inputs):
             raise ConfigError("name at least one input file, folder, glob or URI")
         if not _OUT.match(str(self.out)):
-            raise ConfigError(f"--out is a local folder, or one in {BUCKETS}: {self.out}")
+            raise ConfigError(f"--out must be a local folder, or one in {BUCKETS}: {self.out}")
         object.__setattr__(self, "out", location(str(self.out)))
         if self.reading.select is not None:
             names = (*self.reading.select, *(column.name for column in self.writing.derived))
@@ -135,7 +135,7 @@ class JobSpec:
         _check_range("--partitions", self.partitions, 1, PARTITIONS_MAX)
         _check_range("--workers", self.workers, 1, SHUFFLE_WORKERS_MAX)
         if self.writing.append and self.overwrite:
-            raise ConfigError("--append keeps what --overwrite replaces: give one of them")
+            raise ConfigError("--append and --overwrite are mutually exclusive")
         if self.writing.append and isinstance(self.out, str):
             raise ConfigError(
                 "--append adds to local folders only: in a bucket, add to a table with --table"
@@ -143,7 +143,9 @@ class JobSpec:
         if self.writing.table is not None:
             self._check_table()
         if not self.save_every_s > 0:
-            raise ConfigError(f"--save-every is a number of seconds, got {self.save_every_s:g}")
+            raise ConfigError(
+                f"--save-every must be a number of seconds, got {self.save_every_s:g}"
+            )
         self._check_memory()
         self._check_codec()
 
@@ -215,7 +217,7 @@ class JobSpec:
 
     def _check_table(self) -> None:
         if self.output_format != "parquet":
-            raise ConfigError("a --table has Parquet files: leave out --format")
+            raise ConfigError("--table requires Parquet files: omit --format")
         if self.writing.append or self.overwrite:
             raise ConfigError(
                 "a --table may still have the files of an earlier output: name a new folder, "
@@ -226,7 +228,7 @@ class JobSpec:
         if not self.by:
             object.__setattr__(self, "by", self.writing.partition_by)
         if not self.by or not all(self.by):
-            raise ConfigError("--by names one or more columns, separated by commas")
+            raise ConfigError("--by must name one or more columns, separated by commas")
         for column in self.by:
             if self.by.count(column) > 1:
                 raise ConfigError(f"--by names column {column!r} twice")
@@ -257,19 +259,21 @@ class JobSpec:
         _check_range("--memory-limit, in bytes,", self.memory_limit_bytes, 0, 1 << 60)
         if self.memory_limit_bytes < least:
             raise ConfigError(
-                f"--memory-limit is at least {-(-least >> 20):,}MiB per worker for "
-                f"{self.partitions:,} partitions on {self.workers:,} workers, "
-                f"got {self.memory_limit_bytes / (1 << 20):,.1f} MiB"
+                f"--memory-limit must be at least {-(-least >> 20):,}MiB per worker for "
+                f"{self.partitions:,} partitions on {self.workers:,} workers, got "
+                f"{self.memory_limit_bytes / (1 << 20):,.1f} MiB"
             )
 
     def _check_codec(self) -> None:
         if self.output_format not in CODECS:
-            raise ConfigError(f"--format is one of {', '.join(CODECS)}, got {self.output_format!r}")
+            raise ConfigError(
+                f"--format must be one of {', '.join(CODECS)}, got {self.output_format!r}"
+            )
         known = CODECS[self.output_format]
         if self.compression is not None and self.compression not in known:
             raise ConfigError(
-                f"--compression for {self.output_format} is one of {', '.join(known)}, "
-                f"got {self.compression!r}"
+                f"--compression for {self.output_format} must be one of {', '.join(known)}, got "
+                f"{self.compression!r}"
             )
 
     @property
@@ -280,6 +284,6 @@ class JobSpec:
 
 def _check_range(option: str, value: int, low: int, high: int) -> None:
     if not hasattr(value, "__index__"):
-        raise ConfigError(f"{option} is a whole number, got {value!r}")
+        raise ConfigError(f"{option} must be a whole number, got {value!r}")
     if not low <= value <= high:
-        raise ConfigError(f"{option} is between {low:,} and {high:,}, got {value:,}")
+        raise ConfigError(f"{option} must be between {low:,} and {high:,}, got {value:,}")

@@ -72,9 +72,9 @@ def test_a_dry_run_writes_nothing(orders, tmp_path):
 
 
 def test_what_is_said_of_a_cluster_when_there_is_none(orders, tmp_path):
-    with pytest.raises(ConfigError, match="--scheduler is of a cluster: say of which kind"):
+    with pytest.raises(ConfigError, match="--scheduler requires --on ray or --on dask"):
         laminar.run_shuffle(orders, by="id", out=tmp_path / "out", scheduler="tcp://a:8786")
-    with pytest.raises(ConfigError, match="and this is a stream"):
+    with pytest.raises(ConfigError, match="but this is a stream"):
         laminar.run_shuffle(orders, by="id", out=tmp_path / "out", on="dask")
 
 
@@ -155,7 +155,7 @@ def test_what_is_wrong_is_told_before_anything_is_written(orders, tmp_path, monk
         laminar.run_shuffle(orders, by="id", where="nope > 1", **given)
     with pytest.raises(ConfigError, match=r"got a LazyFrame: collect it first"):
         laminar.run_shuffle(pl.from_arrow(orders).lazy(), by="id", **given)
-    with pytest.raises(ConfigError, match="--partitions is between"):
+    with pytest.raises(ConfigError, match="--partitions must be between"):
         laminar.run_shuffle(orders, by="id", partitions=0, **given)
     monkeypatch.setenv("TMPDIR", str(tmp_path / "missing"))
     with pytest.raises(OutputError, match=r"cannot keep the stream in .*missing: No such file"):
