@@ -16,6 +16,7 @@ from pyiceberg.utils.config import Config
 
 import laminar
 from laminar import flow
+from laminar.io.write.block_files import block_folder, parent_of, write_block
 from laminar.repartition.coordinator.job import run_job
 from laminar.repartition.spec import JobSpec
 from laminar.storage.cloud.bucket import open_bucket
@@ -105,6 +106,15 @@ async def test_resume(minio, lake, restarted):
     summary = await run_job(JobSpec(**job, resume=True))
     assert any(note.startswith("resumed: ") for note in summary.notes)
     assert read(f"{lake}/out") == ROWS
+
+
+async def test_blocks_are_staged_beside_the_output_and_deleted(minio, lake):
+    with block_folder(parent_of(f"{lake}/out/")) as folder:
+        files = tuple(write_block(block, folder=folder) for block in (ROWS[:10], ROWS[10:]))
+        await run_job(JobSpec(inputs=files, by=("id",), out=f"{lake}/out", workers=1, partitions=2))
+    assert read(f"{lake}/out") == ROWS
+    left = minio.s3.list_objects_v2(Bucket=lake.removeprefix("s3://"))["Contents"]
+    assert {it["Key"].partition("/")[0] for it in left} == {"in", "out"}
 
 
 def test_only_uploads_below_the_prefix_are_listed(lake):
