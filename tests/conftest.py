@@ -1,6 +1,7 @@
 """Asynchronous tests run on one of the event loops that Laminar supports, or on each of them."""
 
 import gc
+import logging
 import os
 import re
 import signal
@@ -93,3 +94,13 @@ def pytest_terminal_summary(terminalreporter):
 @pytest.fixture(params=BACKENDS.values(), ids=BACKENDS.keys())
 def anyio_backend(request):
     return request.param
+
+
+@pytest.fixture(autouse=True)
+def _restore_logger():
+    """``laminar node`` configures the logger for the rest of its process, which tests share."""
+    logger = logging.getLogger("laminar")
+    handlers, level = logger.handlers[:], logger.level
+    yield
+    logger.handlers, logger.propagate = handlers, True
+    logger.setLevel(level)

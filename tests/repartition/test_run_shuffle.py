@@ -10,6 +10,7 @@ import duckdb
 import pandas as pd
 import polars as pl
 import pyarrow as pa
+import pyarrow.parquet as pq
 import pytest
 
 import laminar
@@ -116,10 +117,11 @@ def test_frames_of_all_kinds(orders, monkeypatch):
     assert kept(orders.slice(0, 0))[0].schema == orders.schema
 
 
-def test_pandas_keeps_an_index_but_no_range(orders):
+def test_pandas_keeps_an_index_but_no_range(orders, tmp_path):
     frame = orders.select(["status", "note"]).to_pandas()
     assert kept(frame)[0].to_pandas().equals(frame)
-    assert b"pandas" not in (kept(frame)[0].schema.metadata or {})
+    laminar.run_shuffle(frame, by="note", out=tmp_path / "out", partitions=1, workers=1)
+    assert pq.read_table(tmp_path / "out").schema.pandas_metadata["index_columns"] == []
     frame.index = pd.Index(orders["id"], name="key")
     assert kept(frame)[0].to_pandas().index.equals(frame.index)
 
@@ -137,7 +139,7 @@ def test_ordered_categories_are_sorted_in_their_order(tmp_path):
         assert found["id"].tolist() == expected["id"].tolist()
     other = frame.assign(size=frame["size"].cat.reorder_categories(["M", "S", "L"], ordered=True))
     other.to_parquet(tmp_path / "2.parquet")
-    with pytest.raises(InputError, match="column 'size' has other categories than in other files"):
+    with pytest.raises(InputError, match=r"'size' has other categories in .*2.parquet than in .*0"):
         laminar.run_shuffle(tmp_path / "*.parquet", **{**options, "out": "x"}, sort_by="size")
 
 
