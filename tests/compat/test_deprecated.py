@@ -5,7 +5,7 @@ import runpy
 import subprocess
 import sys
 import time
-from contextlib import nullcontext
+from contextlib import nullcontext, suppress
 from dataclasses import replace
 from importlib import import_module
 
@@ -136,17 +136,26 @@ async def test_a_guest_joins_by_greeting_and_is_not_listed_once_gone(crashes):
 
 
 @limited
-async def test_the_admin_server_applies_its_limits():
-    limits = laminar.AdminConfig(request_bytes_max=10, idle_timeout_s=0.05)
+async def test_the_admin_server_applies_its_request_size_limit():
+    limits = laminar.AdminConfig(request_bytes_max=10)
     async with Node(NodeConfig("a", admin="127.0.0.1:0", admin_server=limits)) as node:
         async with AdminClient(node.admin_addr) as client:
             with pytest.raises(laminar.AdminRefusedError) as caught:
                 await client.change("PUT", "/metadata/k", bytes(11))
         assert caught.value.status == 413
+
+
+@limited
+async def test_the_admin_server_closes_an_idle_connection():
+    limits, reply = laminar.AdminConfig(idle_timeout_s=0.05), b""
+    async with Node(NodeConfig("a", admin="127.0.0.1:0", admin_server=limits)) as node:
         host, port = node.admin_addr.split(":")
-        async with await anyio.connect_tcp(host, int(port)) as stream:
-            await stream.send(b"GET /healthz HTTP/1.1\r\nHost: localhost\r\n\r\n")
-            assert b" 200 " in b"".join([chunk async for chunk in stream])
+        while not reply:  # the timeout starts on accept, so it can expire before the request
+            with suppress(anyio.BrokenResourceError):
+                async with await anyio.connect_tcp(host, int(port)) as stream:
+                    await stream.send(b"GET /healthz HTTP/1.1\r\nHost: localhost\r\n\r\n")
+                    reply = b"".join([chunk async for chunk in stream])
+    assert b" 200 " in reply
 
 
 def keyed(name, folder, **settings):

@@ -32,7 +32,8 @@ def member(name, *seeds, **settings):
     shuffle = laminar.ShuffleConfig(
         window_bytes=8192, target_frame_bytes=4096, coalesce_bytes=1, **settings
     )
-    gossip = laminar.GossipConfig(interval_s=0.05)
+    # Fast discovery, without declaring a node dead that only waits for the CPU.
+    gossip = laminar.GossipConfig(interval_s=0.05, suspicion_intervals_max=500)
     with laminar.connect(
         laminar.NodeConfig(name, seeds=seeds, shuffle=shuffle, gossip=gossip)
     ) as node:
