@@ -109,6 +109,8 @@ class _Search:
         self.notes: list[str] = []
         self._kinds, self._legacy = kinds, legacy
         self._table_kinds: dict[str, str | None] = {}
+        self._versions: dict[str, str] = {}
+        """The metadata file that stands for each Iceberg table without a version hint."""
         self._table_files = cache(_table_files)
         self._table_index = cache(self._index)
 
@@ -203,12 +205,15 @@ class _Search:
             if name not in self._table_kinds:
                 listed = place.root is not None and len(folder) >= len(place.root)
                 names = place.listing.entries(folder) if listed else (DELTA_LOG, "metadata")
-                self._table_kinds[name] = self._table_kind(place, folder, names)
+                named = _LOCAL if local else place
+                self._table_kinds[name] = self._table_kind(named, folder, names, above=True)
             if kind := self._table_kinds[name]:
-                return kind, name
+                return kind, self._versions.get(name, name)
         return None
 
-    def _table_kind(self, place: _Place, folder: str, candidates: Iterable[str]) -> str | None:
+    def _table_kind(
+        self, place: _Place, folder: str, candidates: Iterable[str], *, above: bool = False
+    ) -> str | None:
         """``Delta`` or ``Iceberg`` for the root of a table that has one of the ``candidates``."""
         names = partial(_names_in, place.filesystem, folder)
         if DELTA_LOG in candidates and names(DELTA_LOG):
@@ -216,7 +221,12 @@ class _Search:
         metadata = names("metadata") if "metadata" in candidates else []
         if not any(map(_ICEBERG_VERSION.fullmatch, metadata)):
             return None
-        if ICEBERG_VERSION_HINT not in metadata:
+        if ICEBERG_VERSION_HINT in metadata:
+            return "Iceberg"
+        # The user chose the files, and the newest version has every committed delete.
+        if above and (newest := _newest_version(metadata)):
+            self._versions[place.name_of(folder)] = place.name_of(f"{folder}/metadata/{newest}")
+        else:
             raise InputError(
                 f"{place.name_of(folder)} is an Iceberg table, and only its catalog knows which "
                 "files are current: use iceberg:CATALOG.NAMESPACE.TABLE as the input, or one of "
@@ -240,6 +250,15 @@ class _Search:
             for start in (path, *path.parents):
                 index.setdefault(str(start), []).append((str(path), file))
         return index
+
+
+def _newest_version(names: Iterable[str]) -> str | None:
+    """None if it is ambiguous: commits raced, or a table was recreated in the same folder."""
+    numbered = (re.fullmatch(r"v?(\d+).*\.metadata\.json", name) for name in names)
+    versions = sorted((int(found[1]), found[0]) for found in numbered if found)
+    numbers = [number for number, _ in versions]
+    is_unique = numbers and numbers.count(numbers[0]) == numbers.count(numbers[-1]) == 1
+    return versions[-1][1] if is_unique else None
 
 
 def _table_files(kind: str, table: str) -> list[SourceFile]:

@@ -58,8 +58,19 @@ def test_added_column_has_its_default_in_older_files(table):
     assert read("iceberg:c.n.t", where="n = 7")[0]["n"].to_pylist() == [7]
 
 
-def test_path_of_a_catalog_table_is_refused(table, tmp_path):
+def test_path_inside_a_catalog_table_has_no_deleted_rows(table, tmp_path):
+    table.append(rows(1, 2))
+    table.delete("id = 1")
+    (folder,) = tmp_path.rglob("data")
+    (live,) = table.scan().plan_files()
+    for path in (folder, f"{folder}/*.parquet", live.file.file_path):
+        assert read(str(path))[0]["id"].to_pylist() == [2]
+
+
+@pytest.mark.parametrize("version", ["00000", "00001"])
+def test_path_of_a_catalog_table_with_ambiguous_versions_is_refused(table, tmp_path, version):
     table.append(rows(1))
+    next(tmp_path.rglob("metadata")).joinpath(f"{version}-other.metadata.json").touch()
     (file,) = tmp_path.rglob("*.parquet")
     for path in (tmp_path, file.parent, file, tmp_path / "**/*.parquet"):
         for scheme in ("", "file://"):
