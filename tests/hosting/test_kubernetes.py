@@ -83,6 +83,7 @@ def test_the_key_is_in_the_secret_only(manifest):
         (["shuffle", "s3://b/in", "--out=s3://b/out", "--workers=2"], "--by"),
         (["--name=My_Job", "run", "job.py", "--store=s3://b/state", "--workers=2"], "--name"),
         (["--user=app", "run", "job.py", "--store=s3://b/state", "--workers=2"], "numeric UID"),
+        (["--volume=a:/lake", "run", "job.py", "--store=/lake2", "--workers=2"], "/lake2"),
         (["--volume=lake", "run", "job.py", "--store=/lake", "--workers=2"], "CLAIM:/PATH"),
         (["run", "job.py", "--store=s3://b/state", "--workers=2", "--on=ray"], "leave --on out"),
     ],

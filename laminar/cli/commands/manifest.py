@@ -5,6 +5,7 @@ from __future__ import annotations
 import argparse
 import re
 import secrets
+from pathlib import PurePosixPath
 from typing import Final
 
 from laminar.cli.commands.map import job_spec as map_spec
@@ -37,7 +38,9 @@ def run(arguments: argparse.Namespace) -> int:
         raise ConfigError("a manifest is for Kubernetes: leave --on out")
     volumes = [_volume(text) for text in arguments.volume]
     shared = job.store if arguments.job == "run" else job.out
-    if "://" not in shared and not any(shared.startswith(volume.path) for volume in volumes):
+    if "://" not in shared and not any(
+        PurePosixPath(shared).is_relative_to(it.path) for it in volumes
+    ):
         raise ConfigError(
             f"pods do not share {shared}: mount a volume there with --volume CLAIM:PATH"
         )
@@ -48,8 +51,8 @@ def run(arguments: argparse.Namespace) -> int:
         memory_bytes = spec.memory_limit_bytes + 2 * FIXED_PART_BYTES
         if arguments.job == "shuffle" and not job.resume:
             command.append("--resume")  # should the first pod be replaced
-    if arguments.job == "map":  # Kubernetes would reduce $$, which is a quote in SQL, to $
-        command = [word.replace("$$", "$$$$") for word in command]
+    # Kubernetes would reduce $$, which is a quote in SQL, to $
+    command = [word.replace("$$", "$$$$") for word in command]
     key = arguments.key_secret or secrets.token_bytes(KEY_BYTES_TYPICAL)
     print(
         manifest(
