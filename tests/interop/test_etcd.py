@@ -166,7 +166,7 @@ async def test_client_certificate_and_password(etcd, tmp_path):
         ),
         ({"password_file": None, "username": None}, KvRefusedError, "set etcd.username"),
         (named, KvRefusedError, "Common Name"),
-        ({"certificate": None, "key": None}, KvUnavailableError, "(?i)certificate"),
+        ({"certificate": None, "key": None}, KvUnavailableError, "set etcd.certificate"),
     ):
         with pytest.raises(kind, match=message):
             await Node(replace(config, etcd=replace(config.etcd, **changes))).__aenter__()

@@ -183,6 +183,9 @@ class EtcdClient:
         except (httpx2.TransportError, OSError) as error:  # TLS alerts arrive as OSError
             self._fail_over(member)
             what = ": ".join(filter(None, (type(error).__name__, _text(error))))
+            if endpoint.startswith("https:") and not self._config.certificate:
+                # The reset of a rejected connection can overtake the alert that explains it.
+                what += "; if etcd requires a client certificate, set etcd.certificate and etcd.key"
             raise KvUnavailableError(f"{endpoint}: {what}") from error
         except KvRefusedError as error:
             if error.code in TRANSIENT:
