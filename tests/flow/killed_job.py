@@ -62,11 +62,12 @@ def numbered(state, batch):
     )
 
 
+# Lazy, because the previous release runs this file too and has only the first.
 SINKS = {
-    "parquet": flow.parquet(FOLDER / "out"),
-    "rolled": flow.parquet(FOLDER / "out", file_age_s=0.7),
-    "delta": flow.delta(FOLDER / "table", file_age_s=0.5),
-    "iceberg": flow.iceberg("lake.shop.t"),
+    "parquet": lambda: flow.parquet(FOLDER / "out"),
+    "rolled": lambda: flow.parquet(FOLDER / "out", file_age_s=0.7),
+    "delta": lambda: flow.delta(FOLDER / "table", file_age_s=0.5),
+    "iceberg": lambda: flow.iceberg("lake.shop.t"),
 }
 
 job = (
@@ -74,5 +75,5 @@ job = (
     .map(slowly)
     .key_by("user")
     .fold(numbered, {"seen": pa.int64()})
-    .write(SINKS[os.environ.get("KILLED_JOB_SINK", "parquet")])
+    .write(SINKS[os.environ.get("KILLED_JOB_SINK", "parquet")]())
 )

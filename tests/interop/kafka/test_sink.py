@@ -1,6 +1,9 @@
 """The Kafka sink on a real broker, with a crash at each step of a commit."""
 
 import json
+import os
+import signal
+import time
 import uuid
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
@@ -9,6 +12,7 @@ from unittest.mock import patch
 import pyarrow as pa
 import pytest
 
+from laminar import flow
 from laminar.errors import InputError, NewerFormatError, OutputError
 from laminar.flow import kafka
 from laminar.flow.connectors.sink_context import SinkContext
@@ -182,3 +186,28 @@ def test_source_and_sink_ride_out_an_outage(broker, worker, monkeypatch, caplog)
         committing.result()
         assert reading.result() == b"2"
     assert numbers(broker, topic) == [1, 2]
+
+
+def test_each_job_adds_its_rows_once_though_a_worker_is_killed(broker, tmp_path):
+    def values(start):
+        for number in range(start, 40):
+            time.sleep(0.05)  # spreads the rows over several checkpoints
+            yield pa.record_batch({"value": [str(number)]})
+        while not killed.exists():
+            time.sleep(0.05)
+
+    def kill(progress):
+        if progress.checkpoint > 2 and not killed.exists():
+            os.kill(progress.pids[0], signal.SIGKILL)
+            killed.touch()
+
+    topic, killed = broker.create(), tmp_path / "killed"
+    sink = kafka.sink(broker.servers, topic, waiting=tmp_path / "waiting")
+    job = flow.read(flow.batches(values)).write(sink)
+    for name in ("first", "second"):
+        end = flow.run(
+            job, workers=1, store=tmp_path / name, checkpoint_every_s=0.1, on_progress=kill
+        )
+        assert end.restarts == 1
+        killed.unlink()
+    assert sorted(numbers(broker, topic)) == sorted([*range(40)] * 2)
