@@ -157,7 +157,7 @@ test-clusters: $(VENV)/clusters/.ready
 # Needs Java 17 and Maven; the summary names any server that is missing.
 test-interop: $(VENV)/interop/.ready
 	$(VENV)/interop/bin/python -m pytest -n 2 --dist loadfile -m "interop and not nightly" \
-	    tests/interop tests/compat $(PYTEST_ARGS)
+	    --timeout 400 tests/interop tests/compat $(PYTEST_ARGS)
 
 # Not pinned: the lower bounds in pyproject.toml are what this tests.
 test-lowest: $(VENV)/dev/.ready

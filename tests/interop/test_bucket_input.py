@@ -52,4 +52,5 @@ def test_iceberg_table(bucket, tmp_path):
         table.append(ROWS)
     assert read(table.metadata_location)[0].to_pylist() == ROWS.to_pylist()
     with pytest.raises(InputError, match="is an Iceberg table"):
-        read(f"{table.location()}/data/k=c")
+        read(table.location())
+    assert read(f"{table.location()}/data/k=c")[0].to_pylist() == [{"id": 3, "k": "c"}]

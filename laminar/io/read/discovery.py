@@ -225,7 +225,8 @@ class _Search:
             return "Iceberg"
         # The user chose the files, and the newest version has every committed delete.
         if above and (newest := _newest_version(metadata)):
-            self._versions[place.name_of(folder)] = place.name_of(f"{folder}/metadata/{newest}")
+            root = place.name_of(folder)
+            self._versions[root] = below(root, f"metadata/{newest}")
         else:
             raise InputError(
                 f"{place.name_of(folder)} is an Iceberg table, and only its catalog knows which "
