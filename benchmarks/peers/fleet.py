@@ -10,6 +10,7 @@ import subprocess
 import sys
 import time
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from dataclasses import asdict, dataclass
 from itertools import pairwise
 from pathlib import Path
@@ -51,6 +52,21 @@ class AgentLost(Exception):
     """An agent ended by itself, or did not see all others."""
 
 
+class RunQueueWait:
+    """The time that the threads of a process have waited for a processor. It never decreases."""
+
+    def __init__(self, pid: int) -> None:
+        self._tasks = Path(f"/proc/{pid}/task")
+        self._last_ns: dict[Path, int] = {}
+
+    def seconds(self) -> float:
+        """A thread that has exited counts with its last reading."""
+        for task in self._tasks.iterdir():
+            with suppress(FileNotFoundError, ProcessLookupError):  # it exited after the listing
+                self._last_ns[task] = waited_ns((task / "schedstat").read_text())
+        return sum(self._last_ns.values()) / 1e9
+
+
 class Fleet:
     """Running agents. What they say has the time at which it was read."""
 
@@ -60,6 +76,7 @@ class Fleet:
         self.seen: list[Sighting] = []
         self.done: list[Action] = []
         self._agents: list[subprocess.Popen[bytes]] = []
+        self._waits: list[RunQueueWait] = []
         self._told: list[int] = []
         """Where each agent reads what it is told."""
         self._selector = selectors.DefaultSelector()
@@ -102,6 +119,7 @@ class Fleet:
             os.close(read_end)
             os.close(write_end)
         self._agents.append(agent)
+        self._waits.append(RunQueueWait(agent.pid))
         self._told.append(told)
         self._partial.append(b"")
         self._selector.register(says, selectors.EVENT_READ, number)
@@ -180,12 +198,7 @@ class Fleet:
 
     def waited_seconds(self, agents: Sequence[int]) -> float:
         """How long threads of these agents were ready to run, but no processor was free."""
-        tasks = [
-            task
-            for number in agents
-            for task in Path(f"/proc/{self._agents[number].pid}/task").glob("*/schedstat")
-        ]
-        return sum(waited_ns(task.read_text()) for task in tasks) / 1e9
+        return sum(self._waits[number].seconds() for number in agents)
 
     def resident_bytes(self) -> float:
         """Of the mean agent."""

@@ -5,13 +5,15 @@ from __future__ import annotations
 import json
 import os
 import shutil
+import subprocess
+import sys
 from dataclasses import asdict
 
 import pytest
 
 from benchmarks.namespace import inside
 from benchmarks.ordeal import Action, Deed
-from benchmarks.peers.fleet import waited_ns
+from benchmarks.peers.fleet import RunQueueWait, waited_ns
 from benchmarks.peers.laminar_gossip import Laminar
 from benchmarks.peers.serf import Serf, version
 from benchmarks.process import Child, PeerMissing
@@ -91,6 +93,47 @@ def test_waiting_is_the_second_figure() -> None:
     assert waited_ns("123 57094 1\n") == 57094
 
 
+CONTENDING = """
+import hashlib, os, sys, threading, time
+
+os.sched_setaffinity(0, [min(os.sched_getaffinity(0))])
+worked, release = threading.Barrier(3), threading.Event()
+
+def work():
+    block = bytes(1 << 20)  # large enough to be hashed without the GIL
+    worked.wait()
+    while time.thread_time() < 0.2:
+        hashlib.sha256(block)
+    worked.wait()
+    release.wait()
+
+threads = [threading.Thread(target=work) for _ in range(2)]
+for thread in threads:
+    thread.start()
+worked.wait()
+worked.wait()
+print(flush=True)
+input()
+release.set()
+for thread in threads:
+    thread.join()
+print(flush=True)
+sys.stdin.read()
+"""
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="NOT TESTED: requires /proc")
+def test_two_busy_threads_on_one_core_wait_and_still_count_after_they_exit() -> None:
+    pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "bufsize": 0}
+    with subprocess.Popen([sys.executable, "-c", CONTENDING], **pipes) as child:
+        wait = RunQueueWait(child.pid)
+        child.stdout.readline()
+        with_threads = wait.seconds()
+        child.stdin.write(b"\n")
+        child.stdout.readline()
+        assert wait.seconds() >= with_threads > 0
+
+
 @pytest.mark.parametrize("system", ["laminar", "serf"])
 def test_a_fleet_goes_through_an_ordeal(tmp_path, system) -> None:
     try:
@@ -122,4 +165,4 @@ def test_a_fleet_goes_through_an_ordeal(tmp_path, system) -> None:
     assert sum(phase["network_bytes"] for phase in report["phases"]) > 100
     for phase in report["phases"]:
         assert phase["cpu_seconds"] >= 0
-        assert phase["waited_seconds"] > 0
+        assert phase["waited_seconds"] >= 0  # an idle machine makes no agent wait
