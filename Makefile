@@ -1,4 +1,4 @@
-# Every target makes the environment it needs, from nothing but make and Python 3.11 or newer.
+# Every target creates its own environment, and needs only make and Python 3.11 or newer.
 #
 #   make demo      repartition six million rows and check the result with another engine
 #   make test      run the tests
@@ -6,16 +6,16 @@
 #   make test-interop  run the tests against Spark, Kafka, MinIO, Kubernetes and older releases
 #   make test-lowest  run a shuffle and a stream with the oldest supported dependencies
 #   make nightly   run the long tests, and all simulators:
-#   make simulate  run 50,000 seeds of the fabric's
-#   make simulate-gossip  run 10,000 seeds of the gossip's
-#   make simulate-jobs  run 5,000 seeds of streaming jobs'
-#   make simulate-consensus  run 50,000 seeds of the replicated log's
-#   make verify    check the replicated log with tools that others wrote, in Go and Rust
+#   make simulate  run 50,000 seeds of the fabric simulator
+#   make simulate-gossip  run 10,000 seeds of the gossip simulator
+#   make simulate-jobs  run 5,000 seeds of the job simulator
+#   make simulate-consensus  run 50,000 seeds of the Raft simulator
+#   make verify    check the Raft log with porcupine (Go) and stateright (Rust)
 #   make check     format, lint, types, layers
 #   make docs      generate the reference and build the manual in build/site
 #   make bench     run the comparisons with other systems
-#   make fuzz      look for bytes of a stranger that break something
-#   make fmt       format and fix what can be fixed
+#   make fuzz      fuzz the parsers of untrusted input
+#   make fmt       format the code and apply lint fixes
 #
 # The tests run on all cores; PYTEST_ARGS="-n0" takes one.
 # PYTHON picks the interpreter, VENV the folder of the environments, PYTEST_ARGS what to test:
@@ -80,7 +80,7 @@ if [ -z "$$python" ]; then \
 fi
 endef
 
-# $(1): the environment's name. Made anew whenever its requirements change. Python compiles what is
+# $(1): the environment's name. Recreated whenever its requirements change. Python compiles what is
 # imported when it is; compiling everything takes longer than the rest of the installation. Only the
 # demo's first run is not to wait for it.
 define make_venv
@@ -127,7 +127,7 @@ demo: $(VENV)/demo/.ready $(DEMO_DIR)/lineitem.parquet
 
 # --- test --------------------------------------------------------------------------------
 
-# Who is done first takes over from the others.
+# Test durations vary widely, so idle workers steal tests.
 PYTEST := python -m pytest -n logical --dist worksteal
 
 test: $(VENV)/dev/.ready
@@ -225,7 +225,7 @@ fuzz: $(VENV)/fuzz/.ready
 
 # --- upkeep ------------------------------------------------------------------------------
 
-# Pins every requirement anew: what the package needs (pyproject.toml) and what each task adds.
+# Updates every pin: what the package needs (pyproject.toml) and what each task adds.
 # `make requirements UPGRADE=` keeps the versions that are pinned already.
 UPGRADE ?= --upgrade
 COMPILE = $(DEV)/uv pip compile --quiet $(UPGRADE) --universal --python-version 3.11 \
