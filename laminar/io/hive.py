@@ -18,6 +18,7 @@ from urllib.parse import unquote
 
 import numpy as np
 import pyarrow as pa
+import pyarrow.compute as pc
 
 from laminar.errors import InputError
 from laminar.partition.gather import gather
@@ -26,6 +27,11 @@ Keys: TypeAlias = tuple[tuple[str, str | None], ...]
 """Columns and values of one file's folders; None is null."""
 
 NULL: Final = "__HIVE_DEFAULT_PARTITION__"
+
+YEARS: Final = range(-32_766, 32_767)
+"""Outside these, in any time zone, Arrow formats a placeholder and its calendar wraps around."""
+TABLE_YEARS: Final = range(YEARS.start, 10_000)
+"""Delta readers cannot parse a partition value with a five-digit year."""
 
 _ESCAPED = re.compile(r"^[._]|[\x00-\x1f\x7f\"#%'*/:=?\\{}\[\]^]")
 """What Hive escapes, and what would hide a folder, or make text look like null, at the beginning.
@@ -101,10 +107,29 @@ def _has_text(kind: Any) -> bool:
     return not pa.types.is_binary(kind)
 
 
-def folders(batch: pa.RecordBatch, names: Sequence[str]) -> Iterator[tuple[str, int, int]]:
-    """Rows whose columns ``names`` are equal, if they are neighbours: ``(folder, start, stop)``.
+def check_years(name: str, column: Any, years: range = YEARS) -> None:
+    """Raise ``pyarrow.ArrowInvalid`` if a date or timestamp is outside ``years``."""
+    kind = column.type
+    if not (pa.types.is_date(kind) or pa.types.is_timestamp(kind)):
+        return
+    unit = getattr(kind, "unit", "D" if pa.types.is_date32(kind) else "ms")
+    extremes: Any = pc.min_max(column)
+    for extreme in extremes.values() if column.null_count < len(column) else ():
+        year = 1970 + int(np.datetime64(extreme.value, unit).astype("datetime64[Y]").view(np.int64))
+        if year not in years:
+            raise pa.ArrowInvalid(
+                f"column {name!r} has an infinite value or a year outside {years[0]} to "
+                f"{years[-1]}, which cannot be a partition value: filter out these rows"
+            )
 
-    The folder ends with a slash; without ``names`` it is an empty text, and all rows are in it.
+
+def folders(
+    batch: pa.RecordBatch, names: Sequence[str], *, for_table: bool = False
+) -> Iterator[tuple[str, int, int]]:
+    """Runs of rows with equal values in the columns ``names``: ``(folder, start, stop)``.
+
+    The folder ends with a slash, or is empty without ``names``. Raises ``pyarrow.ArrowInvalid``
+    for a value that cannot be read back from a folder name.
     """
     changes = np.zeros(batch.num_rows, np.bool_)
     columns: list[Any] = [_decoded(batch.column(name)) for name in names]
@@ -113,7 +138,11 @@ def folders(batch: pa.RecordBatch, names: Sequence[str]) -> Iterator[tuple[str, 
         places = np.frombuffer(indices.buffers()[1], np.int32, len(indices))
         changes[1:] |= places[1:] != places[:-1]
     starts = np.append(0, np.flatnonzero(changes))
-    texts = [gather(column, starts).cast(pa.string()).to_pylist() for column in columns]
+    texts = []
+    for name, column in zip(names, columns, strict=True):
+        distinct = gather(column, starts)
+        check_years(name, distinct, TABLE_YEARS if for_table else YEARS)
+        texts.append(distinct.cast(pa.string()).to_pylist())
     cuts = pairwise([*starts.tolist(), batch.num_rows])
     for (start, stop), *values in zip(cuts, *texts, strict=True):
         yield "".join(map(_folder, names, values)), start, stop

@@ -3,8 +3,9 @@ import pyarrow.dataset as ds
 import pyarrow.parquet as pq
 import pytest
 
-from laminar.errors import InputError
+from laminar.errors import InputError, JobError
 from laminar.io.hive import check_folders, column, columns_of, folders, keys_of
+from tests.io.copying import copy
 
 
 @pytest.mark.parametrize(
@@ -125,3 +126,19 @@ def test_columns_that_make_no_folders_are_refused():
     check_folders(schema, ["i"])
     with pytest.raises(InputError, match="nothing is left"):
         check_folders(pa.schema({"i": pa.int8()}), ["i"])
+
+
+@pytest.mark.parametrize("folder", ["t", "year(t) as y", "date(t) as d"])
+@pytest.mark.parametrize(
+    ("kind", "extreme"),
+    [
+        (pa.date32(), 2**31 - 1),
+        (pa.timestamp("us"), -(2**63)),
+        (pa.timestamp("us", "Asia/Tokyo"), 2**63 - 1),
+    ],
+)
+def test_an_infinite_date_is_refused_as_a_partition_value(tmp_path, folder, kind, extreme):
+    rows = pa.table({"id": [1, 2, 3], "t": pa.array([0, None, extreme], kind)})
+    pq.write_table(rows, tmp_path / "in.parquet")
+    with pytest.raises(JobError, match="column 't' has an infinite value or a year outside"):
+        copy(tmp_path / "in.parquet", tmp_path / "out", partition_by=(folder,))

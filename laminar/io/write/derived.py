@@ -9,6 +9,7 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from laminar.errors import InputError
+from laminar.io.hive import check_years
 from laminar.io.output_options import ICEBERG, Derived
 from laminar.io.schema import check_columns
 from laminar.io.write import iceberg_transforms
@@ -45,7 +46,11 @@ def _evaluate(column: Derived, source: Any) -> Any:
         try:
             return iceberg_transforms.evaluate(column.function, source)
         except pa.ArrowInvalid as error:
-            raise InputError(f"cannot compute {column}: {error}") from error
+            transform = column.function.split(":")[1]
+            raise InputError(
+                f"cannot compute the Iceberg partition {transform} of column {column.source!r}: "
+                f"{error}; filter out the rows with extreme values"
+            ) from error
     takes_dates = column.function != "hour"
     if not (pa.types.is_timestamp(source.type) or (takes_dates and pa.types.is_date(source.type))):
         raise InputError(
@@ -53,6 +58,7 @@ def _evaluate(column: Derived, source: Any) -> Any:
             f"but {column.source!r} is {source.type}"
         )
     try:
+        check_years(column.source, source)
         if column.function == "date":
             return source.cast(pa.date32())
         return pc.call_function(column.function, [source]).cast(pa.int32())

@@ -33,7 +33,11 @@ def column(transform: str, source: FieldPath, name: str) -> Derived:
 
 
 def evaluate(function: str, array: Any) -> Any:
-    """The values of a :func:`column` for ``array``, which has the table's type."""
+    """The values of a :func:`column` for ``array``, which has the table's type.
+
+    Raises ``pyarrow.ArrowInvalid`` if one overflows. Iceberg's Java library wraps around instead,
+    and range queries then skip the row.
+    """
     transform, _, inner = function.removeprefix(ICEBERG).partition(":")
     name, _, width = transform.removesuffix("]").partition("[")
     is_number = name == "bucket" or name in _UNITS
@@ -45,7 +49,7 @@ def evaluate(function: str, array: Any) -> Any:
         array = array.storage
     if is_number:
         numbers = iceberg_buckets(array, int(width)) if width else _ordinals(array, _UNITS[name])
-        return _with_nulls(numbers.astype(np.int32), array)
+        return _with_nulls(numbers, array).cast(pa.int32())
     encoded = (_truncated(array, int(width)) if width else array).dictionary_encode()
     return _texts(encoded.dictionary).take(encoded.indices)
 
@@ -73,7 +77,7 @@ def _truncated(array: Any, width: int) -> Any:
         step: Any = pa.scalar(Decimal(width).scaleb(-kind.scale), wide)
         return pc.round_to_multiple(array.cast(wide), step, "down").cast(kind)
     numbers = _numpy(array)
-    return _with_nulls(numbers - numbers % width, array)  # wraps around at the minimum, as in Java
+    return pc.subtract_checked(array, _with_nulls(numbers % width, array))
 
 
 def _with_nulls(numbers: Any, source: Any) -> Any:

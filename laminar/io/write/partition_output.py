@@ -118,7 +118,8 @@ class PartitionOutput:
                 for place, name in enumerate(batch.schema.names)
                 if name not in self._options.partition_by
             ]
-            for within, start, stop in folders(batch, self._options.partition_by):
+            runs = folders(batch, self._options.partition_by, for_table=self._encoding.for_table)
+            for within, start, stop in runs:
                 if within != self._within:
                     self._finish()
                     self._within = within

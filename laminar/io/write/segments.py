@@ -141,7 +141,8 @@ class SegmentWriter:
         keys = list(map(SortKey, self._partition_by))
         for batch in in_order(concat(self._held), keys, self._held_rows):
             rows = pa.Table.from_batches([batch]).drop_columns(self._partition_by)
-            for folder, start, stop in folders(batch, self._partition_by):
+            runs = folders(batch, self._partition_by, for_table=self._store.for_table)
+            for folder, start, stop in runs:
                 _check_name(folder)
                 yield folder, rows[start:stop]
 

@@ -187,3 +187,10 @@ def test_is_null_finds_omitted_and_all_null_columns(append, lake, kind):
     rows = DeltaTable(lake).to_pyarrow_dataset().to_table(filter=pc.field("x").is_null())
     assert rows.to_pylist() == [{"x": None, "y": 1, "id": 0}] * 2
     assert query(lake, "select id from t where x is null") == {"id": [0, 0]}
+
+
+def test_a_five_digit_year_in_a_partition_is_refused_before_the_commit(append, lake):
+    with pytest.raises(OutputError, match=r"column 'day' has .* a year outside -32766 to 9999"):
+        append({"day": pa.array([2_932_897], pa.date32())}, partition_by=("day",))
+    append({"day": pa.array([2_932_896], pa.date32())}, partition_by=("day",))
+    assert str(query(lake, "select day from t")["day"][0]) == "9999-12-31"

@@ -6,7 +6,7 @@ import pyarrow as pa
 import pyarrow.parquet as pq
 import pytest
 
-from laminar.errors import OutputError
+from laminar.errors import InputError, OutputError
 from laminar.io.hive import folders, keys_of
 from laminar.io.write.iceberg_transforms import evaluate, parse
 from tests.iceberg_catalog import catalog
@@ -87,3 +87,22 @@ def test_transforms_equal_those_of_pyiceberg():
                     for _ in range(start, stop)
                 ]
                 assert found == [*map(transform.transform(kind), values), None], (kind, name)
+
+
+@pytest.mark.parametrize(
+    ("transform", "kind", "value"),
+    [
+        ("truncate[10]", pa.int32(), -(2**31)),
+        ("truncate[10]", pa.int64(), -(2**63)),
+        ("truncate[10]", pa.decimal128(7, 3), Decimal("-9999.999")),
+        ("hour", pa.timestamp("us"), 2**63 - 1),
+    ],
+)
+def test_a_partition_value_that_overflows_is_refused(catalog, tmp_path, transform, kind, value):
+    rows = pa.table({"id": [1], "x": pa.array([value], kind)})
+    pq.write_table(rows, tmp_path / "in.parquet")
+    table = catalog.create_table("shop.t", rows.schema)
+    table.update_spec().add_field("x", transform, "p").commit()
+    with pytest.raises(InputError, match=r"cannot compute the Iceberg partition .* of column 'x'"):
+        copy(tmp_path / "in.parquet", tmp_path / "out", table=TABLE)
+    assert table.refresh().current_snapshot() is None
