@@ -7,7 +7,6 @@ from collections.abc import Callable, Iterable, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 from dataclasses import replace
-from functools import partial
 from pathlib import PurePosixPath
 from typing import Final
 
@@ -16,6 +15,7 @@ from laminar.io.read.discovery import is_hidden
 from laminar.io.read.file_facts import FileFacts
 from laminar.io.read.sources import SourceFile, local_path
 from laminar.io.read.text.bad_rows import BadRows
+from laminar.io.read.text.records import EmptyFileError
 
 INSPECTION_THREADS: Final = 8
 
@@ -28,12 +28,28 @@ def inspect_all(
     write: bool = True,
     write_empty: bool = True,
 ) -> list[FileFacts]:
-    """The facts of each file. With a ``report`` path, bad rows are skipped and listed there."""
+    """The facts of each file. With a ``report`` path, bad rows are skipped and listed there.
+
+    Empty text files, which Spark and Dask write for empty partitions, are skipped with a note
+    unless there is no other file.
+    """
+
+    def look(source: SourceFile) -> FileFacts | EmptyFileError:
+        try:
+            return inspect(source, bad_rows=None if report is None else bad_rows)
+        except EmptyFileError as error:
+            return error
+
     with closing(BadRows()) as bad_rows, ThreadPoolExecutor(INSPECTION_THREADS) as pool:
-        look = partial(inspect, bad_rows=None if report is None else bad_rows)
-        facts = list(pool.map(look, sources) if len(sources) > 1 else map(look, sources))
+        found = list(pool.map(look, sources) if len(sources) > 1 else map(look, sources))
         if report is not None and write and (bad_rows.count or write_empty):
             bad_rows.write(report)
+    facts = [one for one in found if isinstance(one, FileFacts)]
+    if empty := [one for one in found if isinstance(one, EmptyFileError)]:
+        if not facts:
+            raise empty[0]
+        note = f"empty files skipped: {len(empty):,} ({empty[0]})"
+        facts[0] = replace(facts[0], notes=(note, *facts[0].notes))
     if bad_rows.count:
         note = f"bad rows skipped: {bad_rows.count:,}" + (f", listed in {report}" if write else "")
         facts[0] = replace(facts[0], notes=(note, *facts[0].notes))

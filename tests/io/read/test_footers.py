@@ -65,7 +65,7 @@ def test_csv_types_are_inferred(tmp_path):
         ("x.arrow", b"ARROW1 but then nothing of the kind", "not readable as Arrow IPC"),
         ("x.arrow", b"", "not readable as Arrow IPC"),
         ("x.feather", b"FEA1 and so on", "Feather version 1"),
-        ("x.csv", b"", "empty, without even a header: leave it out"),
+        ("x.csv", b"", "the file is empty and has no header"),
         ("x.csv", b"a,b\n1,2\n3\n", "line 3: expected 2 columns, found 1"),
         ("x.csv", "a,b\n1,é\n".encode("latin-1"), "line 2: not UTF-8 text (byte 0xe9)"),
         ("x.csv", b"a;b\n1;2\n", "only column would be 'a;b': use --csv-delimiter"),

@@ -33,6 +33,7 @@ _TYPES: Final = {
     "timestamptz": r"^\d{4}-\d\d-\d\d[ T]\d\d:\d\d(:\d\d(\.\d{1,6})?)?(Z|[-+][\d:]+)$",
 }
 """Spellings that are converted on request only, because the text could not be restored."""
+_FLOAT_OR_INFINITE: Final = _TYPES["double"] + r"|(?i)^[-+]?(inf|infinity|nan)$"
 
 
 class Hint(NamedTuple):
@@ -93,12 +94,18 @@ def _option_for(name: str, text: Any, types: Types | None) -> str | None:
     options += [f"--csv-types {name!r}={kind}" for kind, form in _TYPES.items() if all_match(form)]
     if " " in marks and _has_type(compute.utf8_trim(values, " ")):
         options.append("--csv-trim")
-    if options:
-        return " or ".join(options)
+    return " or ".join(options) or _option_for_exceptions(name, values)
+
+
+def _option_for_exceptions(name: str, values: Any) -> str | None:
+    """The remedy for a column that would have a type without some of its values."""
+    compute: Any = pc
     for null in NULLS:
         rest = values.filter(compute.not_equal(values, null))
         if len(rest) < len(values) and _has_type(rest):
             return f"--csv-null {quote(null)}"
+    if not compute.match_substring_regex(values, _FLOAT_OR_INFINITE).false_count:
+        return f"--csv-types {name!r}=double"
     others = values.filter(compute.invert(compute.match_substring_regex(values, r"^-?[\d.]+$")))
     if 0 < 2 * len(others) < len(values):  # as with a total row, or #DIV/0!
         return f"correcting values like {others[0].as_py()[:40]!r}, or --csv-types with --bad-rows,"

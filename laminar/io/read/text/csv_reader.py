@@ -20,7 +20,7 @@ from laminar.io.input_options import CsvOptions
 from laminar.io.read.sources import locate
 from laminar.io.read.text.csv_syntax import LINE_END, Syntax, count_lines
 from laminar.io.read.text.csv_types import ColumnTypes
-from laminar.io.read.text.records import Record, TextFile, bisect, encoding_fault
+from laminar.io.read.text.records import EmptyFileError, Record, TextFile, bisect, encoding_fault
 
 COLUMNS_MAX: Final = 100_000
 HEAD_BYTES: Final = 64 << 10
@@ -84,7 +84,7 @@ class CsvReader:
         file = replace(self._file, block_bytes=HEAD_BYTES, on_bad_row=None)
         head = next((one for one in self._blocks(file, syntax) if one.text.strip()), None)
         if head is None:
-            raise InputError(f"{file.name}: empty, without even a header: leave it out")
+            raise EmptyFileError(f"{file.name}: the file is empty and has no header")
         filled = (record for record in syntax.records(head) if record.text.strip())
         header, *below = islice(filled, TITLE_LINES_MAX)
         if fault := encoding_fault(header.text):

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import json
 import re
+import sys
 from collections.abc import Callable, Collection, Iterator
 from contextlib import suppress
 from functools import partial
@@ -36,6 +37,10 @@ _TOKEN: Final = re.compile(r"[^ \t\r\n\ufeff]")
 _DECODER: Final = json.JSONDecoder()
 
 
+class _InexactError(Exception):
+    """A float column has an integer that it would round. Arguments: the column and the integer."""
+
+
 class JsonReader:
     """Reads a file, or one piece of it. Values outside the ``wanted`` columns may have any type."""
 
@@ -59,7 +64,11 @@ class JsonReader:
         read = pa.schema([field.with_type(_plain(field.type)) for field in self.schema])
         for block in blocks_of(self._file, self._piece):
             parse = partial(self._conforming, read)
-            if tables := self._tables(block, parse, pa.struct(read), self._reject_type):
+            try:
+                tables = self._tables(block, parse, pa.struct(read), self._reject_type)
+            except _InexactError as error:
+                raise self._inexact(block, *error.args) from None
+            if tables:
                 yield from pa.concat_tables(tables).combine_chunks().to_batches()
 
     def _tables(
@@ -122,11 +131,17 @@ class JsonReader:
             for row, _ in _objects_in(text.decode()):
                 for field in schema:
                     for lost in _lost(row.get(field.name), field.type):
-                        raise InputError(
-                            f"{self._file.name}: column {field.name!r} has {lost}, an integer "
-                            "that a float does not hold: write it as text"
-                        )
+                        raise _InexactError(field.name, lost)
         return table
+
+    def _inexact(self, block: Block, column: str, integer: int) -> InputError:
+        digits = re.compile(rb'[:,\[]\s*%d(?![\d."])' % integer)
+        line = next(record.line for record in block.records() if digits.search(record.text))
+        return self._file.error(
+            lines_before(self._file, self._piece) + line,
+            f"column {column!r} is read as double, which cannot represent the integer "
+            f"{integer!s:.60} exactly: write it as a string, or omit the column with --select",
+        )
 
     def _reject(self, record: Record, cause: str) -> None:
         self._file.reject(
@@ -193,7 +208,7 @@ def _parse(block: bytes, schema: pa.Schema | None, unexpected: str) -> pa.Table:
 
 
 def _has_large_floats(column: Any) -> bool:
-    """Whether there are some that may have been integers."""
+    """Whether any float is large enough to be a rounded integer."""
     compute: Any = pc
     if pa.types.is_struct(column.type):
         return any(map(_has_large_floats, column.flatten()))
@@ -206,15 +221,15 @@ def _has_large_floats(column: Any) -> bool:
 
 
 def _lost(value: Any, kind: Any) -> Iterator[int]:
-    """Integers that are floats in a column of this type, and others than they were."""
+    """The integers that a column of this type would round."""
     if isinstance(value, dict):
         for field in kind:
             yield from _lost(value.get(field.name), field.type)
     elif isinstance(value, list):
         for item in value:
             yield from _lost(item, kind.value_type)
-    elif pa.types.is_floating(kind) and isinstance(value, int) and float(value) != value:
-        yield value
+    elif pa.types.is_floating(kind) and isinstance(value, int):
+        yield from [value] if abs(value) > sys.float_info.max or float(value) != value else []
 
 
 def replace_types(kind: Any, matches: Callable[[Any], bool], other: pa.DataType) -> Any:
@@ -229,7 +244,7 @@ def replace_types(kind: Any, matches: Callable[[Any], bool], other: pa.DataType)
 
 
 def _plain(kind: Any) -> Any:
-    """The type of JSON's values for a column that other files have in a kindred one."""
+    """The type to parse JSON values as, if other files have a dictionary or another string type."""
     if pa.types.is_dictionary(kind):
         kind = kind.value_type
     if pa.types.is_string_view(kind) or pa.types.is_large_string(kind):

@@ -19,6 +19,10 @@ CAUSE_CHARACTERS_MAX: Final = 300
 T = TypeVar("T")
 
 
+class EmptyFileError(InputError):
+    """A text file has neither rows nor a header, and therefore no schema."""
+
+
 class Record(NamedTuple):
     """The text of one or more rows, and the line of the file on which it starts."""
 

@@ -20,7 +20,7 @@ from laminar.io.read.text.csv_reader import CsvReader
 from laminar.io.read.text.csv_types import ColumnTypes, Types
 from laminar.io.read.text.json_blocks import PIECE_BYTES, is_divisible
 from laminar.io.read.text.json_reader import JsonReader, replace_types
-from laminar.io.read.text.records import TextFile
+from laminar.io.read.text.records import EmptyFileError, TextFile
 
 _EMPTY_OBJECT: Final = pa.struct([])
 
@@ -65,8 +65,12 @@ def inspect_json(
         if not (whole or counted):
             break
     schema = reader.schema
-    if not rows or (not schema.names and wanted is None):
-        raise InputError(f"{source.name}: no objects with values: leave it out")
+    if not rows:
+        raise EmptyFileError(f"{source.name}: the file has no JSON objects")
+    if not schema.names and wanted is None:
+        raise InputError(
+            f"{source.name}: its JSON objects have no fields: remove it from the input"
+        )
     if schema.names and not file.legacy:  # Parquet cannot store a struct without fields
         schema = pa.schema(replace_types(pa.struct(schema), _EMPTY_OBJECT.equals, pa.null()))
     notes = tuple(

@@ -173,3 +173,21 @@ def test_nesting_limit(load, form):
 
 def test_value_that_keeps_a_column_of_numbers_from_a_type_is_noted(load):
     assert "values like 'Total'" in load("csv", CLEAN + "Total,,,5123.65,\n")[1].notes[0]
+
+
+def test_infinities_are_floats_with_the_noted_option(load):
+    text = "id\n1.5\ninf\n-Infinity\n"
+    assert "--csv-types 'id'=double" in load("csv", text)[1].notes[0]
+    table, _ = load("csv", text, **csv(types={"id": "double"}))
+    assert table["id"].to_pylist() == [1.5, math.inf, -math.inf]
+
+
+@pytest.mark.parametrize(
+    ("extension", "text", "rows"), [("csv", CLEAN, ROWS), ("jsonl", LINES, OBJECTS)]
+)
+def test_empty_files_beside_others_are_skipped_with_a_note(tmp_path, extension, text, rows):
+    for number, content in enumerate(["", text, "\n"]):
+        (tmp_path / f"part-{number}.{extension}").write_text(content)
+    table, plan = read(tmp_path)
+    assert table.to_pylist() == rows
+    assert re.match(r"empty files skipped: 2 .*part-0", plan.notes[0])
