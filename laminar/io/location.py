@@ -7,6 +7,8 @@ import re
 from pathlib import Path
 from urllib.parse import quote
 
+from laminar.storage.cloud.azure_account import SCHEMES as AZURE_SCHEMES
+
 _URI = re.compile(r"^[A-Za-z][A-Za-z0-9+.-]*://")
 
 
@@ -16,11 +18,17 @@ def is_uri(name: str) -> bool:
 
 
 def shown(place: Path | str) -> str:
-    """A place for people to read: of a URI neither its options nor a password."""
+    """A location for messages: a URI loses its options and credentials."""
     if isinstance(place, Path):
         return str(place)
     scheme, _, rest = place.partition("?")[0].partition("://")
-    return f"{scheme}://{rest.rpartition('@')[2]}"
+    credentials, _, address = rest.rpartition("@")
+    user = credentials.partition(":")[0]
+    if "/" in user:  # the @ is in the path
+        address = rest
+    elif user and scheme.lower() in AZURE_SCHEMES:  # the user is the container
+        address = f"{user}@{address}"
+    return f"{scheme}://{address}"
 
 
 def below(folder: str, path: str) -> str:
