@@ -25,6 +25,9 @@ _LEASE_VERSION: Final = 2
 
 _RETRY_S: Final = 0.25
 
+_PROBE_S: Final = 10.0
+"""Interval at which a waiting candidate checks that the store is available."""
+
 _log = logging.getLogger(__name__)
 
 
@@ -114,6 +117,9 @@ class VoterElection:
 
 async def _wait_absent(store: MetadataStore, key: str) -> None:
     async with store.watch(key) as updates:
-        async for update in updates:
-            if (update.complete or key in update.items) and update.items.get(key) is None:
-                return
+        while True:
+            with anyio.move_on_after(_PROBE_S):
+                async for update in updates:
+                    if (update.complete or key in update.items) and update.items.get(key) is None:
+                        return
+            await store.get(key)  # a watch waits out an outage in silence; a read raises

@@ -61,6 +61,32 @@ def test_leadership_survives_the_loss_of_the_raft_leader(elapsed_s):
     on_cluster(check)
 
 
+@pytest.mark.parametrize("outage", [False, True])
+def test_a_standby_reports_an_outage_and_leads_afterwards(outage, caplog):
+    tokens = []
+
+    async def stand_by(node):
+        async with node.lead("reports") as token:
+            tokens.append(token)
+
+    async def check(nodes, network):
+        async with anyio.create_task_group() as tasks, nodes[0].lead("reports") as token:
+            tokens.append(token)
+            tasks.start_soon(stand_by, nodes[-1])
+            await anyio.sleep(1)
+            for voter in "abc" * outage:
+                network.cut("x", voter)
+            await anyio.sleep(25)
+            for voter in "abc" * outage:
+                network.heal("x", voter)
+            assert tokens == [token]
+
+    on_cluster(check)
+    assert tokens[0] < tokens[1]
+    warning = "x is waiting to lead 'reports': the metadata store did not answer"
+    assert (warning in caplog.text) == outage
+
+
 def test_the_loss_of_another_lease_is_not_reported_as_lost_leadership():
     async def check(nodes, _):
         with pytest.raises(LeaseLostError):
