@@ -65,8 +65,12 @@ class Doctor:
         self._findings = Findings()
         self._turns = anyio.CapacityLimiter(PROBES_MAX)
 
-    async def examine(self) -> Findings:
-        """Probe whom the configuration names, and whom they tell of, until nobody is new."""
+    async def examine(self, local: str | None = None) -> Findings:
+        """Probe the configured addresses, then every member that they report.
+
+        ``local`` is the address of the node that the configuration belongs to. It may be the only
+        survivor, or not be started yet, so its absence counts only without other addresses.
+        """
         findings, config = self._findings, self._config
         findings.voters = config.voters
         findings.named = dict.fromkeys(config.seeds)
@@ -80,6 +84,12 @@ class Doctor:
         async with anyio.create_task_group() as tasks:
             for addr in findings.named:
                 self._visit(addr, tasks)
+        if local is not None and local not in findings.answers:
+            async with anyio.create_task_group() as tasks:
+                self._visit(local, tasks)
+            reasons = {answer.reason for answer in findings.answers.get(local, ())}
+            if findings.named and reasons <= {"address", "unreachable"}:
+                findings.answers.pop(local, None)
         return findings
 
     def _visit(self, addr: str, tasks: TaskGroup) -> None:

@@ -256,7 +256,7 @@ def test_the_doctor_finds_all_well(pair, settings):
     assert (done.returncode, wrong) == (0, {})
     assert json.loads(done.stdout)["views"]["a"]["b"] == "alive"
     shown = run("doctor", "--seed", pair[1].addr, "--expect", "a,b").stdout
-    assert shown.endswith("ok     members: 2 answered: a, b, as expected\n\nall well\n")
+    assert shown.endswith("ok     members: 2 answered: a, b, as expected\n\nno problems found\n")
 
 
 def test_the_doctor_on_another_cluster(pair, settings):
@@ -265,6 +265,20 @@ def test_the_doctor_on_another_cluster(pair, settings):
     assert done.returncode == 1
     assert "cluster is not 'other'" in wrong[f"seed {seed}"]
     assert "--cluster" in pair[0].until("connections_refused", reason="cluster")["text"]
+
+
+def test_the_doctor_finds_the_configured_node_without_a_live_seed(pair, tmp_path):
+    def with_config(listen, *seeds):
+        file = tmp_path / "node.toml"
+        file.write_text(f'node = "a"\nlisten = "{listen}"\nseeds = {json.dumps(seeds)}\n')
+        done, wrong = examine("--config", file)
+        return sorted(json.loads(done.stdout)["views"]), sorted(wrong)
+
+    up, down = pair[0].addr, free_addr()
+    assert with_config(up) == (["a", "b"], [])
+    assert with_config(up, down) == (["a", "b"], [f"seed {down}"])
+    assert with_config(down, up) == (["a", "b"], [])  # checked before the node is started
+    assert with_config(down) == ([], ["members", f"seed {down}"])
 
 
 def test_the_doctor_is_told_whom_to_examine():

@@ -60,6 +60,6 @@ def test_two_of_three_disks_are_lost_and_then_all(tmp_path):
         clusters.add(start_all(voters))
         assert voters.get("c", "/metadata") == {"early": stored["early"]}
         revisions.append(put(voters, "restored"))
-        assert "all well" in voters.cli("a", "doctor --config a.toml --expect 3")
+        assert "no problems found" in voters.cli("a", "doctor --config a.toml --expect 3")
     assert len(clusters) == 3
     assert revisions == sorted(set(revisions))

@@ -34,7 +34,7 @@ from laminar.node.shared_port import at_port_of
 
 EXIT_WRONG: Final = 1
 
-MARKS: Final = {Level.OK: "ok   ", Level.NOTE: "note ", Level.WRONG: "WRONG"}
+MARKS: Final = {Level.OK: "ok   ", Level.NOTE: "note ", Level.WRONG: "ERROR"}
 
 
 def run(arguments: argparse.Namespace) -> int:
@@ -51,7 +51,12 @@ def run(arguments: argparse.Namespace) -> int:
     async def work() -> None:
         nonlocal wrong
         config, started = await _settings(arguments), anyio.current_time()
-        findings = await Doctor(config, timeout_s=arguments.timeout).examine()
+        local = _local_addr(arguments, config)
+        if not (local or config.seeds or config.peers or config.etcd):
+            raise ConfigError(
+                "no cluster to check: pass --seed HOST:PORT, or a node's --config FILE"
+            )
+        findings = await Doctor(config, timeout_s=arguments.timeout).examine(local)
         verdicts = diagnose(findings, arguments.expect)
         if arguments.listen or arguments.advertise:
             if not arguments.listen:
@@ -82,9 +87,15 @@ async def _settings(arguments: argparse.Namespace) -> NodeConfig:
         if asked["discovery"] is None:
             return replace(config, seeds=(), peers={asked["node"]: asked["addr"]})
         return replace(config, seeds=(asked["addr"],))
-    if not (config.seeds or config.peers or config.etcd):
-        raise ConfigError("no cluster to check: pass --seed HOST:PORT, or a node's --config FILE")
     return config
+
+
+def _local_addr(arguments: argparse.Namespace, config: NodeConfig) -> str | None:
+    """The address of the node that ``--config`` describes, unless flags name other addresses."""
+    if not arguments.config or arguments.seed or arguments.listen or arguments.advertise:
+        return None
+    addresses = filter(None, (config.advertise, config.listen))
+    return next((addr for addr in addresses if parse_addr(addr)[1]), None)
 
 
 async def _at_free_port(config: NodeConfig, advertise: str) -> NodeConfig:
@@ -133,9 +144,9 @@ def lines(verdicts: Sequence[Verdict]) -> list[str]:
     levels = [verdict.level for verdict in verdicts]
     wrong = levels.count(Level.WRONG)
     if wrong:
-        end = f"{plural(wrong, 'thing')} {'is' if wrong == 1 else 'are'} wrong"
+        end = f"{plural(wrong, 'problem')} found"
     elif verdicts[-1].level is Level.OK:
-        end = "all well"
+        end = "no problems found"
     else:
         end = "no problems among the known nodes"
     return [*out, "", end]

@@ -12,16 +12,16 @@ WRONG = Verdict(Level.WRONG, "node b", "10.0.0.2:1: no\x1b[2J way", "start it")
 
 def test_lines_are_for_people():
     assert lines([WRONG, WELL]) == [
-        "WRONG  node b: 10.0.0.2:1: no\\x1b[2J way",
+        "ERROR  node b: 10.0.0.2:1: no\\x1b[2J way",
         "       -> start it",
         "ok     members: 1 answered: a, as expected",
         "",
-        "1 thing is wrong",
+        "1 problem found",
     ]
 
 
 def test_all_is_well_only_if_it_is_known():
-    assert lines([WELL])[-1] == "all well"
+    assert lines([WELL])[-1] == "no problems found"
     unknown = Verdict(Level.NOTE, "members", "1 answered: a")
     assert lines([WELL, unknown])[-1] == "no problems among the known nodes"
 
