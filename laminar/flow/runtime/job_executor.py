@@ -18,6 +18,7 @@ from laminar.flow.runtime.source_positions import SavedPositions
 from laminar.flow.runtime.source_reader import SourceReader, initial_reports
 from laminar.flow.runtime.stage_core import restore_stages
 from laminar.flow.runtime.stage_executor import StageRun
+from laminar.flow.runtime.stage_output import abandon_uncommitted, open_removed_sinks
 from laminar.partition.keyless_partitioners import BroadcastPartitioner, SinglePartitioner
 from laminar.state.keyed_state import KeyedState
 
@@ -67,8 +68,9 @@ class Runtime:
                 restore_stages, plan, saved, partial(self._restore, epoch), self.counts
             )
             runs = [StageRun(core, epoch, links, self.counts) for core in cores]
-            for run in runs:
-                await anyio.to_thread.run_sync(run.clean)
+            sinks = {name: sink for run in runs for name, sink in run.sinks.items()}
+            open_removed_sinks(epoch, sinks)
+            await anyio.to_thread.run_sync(abandon_uncommitted, epoch, sinks)
             async with anyio.create_task_group() as tasks:
                 for run in runs:
                     for number in range(len(run.stage.inputs)):

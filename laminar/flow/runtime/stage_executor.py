@@ -43,17 +43,12 @@ class StageRun:
         self._turn = anyio.Lock()
         self._gate = Gate(len(stage.inputs))
         self._outputs = [links[branch.name] for branch in stage.outputs if branch.sink is None]
-        self._sinks = {
+        self.sinks = {
             branch.name: ToSink(branch.name, branch.sink, epoch, epoch.node, counter)
             for branches, counter in ((stage.outputs, counts), (stage.late.values(), Counter()))
             for branch in branches
             if branch.sink is not None
         }
-
-    def clean(self) -> None:
-        """Remove the uncommitted output of earlier epochs. Blocks."""
-        for sink in self._sinks.values():
-            sink.clean()
 
     async def receive(self, number: int) -> None:
         """Process one input until it ends."""
@@ -96,7 +91,7 @@ class StageRun:
         outgoing, rows = [], 0
         for branch, batch in emitted:
             if branch.sink is not None:
-                self._sinks[branch.name].write(batch)
+                self.sinks[branch.name].write(batch)
                 continue
             outgoing.append((branch.name, batch))
             rows += batch.num_rows
@@ -111,5 +106,5 @@ class StageRun:
             self._epoch.save(barrier, name, state)
         for output in self._outputs:
             await output.barrier(barrier)
-        for sink in self._sinks.values():
+        for sink in self.sinks.values():
             await sink.barrier(barrier)

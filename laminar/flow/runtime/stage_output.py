@@ -4,11 +4,14 @@ from __future__ import annotations
 
 import secrets
 from collections import Counter
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
+from functools import partial
 
 import pyarrow as pa
 
 from laminar.checkpoint.epoch import JobEpoch
+from laminar.errors import ConfigError
+from laminar.flow.connectors.parquet_sink import ParquetFolder
 from laminar.flow.connectors.sink_context import AttachableSink, SinkContext
 from laminar.flow.connectors.sinks import Sink, Transaction
 from laminar.model import BarrierFlags
@@ -26,10 +29,8 @@ class ToSink:
             prefix, worker = f"{epoch.job}/sinks/{name}/", epoch.nodes.index(epoch.node)
             context = SinkContext(epoch.store, prefix, worker, len(epoch.nodes), epoch.number)
             sink = sink.attached(context)
-        self._name = name
-        self._sink = sink
+        self.sink = sink
         self._epoch = epoch
-        self._node = node
         self._counts = counts
         self._writer = f"{node}-{secrets.token_hex(6)}"
         """Workers of other runs and jobs have the same names, and a sink may remember theirs."""
@@ -52,17 +53,43 @@ class ToSink:
 
     def _begin(self) -> Transaction:
         self._begun += 1
-        return self._sink.begin(self._epoch.number, f"{self._writer}-{self._begun:06}")
-
-    def clean(self) -> None:
-        """Remove what earlier epochs have left and nobody will commit. Blocks."""
-        if self._node == min(self._epoch.nodes):
-            left = self._epoch.transactions.get(self._name, ())
-            self._sink.abandon(self._epoch.number, _written(left))
+        return self.sink.begin(self._epoch.number, f"{self._writer}-{self._begun:06}")
 
     def _commit(self, prepared: Sequence[Json]) -> None:
         if written := _written(prepared):
-            self._sink.commit(written)
+            self.sink.commit(written)
+
+
+def open_removed_sinks(epoch: JobEpoch, sinks: Mapping[str, ToSink]) -> None:
+    """Settle the transactions of late and dead-letter sinks that the job no longer has."""
+    for name in epoch.transactions.keys() - sinks.keys():
+        epoch.sink(name, partial(_refuse_rows, name))
+
+
+def abandon_uncommitted(epoch: JobEpoch, sinks: Mapping[str, ToSink]) -> None:
+    """Remove the output of earlier epochs that will never be committed. Blocks."""
+    if epoch.node != min(epoch.nodes):
+        return
+    # Sinks that share an output are cleaned up together, or each would delete the other's rows.
+    outputs = {name: _output_of(each.sink) for name, each in sinks.items()}
+    for name, output in outputs.items():
+        sharing = [other for other in outputs if other == name or outputs[other] == output]
+        if name == sharing[0]:
+            prepared = [each for other in sharing for each in epoch.transactions.get(other, ())]
+            sinks[name].sink.abandon(epoch.number, _written(prepared))
+
+
+def _output_of(sink: Sink) -> object:
+    """Equal for sinks that stage rows in one place. A table sink has a folder of its own."""
+    return sink.path.rstrip("/") if type(sink) is ParquetFolder else sink
+
+
+def _refuse_rows(name: str, prepared: Sequence[Json]) -> None:
+    if _written(prepared):
+        raise ConfigError(
+            f"the last checkpoint has rows for the removed sink {name!r}: restore the sink, and "
+            "remove it after a checkpoint that has no rows for it"
+        )
 
 
 def _written(prepared: Sequence[Json]) -> list[Json]:
