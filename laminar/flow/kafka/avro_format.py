@@ -17,8 +17,15 @@ import pyarrow as pa
 
 from laminar.errors import ConfigError, InputError, JobError, OutputError
 from laminar.flow.kafka.clients import Outage
-from laminar.flow.kafka.formats import Decoder, Encoder, Format, SchemaLike, as_schema, required
-from laminar.io.nested import Field, FieldPath, map_fields
+from laminar.flow.kafka.formats import (
+    Decoder,
+    Encoder,
+    Format,
+    SchemaLike,
+    as_schema,
+    required,
+    with_explicit_times,
+)
 
 _HEADER: Final = struct.Struct("!BI")
 _SCHEMA_NOT_FOUND: Final = 40403
@@ -137,19 +144,12 @@ def _column(values: list[Any], target: Any) -> Any:
         raise ValueError(f"field {target.name!r} is not {target.type}: {error}") from error
 
 
-def _in_utc(_: FieldPath, leaf: Field) -> Field:
-    """Prevents fastavro from interpreting a timestamp without a zone in the machine's zone."""
-    if pa.types.is_timestamp(leaf.type):
-        return leaf.with_type(pa.timestamp(leaf.type.unit, "UTC"))
-    return leaf
-
-
 def _encode(header: bytes, schema: Any, batch: pa.RecordBatch) -> Any:
     from fastavro import schemaless_writer
     from fastavro.validation import ValidationError, validate
 
     values = []
-    for row in batch.cast(map_fields(batch.schema, _in_utc)).to_pylist(maps_as_pydicts="strict"):
+    for row in with_explicit_times(batch).to_pylist(maps_as_pydicts="strict"):
         try:
             validate(row, schema)
         except ValidationError as error:

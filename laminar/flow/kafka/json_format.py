@@ -13,7 +13,15 @@ import pyarrow as pa
 import pyarrow.json as pj
 
 from laminar.errors import ConfigError
-from laminar.flow.kafka.formats import Decoder, Encoder, Format, SchemaLike, as_schema, required
+from laminar.flow.kafka.formats import (
+    Decoder,
+    Encoder,
+    Format,
+    SchemaLike,
+    as_schema,
+    required,
+    with_explicit_times,
+)
 from laminar.shuffle.arrow.codec import single_batch
 
 
@@ -102,7 +110,8 @@ def _encode(batch: pa.RecordBatch) -> Any:
     for field in batch.schema:
         _map_leaves(field, partial(_refuse_binary, field.name))
     try:
-        return pl.DataFrame(batch).to_struct().struct.json_encode().cast(pl.Binary).to_arrow()
+        frame = pl.DataFrame(with_explicit_times(batch))
+        return frame.to_struct().struct.json_encode().cast(pl.Binary).to_arrow()
     except (pl.exceptions.PolarsError, pl.exceptions.PanicException) as error:
         raise ValueError(str(error)) from error
 

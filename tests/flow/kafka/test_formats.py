@@ -79,6 +79,15 @@ def test_json_round_trips_types():
     assert decode(kafka.json(batch.schema), values) == (batch.to_pylist(), [])
 
 
+def test_json_times_are_iso_8601_with_an_offset():
+    at = pa.array([1500], pa.timestamp("ms"))
+    day = pa.array([date(2024, 2, 29)], pa.date64())
+    batch = pa.record_batch({"at": at, "all": pa.ListArray.from_arrays([0, 1], at), "day": day})
+    values, text = kafka.json().encoder("t")(batch).to_pylist(), "1970-01-01T00:00:01.500+00:00"
+    assert json.loads(values[0]) == {"at": text, "all": [text], "day": "2024-02-29"}
+    assert decode(kafka.json(batch.schema), values) == (batch.to_pylist(), [])
+
+
 class Registry(BaseHTTPRequestHandler):
     """The three routes of the schema registry's REST API that clients need."""
 
