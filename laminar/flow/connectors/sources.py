@@ -6,7 +6,7 @@ import dis
 import inspect
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
-from typing import Final, Protocol, TypeAlias, cast, runtime_checkable
+from typing import Final, NamedTuple, Protocol, TypeAlias, cast, runtime_checkable
 
 import pyarrow as pa
 
@@ -22,6 +22,17 @@ A batch without rows only advances the position.
 
 DEAD_LETTER: Final = "__dead_letter__"
 """A struct column in the batches of a source with a ``dead_letters`` sink; null in decoded rows."""
+
+
+class Backlog(NamedTuple):
+    """An :data:`Item` after which its split may have more rows waiting.
+
+    Until a plain item follows, the split does not become idle while other splits are read.
+    """
+
+    split: str
+    position: Json
+    batch: pa.RecordBatch
 
 
 @runtime_checkable

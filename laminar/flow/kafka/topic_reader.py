@@ -9,7 +9,7 @@ import logging
 import time
 from bisect import bisect_right
 from collections import Counter
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from concurrent.futures import Future, ThreadPoolExecutor, wait
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
@@ -17,7 +17,7 @@ import pyarrow as pa
 from confluent_kafka import KafkaError, KafkaException, Message, TopicCollection, TopicPartition
 
 from laminar.errors import InputError
-from laminar.flow.connectors.sources import Item
+from laminar.flow.connectors.sources import Backlog, Item
 from laminar.flow.kafka.clients import UNKNOWN_TOPIC, Outage, is_mock, is_transient
 from laminar.state.snapshot import Json
 
@@ -88,6 +88,8 @@ class TopicReader:
         }
         """The splits that are not finished."""
         self._unstarted = {split for split, saved in positions.items() if saved is None}
+        self._backlog = {split: positions[split] for split in self._at}
+        """The splits that are not known to be at their end, with their last emitted position."""
         self._assigned: set[str] = set()
         self._out_of_range: set[str] = set()
         self._misses: Counter[str] = Counter()
@@ -97,6 +99,8 @@ class TopicReader:
 
     def items(self) -> Iterator[Item | None]:
         """See :meth:`.Source.read`."""
+        # The client can serve one partition for a long time before it turns to the next.
+        yield from [Backlog(*each, self._decoder.empty) for each in self._backlog.items()]
         idle_at = time.monotonic() + IDLE_S
         while self._at:
             items: list[Item | None] = [*self._refresh(), *self._poll()]
@@ -166,18 +170,29 @@ class TopicReader:
             self._request()  # only newer metadata shows the cause
             return
         # Move past transaction markers, or their deletion would look like data loss.
-        end = event.offset()
+        end, offset = event.offset(), self._at[split].offset
         if not self._source.endless:
             end = min(end, self._source.ends[split])
-        if end > self._at[split].offset or split in self._unstarted or self._ended(split, end):
-            yield self._advance(split, max(end, self._at[split].offset), self._decoder.empty)
+        if end > offset or split in self._unstarted or self._ended(split, end):
+            yield self._advance(split, max(end, offset), self._decoder.empty)
+        if end >= offset:  # otherwise newer messages followed in the same poll
+            yield from self._caught_up([split])
+
+    def _caught_up(self, splits: Iterable[str]) -> Iterator[Item]:
+        """Let the idle timeout apply to ``splits``, which have nothing more to read."""
+        for split in splits:
+            if split in self._backlog:
+                yield split, self._backlog.pop(split), self._decoder.empty
 
     def _advance(self, split: str, offset: int, batch: pa.RecordBatch) -> Item:
         position = self._at[split] = Position(offset, self._at[split].topic_id)
         self._unstarted.discard(split)
         if self._ended(split, offset):
             self._finish(split)
-        return split, list(position), batch
+            self._backlog.pop(split, None)
+            return split, list(position), batch
+        self._backlog[split] = list(position)
+        return Backlog(split, list(position), batch)
 
     def _ended(self, split: str, offset: int) -> bool:
         return not self._source.endless and offset >= self._source.ends[split]
@@ -216,7 +231,7 @@ class TopicReader:
                 self._misses[topic] = 0
             except KafkaException as error:
                 if error.args[0].code() in UNKNOWN_TOPIC:
-                    self._missing(topic)
+                    yield from self._missing(topic)
                 elif not is_transient(error.args[0]):
                     raise
                 failure = f"topic {topic!r}: {error.args[0].str()}"
@@ -225,12 +240,13 @@ class TopicReader:
         else:
             self._outage.failed(failure)
 
-    def _missing(self, topic: str) -> None:
+    def _missing(self, topic: str) -> Iterator[Item]:
         for split in self._splits_of(topic):
             self._unassign(split)  # the old offsets must not be applied to a new topic
         self._misses[topic] += 1
         if self._misses[topic] == MISSES_MAX:
             self._lost(f"topic {topic!r} was deleted")
+            yield from self._caught_up(self._splits_of(topic))
 
     def _splits_of(self, topic: str) -> list[str]:
         return [split for split in self._at if self._source.partition(split)[0] == topic]
@@ -259,6 +275,8 @@ class TopicReader:
             if split not in self._assigned:
                 self._consumer.incremental_assign([TopicPartition(topic, partition, offset)])
                 self._assigned.add(split)
+        # A recreated topic may have fewer partitions.
+        yield from self._caught_up(set(self._splits_of(topic)) - self._assigned)
         if not info.has_leaders:
             raise KafkaException(KafkaError(KafkaError.LEADER_NOT_AVAILABLE))
 

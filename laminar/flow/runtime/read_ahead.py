@@ -12,7 +12,7 @@ from collections import deque
 from collections.abc import Generator, Iterator
 from typing import Final, Self
 
-from laminar.flow.connectors.sources import Item
+from laminar.flow.connectors.sources import Backlog, Item
 from laminar.shuffle.arrow.codec import concat
 
 ROWS_MAX: Final = 131_072
@@ -58,19 +58,20 @@ class ReadAhead:
 
     def _take(self) -> Item:
         """The first batch, with those behind it that are of the same split and schema."""
-        split, position, first = self._waiting.popleft()
+        split, position, first = last = self._waiting.popleft()
         batches, rows = [first], first.num_rows
         while self._waiting:
             other, at, batch = self._waiting[0]
             rows += batch.num_rows
             if other != split or batch.schema != first.schema or rows > ROWS_MAX:
                 break
-            self._waiting.popleft()
+            last = self._waiting.popleft()
             batches.append(batch)
             position = at
         self._rows -= sum(batch.num_rows for batch in batches)
         self._changed.notify_all()
-        return split, position, first if len(batches) == 1 else concat(batches)
+        item = split, position, first if len(batches) == 1 else concat(batches)
+        return Backlog(*item) if isinstance(last, Backlog) else item
 
     def _read(self) -> None:
         try:

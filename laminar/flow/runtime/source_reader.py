@@ -10,7 +10,7 @@ from typing import Final
 import pyarrow as pa
 
 from laminar.errors import InputError
-from laminar.flow.connectors.sources import GrowingSource, Item
+from laminar.flow.connectors.sources import Backlog, GrowingSource, Item
 from laminar.flow.execution_plan import Branch, Plan, SourceStage
 from laminar.flow.operators.base import BEGIN_OF_TIME, END_OF_TIME
 from laminar.flow.operators.row_functions import Evaluation
@@ -69,6 +69,7 @@ class SourceReader:
         """The latest watermark of each link."""
         self.ended = False
         self._deferred_us = 0
+        self._backlog: set[str] = set()
         self._restored = [split for split in entries if split in known]
         self._clocks: dict[str, Clock] = {}
         for output, branch in enumerate(stage.outputs):
@@ -82,8 +83,10 @@ class SourceReader:
 
     def take(self, item: Item | None, now_us: int, elapsed_us: int) -> Turn:
         """Process the result of polling the source for ``elapsed_us``."""
+        if item is not None:
+            self._backlog.discard(self._clock_split(item[0]))
         for clock in self._clocks.values():
-            clock.tick(elapsed_us)
+            clock.tick(elapsed_us, self._backlog)
             if clock.time.processing and clock.watermark < END_OF_TIME:
                 now_us = max(now_us, clock.watermark)  # the wall clock can go back
         turn, changed = Turn(), []
@@ -97,6 +100,8 @@ class SourceReader:
                 )
             split, self.positions[split], batch = item
             turn = Turn(self._evaluate(split, batch, now_us), rows=batch.num_rows)
+            if isinstance(item, Backlog):
+                self._backlog.add(self._clock_split(split))
             shared_time = self.stage.source.ordered and self._clocks
             changed = list(self.positions) if shared_time else [split]
         for name, clock in self._clocks.items():

@@ -67,9 +67,11 @@ class Clock:
         """The progress after each recent batch, and the total number of rows by then."""
         self._rows = self._rows_caught_up = 0
 
-    def tick(self, elapsed_us: int) -> None:
-        """Count time in which the source was being polled."""
+    def tick(self, elapsed_us: int, waiting: Collection[str]) -> None:
+        """Count time in which the source was polled; it is not idle time for ``waiting`` splits."""
         self._elapsed_us += elapsed_us
+        for split in waiting:
+            self._seen_at[split] += elapsed_us
 
     def see(self, split: str, batch: pa.RecordBatch | None, now_us: int) -> None:
         """Record rows of ``split``, which may be new."""

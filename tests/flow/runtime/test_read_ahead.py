@@ -3,6 +3,7 @@ import threading
 import pyarrow as pa
 import pytest
 
+from laminar.flow.connectors.sources import Backlog
 from laminar.flow.runtime.read_ahead import ROWS_MAX, ReadAhead
 
 
@@ -26,6 +27,11 @@ def gathered(items):
 def test_small_batches_of_one_split_become_one():
     items = [item("a", 1, 1), item("a", 2, 2, 3), item("b", 1, 4), item("a", 3, 5)]
     assert taken(gathered(items)) == [("a", 2, 3), ("b", 1, 1), ("a", 3, 1)]
+
+
+def test_the_last_of_merged_batches_says_whether_there_is_a_backlog():
+    items = [Backlog(*item("a", 1, 1)), item("a", 1), item("b", 1, 2), Backlog(*item("b", 2, 3))]
+    assert [isinstance(it, Backlog) for it in gathered(items)] == [False, True]
 
 
 def test_other_columns_begin_another_batch():

@@ -1,11 +1,12 @@
 """Positions and watermarks of sources: resuming, idleness, future timestamps and pausing."""
 
 import pyarrow as pa
+import pyarrow.compute as pc
 import pytest
 
 from laminar import flow
 from laminar.errors import InputError
-from laminar.flow.connectors.sources import Batches
+from laminar.flow.connectors.sources import Backlog, Batches
 from laminar.flow.execution_plan import make_plan
 from laminar.flow.kafka.topic_source import Topic
 from laminar.flow.operators.base import BEGIN_OF_TIME, END_OF_TIME
@@ -148,6 +149,27 @@ def test_an_idle_split_stops_holding_the_watermark_until_it_has_rows_again(worke
     assert (tuples(test), test.late_rows) == ([("a", 0, 1)], 1)
     test.advance_clock(30)  # all splits are idle
     assert tuples(test) == [("a", 0, 1), ("a", 10, 2)]
+
+
+def test_a_split_with_a_backlog_is_not_idle_while_others_are_read():
+    (reader,) = Worker(timed(2, idle_timeout=5)).readers
+
+    def watermark(item, elapsed_s):
+        reader.take(item, NOW * S, elapsed_s * S)
+        return reader.sent["0"]
+
+    watermark(Backlog("1", 1, rows(("a", 3))), 0)
+    assert watermark(("0", 1, rows(("a", 100))), 60) == 3 * S
+    assert watermark(("1", 1, rows()), 4) == 3 * S
+    assert watermark(("0", 2, rows(("a", 101))), 1) == 101 * S
+
+
+def test_a_backlog_that_is_filtered_out_does_not_keep_its_split_active():
+    stream = flow.read(flow.batches(iter, splits=2)).filter(pc.field("key") == "a")
+    (reader,) = Worker(stream.event_time("at", idle_timeout=5)).readers
+    reader.take(Backlog("1", 1, rows(("b", 1))), NOW * S, 0)
+    reader.take(Backlog("1", 2, rows(("b", 2))), NOW * S, 5 * S)
+    assert reader.take(("0", 1, rows(("a", 9))), NOW * S, 0).watermarks == {"0": 9 * S}
 
 
 def test_an_idle_source_follows_the_other_input():

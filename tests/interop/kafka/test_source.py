@@ -1,5 +1,6 @@
 """The Kafka source on a real broker, while an administrator changes its topics."""
 
+from collections import Counter
 from contextlib import ExitStack, closing
 from datetime import UTC, datetime
 
@@ -8,6 +9,7 @@ from confluent_kafka import Consumer, Producer, TopicPartition
 
 from laminar.errors import InputError
 from laminar.flow import kafka
+from laminar.flow.connectors.sources import Backlog
 from laminar.flow.kafka import topic_reader
 
 pytestmark = pytest.mark.interop
@@ -92,6 +94,29 @@ def test_each_added_partition_is_read_by_one_running_worker(broker, run):
         broker.send(topic, [partition], partition)
     assert (workers[0].numbers(3), workers[1].numbers(2)) == ([0, 2, 4], [1, 3])
     assert sorted([*workers[0].positions, *workers[1].positions]) == list("01234")
+
+
+def test_a_partition_has_a_backlog_until_its_end_is_reached(broker, run):
+    def rows_when_caught_up(one):
+        rows, found, items = Counter(), {}, filter(None, one.items)
+        while found.keys() != one.positions.keys():
+            split, one.positions[split], batch = item = next(items)
+            rows[split] += len(batch)
+            if not isinstance(item, Backlog):
+                found.setdefault(split, rows[split])
+        return found
+
+    topic = broker.create(3)
+    broker.send(topic, range(10))
+    broker.send(topic, range(5), 1)
+    first = run(topic, endless=True)
+    assert [next(first.items)[:2] for _ in range(3)] == [("0", None), ("1", None), ("2", None)]
+    assert rows_when_caught_up(first) == {"0": 10, "1": 5, "2": 0}
+    assert rows_when_caught_up(run(topic, first, endless=True)) == dict.fromkeys("012", 0)
+    broker.delete(topic)
+    broker.send(broker.create(name=topic), [1])
+    shrunk = run(topic, first, endless=True, on_data_loss="warn")
+    assert rows_when_caught_up(shrunk) == {"0": 1, "1": 0, "2": 0}
 
 
 def test_deleted_unread_messages_are_reported(broker, topic, run, caplog):
