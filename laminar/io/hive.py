@@ -74,7 +74,7 @@ def columns_of(files: Sequence[tuple[str, Keys]], *, legacy: bool = False) -> pa
     for name, keys in files[1:]:
         if [key for key, _ in keys] != wanted:
             raise InputError(
-                f"{first_name} and {name} are in folders of different keys: "
+                f"{first_name} and {name} have different partition columns: "
                 f"{_shown(first)} in the first, {_shown(keys)} in the second"
             )
     values = [[keys[i][1] for _, keys in files] for i in range(len(wanted))]
@@ -96,7 +96,7 @@ def check_folders(schema: pa.Schema, names: Sequence[str]) -> None:
                 f"column {name!r} is {kind}: this type cannot be used for partition folders"
             )
     if len(names) == len(schema):
-        raise InputError("--partition-by names all columns: nothing is left for the files")
+        raise InputError("--partition-by names all columns: at least one must stay in the files")
 
 
 def _has_text(kind: Any) -> bool:
@@ -112,7 +112,7 @@ def check_years(name: str, column: Any, years: range = YEARS) -> None:
     kind = column.type
     if not (pa.types.is_date(kind) or pa.types.is_timestamp(kind)):
         return
-    unit = getattr(kind, "unit", "D" if pa.types.is_date32(kind) else "ms")
+    unit: Any = getattr(kind, "unit", "D" if pa.types.is_date32(kind) else "ms")
     extremes: Any = pc.min_max(column)
     for extreme in extremes.values() if column.null_count < len(column) else ():
         year = 1970 + int(np.datetime64(extreme.value, unit).astype("datetime64[Y]").view(np.int64))

@@ -72,24 +72,21 @@ class CsvOptions:
         try:
             codecs.lookup(self.encoding)
         except LookupError:
-            raise ConfigError(f"--csv-encoding {self.encoding!r} is not known") from None
+            raise ConfigError(f"--csv-encoding: unknown encoding {self.encoding!r}") from None
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class InputOptions:
-    """What to read of the input files.
-
-    Raises :class:`~laminar.errors.ConfigError` for nonsense.
-    """
+    """Options for reading input. Invalid values raise :class:`~laminar.errors.ConfigError`."""
 
     select: tuple[str, ...] | None = None
-    """The columns to keep, in this order; None is all."""
+    """The columns to keep, in this order; None keeps all."""
     where: str | None = None
     """An SQL expression: only rows for which it is true are read."""
     union_by_name: bool = False
     """Files may lack columns that others have; they are null there."""
     format: SourceFormat | None = None
-    """Of files whose names do not tell."""
+    """The format of files without a known extension."""
     csv: CsvOptions = CsvOptions()
     folder_types: Mapping[str, str] = field(default_factory=dict)
     """Types of the columns that partition folders define, by name, as in ``CsvOptions.types``."""

@@ -48,27 +48,24 @@ class Derived:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class OutputOptions:
-    """What the files of a job are like.
-
-    Raises :class:`~laminar.errors.ConfigError` when a value makes no sense.
-    """
+    """The layout of output files. Invalid values raise :class:`~laminar.errors.ConfigError`."""
 
     sort_by: tuple[str, ...] = ()
     """The order of the rows in each file, as :meth:`SortKey.parse` reads it."""
     partition_by: tuple[str, ...] = ()
-    """Columns whose values make folders, ``day=3/``, instead of being in the files."""
+    """Columns that become Hive-style folders, like ``day=3/``, and are omitted from the files."""
     row_group_rows: int | None = None
-    """Row groups have so many rows, if there is memory for them."""
+    """The target number of rows per row group, memory permitting."""
     file_bytes: int | None = None
-    """A file that has grown to this size is followed by another one."""
+    """Roll over to a new file at this size."""
     split_hot_keys: bool = False
-    """All workers write partitions that are much larger than others, into files of their own."""
+    """Spread skewed partitions over all workers, each writing its own files."""
     append: bool = False
-    """Leave the files of an earlier output where they are, if there is one."""
+    """Add files to an existing output."""
     table: str | None = None
-    """A table that the output is added to; see :mod:`.tables`."""
+    """The table to commit the output to; see :mod:`.tables`."""
     replace_rows: bool = False
-    """That table has nothing else afterwards."""
+    """Replace all existing rows of ``table``."""
     derived: tuple[Derived, ...] = ()
     """Columns to compute. ``date(ts) as day`` in ``partition_by`` adds one and leaves ``day``."""
 

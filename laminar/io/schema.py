@@ -108,15 +108,13 @@ def conform(batch: pa.RecordBatch, schema: pa.Schema) -> pa.RecordBatch:
     columns = []
     for column, field in zip(batch.columns, schema, strict=True):
         if not field.nullable and column.null_count:
-            raise pa.ArrowInvalid(f"column {field.name!r} holds nulls, and its schema forbids it")
+            raise pa.ArrowInvalid(f"column {field.name!r} is not nullable, but contains nulls")
         try:
             columns.append(cast(column, field.type))
         except pa.ArrowInvalid as error:
             why = ""
             if pa.types.is_integer(column.type) and pa.types.is_floating(field.type):
-                why = (
-                    f"its integers become {field.type}, as other files have them, and one is lost: "
-                )
+                why = f"an integer does not fit {field.type}, the common type of the files: "
             raise pa.ArrowInvalid(f"column {field.name!r}: {why}{error}") from error
     return pa.RecordBatch.from_arrays(columns, schema=schema)
 

@@ -15,7 +15,7 @@ import pyarrow as pa
 from laminar.errors import InputError
 from laminar.io.nested import children, map_children
 
-CSV_HINT: Final = "; CSV types are inferred: write the values of a column alike, or see --csv-types"
+CSV_HINT: Final = "; CSV types are inferred: use one format per column, or see --csv-types"
 NOTES_MAX: Final = 8
 
 _FAMILIES: Final[dict[str, tuple[Callable[[Any], bool], ...]]] = {
@@ -72,7 +72,10 @@ def differences(schemas: Sequence[Named], common: pa.Schema) -> tuple[str, ...]:
         return ()
     found = list(_notes(schemas, distinct, common))
     more = len(found) - NOTES_MAX
-    return (*found[:NOTES_MAX], *([f"the same with {more} more columns"] if more > 0 else []))
+    return (
+        *found[:NOTES_MAX],
+        *([f"{more} more column differences are not shown"] if more > 0 else []),
+    )
 
 
 def _notes(schemas: Sequence[Named], distinct: Sequence[Named], common: pa.Schema) -> Iterator[str]:

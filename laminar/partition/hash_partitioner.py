@@ -103,7 +103,7 @@ class HashPartitioner:
 
         In order of node. Within a part rows are in order of vnode, so that it is a few
         :func:`runs`; rows of one vnode keep their order. Every part has the schema of
-        ``batch``, and holds on to no more memory than about the bytes of ``batch``'s rows.
+        ``batch``, and retains at most about the memory of ``batch``'s rows.
 
         Raises :class:`UnsupportedKeyError` like :meth:`vnodes`.
         """
@@ -115,7 +115,7 @@ class HashPartitioner:
 
 
 def runs(vnodes: npt.NDArray[np.integer[Any]]) -> list[tuple[int, int, int]]:
-    """The maximal stretches of equal vnodes: ``[(vnode, start, stop), …]`` in row order."""
+    """The maximal runs of equal vnodes: ``[(vnode, start, stop), …]`` in row order."""
     if len(vnodes) == 0:
         return []
     starts = np.append(0, np.flatnonzero(vnodes[1:] != vnodes[:-1]) + 1)

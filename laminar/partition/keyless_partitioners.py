@@ -1,4 +1,4 @@
-"""Partitioners that look at no key: in turn, to all, to one, or as a function says."""
+"""Partitioners without a key: round-robin, broadcast, single-node and custom."""
 
 from __future__ import annotations
 

@@ -30,12 +30,12 @@ class RangePartitioner:
     ``by`` names the key columns, most significant first, or maps each to ``"ascending"``
     (the default) or ``"descending"``. ``boundaries`` holds one row fewer than there are
     ``nodes``, in that order and with the key columns: row *i* is the first key of node
-    *i* + 1. Rows with equal keys go to the same node, also where boundaries are equal.
+    *i* + 1. Rows with equal keys go to the same node, even if boundaries are equal.
 
     Nulls come last, or first with ``nulls="at_start"``, also in descending order; NaN lies
     between the numbers and the nulls; −0.0 equals 0.0.
 
-    Raises :class:`~laminar.errors.ConfigError` when the arguments make no sense together, and
+    Raises :class:`~laminar.errors.ConfigError` for invalid or conflicting arguments, and
     :class:`~laminar.errors.UnsupportedKeyError` for keys that have no order.
     """
 
@@ -72,11 +72,11 @@ class RangePartitioner:
         *,
         nulls: Nulls = "at_end",
     ) -> Self:
-        """Ranges that would hold about the same number of rows of the sample each.
+        """Compute boundaries that divide a sample into ranges of about equal size.
 
-        Of a key that is more frequent than that, all rows still go to one node, and the rest
-        is divided among the others as evenly as the sample allows. Every node of an exchange
-        must use the same boundaries: compute them on one, and pass on :attr:`boundaries`.
+        All rows of a hot key still go to one node, and the remaining rows
+        are divided among the others as evenly as the sample allows. Every node of an exchange
+        must use the same boundaries: compute them once and distribute :attr:`boundaries`.
 
         Raises :class:`ConfigError` when the sample has no rows.
         """

@@ -52,7 +52,7 @@ class Store(Protocol):
         """List the names that start with ``prefix``, sorted. It need not end at a ``/``."""
 
     def delete(self, name: str) -> None:
-        """Delete ``name``, if it is there."""
+        """Delete ``name`` if it exists."""
 
 
 def check_name(name: str) -> str:
@@ -69,7 +69,7 @@ def check_name(name: str) -> str:
         )
     if not is_name(name):
         raise ConfigError(
-            f"{name!r} cannot name a stored object: use letters, digits and _=+@,.- in parts "
+            f"{name!r} is not a valid object name: use letters, digits and _=+@,.- in parts "
             "joined by /, none of which is empty or starts with a dot"
         )
     return name
@@ -88,7 +88,7 @@ def parts_of(data: Data | Sequence[Data]) -> Sequence[Data]:
 def check_same(name: str, there: pa.Buffer, data: Data | Sequence[Data]) -> None:
     """Raise :class:`~laminar.errors.AlreadyExistsError` unless ``name`` holds just ``data``."""
     if memoryview(there) != b"".join(parts_of(data)):
-        raise AlreadyExistsError(f"{name} exists, with other content")
+        raise AlreadyExistsError(f"{name} already exists with different content")
 
 
 def checksum(data: Data | Sequence[Data]) -> int:

@@ -124,7 +124,7 @@ def test_columns_that_make_no_folders_are_refused():
         ):
             check_folders(schema, [name])
     check_folders(schema, ["i"])
-    with pytest.raises(InputError, match="nothing is left"):
+    with pytest.raises(InputError, match="at least one must stay"):
         check_folders(pa.schema({"i": pa.int8()}), ["i"])
 
 

@@ -140,7 +140,7 @@ def test_what_makes_no_sense_is_refused_at_once():
         ({"delimiter": "||"}, "one ASCII character"),
         ({"delimiter": '"'}, "cannot be"),
         ({"names": ("a", "a")}, "a unique name"),
-        ({"encoding": "latin-0"}, "'latin-0' is not known"),
+        ({"encoding": "latin-0"}, "unknown encoding 'latin-0'"),
     ]:
         with pytest.raises(ConfigError, match=said):
             CsvOptions(**options)
@@ -200,9 +200,9 @@ def test_what_stays_text_is_noted_with_the_option_that_gives_a_type(tmp_path):
     _, plan = read(tmp_path)
     line = f"{tmp_path}/a.csv: line"
     assert plan.notes == (
-        f"'price', 'tax' stayed text: --csv-decimal-comma gives a type ({line} 2 has '1.234,56')",
-        f"'rate' stayed text: --csv-types 'rate'=double gives a type ({line} 3 has '1.5')",
-        f"'size' stayed text: --csv-null NA gives a type ({line} 2 has 'NA')",
+        f"'price', 'tax' stayed text: convert with --csv-decimal-comma ({line} 2 has '1.234,56')",
+        f"'rate' stayed text: convert with --csv-types 'rate'=double ({line} 3 has '1.5')",
+        f"'size' stayed text: convert with --csv-null NA ({line} 2 has 'NA')",
     )
     others = ("id", "price", "tax", "size", "zip", "name", "day")
     table, plan = read(tmp_path, select=others, **csv(decimal_comma=True, nulls=("NA",)))
@@ -229,7 +229,9 @@ def test_csv_numbers_beside_floats_of_other_files(tmp_path):
         read(tmp_path)
     pq.write_table(pa.table({"id": [1], "x": [2**53 + 1]}), tmp_path / "a.parquet")
     (tmp_path / "a.csv").unlink()
-    with pytest.raises(InputError, match=r"a\.parquet: column 'x': its integers become double, as"):
+    with pytest.raises(
+        InputError, match=r"a\.parquet: column 'x': an integer does not fit double, the common"
+    ):
         read(tmp_path)
 
 
@@ -267,7 +269,7 @@ def test_types_are_as_users_say(tmp_path):
     [
         ({"id": "number"}, ConfigError, "'number' is not a type; choose from text"),
         ({"nope": "int"}, InputError, "no CSV file has a column 'nope', which --csv-types names"),
-        ({"name": "int"}, InputError, r"x\.csv: .*column 'name' is not all int32: .*'b'"),
+        ({"name": "int"}, InputError, r"x\.csv: .*cannot convert column 'name' to int32: .*'b'"),
     ],
 )
 def test_wrong_types_are_told(tmp_path, types, error, said):

@@ -70,7 +70,7 @@ def test_conform_decodes_dictionaries():
 
 def test_nulls_where_the_schema_forbids_them_are_not_passed_on():
     batch = pa.record_batch({"x": pa.array(["a", None])})
-    with pytest.raises(pa.ArrowInvalid, match="'x' holds nulls"):
+    with pytest.raises(pa.ArrowInvalid, match="'x' is not nullable, but contains nulls"):
         conform(batch, pa.schema([pa.field("x", pa.string(), nullable=False)]))
 
 

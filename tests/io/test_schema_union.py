@@ -88,7 +88,7 @@ def test_an_integer_that_no_float_holds_is_not_changed():
     batch = pa.record_batch({"id": [2**53 + 1]})
     with pytest.raises(
         pa.ArrowInvalid,
-        match=r"become double, as other files .*: Integer value 9007199254740993 not",
+        match=r"does not fit double, the common .*: Integer value 9007199254740993 not",
     ):
         conform(batch, pa.schema([("id", pa.float64())]))
 

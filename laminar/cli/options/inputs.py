@@ -72,7 +72,7 @@ def add_input_options(parser: argparse.ArgumentParser) -> None:
         "--csv-null",
         action="append",
         metavar="TEXT",
-        help="null marker, like NA, or '' for empty text, too; may be repeated",
+        help="null marker, like NA; '' reads empty text fields as null; may be repeated",
     )
     add(
         "--csv-types",

@@ -79,7 +79,7 @@ class BucketOutput:
 
     def delete_begun(self, partitions: Container[int], finished: Container[str]) -> None:
         """See :meth:`.output.Output.delete_begun`."""
-        with self._failing("tidy"):
+        with self._failing("clean up"):
             self._abort(lambda name: partition_of(name) in partitions and name not in finished)
 
     def publish(self, files: Iterable[File]) -> tuple[str, ...]:

@@ -128,7 +128,7 @@ class Staging:
         try:
             outputs.delete_output(old)
         except OSError as error:
-            return (f"what was in {self._shown} before is left in {old}: {error.strerror}",)
+            return (f"cannot delete the previous output, which is left in {old}: {error.strerror}",)
         return ()
 
     def _move_over(self) -> Path | None:
@@ -209,7 +209,7 @@ class Staging:
         except OSError:  # it was deleted: nothing can be above it
             return
         if self._out == here or self._out in here.parents:
-            raise OutputError(f"{self._shown} is the current folder or one above it: name another")
+            raise OutputError(f"{self._shown} is or contains the current folder: change --out")
 
     def _check_output(self) -> None:
         try:
@@ -238,7 +238,7 @@ class Staging:
             )
         if not os.access(self._out, os.W_OK | os.X_OK):
             is_read_only = os.statvfs(self._out).f_flag & os.ST_RDONLY
-            why = "it is mounted read-only" if is_read_only else "no permission to delete in it"
+            why = "it is mounted read-only" if is_read_only else "no permission to delete its files"
             raise OutputError(f"cannot replace {self._shown}: {why}")
 
     def _make_parents(self) -> None:

@@ -55,9 +55,9 @@ def check_replaceable(
     if not overwrite and not (append and not unfinished):
         what = "is not empty"
         if unfinished:
-            what = "holds an output that a killed run did not finish"
+            what = "contains the incomplete output of a killed run"
         elif resume and foreign is None:
-            what = "holds a finished output: nothing is left to resume"
+            what = "contains a complete output: nothing is left to resume"
         raise OutputError(f"{shown} exists and {what} (see --overwrite)")
 
 
@@ -133,7 +133,7 @@ def delete_begun(folder: Path, partitions: Container[int], finished: Container[s
             if partition_of(name) in partitions and name not in finished:
                 os.unlink(folder / name)
     except OSError as error:
-        raise OutputError(f"cannot tidy {folder}: {error.strerror}") from error
+        raise OutputError(f"cannot clean up {folder}: {error.strerror}") from error
 
 
 def resumable(folder: Path, out: str | None) -> Path | None:

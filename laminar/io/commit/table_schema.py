@@ -54,7 +54,9 @@ def _check_names(names: list[str], wanted: Mapping[str, Field], prefix: str, tab
             raise OutputError(f"column {prefix + name!r} occurs twice: rename one for {table}")
     for name, field in wanted.items():
         if not field.nullable and name not in names:
-            raise OutputError(f"{table} requires column {prefix + name!r}, which the rows lack")
+            raise OutputError(
+                f"{table} requires column {prefix + name!r}, which is not in the input"
+            )
 
 
 def _field(ours: Field, there: Field, path: str, table: str) -> Field:

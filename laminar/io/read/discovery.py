@@ -57,7 +57,7 @@ def find_sources(
         files = search.expand(given)
         if not files:
             left = "".join(f"; {note}" for note in (*kinds.notes, *search.notes))
-            raise InputError(f"{given}: no input file there (looked for {_KNOWN}){left}")
+            raise InputError(f"{given}: no input files found (looked for {_KNOWN}){left}")
         for file in files:
             local = local_path(file.name)
             found.setdefault(file.name if local is None else os.path.realpath(local), file)

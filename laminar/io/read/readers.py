@@ -332,11 +332,13 @@ def _check_unchanged(split: Split) -> None:
     try:
         found = fingerprint(split.source)
     except OSError as error:
-        raise InputError(f"{split.source}: {reason(error)}, since the run began") from error
+        raise InputError(
+            f"{split.source}: became unreadable during the run: {reason(error)}"
+        ) from error
     if found != split.fingerprint.partition(" scan ")[0]:
         raise InputError(
-            f"{split.source}: changed since the run began: run it again when the input is no "
-            "longer being written"
+            f"{split.source}: changed since the run began: retry when the input is no longer "
+            "being written"
         )
 
 

@@ -105,7 +105,7 @@ def locate(name: str) -> tuple[pafs.FileSystem, str]:
     try:
         return arrow_filesystem(name)
     except (pa.ArrowException, OSError, ValueError) as error:
-        raise InputError(f"{name}: not a location Arrow can open: {reason(error)}") from error
+        raise InputError(f"{name}: invalid or unsupported URI: {reason(error)}") from error
 
 
 def plain_name(location: str) -> str:

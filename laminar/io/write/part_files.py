@@ -180,7 +180,9 @@ class BucketFiles:
         except StoreError as error:
             raise ResumeError(f"cannot resume: {error}") from error
         if gone is not None:
-            raise ResumeError(f"cannot resume: the upload of {self}/{gone.name} is gone: {ANEW}")
+            raise ResumeError(
+                f"cannot resume: the upload of {self}/{gone.name} no longer exists: {ANEW}"
+            )
 
     def submit(self, call: Callable[..., T], *arguments: Any) -> Future[T]:
         """Make a request in a thread, after those before; waits while there are too many.
@@ -239,8 +241,8 @@ class BucketFile:
                 self._part.write(some)
             except OSError as error:
                 raise OutputError(
-                    f"cannot keep parts of {self} in {gettempdir()}: {reason(error)}: "
-                    "name a larger disk in TMPDIR"
+                    f"cannot buffer the upload of {self} in {gettempdir()}: {reason(error)}: "
+                    "set TMPDIR to a larger disk"
                 ) from error
             self._room -= len(some)
             if not self._room:

@@ -163,8 +163,8 @@ class PartitionOutput:
             name = numbered(name, len(self._written))
         if len(self._written) == FILES_MAX:
             raise OutputError(
-                f"more than {FILES_MAX:,} files for one partition: name columns with fewer values "
-                "in --partition-by, or give a larger --file-size"
+                f"more than {FILES_MAX:,} files for one partition: use columns with fewer values "
+                "in --partition-by, or a larger --file-size"
             )
         self._place = self._within + name
         file = self._files.create(self._place)

@@ -420,7 +420,9 @@ def check_writable(
                 writer.write_batch(conform(_no_rows(physical), logical))
             written = pa.ipc.open_file(sink.getvalue()).schema
     except (pa.ArrowException, OSError) as error:
-        raise OutputError(f"these columns do not fit {output_format}: {reason(error)}") from error
+        raise OutputError(
+            f"cannot write this schema as {output_format}: {reason(error)}"
+        ) from error
     changes = dict(changed_fields(logical, written))
     for path, field in walk(logical if output_format == "arrow" else ()):
         if name := name_of(field):

@@ -113,7 +113,6 @@ def open_bucket(uri: str, *, known: bool = False) -> Bucket:
             return AzureBucket(uri, known=known)
     except ImportError as error:
         raise ConfigError(
-            f"{uri} requires a package that is not installed ({error.name}): pip install "
-            f"'laminar-fabric[{extra}]'"
+            f"{uri} requires {error.name}: pip install 'laminar-fabric[{extra}]'"
         ) from error
     raise ConfigError(f"{uri}: unsupported URI scheme for output")

@@ -23,11 +23,11 @@ CONFLICT_PAUSES_S: Final = (0.0, 0.05, 0.1, 0.2, 0.4, 0.8, 1.6, 3.2)
 
 
 class ObjectStore:
-    """Objects in a bucket; it needs the extra ``objects``.
+    """A store in an S3, GCS or Azure bucket. Requires the ``objects`` extra.
 
     ``bucket`` is a URL such as ``s3://bucket/folder``, with region and credentials from the
     environment or the profile, or a store of ``obstore``. The service must support
-    conditional writes. Raises :class:`~laminar.errors.ConfigError` when there is no such store.
+    conditional writes. Raises :class:`~laminar.errors.ConfigError` for an invalid URL.
     """
 
     def __init__(self, bucket: str | Any) -> None:
@@ -92,7 +92,7 @@ class ObjectStore:
             content = pa.py_buffer(self._api.get(self._bucket, name, options=options).bytes())
         if size is not None and len(content) < size:
             raise CorruptObjectError(
-                f"{self}/{name} is torn: it has {start + len(content):,} bytes, not the "
+                f"{self}/{name} is truncated: it has {start + len(content):,} bytes, not the "
                 f"{start + size:,} or more that were written"
             )
         return content

@@ -38,11 +38,11 @@ REASONS: Final = {
     "403": "access denied",
     "404": "there is no such bucket",
     "NoSuchBucket": "there is no such bucket",
-    "InvalidAccessKeyId": "the access key is unknown there",
+    "InvalidAccessKeyId": "unknown access key",
     "SignatureDoesNotMatch": "the secret key is wrong",
     "ExpiredToken": "the credentials have expired",
     "SlowDown": "the service is too busy",
-    "NoSuchUpload": "the upload is gone: was it aborted by another run into the same place?",
+    "NoSuchUpload": "the upload no longer exists; another run to this location may have aborted it",
 }
 
 

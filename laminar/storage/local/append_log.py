@@ -87,8 +87,8 @@ class AppendLog:
         records, self._hash, end = _read_records(data)
         if end < synced:
             raise CorruptObjectError(
-                f"{self._where} is damaged at byte {end:,}, behind {len(records)} records: "
-                f"{synced - end:,} bytes from there on were complete"
+                f"{self._where} is damaged at byte {end:,}, after {len(records)} records: "
+                f"{synced - end:,} synced bytes are unreadable"
             )
         return records, data, end
 

@@ -64,7 +64,7 @@ class FolderDisk:
         except OSError as error:
             os.close(self._lock)
             raise ConfigError(
-                f"another process uses {self._path}: stop it, or give each node a folder of its own"
+                f"another process uses {self._path}: stop it, or give each node its own folder"
             ) from error
 
     def __str__(self) -> str:
@@ -142,6 +142,6 @@ def _failing_as(action: str, path: Path) -> Iterator[None]:
 
 def _not_durable(path: Path, error: OSError) -> NotDurableError:
     return NotDurableError(
-        f"the disk may have lost what was written to {path}: {error.strerror}; look at the disk "
-        "before you start the node again"
+        f"the disk may have lost what was written to {path}: {error.strerror}; check the disk "
+        "before you restart the node"
     )

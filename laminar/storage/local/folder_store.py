@@ -28,10 +28,10 @@ _NO_LINKS: Final = (errno.EPERM, errno.ENOTSUP, errno.ENOSYS)
 
 
 class FolderStore:
-    """Objects as files below ``path``, which is made when the first one is created.
+    """A store in the local folder ``path``, which is created on the first write.
 
-    No name can be the folder of another one. Opening the store deletes temporary files that dead
-    processes have left behind.
+    An object name cannot be a parent folder of another. Opening the store deletes temporary files
+    that dead processes have left behind.
     """
 
     def __init__(self, path: str | Path) -> None:
@@ -153,8 +153,8 @@ def _not_durable_if_failing(path: Path) -> Iterator[None]:
         yield
     except OSError as error:
         raise NotDurableError(
-            f"the disk may have lost what was written to {path}: {error.strerror}; look at the "
-            "disk before you go on"
+            f"the disk may have lost what was written to {path}: {error.strerror}; check the "
+            "disk before you continue"
         ) from error
 
 
@@ -164,8 +164,8 @@ def _read(path: Path, start: int, size: int | None) -> pa.Buffer:
         wanted = max(held - start, 0) if size is None else size
         if start + wanted > held:
             raise CorruptObjectError(
-                f"{path} is torn: it has {held:,} bytes, not the {start + wanted:,} or more that "
-                "were written"
+                f"{path} is truncated: it has {held:,} bytes, not the {start + wanted:,} or more "
+                "that were written"
             )
         file.seek(start)
         return file.read_buffer(wanted)

@@ -152,8 +152,8 @@ def bad_inputs(tmp_path, source):
     [
         ("{source}", "nope", "{tmp}/out", "no column 'nope'; it has: id, text"),
         ("{tmp}/missing.parquet", "id", "{tmp}/out", "No such file or directory"),
-        ("{tmp}/*.parquet", "id", "{tmp}/out", "no input file there"),
-        ("{tmp}/bad/none", "id", "{tmp}/out", "no input file there"),
+        ("{tmp}/*.parquet", "id", "{tmp}/out", "no input files found"),
+        ("{tmp}/bad/none", "id", "{tmp}/out", "no input files found"),
         ("{tmp}/bad/truncated.parquet", "id", "{tmp}/out", "not readable as Parquet"),
         ("{tmp}/bad/text.parquet", "id", "{tmp}/out", "not readable as Parquet"),
         ("{tmp}/bad/mixed", "id", "{tmp}/out", "different schemas: column 'id' is int64"),
@@ -334,7 +334,7 @@ def test_an_interrupted_run_says_how_to_go_on(large, tmp_path):
     assert resumed.stdout.startswith("3,000,000 rows in 16 partitions")
     again = run(*given, "--resume")
     assert again.returncode == 1
-    assert "holds a finished output: nothing is left to resume" in again.stderr
+    assert "contains a complete output: nothing is left to resume" in again.stderr
 
 
 def _children(pid):

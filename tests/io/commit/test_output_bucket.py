@@ -101,7 +101,9 @@ def test_when_one_file_cannot_be_shown_none_is(service, out):
     with output(out, overwrite=True) as new:
         files = written(new, NEW, "part-00001-12ab.parquet")
         service.refuse(1, "POST .*part-00001.*uploadId", moto_server.NO_UPLOAD)
-        with pytest.raises(OutputError, match=r"cannot publish s3://lake/.*the upload is gone"):
+        with pytest.raises(
+            OutputError, match=r"cannot publish s3://lake/.*the upload no longer exists"
+        ):
             new.publish(files)
     assert service.objects(out) == [SUCCESS, OLD]
     assert service.uploads(out) == []
@@ -118,7 +120,7 @@ def test_a_run_that_is_killed_while_it_publishes_leaves_what_nobody_can_read(
     assert service.objects(out) == [NEW, "part-unfinished.parquet"]
     with pytest.raises(pa.ArrowInvalid):
         pq.read_schema(f"s3://lake/{out}part-unfinished.parquet")
-    with pytest.raises(OutputError, match="a killed run did not finish"):
+    with pytest.raises(OutputError, match="incomplete output of a killed run"):
         output(out).__enter__()
     with output(out, overwrite=True) as new:
         new.publish(written(new, OLD))
@@ -151,7 +153,7 @@ def test_a_saved_run_is_resumed_by_another_one(service, out):
         part_files(again.place).check(files)
         again.publish([*files, *written(again, NEW)])
     assert service.objects(out) == [SUCCESS, OLD, NEW]
-    with pytest.raises(ResumeError, match=r"the upload of .* is gone"):
+    with pytest.raises(ResumeError, match=r"the upload of .* no longer exists"):
         part_files(again.place).check(files)
 
 
@@ -174,7 +176,9 @@ def test_many_open_files_take_little_memory(service, out):
 def test_a_full_disk_is_named(service, out, monkeypatch):
     with output(out) as new, open("/dev/full", "wb", buffering=0) as full:
         monkeypatch.setattr(part_files_module, "TemporaryFile", lambda: full)
-        with pytest.raises(OutputError, match=r"No space left on device: name .* in TMPDIR$"):
+        with pytest.raises(
+            OutputError, match=r"No space left on device: set TMPDIR to a larger disk$"
+        ):
             written(new, NEW)
 
 

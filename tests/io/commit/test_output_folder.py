@@ -189,7 +189,7 @@ def test_the_current_folder_and_those_above_are_never_an_output(tmp_path, monkey
     (tmp_path / "here" / "below").mkdir(parents=True)
     monkeypatch.chdir(tmp_path / "here")
     with (
-        pytest.raises(OutputError, match="the current folder or one above it"),
+        pytest.raises(OutputError, match="is or contains the current folder"),
         staged(tmp_path / place, overwrite=True),
     ):
         pass
@@ -306,7 +306,7 @@ def test_a_filling_that_was_killed_does_not_look_whole(fixed, monkeypatch):
     ]
     with pytest.raises(pa.ArrowInvalid, match="part-unfinished"):
         ds.dataset(fixed).to_table()
-    with pytest.raises(OutputError, match="a killed run did not finish"), staged(fixed):
+    with pytest.raises(OutputError, match="incomplete output of a killed run"), staged(fixed):
         pass
     with staged(fixed, overwrite=True, run_id="34cd") as staging:
         (staging.place / "part-00000-34cd.parquet").write_text("x")

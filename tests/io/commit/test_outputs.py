@@ -15,5 +15,5 @@ def test_what_a_lost_worker_has_begun_is_deleted(tmp_path):
     delete_begun(tmp_path, range(1, 4, 2), finished)
     left = {name for name in names if "-00000-" in name or "-00002-" in name}
     assert set(files_in(tmp_path)) == left | finished | {MANIFEST}
-    with pytest.raises(OutputError, match="cannot tidy"):
+    with pytest.raises(OutputError, match="cannot clean up"):
         delete_begun(tmp_path / "nowhere", range(4), ())

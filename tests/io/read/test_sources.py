@@ -129,9 +129,9 @@ def test_uris(tree):
     [
         ("{}/nothing.parquet", "No such file"),
         ("{}/data/readme.txt", "unknown file format"),
-        ("{}/data/*.feather", "no input file there"),
+        ("{}/data/*.feather", "no input files found"),
         ("file://{}/nothing", "not found"),
-        ("nonsense://{}/x.parquet", "not a location"),
+        ("nonsense://{}/x.parquet", "invalid or unsupported URI"),
     ],
 )
 def test_what_is_not_there_is_named(tree, given, said):
@@ -166,7 +166,7 @@ def test_a_storage_that_cannot_be_reached_is_named_with_the_reason(monkeypatch):
 
 
 def test_an_empty_folder_is_an_error(tmp_path):
-    with pytest.raises(InputError, match="no input file there"):
+    with pytest.raises(InputError, match="no input files found"):
         find_sources([str(tmp_path)])
 
 

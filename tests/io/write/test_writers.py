@@ -176,7 +176,7 @@ def test_what_a_format_cannot_keep_is_noted():
 
 def test_what_a_format_cannot_hold_is_refused():
     schema = pa.schema([("t", pa.month_day_nano_interval())])
-    with pytest.raises(OutputError, match="do not fit parquet"):
+    with pytest.raises(OutputError, match="cannot write this schema as parquet"):
         check_writable(schema, [], "parquet", "snappy")
 
 

@@ -61,7 +61,7 @@ def test_an_aborted_upload_cannot_be_completed(bucket, service):
     bucket.abort(upload)
     assert list(bucket.uploads()) == []
     service.refuse(1, "POST .*uploadId", moto_server.NO_UPLOAD)
-    with pytest.raises(StoreError, match="the upload is gone"):
+    with pytest.raises(StoreError, match="the upload no longer exists"):
         bucket.complete(upload, [tag])
     assert list(bucket.names()) == []
 

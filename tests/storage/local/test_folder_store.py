@@ -29,7 +29,7 @@ def test_keeps_the_contract(check, tmp_path):
 def test_an_object_is_an_ordinary_file_and_nothing_else_is_left(tmp_path):
     store = FolderStore(tmp_path)
     store.create("job/log/1", b"one")
-    with pytest.raises(StoreError, match="job/log/1 exists"):
+    with pytest.raises(StoreError, match="job/log/1 already exists"):
         store.create("job/log/1", b"two")
     assert files_in(tmp_path) == ["job/log/1"]
     assert (tmp_path / "job/log/1").read_bytes() == b"one"

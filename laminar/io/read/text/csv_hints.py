@@ -108,7 +108,7 @@ def _option_for_exceptions(name: str, values: Any) -> str | None:
         return f"--csv-types {name!r}=double"
     others = values.filter(compute.invert(compute.match_substring_regex(values, r"^-?[\d.]+$")))
     if 0 < 2 * len(others) < len(values):  # as with a total row, or #DIV/0!
-        return f"correcting values like {others[0].as_py()[:40]!r}, or --csv-types with --bad-rows,"
+        return f"--csv-types and --bad-rows, or correct values like {others[0].as_py()[:40]!r}"
     return None
 
 
@@ -128,9 +128,9 @@ def hints(found: Iterable[Mapping[str, Hint]], schema: pa.Schema) -> tuple[str, 
             columns.setdefault(known[name].option, []).append(name)
     notes = [
         f"{', '.join(map(repr, names[:COLUMNS_MAX]))}{', …' if len(names) > COLUMNS_MAX else ''} "
-        f"stayed text: {option} gives a type ({known[names[0]].example})"
+        f"stayed text: convert with {option} ({known[names[0]].example})"
         for option, names in columns.items()
     ]
     if "" in schema.names:
-        notes.append("a column has no name, as the index that pandas writes: --select others")
+        notes.append("a column has no name, possibly a pandas index: omit it with --select")
     return tuple(notes)

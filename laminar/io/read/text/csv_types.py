@@ -172,7 +172,7 @@ class ColumnTypes:
             return _respelled(plain, kind).cast(kind)
         except pa.ArrowInvalid as error:
             said = _WITH_POINT.sub(lambda it: it[0].translate(_AS_IN_THE_FILE), str(error))
-            raise pa.ArrowInvalid(f"column {name!r} is not all {kind}: {said}") from error
+            raise pa.ArrowInvalid(f"cannot convert column {name!r} to {kind}: {said}") from error
 
     def _plain(self, text: Any) -> Any:
         """Null where a field is empty, and numbers as all tools print them."""

@@ -149,7 +149,7 @@ def columns_in(where: str | None) -> tuple[str, ...]:
         if not columns:
             raise ConfigError(f"{_option(where)}: {error}") from error
     if not columns:
-        raise ConfigError(f"{_option(where)}: this names no column")
+        raise ConfigError(f"{_option(where)}: the condition refers to no column")
     return tuple(columns)
 
 
@@ -162,7 +162,9 @@ def _check_pure(where: str, tree: Node, engine: Engine) -> None:
         clock = _CLOCK.fullmatch(name) and (function or f'"{name}"' not in where)
         since_today = function == "age" and len(node["arguments"]) == 1
         if node["class"] in _IMPURE_SYNTAX or function in impure or clock or since_today:
-            raise ConfigError(f"{_option(where)}: {name!r} does not depend on a single row alone")
+            raise ConfigError(
+                f"{_option(where)}: {name!r} is not a deterministic function of one row"
+            )
 
 
 def _clamp(node: Node, narrow: set[str]) -> int:

@@ -82,7 +82,7 @@ texts = (numbers | dates | words | st.floats().map(repr) | st.integers().map(str
 
 def test_a_refused_value_is_shown_as_it_is_in_the_file():
     columns = ColumnTypes(CsvOptions(types={"x": "decimal(12,2)"}, decimal_comma=True))
-    with pytest.raises(pa.ArrowInvalid, match=r"column 'x' is not all .*'2\.26,21'"):
+    with pytest.raises(pa.ArrowInvalid, match=r"cannot convert column 'x' to .*'2\.26,21'"):
         columns.typed("x", pa.array(["2.26,21"]), pa.decimal128(12, 2))
 
 
