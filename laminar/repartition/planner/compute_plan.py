@@ -54,7 +54,10 @@ def plan_compute(spec: JobSpec, compute: Compute, *, cautious: bool = False) -> 
         for name, plan in plans.items()
     }
     keys = {name: one.by for name, one in specs.items() if one.by}
-    schemas = aligned(stored, keys)
+    try:
+        schemas = aligned(stored, keys)
+    except UnsupportedKeyError:  # the types of an input without rows are often guesses
+        schemas = aligned(stored, keys, [it for it in keys if _is_empty(specs[it], plans[it])])
     _check_function(compute, schemas)
 
     sizes = {name: estimated_bytes(plans[name].splits, plans[name].layout) for name in keys}
@@ -128,6 +131,11 @@ def _plan_input(name: str, spec: JobSpec, cautious: bool) -> Plan:
         return make_plan(spec, whole_csv=cautious)
     except (InputError, ConfigError, UnsupportedKeyError) as error:
         raise type(error)(f"input {name!r}: {error}") from error
+
+
+def _is_empty(spec: JobSpec, plan: Plan) -> bool:
+    with closing(SplitReader(spec, plan.layout, spec.by)) as reader:
+        return not any(len(batch) for split in plan.splits for batch in reader.batches(split))
 
 
 def _check_function(compute: Compute, schemas: dict[str, pa.Schema]) -> None:

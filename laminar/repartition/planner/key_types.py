@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from typing import Any, Final
 
 import numpy as np
@@ -10,6 +10,7 @@ import pyarrow as pa
 import pyarrow.types as pat
 
 from laminar.errors import UnsupportedKeyError
+from laminar.io.nested import children, is_text, storage
 from laminar.partition.buckets import DECIMAL_DIGITS_MAX
 from laminar.partition.fingerprint import hash_classes
 
@@ -17,19 +18,21 @@ _EXACT_IN_FLOAT64_BITS: Final = 53
 
 
 def aligned(
-    schemas: Mapping[str, pa.Schema], keys: Mapping[str, Sequence[str]]
+    schemas: Mapping[str, pa.Schema], keys: Mapping[str, Sequence[str]], empty: Collection[str] = ()
 ) -> dict[str, pa.Schema]:
     """The schemas, with key columns that hash differently widened to a common type.
 
+    Keys of the null type, and those of the ``empty`` inputs, take the type of the others.
     Raises :class:`~laminar.errors.UnsupportedKeyError` if no type holds all values exactly.
     """
     result = dict(schemas)
     for columns in zip(*keys.values(), strict=True):
         fields = {name: schemas[name].field(one) for name, one in zip(keys, columns, strict=True)}
-        kinds = [field.type for field in fields.values()]
-        if _hash_alike(kinds):
-            continue
-        common = _common([kind for kind in kinds if not pat.is_null(kind)])
+        typed = [name for name in fields if not pat.is_null(fields[name].type)]
+        typed = [name for name in typed if name not in empty] or typed[:1]
+        kinds = [_decoded(fields[name].type) for name in typed] or [pa.null()]
+        alike = _hash_alike(kinds)
+        common = kinds[0] if alike else _common(kinds)
         if common is None:
             found = ", ".join(f"{name}.{it.name} is {it.type}" for name, it in fields.items())
             raise UnsupportedKeyError(
@@ -37,14 +40,29 @@ def aligned(
                 "cast them to one type first"
             )
         for name, field in fields.items():
-            index = result[name].get_field_index(field.name)
-            result[name] = result[name].set(index, field.with_type(common))
+            if not (alike and name in typed):
+                index = result[name].get_field_index(field.name)
+                result[name] = result[name].set(index, field.with_type(common))
     return result
+
+
+def _decoded(kind: Any) -> Any:
+    return kind.value_type if pat.is_dictionary(kind) else kind
 
 
 def _hash_alike(kinds: Sequence[Any]) -> bool:
     classes = [(hash_classes(kind, "laminar"), _meaning(kind)) for kind in kinds]
-    return all(other == classes[0] for other in classes)
+    return all(other == classes[0] for other in classes) and not _parses_text(kinds)
+
+
+def _parses_text(kinds: Sequence[Any]) -> bool:
+    """Whether text meets a binary extension type, such as UUID, which engines parse it into."""
+    if any(is_text(storage(kind)) for kind in kinds):
+        return any(
+            isinstance(kind, pa.BaseExtensionType) and not is_text(storage(kind)) for kind in kinds
+        )
+    nested = zip(*(children(storage(kind)).values() for kind in kinds), strict=False)
+    return any(_parses_text([field.type for field in fields]) for fields in nested)
 
 
 def _meaning(kind: Any) -> object:
@@ -57,9 +75,6 @@ def _meaning(kind: Any) -> object:
 
 
 def _common(kinds: Sequence[Any]) -> Any:
-    kinds = [kind.value_type if pat.is_dictionary(kind) else kind for kind in kinds]
-    if len(set(kinds)) == 1:
-        return kinds[0]
     integers = [kind for kind in kinds if pat.is_integer(kind)]
     others = [kind for kind in kinds if kind not in integers]
     if others and all(map(pat.is_floating, others)):

@@ -21,7 +21,7 @@ from laminar.repartition.protocol import InputPlan
 from laminar.repartition.spec import JobSpec
 from laminar.repartition.worker.heavy_hitters import HeavyHitters
 from laminar.shuffle.arrow.codec import size_of
-from laminar.shuffle.buffer.partition_buffer import BufferPool
+from laminar.shuffle.buffer.partition_buffer import BufferPool, reader_of
 
 SAMPLED_ROWS: Final = 50_000
 """About so many rows of an oversized partition are searched for a hot key."""
@@ -55,7 +55,8 @@ class FunctionInput:
 
     def batches(self, split: Split) -> Iterator[pa.RecordBatch]:
         """The rows of a split, with their keys cast for the shuffle."""
-        return (conform(batch, self.buffer.schema) for batch in self._reader.batches(split))
+        batches = filter(len, self._reader.batches(split))  # an empty input's key may not cast
+        return (conform(batch, self.buffer.schema) for batch in batches)
 
     def load_broadcast(self) -> None:
         """Read the whole input if it is broadcast."""
@@ -89,13 +90,13 @@ class FunctionInput:
 
         def batches() -> Iterator[pa.RecordBatch]:
             try:
-                for batch in self._rows(partition):
+                for batch in filter(len, self._rows(partition)):
                     yield conform(batch, self._schema)
             except LaminarError as error:
                 self.error = error
                 raise
 
-        return pa.RecordBatchReader.from_batches(self._schema, batches())
+        return reader_of(self._schema, batches())
 
     def _decoded_bytes(self, batch: pa.RecordBatch) -> int:
         """The size that the function sees; the buffer keeps repeated text dictionary-encoded."""

@@ -22,6 +22,7 @@ from typing import Any, Final, Self
 import pyarrow as pa
 
 from laminar.errors import ClosedError, ConfigError, SchemaError, SpillError
+from laminar.partition.gather import no_rows
 from laminar.shuffle.arrow.codec import any_type, concat, has_dictionaries, size_of
 from laminar.shuffle.arrow.compaction import trim
 from laminar.shuffle.arrow.ipc_limits import check_carried
@@ -151,13 +152,13 @@ class PartitionBuffer:
     def reader(self, partition: int) -> pa.RecordBatchReader:
         """Stream the rows added to ``partition`` so far; valid until the buffer is closed.
 
-        A partition can be read any number of times. An empty one has the schema and no batches.
+        A partition can be read any number of times. An empty one has one batch without rows.
         """
         with self._pool._lock:
             self._check_open()
             spilled = list(self._spilled.get(partition, ()))
             batches = self._batches(spilled, self._holding.runs(partition))
-        return pa.RecordBatchReader.from_batches(self.schema, batches)
+        return reader_of(self.schema, batches)
 
     def _batches(self, spilled: list[int], resident: list[Run]) -> Iterator[pa.RecordBatch]:
         if (spill := self._spill) is not None:
@@ -204,6 +205,19 @@ class PartitionBuffer:
             self.close()
             self._error = SpillError(str(error) or repr(error))
             raise
+
+
+def reader_of(schema: pa.Schema, batches: Iterator[pa.RecordBatch]) -> pa.RecordBatchReader:
+    """A reader with at least one batch: ``polars.from_arrow`` takes the schema from the first."""
+
+    def padded() -> Iterator[pa.RecordBatch]:
+        if (first := next(batches, None)) is None:
+            first = pa.RecordBatch.from_arrays(list(map(no_rows, schema.types)), schema=schema)
+        yield first
+        del first
+        yield from batches
+
+    return pa.RecordBatchReader.from_batches(schema, padded())
 
 
 @contextmanager

@@ -207,6 +207,9 @@ async def test_a_partitioning_is_reused_if_it_fits(
         (pa.null(), pa.string(), pa.string()),
         (pa.int64(), pa.float64(), None),
         (pa.int64(), pa.string(), None),
+        (pa.uuid(), pa.string(), None),
+        (pa.list_(pa.large_string()), pa.list_(pa.uuid()), None),
+        (pa.dictionary(pa.int8(), pa.string()), pa.uuid(), None),
         (pa.int64(), pa.decimal128(38, 30), None),
         (pa.timestamp("us"), pa.timestamp("us", "UTC"), None),
         (pa.list_(pa.int8()), pa.list_(pa.float64()), None),
@@ -224,6 +227,42 @@ def test_keys_that_hash_differently_are_cast_or_refused(one, other, common):
             aligned(*given)
     else:
         assert [schema.types for schema in aligned(*given).values()] == [[common], [common]]
+
+
+@pytest.mark.parametrize(
+    "kinds",
+    [
+        (pa.int32(), pa.int64()),
+        (pa.string(), pa.json_()),
+        (pa.string(), pa.dictionary(pa.int8(), pa.large_string())),
+        (pa.uuid(), pa.binary()),
+    ],
+)
+def test_keys_that_hash_alike_keep_their_types_beside_a_null_key(kinds):
+    schemas = {
+        name: pa.schema({"k": kind}) for name, kind in zip("abc", (*kinds, pa.null()), strict=True)
+    }
+    result = aligned(schemas, dict.fromkeys(schemas, ("k",)))
+    assert [schema.types[0] for schema in result.values()] == [*kinds, kinds[0]]
+
+
+@pytest.mark.parametrize("name", ["header.csv", "floats.parquet"])
+async def test_the_key_type_of_an_empty_input_is_ignored(compute, rows, tmp_path, name):
+    (tmp_path / "header.csv").write_text("k\n")
+    pd.DataFrame({"k": []}).to_parquet(tmp_path / "floats.parquet")
+    await compute(Query("from none full join rows using (k)"), {"none": tmp_path / name} | rows)
+    assert found(tmp_path / "out") == pa.table({"k": range(20)})
+
+
+async def test_the_key_type_of_an_input_with_rows_is_not_ignored(compute, rows, tmp_path):
+    (tmp_path / "text.csv").write_text("k\nx\n")
+    with pytest.raises(UnsupportedKeyError, match=r"rows\.k is int64, text\.k is string"):
+        await compute(lambda rows, text: None, rows | {"text": tmp_path / "text.csv"})
+
+
+async def test_a_reader_of_an_empty_partition_has_a_batch(compute, rows, tmp_path):
+    await compute(lambda rows: pa.Table.from_batches(list(rows)), rows, partitions=30)
+    assert found(tmp_path / "out") == pa.table({"k": range(20)})
 
 
 @pytest.mark.parametrize(

@@ -45,7 +45,7 @@ def test_buffers_share_the_limit_and_return_each_partition_in_order(limit, tmp_p
         for buffer, partitions in expected.items():
             assert bool(buffer.spilled_bytes) == (limit < 1 << 30)
             for partition, wanted in enumerate(partitions):
-                table = buffer.reader(partition).read_all()
+                table = pa.Table.from_batches(buffer.reader(partition))  # needs a batch
                 assert (table.schema, table.to_pylist()) == (SCHEMA, wanted)
         assert not list(tmp_path.iterdir()), "a killed process would leave this behind"
 
@@ -99,3 +99,5 @@ def test_any_type_is_read_back_unchanged(batch):
         for table in (resident, buffer.reader(0).read_all()):
             table.validate(full=True)
             assert table.equals(pa.table(batch), check_metadata=True)
+        (empty,) = buffer.reader(1)
+        assert (empty.schema, empty.num_rows) == (batch.schema, 0)
