@@ -7,6 +7,7 @@ output. The end of its input means that nobody needs it any more.
 from __future__ import annotations
 
 import json
+import os
 import resource
 import secrets
 import signal
@@ -65,6 +66,17 @@ class WorkerNetwork:
                 f"protocol {WORKER_PROTOCOL} is now installed: restart the job"
             )
         return cls(**fields)
+
+
+def take_stdin() -> BinaryIO:
+    """Return a worker's standard input, before it is read, and leave an empty one in its place.
+
+    Otherwise a ``breakpoint()`` or a subprocess in user code would hang, or consume messages.
+    """
+    source = os.fdopen(os.dup(0), "rb")
+    with open(os.devnull, "rb") as empty:
+        os.dup2(empty.fileno(), 0)
+    return source
 
 
 def raise_file_limit() -> None:

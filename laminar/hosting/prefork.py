@@ -120,7 +120,9 @@ def _run_child(main: Callable[[], None], streams: Sequence[int], mask: Iterable[
             for number, mode in enumerate("rww")
         )
         signal.pthread_sigmask(signal.SIG_SETMASK, mask)
-        if line := sys.stdin.buffer.readline():
+        with open(0, "rb", buffering=0, closefd=False) as unbuffered:  # the rest is the worker's
+            line = unbuffered.readline()
+        if line:
             sys.argv = json.loads(line)
             main()
         os._exit(0)

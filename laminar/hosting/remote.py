@@ -191,6 +191,7 @@ class RemoteHost:
         self._gone: set[str] = set()
         """Agents that were given up, and are not let in any more."""
         self._stillborn = 0
+        self._closed = False
         self._one_at_a_time = anyio.CapacityLimiter(1)
 
     async def __aenter__(self) -> Self:
@@ -244,7 +245,13 @@ class RemoteHost:
             finally:
                 for process in self._pool.processes():
                     process.lost("was given up")
-                await self._ask(self._cluster.close)
+                await self._ask(self.close)
+
+    def close(self) -> None:
+        """Release the cluster's reservations; needed if the block is never entered. Idempotent."""
+        if not self._closed:
+            self._closed = True
+            self._cluster.close()
 
     # -- processes ---------------------------------------------------------------------------
 

@@ -159,6 +159,7 @@ def map_partitions(  # type: ignore[misc] # the overloads take these options and
             advertise=advertise,
         )
         if host is not None:
+            inputs_kept.callback(host.close)
             spec = replace(spec, workers=host.workers)
         summary = run_blocking(spec, on_progress, host)
         return _result(Path(spec.out), result_kept) if out is None else summary

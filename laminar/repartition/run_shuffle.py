@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 from collections.abc import Iterable, Mapping, Sequence
+from concurrent.futures import wait
 from contextlib import AbstractContextManager, ExitStack
 from dataclasses import replace
 from pathlib import Path
@@ -35,6 +36,7 @@ from laminar.repartition.spec import JobSpec
 from laminar.repartition.summary import OnProgress, Summary
 
 if TYPE_CHECKING:
+    from laminar.hosting.remote import RemoteHost
     from laminar.repartition.planner.preview import Preview
 
 STREAM: Final = "the data"
@@ -168,6 +170,7 @@ def run_shuffle(  # type: ignore[misc] # a dry run takes the same options, and n
                 advertise=advertise,
             )
         if host is not None:
+            stack.callback(host.close)
             workers = host.workers
         spec = JobSpec(
             inputs=input_names(data),
@@ -215,7 +218,7 @@ def open_cluster(
     memory_limit_bytes: int,
     scheduler: str | None,
     advertise: str | None,
-) -> Host | None:
+) -> RemoteHost | None:
     """The cluster that is to run the workers, with room for them; None is this machine.
 
     See :func:`~laminar.hosting.opening.cluster_host`.
@@ -238,6 +241,9 @@ def run_blocking(spec: JobSpec, on_progress: OnProgress | None, host: Host | Non
     with start_blocking_portal() as portal:
         running = portal.start_task_soon(run_job, spec, on_progress, host)
         try:
+            # polars installs a SIGINT handler with SA_RESTART, which resumes an untimed wait.
+            while not running.done():
+                wait([running], timeout=1)
             return running.result()
         except BaseException:
             running.cancel()

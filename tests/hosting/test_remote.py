@@ -14,7 +14,8 @@ import pyarrow as pa
 import pyarrow.parquet as pq
 import pytest
 
-from laminar.errors import OutputError, WorkerError
+from laminar import map_partitions, run_shuffle
+from laminar.errors import ConfigError, OutputError, WorkerError
 from laminar.hosting import remote
 from laminar.hosting.local import environment
 from laminar.hosting.remote import RemoteHost
@@ -72,6 +73,19 @@ async def test_a_process_elsewhere_is_spoken_to_as_one_here(module):
         assert said == [lines[0]]  # the last one has no end
         assert end.endswith("exited with code 0")
         assert f"(pid {process.pid} on " in end
+
+
+@pytest.mark.parametrize(
+    "run", [run_shuffle, lambda data, **how: map_partitions(lambda a: a, {"a": data}, **how)]
+)
+def test_a_refused_job_releases_the_cluster(run, monkeypatch):
+    cluster, closed = ProcessCluster(100), []
+    monkeypatch.setattr(cluster, "close", lambda: closed.append(True))
+    module = sys.modules[run_shuffle.__module__]
+    monkeypatch.setattr(module, "cluster_host", lambda *_, **__: RemoteHost(cluster))
+    with pytest.raises(ConfigError, match="on 100 workers"):
+        run("in/", by="k", out="out/", on="ray", memory_limit_bytes=64 << 20)
+    assert closed == [True]
 
 
 @limited

@@ -24,7 +24,7 @@ from anyio.streams.memory import MemoryObjectReceiveStream, MemoryObjectSendStre
 from laminar.config import ShuffleConfig
 from laminar.error_groups import root_cause
 from laminar.errors import InputError, LaminarError, OutputError, WorkerError
-from laminar.hosting.host import WorkerNetwork, raise_file_limit
+from laminar.hosting.host import WorkerNetwork, raise_file_limit, take_stdin
 from laminar.io.memory_budget import Budget, divide
 from laminar.io.read.sources import reason
 from laminar.io.write.part_files import part_files
@@ -100,13 +100,13 @@ def listen(
 
 async def serve(number: int, run_id: str, budget: Budget) -> None:
     """Be worker ``number`` of one job; ends the process."""
-    out = os.fdopen(os.dup(1), "wb")
+    source, out = take_stdin(), os.fdopen(os.dup(1), "wb")
     os.dup2(2, 1)  # whatever prints must not end up between the messages
     send, messages = anyio.create_memory_object_stream[AnyMessage](float("inf"))
     try:
         # Nothing else runs yet; when this is answered, all that takes time to load is there.
-        network = WorkerNetwork.read(sys.stdin.buffer) or leave(0)
-        membership = admitted(sys.stdin.buffer)
+        network = WorkerNetwork.read(source) or leave(0)
+        membership = admitted(source)
         config = shuffle_config(run_id, network.key, budget)
         node, life = node_name(number), membership.life
         async with (
@@ -114,7 +114,7 @@ async def serve(number: int, run_id: str, budget: Budget) -> None:
             ShuffleReceiver.bind(node, network.listen, config=config, incarnation=life) as receiver,
             ShuffleSender(node, config=config, incarnation=life) as sender,
         ):
-            arguments = (sys.stdin.buffer, portal, send)
+            arguments = (source, portal, send)
             threading.Thread(target=listen, args=arguments, daemon=True).start()
             say(out, Ready(receiver.local_addr))
             try:

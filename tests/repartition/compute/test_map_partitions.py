@@ -98,6 +98,51 @@ def test_an_exception_ends_the_run_with_its_traceback(inputs, tmp_path):
     assert not os.listdir(tmp_path)
 
 
+def test_the_function_cannot_read_the_workers_messages():
+    def read(rows):
+        child = subprocess.run(["cat"], capture_output=True, text=True, check=True, timeout=30)
+        return pa.table({"read": [child.stdout + sys.stdin.read()]})
+
+    result = map_partitions(read, {"rows": pa.table({"k": [1]})}, by="k", workers=1)
+    assert result.read_all().to_pydict() == {"read": [""]}
+
+
+INTERRUPTED = """
+import os, signal, sys, time, laminar
+
+signal.signal(signal.SIGINT, signal.default_int_handler)
+signal.siginterrupt(signal.SIGINT, False)  # as importing polars does
+
+
+def hang(items, driver=os.getpid()):
+    os.kill(driver, signal.SIGINT)
+    time.sleep(3600)
+
+
+try:
+    laminar.map_partitions(hang, {"items": sys.argv[1]}, by="price", out="out", workers=1)
+except KeyboardInterrupt:
+    print("interrupted")
+"""
+
+
+def test_ctrl_c_ends_the_run_although_a_library_restarts_system_calls(inputs, tmp_path):
+    command = [sys.executable, "-c", INTERRUPTED, inputs["items"]]
+    assert subprocess.check_output(command, cwd=tmp_path, timeout=60) == b"interrupted\n"
+    assert not os.listdir(tmp_path)
+
+
+def test_results_of_different_schemas_publish_nothing(inputs, tmp_path):
+    def varying(items):
+        return pa.table({f"pid{os.getpid()}": [1]})
+
+    with pytest.raises(FunctionError, match=r"different schemas: partition \d has 'pid"):
+        map_partitions(
+            varying, {"items": inputs["items"]}, by="price", out=tmp_path / "out", workers=2
+        )
+    assert not os.listdir(tmp_path)
+
+
 def test_an_input_that_only_looks_partitioned_is_shuffled(tmp_path):
     rows = pa.record_batch({"k": range(100)})
     (tmp_path / "in").mkdir()
