@@ -383,8 +383,8 @@ def read(source: Source) -> Stream:
     """Start a job with the rows of ``source``."""
     if not isinstance(source, Source):
         raise ConfigError(
-            f"{type(source).__name__} cannot be read again after a failure: pass flow.files(…), "
-            "flow.folder(…), or flow.batches(function) with a function that can start anywhere"
+            f"{type(source).__name__} cannot be replayed after a failure: pass flow.files(…), "
+            "flow.folder(…), or flow.batches(function) with a function that can start at any batch"
         )
     return Stream(Step(steps.Read(source)))
 

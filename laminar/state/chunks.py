@@ -201,9 +201,9 @@ def _runs(chunks: Sequence[ChunkRef]) -> Iterator[list[ChunkRef]]:
 
 
 def _decoded(chunk: ChunkRef, data: pa.Buffer) -> pa.RecordBatch:
-    where = f"{chunk.name} (from byte {chunk.start:,} on)"
+    where = f"{chunk.name} (at byte {chunk.start:,})"
     verify(where, data, chunk.checksum)
     try:
         return BatchDecoder(_BYTES_MAX).decode(data, True)
     except ProtocolError as error:
-        raise CorruptObjectError(f"{where} holds no rows of state: {error.detail}") from error
+        raise CorruptObjectError(f"{where} is not a valid state chunk: {error.detail}") from error

@@ -1,4 +1,4 @@
-"""Keyed state: rows by key that change in place, and of which a checkpoint stores what changed.
+"""Keyed state: rows that are updated in place by key and checkpointed incrementally.
 
 Invariant: after :meth:`KeyedState.restore` the state is what it was when the checkpoint's barrier
 came, for the vnodes asked for and no others.
@@ -31,22 +31,22 @@ from laminar.state.snapshot import AssignedParts, ChunkRef, StateParts
 from laminar.storage.store import Store
 
 DELTAS_MAX: Final = 64
-"""After so many captures, at the latest, one has all rows, so that few chunks are to be read."""
+"""Maximum incremental snapshots between full ones, which bounds the chunks that a restore reads."""
 
 CAPTURES_KEPT: Final = 4
-"""To so many captures the state can go back without reading them."""
+"""The number of snapshots to which the state can roll back in memory."""
 
 _METADATA: Final = b"laminar.state"
 
 
 @dataclass(frozen=True, slots=True)
 class CapturedState:
-    """The rows as they were at a capture."""
+    """An immutable snapshot of the state."""
 
     deltas: Sequence[Delta]
 
     def write(self, store: Store, prefix: str, /) -> Sequence[ChunkRef]:
-        """Store with ``prefix`` what is not stored yet; returns all chunks, in order.
+        """Write the missing chunks under ``prefix``, and return all chunks in order.
 
         Later ones override earlier ones. May be called in any thread, and again after an error.
         """
@@ -83,11 +83,11 @@ class KeyedState:
         self.placed_by = self.by if placed_by is None else key_names(placed_by)
         if not set(self.placed_by) <= set(self.by):
             raise ConfigError(
-                f"rows cannot be placed by {', '.join(self.placed_by)}: the key is only "
-                f"{', '.join(self.by)}"
+                f"placed_by ({', '.join(self.placed_by)}) must be a subset of the key columns "
+                f"({', '.join(self.by)})"
             )
         self.schema = pa.schema([])
-        """The columns: first those of the key. Empty as long as they are not known."""
+        """The key columns, then the others. Empty until the schema is known."""
         self._index = HashIndex()
         self._table = SlotTable([], 0)
         self._captured: list[CapturedState] = []

@@ -1,6 +1,6 @@
 """Snapshots: what a checkpoint holds, of one node and of the whole job.
 
-Invariant: everything a snapshot refers to is durable before the snapshot is told to anybody.
+Invariant: everything a snapshot refers to is durable before the snapshot is reported.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ from laminar.formats import check_version
 from laminar.storage.store import Store
 
 Json: TypeAlias = Any
-"""What JSON can hold."""
+"""A JSON-serializable value."""
 
 CHUNK_FORMAT: Final = 1
 """The format version of the chunks that this release writes."""
@@ -26,16 +26,16 @@ class ChunkRef:
     name: str
     bytes: int
     checksum: int
-    """As :func:`laminar.storage.store.checksum` has it."""
+    """Computed by :func:`laminar.storage.store.checksum`."""
     rows: int
     start: int = 0
-    """Where it begins in the object."""
+    """The byte offset in the object."""
     lowest: int = 0
-    """The first 16 bits of the hash that places its rows are from here"""
+    """The minimum of the top 16 bits of its rows' partitioning hashes."""
     highest: int = 0xFFFF
-    """to here."""
+    """The maximum of those bits."""
     removed: bool = False
-    """Whether these rows, of which there are only the keys, are there no more."""
+    """Whether the rows are tombstones: the keys of deleted rows."""
     version: int = 1
     """The chunk's format version. References written before chunks were versioned mean 1."""
 
@@ -49,15 +49,15 @@ class NodeSnapshot:
     """What one node contributes to a checkpoint."""
 
     positions: Mapping[str, Json] = field(default_factory=dict)
-    """How far each split was read, by its name; ``None`` forgets a split."""
+    """The position of each split, by name; ``None`` removes a split."""
     state: Mapping[str, Sequence[ChunkRef]] = field(default_factory=dict)
     """The chunks of each operator, in order: later ones override earlier ones."""
     transactions: Mapping[str, Sequence[Json]] = field(default_factory=dict)
-    """By sink: what is to be committed once the checkpoint is decided, or was not for certain."""
+    """By sink: the prepared transactions, to commit once the checkpoint is complete."""
 
 
 StateParts: TypeAlias = Sequence[tuple[Sequence[ChunkRef], Sequence[int], int]]
-"""Lists of chunks, each with the only vnodes for which it counts, and how many vnodes there are."""
+"""Lists of chunks, each with the vnodes to restore from it and the total number of vnodes."""
 
 
 class AssignedParts(tuple[tuple[Sequence[ChunkRef], Sequence[int], int], ...]):  # noqa: SLOT001
@@ -67,12 +67,12 @@ class AssignedParts(tuple[tuple[Sequence[ChunkRef], Sequence[int], int], ...]): 
 
 
 class Captured(Protocol):
-    """The state of an operator at a barrier, which changes no more."""
+    """An immutable snapshot of an operator's state at a barrier."""
 
     def write(self, store: Store, prefix: str, /) -> Sequence[ChunkRef]:
-        """Store what is not stored yet, and refer to all. Called in a thread.
+        """Write the missing chunks, and return references to all. Called in a thread.
 
-        Names of new objects begin with ``prefix``. Add no ``/``: that folder would stay for ever.
+        Names of new objects begin with ``prefix``. Add no ``/``: that folder is never deleted.
         """
 
 
@@ -80,4 +80,4 @@ class Capturable(Protocol):
     """The state of an operator."""
 
     def capture(self) -> Captured:
-        """Take hold of the state as it is now, in a time that does not grow with it."""
+        """Take a snapshot, in a time that does not depend on the size of the state."""

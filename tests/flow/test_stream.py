@@ -21,8 +21,8 @@ def test_a_stream_can_be_used_again():
 @pytest.mark.parametrize(
     ("build", "reason"),
     [
-        (lambda: flow.read(iter([])), "cannot be read again after a failure"),
-        (lambda: flow.batches(iter([])), "cannot be read again after a failure"),
+        (lambda: flow.read(iter([])), "cannot be replayed after a failure"),
+        (lambda: flow.batches(iter([])), "cannot be replayed after a failure"),
         (lambda: flow.batches(lambda start: iter([]), splits=0), "splits must be 1 or more"),
         (flow.batches(lambda start: iter([1])).planned, "does not use `start`"),
         (lambda: SOURCE.write("out/"), "str is not a sink"),
@@ -36,7 +36,7 @@ def test_a_stream_can_be_used_again():
             lambda: TIMED.key_by("a").window(5).aggregate(n="count").event_time("n"),
             "before the fir",
         ),
-        (lambda: SOURCE.key_by("a").aggregate(), "name what to aggregate"),
+        (lambda: SOURCE.key_by("a").aggregate(), "at least one aggregate"),
         (lambda: SOURCE.key_by("a").aggregate(n="median"), "is not an aggregate"),
         (lambda: SOURCE.key_by("a").aggregate(n=("b", "median")), "is not an aggregate"),
         (lambda: SOURCE.key_by("a").aggregate(n="sum"), "is not an aggregate"),
@@ -64,7 +64,7 @@ def test_a_stream_can_be_used_again():
         (lambda: SOURCE.union(TIMED), "the same event-time column"),
         (lambda: flow.combine(SOURCE), "end each stream with .write"),
         (lambda: flow.combine(SOURCE.write(SINK), TIMED.write(SINK)), "the same sink"),
-        (flow.files, "name at least one input"),
+        (flow.files, "pass at least one input"),
         (lambda: flow.files("in", columns="a"), "write \\['a'\\]"),
         (lambda: flow.parquet("out", file_age_s=-1), "file_age_s must be a number of seconds"),
     ],

@@ -335,7 +335,7 @@ def test_columns_are_declared_or_those_of_the_first_rows():
 
 
 def test_what_cannot_be_kept_is_refused_at_once():
-    with pytest.raises(ConfigError, match="cannot be placed by window: the key is only user"):
+    with pytest.raises(ConfigError, match=r"placed_by \(window\) must be a subset .* \(user\)"):
         KeyedState(["user"], placed_by=["window"])
     with pytest.raises(UnsupportedKeyError, match="'k'"):
         KeyedState(["k"]).put(pa.table({"k": pa.array([{}], pa.map_(pa.string(), pa.int8()))}))

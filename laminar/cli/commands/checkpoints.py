@@ -13,7 +13,7 @@ from laminar.checkpoint.inspection import damages, jobs, records
 from laminar.checkpoint.log import StoreLog
 from laminar.checkpoint.records import Checkpoint
 from laminar.cli.streams import complain
-from laminar.cli.text import count, duration, one_line, plural, size
+from laminar.cli.text import duration, one_line, plural, size
 from laminar.errors import ConfigError, StoreError
 from laminar.storage.opening import open_store
 from laminar.storage.store import Store
@@ -22,7 +22,7 @@ EXIT_DAMAGED: Final = 1
 
 
 def run(arguments: argparse.Namespace) -> int:
-    """Do what is asked for; returns the exit code.
+    """Run the requested action and return the exit code.
 
     Raises :class:`~laminar.errors.ConfigError` when the store has no such job or checkpoint.
     """
@@ -39,7 +39,7 @@ def _run(store: Store, arguments: argparse.Namespace) -> int:
     found = jobs(store)
     names = [name for name in found if arguments.job in (None, name)]
     if not names:
-        there = f"; there are {', '.join(found)}" if found else ""
+        there = f"; available jobs: {', '.join(found)}" if found else ""
         wanted = "" if arguments.job is None else f" {arguments.job}"
         raise ConfigError(f"{arguments.store} has no job{wanted}{there}")
     if arguments.action == "verify":
@@ -64,7 +64,7 @@ def _run(store: Store, arguments: argparse.Namespace) -> int:
 
 
 def _table(checkpoints: list[tuple[str, Checkpoint]]) -> list[str]:
-    rows = [("JOB", "ID", "DECIDED", "TOOK", "STATE", "NODES")]
+    rows = [("JOB", "ID", "COMPLETED", "DURATION", "STATE", "NODES")]
     for job, each in checkpoints:
         at, took = _at(each), duration(each.duration_s)
         rows.append((job, str(each.id), at, took, size(each.bytes), str(len(each.nodes))))
@@ -74,8 +74,8 @@ def _table(checkpoints: list[tuple[str, Checkpoint]]) -> list[str]:
 
 def _shown(checkpoint: Checkpoint) -> list[str]:
     lines = [
-        f"checkpoint {checkpoint.id} of {checkpoint.job}, decided {_at(checkpoint)} after "
-        f"{duration(checkpoint.duration_s)}" + ", the last one" * checkpoint.last,
+        f"checkpoint {checkpoint.id} of {checkpoint.job}, completed at {_at(checkpoint)} in "
+        f"{duration(checkpoint.duration_s)}" + " (final)" * checkpoint.last,
         f"nodes: {', '.join(checkpoint.nodes)}, in epoch {checkpoint.epoch}",
         f"sources: {plural(len(checkpoint.positions), 'split')}",
     ]
@@ -84,7 +84,7 @@ def _shown(checkpoint: Checkpoint) -> list[str]:
         stored = size(sum(chunk.bytes for chunk in chunks))
         lines.append(f"state of {operator}: {stored} in {plural(len(chunks), 'chunk')}")
     for sink, transactions in checkpoint.transactions.items():
-        lines.append(f"output of {sink}: {count(len(transactions))} to commit")
+        lines.append(f"output of {sink}: {plural(len(transactions), 'prepared transaction')}")
     return lines
 
 

@@ -50,9 +50,9 @@ def run(arguments: argparse.Namespace) -> int:
         return EXIT_INTERRUPTED
     except LaminarError as error:
         complain(f"laminar: {one_line(error)}")
-        if isinstance(error, WorkerError):  # others come before there is anything to go on with
+        if isinstance(error, WorkerError):  # other errors occur before the job starts
             complain(
-                "laminar: once that is fixed, the same command resumes from the last checkpoint"
+                "laminar: fix the cause; the same command then resumes from the last checkpoint"
             )
         return EXIT_FAILURE
     return 0

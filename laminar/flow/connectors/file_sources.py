@@ -212,7 +212,7 @@ class Folder:
         at = begun or {"file": name, "of": fact.fingerprint, "piece": 0, "rows": 0}
         if at["of"] != fact.fingerprint:
             raise InputError(
-                f"{file.name}: changed since the last checkpoint, when it was half read"
+                f"{file.name}: changed since the last checkpoint, when it was partially read"
             )
         schema = unshredded(selected(fact.schema, self.options.select))
         reader = PieceReader(schema, self.columns, fact.row_bytes, self.options)
@@ -264,7 +264,7 @@ def files(
     :func:`~laminar.run_shuffle`.
     """
     if not inputs:
-        raise ConfigError("name at least one input file, folder, glob or URI")
+        raise ConfigError("pass at least one input file, folder, glob or URI")
     options = _options(columns, input_format, csv, folder_types, bad_rows)
     return Files(tuple(map(_absolute, inputs)), _names(columns), options=options)
 

@@ -200,8 +200,8 @@ class ParquetFolder:
         if _marked(files, mark) < transaction.number:
             if gone:
                 raise OutputError(
-                    f"{self}/{gone[0]} is missing. It had rows of a committed checkpoint, and the "
-                    "output lacks them: restore it, or use the folder that the job wrote to before"
+                    f"{self}/{gone[0]} is missing. It holds unpublished rows of a committed "
+                    "checkpoint: restore it, or use the job's previous output folder"
                 )
             files.replace(mark, str(transaction.number).encode())
         for name in hidden:

@@ -1,4 +1,4 @@
-"""Sources of a stream: what can be read again from any position."""
+"""Stream sources: inputs that can be replayed from any position."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from laminar.shuffle.arrow.codec import ArrowData, single_batch
 from laminar.state.snapshot import Json
 
 Item: TypeAlias = tuple[str, Json, pa.RecordBatch]
-"""The split that rows are of, the position behind them, and the rows.
+"""A split, its position after the rows, and the rows.
 
 A batch without rows only advances the position.
 """
@@ -115,7 +115,7 @@ def dead_letter_rows(batch: pa.RecordBatch) -> pa.RecordBatch:
 
 @dataclass(frozen=True, slots=True)
 class Batches:
-    """What a function makes, in one or more splits."""
+    """The batches that a function yields, in one or more splits."""
 
     function: Callable[..., Iterator[ArrowData]]
     split_count: int = 1
@@ -150,9 +150,9 @@ class Batches:
 
 
 def _check_uses_start(function: object) -> None:
-    """Refuse a function that never looks where to begin; the first failure would repeat rows.
+    """Reject a function that ignores its start position; a recovery would duplicate rows.
 
-    Its code is asked, as calling it on trial could block, or take rows from a queue.
+    This inspects the bytecode, because a trial call could block or consume a queue.
     """
     if not inspect.isfunction(function) or not function.__code__.co_argcount:
         return
@@ -160,8 +160,8 @@ def _check_uses_start(function: object) -> None:
     operands = [step.argval for step in dis.get_instructions(function)]
     if not any(start in (each if isinstance(each, tuple) else [each]) for each in operands):
         raise ConfigError(
-            f"{function.__name__} does not use `{start}`, so it cannot be read again after a "
-            "failure: have it yield the batches from that number on"
+            f"{function.__name__} does not use `{start}`, so it cannot be replayed after a "
+            "failure: yield the batches from that batch number on"
         )
 
 
@@ -173,8 +173,8 @@ def batches(function: Callable[..., Iterator[ArrowData]], *, splits: int = 1) ->
     """
     if not callable(function):
         raise ConfigError(
-            f"a {type(function).__name__} cannot be read again after a failure: give a function "
-            "that takes the number of the batch to begin with, and yields the batches from there on"
+            f"a {type(function).__name__} cannot be replayed after a failure: pass a function "
+            "that takes a batch number and yields the batches from that number on"
         )
     if splits < 1:
         raise ConfigError(f"splits must be 1 or more, got {splits}")

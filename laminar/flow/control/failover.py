@@ -1,6 +1,6 @@
-"""Failover of a job: of several nodes one runs it, and the others stand by with workers loaded.
+"""Failover of a job: one node runs it, and the others are standbys with preloaded workers.
 
-Invariant: the job's log says whose job it is. That a node leads only says that it should try.
+Invariant: the job's log determines its owner. Leadership only tells a node to try to take over.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ from laminar.storage.store import Store
 
 MODULE: Final = "laminar.flow"
 FINISHED_INTERVAL_S: Final = 2.0
-"""How often those who stand by look whether the job is finished."""
+"""How often a standby checks whether the job has finished."""
 
 Begin: TypeAlias = Callable[[], Callable[[], Supervisor] | None]
 """Prepares the job, unless it is finished. Blocks."""
@@ -34,7 +34,7 @@ _log = logging.getLogger(__name__)
 
 
 class LoadedHost(LocalHost):
-    """A local host that can start its workers before there is anything for them to do."""
+    """A local host that can start its workers before they have an assignment."""
 
     def __init__(self, workers: int) -> None:
         super().__init__(workers)
@@ -45,7 +45,7 @@ class LoadedHost(LocalHost):
             await self._loaded.popitem()[1].aclose()
 
     async def load(self) -> None:
-        """Start those with which a job begins. They load everything, and wait."""
+        """Start the initial workers, which import their libraries and wait."""
         for number in range(1, self.workers + 1):
             name = f"worker-{number}"
             self._loaded[name] = await super().start(name, MODULE)
@@ -56,7 +56,7 @@ class LoadedHost(LocalHost):
 
 
 class Outcome:
-    """How the job ``name`` ends. It is in the store: the last node that stands by has no quorum."""
+    """The outcome of the job ``name``, kept in the store because the last standby has no quorum."""
 
     def __init__(self, store: Store, name: str) -> None:
         self.name = name
@@ -74,12 +74,12 @@ class Outcome:
             for failure in failures - self._earlier:
                 raise WorkerError(self._store.read(failure).to_pybytes().decode())
             return is_finished(StoreLog(self._store, self.name))
-        except StoreError as error:  # it may be back before the job is anybody's to run
+        except StoreError as error:  # the store may recover before a takeover
             _log.warning("job %s: %s", self.name, error)
             return False
 
     def fail(self, reason: str) -> None:
-        """Tell those who stand by. Where that cannot be done, the next one tries. Blocks."""
+        """Notify the standbys. If that fails, the next one retries the job. Blocks."""
         try:
             self._store.create(self._prefix + secrets.token_hex(8), reason.encode())
             for failure in self._earlier or ():
@@ -97,7 +97,7 @@ async def run_in_turn(
 ) -> Progress | None:
     """Run a job from when the node of ``config`` leads until another does; else stand by.
 
-    Returns ``None`` when somebody else has finished it.
+    Returns ``None`` if another node has finished it.
     """
     name = outcome.name
     progress: Progress | None = None
@@ -107,17 +107,17 @@ async def run_in_turn(
         while progress is None:
             async with host:
                 await host.load()
-                say(f"{node.id} stands by to run the job {name!r}")
+                say(f"{node.id} is a standby for the job {name!r}")
                 if not await _wait_for_turn(claim, outcome):
                     say(f"the job {name!r} is finished")
                     break
-                say(f"{node.id} runs the job {name!r}")
+                say(f"{node.id} is running the job {name!r}")
                 try:
                     progress = await _run_until_taken(claim, begin, outcome)
                 except Exception as error:
                     if not isinstance(root_cause(error), JobTakenError):
                         raise
-                    say(f"another node is to run the job {name!r}")
+                    say(f"another node has taken over the job {name!r}")
         tasks.cancel_scope.cancel()
     return progress
 

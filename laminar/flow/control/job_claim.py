@@ -1,7 +1,7 @@
-"""Claim on a job: which node is to run it, as the metadata store has it.
+"""Claim on a job: the metadata store's record of which node runs it.
 
 Invariant: no claim replaces one of a higher term. It lasts until another leader's does, so a job
-goes on while nobody leads.
+keeps running without a leader.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from laminar.node.node import Node
 
 
 class JobClaim:
-    """That of ``node`` on the job ``name``."""
+    """The claim of ``node`` on the job ``name``."""
 
     def __init__(self, node: Node, name: str) -> None:
         self._node, self._name = node, name
@@ -50,7 +50,7 @@ class JobClaim:
     async def _claim(self, term: int) -> None:
         newest = await self._node.metadata.get(self._term_key)
         if newest is not None and int(newest.value) > term:
-            raise NotLeaderError(f"term {term} of {self._node.id} is over")
+            raise NotLeaderError(f"term {term} of {self._node.id} has ended")
         await self._node.metadata.commit(
             {self._holder_key: self._node.id.encode(), self._term_key: b"%d" % term},
             when={self._term_key: ABSENT if newest is None else newest.revision},

@@ -1,4 +1,4 @@
-"""Runs a job: checks it against what it was when it last ran, and supervises it."""
+"""Job submission: validates a job against its stored plan, and supervises it."""
 
 from __future__ import annotations
 
@@ -83,7 +83,7 @@ def run(
         begun = history.finished or history.checkpoint is not None
         plan = prepared(job, opened, name, resuming=begun)
         if history.finished:
-            say(f"the job {name!r} is finished already: {START_OVER}")
+            say(f"the job {name!r} has already finished: {START_OVER}")
             return None
         # Commits are sequential, so queued checkpoints would only add latency.
         settings = JobConfig(checkpoint_every_s=checkpoint_every_s, checkpoints_in_flight_max=1)
@@ -112,7 +112,7 @@ def run(
         work = partial(_supervise, supervisor)
     try:
         progress = _in_loop(work)
-    except BaseExceptionGroup as group:  # which says nothing to whoever wrote the job
+    except BaseExceptionGroup as group:  # the group means nothing to the job's author
         raise root_cause(group).with_traceback(None) from None
     finally:
         terminal.close()
@@ -126,7 +126,7 @@ async def _supervise(supervisor: Callable[[], Supervisor]) -> Progress:
 
 
 def _in_loop(work: Callable[[], Awaitable[_T]]) -> _T:
-    """Do it, also where an event loop runs already, as in notebooks."""
+    """Run ``work``, in a thread if an event loop is already running, as in notebooks."""
     try:
         anyio.current_time()
     except RuntimeError:
@@ -182,7 +182,11 @@ def _compare_inputs(before: Json, now: Json) -> None:
             file for file in before.keys() | now.keys() if before.get(file) != now.get(file)
         )
         how = (
-            "is new" if changed[0] not in before else "changed" if changed[0] in now else "is gone"
+            "is new"
+            if changed[0] not in before
+            else "changed"
+            if changed[0] in now
+            else "is missing"
         )
         what = f"{changed[0]} {how}"
     raise InputError(

@@ -9,16 +9,16 @@ if TYPE_CHECKING:
     from laminar.flow.control.supervisor import Progress
 
 LOG_INTERVAL_S: Final = 10.0
-"""Where nothing can be redrawn, there is a line of progress so often."""
+"""The interval between progress lines when the output is not a terminal."""
 
 LAG_SHOWN_S: Final = 86_400.0
-"""Who is farther behind reads what happened long ago, and does so on purpose."""
+"""A larger lag means that the job processes historical data, so it is not shown."""
 
 ERASE: Final = "\r\x1b[2K"
 
 
 class Terminal:
-    """Standard error, or another stream. What cannot be written ends no job."""
+    """Standard error, or another stream. A write error never fails the job."""
 
     def __init__(self, stream: TextIO) -> None:
         self._stream = stream
@@ -27,7 +27,7 @@ class Terminal:
         self._next_s = LOG_INTERVAL_S
 
     def show(self, progress: Progress) -> None:
-        """Show how far it is."""
+        """Display the job's progress."""
         if self._redraws:
             self._line = describe(progress)[: shutil.get_terminal_size().columns - 1]
             self._write(ERASE + self._line)
@@ -36,7 +36,7 @@ class Terminal:
             self._write(describe(progress) + "\n")
 
     def say(self, text: str) -> None:
-        """Tell of something that happened."""
+        """Print an event."""
         if self._redraws:
             self._write(f"{ERASE}{text}\n{self._line}")
         else:
@@ -71,14 +71,14 @@ def describe(progress: Progress) -> str:
     if progress.checkpoint:
         size_mib, took_s = progress.checkpoint_bytes / (1 << 20), progress.checkpoint_s
         parts.append(f"checkpoint {progress.checkpoint} ({size_mib:,.1f} MiB, {took_s:.2f} s)")
-    parts.append(f"{progress.workers} workers")
+    parts.append(f"{progress.workers} worker{'' if progress.workers == 1 else 's'}")
     if progress.restarts:
         parts.append(f"{progress.restarts} replaced")
     return "  ".join(parts)
 
 
 def outcome(progress: Progress) -> str:
-    """What a finished job says at last."""
+    """The summary line of a finished job."""
     seconds = progress.seconds
     speed = progress.rows_read / seconds if seconds else 0.0
     text = f"finished: {progress.rows_read:,} rows read, {progress.rows_written:,} written"

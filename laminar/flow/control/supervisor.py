@@ -1,7 +1,6 @@
 """Supervisor of a job on this machine: plans it, coordinates it, and keeps its workers running.
 
-Invariant: no worker outlives it, and nothing is lost with them that is not in the store: the same
-call goes on from the last checkpoint.
+Invariant: no worker outlives the supervisor, and the same call resumes from the last checkpoint.
 """
 
 from __future__ import annotations
@@ -37,13 +36,12 @@ LEAVE_TIMEOUT_S: Final = 2.0
 ACKNOWLEDGE_INTERVAL_S: Final = 5.0
 
 SUSPICION_INTERVALS: Final = 3600.0
-"""The supervisor sees the ends of its workers. To the others, one that stands still is none that
-died."""
+"""The supervisor sees its workers exit, so gossip need not declare an unresponsive one dead."""
 
 
 @asynccontextmanager
 async def silent_node() -> AsyncIterator[None]:
-    """Log nothing of what nodes see of each other: the supervisor knows more, and says it."""
+    """Suppress membership logs; the supervisor reports worker failures more precisely."""
     logger = logging.getLogger("laminar.node")
 
     def silence(record: logging.LogRecord) -> bool:
@@ -81,9 +79,9 @@ class Supervisor:
         show: Callable[[Progress], None],
         say: Callable[[str], None],
     ) -> None:
-        """``host`` runs the workers. ``show`` is called again and again, ``say`` for each event."""
+        """``host`` runs the workers. ``show`` is called periodically, ``say`` for each event."""
         self.failure: LaminarError | None = None
-        """Why the job has failed once it ran, rather than this machine at starting it."""
+        """The error of a job that failed while running, as opposed to during startup."""
         self._name = name
         self._plan = plan
         self._store = store
@@ -101,9 +99,9 @@ class Supervisor:
         self._began = time.monotonic()
 
     async def run(self) -> Progress:
-        """Run it; returns the last figures.
+        """Run the job and return its final progress.
 
-        Raises :class:`~laminar.errors.JobError` when it cannot go on.
+        Raises :class:`~laminar.errors.JobError` if the job fails.
         """
         async with (
             silent_node(),
@@ -131,7 +129,7 @@ class Supervisor:
             except LaminarError as error:
                 self.failure = error
             with anyio.move_on_after(LEAVE_TIMEOUT_S):
-                await self._pool.leave()  # their last words: totals, or where one has failed
+                await self._pool.leave()  # collects their final counts and tracebacks
             if self.failure is not None:
                 raise self.failure
             await self._acknowledge(job)
@@ -145,12 +143,12 @@ class Supervisor:
         )
 
     def _assign(self, name: str) -> Assignment:
-        """What the worker ``name`` has to know."""
+        """The assignment of the worker ``name``."""
         config = NodeConfig(name, seeds=self._seeds, shuffle=self._shuffle, gossip=self._gossip)
         return Assignment(config, NAME, self._name, self._plan, self._store, self._config)
 
     async def _follow_members(self, job: CoordinatedJob, members: tuple[str, ...]) -> None:
-        """Have the job go on with whoever lives."""
+        """Keep the job's node set equal to the live workers."""
         while True:
             members = await self._pool.members(members)
             job.set_nodes(members)
@@ -181,7 +179,7 @@ class Supervisor:
             await anyio.sleep(SHOW_INTERVAL_S)
 
     def _progress(self) -> Progress:
-        """How far all workers are, those that are gone included."""
+        """The progress of all workers, including those that have exited."""
         everybody, membership = self._pool.workers, self._pool.membership
         total = sum((worker.counts for worker in everybody.values()), Counter())
         members = [everybody[name] for name in membership.members]

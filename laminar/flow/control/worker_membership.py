@@ -1,4 +1,4 @@
-"""Membership of a job's workers: who takes part, who stands by, who is to be started. Pure."""
+"""Membership of a job's workers: which are active, on standby or to be started. Pure."""
 
 from __future__ import annotations
 
@@ -10,33 +10,33 @@ from typing import Final
 from laminar.backoff import backoff_s
 
 SPARES: Final = 1
-"""Workers that have loaded everything and wait to take the place of one that dies."""
+"""Preloaded standby workers that replace a failed one."""
 
 SPARE_AFTER_S: Final = 1.0
-"""They are started when the job has run for so long: short ones do not pay for them."""
+"""Standbys start after this delay, so that short jobs do not pay for them."""
 
 STILLBORN_MAX: Final = 3
-"""The job fails when so many workers in a row have died before they were ready."""
+"""The job fails after this many consecutive workers exit during startup."""
 
 BACKOFF_INITIAL_S: Final = 0.2
 BACKOFF_MAX_S: Final = 30.0
 
 PATIENCE_S: Final = 15.0
-"""When one worker is ready for so long, the job begins without those that are not."""
+"""How long the first ready worker waits for the others before the job starts without them."""
 
 
 @dataclass(slots=True)
 class WorkerMembership:
-    """Who the workers are. ``wanted`` take part at the same time."""
+    """Tracks the workers, of which ``wanted`` are active at a time."""
 
     wanted: int
     rng: random.Random
     members: tuple[str, ...] = ()
-    """Who takes part."""
+    """The active workers."""
     restarts: int = 0
     starting: set[str] = field(default_factory=set)
     ready: list[str] = field(default_factory=list)
-    """Who can take part, or does; the oldest first."""
+    """The active and standby workers, oldest first."""
     wake_at: float = inf
     """When more workers are to be started; never, if they are all there."""
     _stillborn: int = 0
@@ -73,7 +73,7 @@ class WorkerMembership:
         self._choose(now)
 
     def went(self, name: str, now: float) -> bool:
-        """``name`` has died; whether it makes sense to start others."""
+        """Record that ``name`` has exited; returns whether to start a replacement."""
         if name in self.starting:
             self.starting.discard(name)
             self._stillborn += 1

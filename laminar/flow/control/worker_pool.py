@@ -26,17 +26,17 @@ from laminar.hosting.remote import RemoteHost
 from laminar.hosting.user_modules import pack_modules
 
 FAILURE_NOTICE_S: Final = 3.0
-"""A worker is replaced that has failed by itself, and the job has not within this time."""
+"""A failed worker is replaced unless the whole job fails within this time."""
 
 SILENCE_CHECK_S: Final = 10.0
 SILENCE_MAX_S: Final = 300.0
-"""A worker that says nothing for so long is replaced. One that computes goes on reporting, unless a
-single call keeps the interpreter's lock all that time."""
+"""A worker without a heartbeat for this long is replaced. A busy worker keeps reporting, unless a
+single call holds the GIL throughout."""
 
 
 @dataclass(slots=True)
 class Worker:
-    """What is known of one, also when it is gone."""
+    """A worker's last report, kept after it exits."""
 
     process: WorkerProcess
     counts: Counter[str] = field(default_factory=Counter)
@@ -84,13 +84,13 @@ class JobWorkers:
                     await self._changed.wait()
 
     async def members(self, before: tuple[str, ...] = ()) -> tuple[str, ...]:
-        """Wait until others take part than ``before``; who that is."""
+        """Wait until the active workers differ from ``before``, and return them."""
         while self.membership.members == before:
             await self._changed.wait()
         return self.membership.members
 
     async def leave(self) -> None:
-        """Wait until all who take part have ended. Who stands by may still be loading."""
+        """Wait until the active workers have exited. A standby may still be starting."""
         while self._running.intersection(self.membership.members):
             await self._changed.wait()
 
@@ -152,7 +152,7 @@ def _pickled(assignment: object) -> bytes:
         body: bytes = cloudpickle.dumps(assignment)
     except (TypeError, pickle.PicklingError) as error:
         raise ConfigError(
-            f"the job cannot be sent to workers: {error}. Open connections, locks and the like in "
+            f"the job cannot be sent to workers: {error}. Create connections and locks inside "
             "the function that uses them"
         ) from error
     return body

@@ -173,8 +173,8 @@ class Publisher:
                 return
             if data is None:
                 _log.warning(
-                    "%s is gone and its commit record has expired. Assuming that it was committed, "
-                    "since the sink deletes it only then",
+                    "%s is missing and its commit record has expired. Assuming that it was "
+                    "committed, since the sink deletes it only then",
                     file,
                 )
                 return

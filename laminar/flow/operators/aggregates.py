@@ -118,7 +118,7 @@ class Aggregates:
 def checked(columns: Mapping[str, Aggregate]) -> tuple[Specification, ...]:
     """Parse the arguments of ``aggregate``. Raises :class:`~laminar.errors.ConfigError`."""
     if not columns:
-        raise ConfigError('name what to aggregate: aggregate(clicks="count")')
+        raise ConfigError('pass at least one aggregate, such as aggregate(clicks="count")')
     wanted = []
     for name, aggregate in columns.items():
         source, function = (None, aggregate) if isinstance(aggregate, str) else aggregate
@@ -165,7 +165,7 @@ def _merge(name: str, function: str, earlier: Any, later: Any) -> Any:
         return _compute.coalesce(_compute.add_checked(one, other), one, other).cast(kind)
     except pa.ArrowInvalid as error:
         raise InputError(
-            f"{name!r} does not fit {kind} any more: cast its column to a wider type first"
+            f"{name!r} overflows {kind}: cast its column to a wider type first"
         ) from error
 
 
@@ -233,4 +233,4 @@ def _check_sum(name: str, values: Any, groups: Groups) -> None:
         return
     sums = _arrow_reduce("sum", values.cast(pa.float64(), safe=False), groups)
     if _compute.max(_compute.abs(sums)).as_py() >= limit:
-        raise InputError(f"a sum of {name!r} does not fit {room}: make the column {wider} first")
+        raise InputError(f"a sum of {name!r} overflows {room}: cast the column to {wider} first")

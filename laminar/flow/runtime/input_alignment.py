@@ -8,7 +8,7 @@ from laminar.wire.messages import Barrier
 
 
 class Gate:
-    """Holds up each input of a stage at a barrier until it has come out of all."""
+    """Blocks each input of a stage at a barrier until all inputs have reached it."""
 
     def __init__(self, sides: int) -> None:
         self._sides = sides
@@ -25,7 +25,7 @@ class Gate:
         return False
 
     def open(self) -> None:
-        """Let all inputs go on."""
+        """Unblock all inputs."""
         self._held.clear()
         self._opened.set()
         self._opened = anyio.Event()

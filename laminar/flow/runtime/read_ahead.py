@@ -1,7 +1,7 @@
-"""Reading ahead: a thread of its own reads a source, while what it has read is worked on.
+"""Prefetching: a dedicated thread reads a source while its batches are processed.
 
-Invariant: nobody waits for a source longer than a moment, so no recovery does. Small batches that
-have come meanwhile become one.
+Invariant: a poll never blocks for long, so a slow source cannot delay a recovery. Small queued
+batches are concatenated.
 """
 
 from __future__ import annotations
@@ -16,10 +16,10 @@ from laminar.flow.connectors.sources import Backlog, Item
 from laminar.shuffle.arrow.codec import concat
 
 ROWS_MAX: Final = 131_072
-"""Of batches that wait, and that are made one. A larger one waits by itself."""
+"""Bounds the queue and a concatenated batch. A larger batch is queued alone."""
 
 PATIENCE_S: Final = 0.2
-"""How long to wait for a source; and until it is asked again, when it had nothing to read."""
+"""The timeout of a poll, and the interval at which an empty source is polled again."""
 
 
 class ReadAhead:

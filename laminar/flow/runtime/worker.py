@@ -1,8 +1,8 @@
-"""A worker process of a job: gets the job over its standard input, and does its part.
+"""A worker process of a job: receives its assignment on standard input, and executes it.
 
-Started as ``python -m laminar.flow`` by :mod:`.supervisor`. It says what it does
-on standard output, a JSON object a line; what the user's functions print goes to standard error.
-The end of its standard input means that the supervisor is gone: it exits at once.
+Started as ``python -m laminar.flow`` by :mod:`.supervisor`. It reports progress as JSON lines on
+standard output; the output of user functions goes to standard error. It exits at once when its
+standard input closes, which means that the supervisor has exited.
 """
 
 from __future__ import annotations
@@ -43,10 +43,10 @@ from laminar.storage.store import Store
 REPORT_INTERVAL_S: Final = 0.25
 RETAINED_BYTES: Final = 32 << 20
 OURS: Final = ("laminar", "anyio", "asyncio", "threading", "concurrent")
-"""Whose frames say nothing about a function of the user's."""
+"""Packages whose frames are omitted from the traceback of a user function."""
 
 EXIT_FAILED: Final = 3
-"""The job has failed, here or elsewhere, and whoever coordinates it knows why."""
+"""The job has failed on some worker, and the coordinator has the error."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -54,7 +54,7 @@ class Assignment:
     """All that a worker needs; it is pickled, functions included."""
 
     node: NodeConfig
-    """But for its key and where it listens, which are those of its machine."""
+    """Without the key and the listen address, which the worker's host provides."""
     coordinator: str
     job: str
     plan: Plan
@@ -105,7 +105,7 @@ def retain_freed_memory() -> None:
 
 
 def warm_up() -> None:
-    """Have libraries load what they do at the first use: who stands by is to be quick."""
+    """Trigger the lazy imports of libraries, so that a standby takes over quickly."""
     count = Aggregates(("key",), (("rows", None, "count"),))
     reducer = AggregateReducer(count, lambda _, by: KeyedState(by), "state", combined=False)
     reducer.update(pa.record_batch({"key": [0]}))
@@ -129,7 +129,7 @@ async def serve(assignment: Assignment, out: BinaryIO) -> None:
 
 
 async def work(runtime: Runtime, epoch: JobEpoch) -> None:
-    """Do this worker's part of an epoch, and say where a function of the user's has failed."""
+    """Run this worker's part of an epoch, and print the traceback of a failed user function."""
     try:
         await runtime.work(epoch)
     except Exception as error:
@@ -150,21 +150,21 @@ def user_frames(frames: TracebackType | None) -> TracebackType | None:
 
 
 async def report(runtime: Runtime, out: BinaryIO) -> None:
-    """Tell the supervisor how far this worker is, again and again."""
+    """Report this worker's progress to the supervisor periodically."""
     while True:
         say(runtime, out)
         await anyio.sleep(REPORT_INTERVAL_S)
 
 
 def say(runtime: Runtime, out: BinaryIO) -> None:
-    """Tell it once. One small write: a pipe takes it whole."""
+    """Send one report. It is small enough for an atomic write to a pipe."""
     said = {"counts": runtime.counts, "watermark": runtime.watermark}
     out.write(json.dumps(said).encode() + b"\n")
     out.flush()
 
 
 def wait_for_end(source: BinaryIO) -> None:
-    """End this process when the supervisor lets go or is gone, whatever the event loop does."""
+    """Exit when the supervisor closes the pipe, even if the event loop is blocked."""
     source.read()
     leave(0)
 

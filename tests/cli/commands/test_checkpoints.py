@@ -31,7 +31,7 @@ def store(tmp_path):
 def test_checkpoints_are_listed_and_shown(tmp_path, store, capsys):
     assert main(["checkpoints", "list", str(tmp_path)]) == 0
     head, first, second = capsys.readouterr().out.splitlines()
-    assert head.split() == ["JOB", "ID", "DECIDED", "TOOK", "STATE", "NODES"]
+    assert head.split() == ["JOB", "ID", "COMPLETED", "DURATION", "STATE", "NODES"]
     assert first.split()[:2] == ["sums", "1"]
     assert second.split() == ["sums", "2", "1970-01-01T00:00:01Z", "0.2", "s", "2.9", "KiB", "2"]
     assert main(["checkpoints", "show", str(tmp_path)]) == 0
@@ -56,7 +56,7 @@ def test_damage_is_named(tmp_path, store, capsys):
     ("arguments", "complaint"),
     [
         (["list", "{}/nowhere"], "is not a folder"),
-        (["list", "{}", "--job", "other"], "has no job other; there are sums"),
+        (["list", "{}", "--job", "other"], "has no job other; available jobs: sums"),
         (["show", "{}", "99"], "no such checkpoint"),
     ],
 )

@@ -85,7 +85,7 @@ def test_a_prepared_file_that_is_gone_is_an_error(sink):
     transaction.write(rows(1))
     prepared = transaction.prepare()
     os.unlink(os.path.join(sink.path, f".flow-{prepared}"))
-    with pytest.raises(OutputError, match="the output lacks them"):
+    with pytest.raises(OutputError, match="holds unpublished rows of a committed"):
         sink.commit([prepared])
 
 

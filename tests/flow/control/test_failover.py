@@ -76,7 +76,7 @@ def test_a_coordinator_that_stood_still_gives_way_to_its_successor(job, nodes):
     wait_for_files(job, 3)
     nodes[0].send_signal(signal.SIGCONT)
     wait_for_files(job, 3)
-    assert "another node is to run the job" in finish(job, nodes)[0]
+    assert "another node has taken over the job" in finish(job, nodes)[0]
 
 
 @pytest.mark.nightly

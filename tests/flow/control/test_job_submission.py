@@ -44,7 +44,7 @@ def test_a_job_runs_once(numbers):
     said = []
     again = flow.run(counting(numbers), workers=2, store=numbers / "state", on_event=said.append)
     assert again is None
-    assert "finished already" in said[0]
+    assert "has already finished" in said[0]
     with pytest.raises(ConfigError, match="changed since its checkpoint"):
         flow.run(counting(numbers, sum=("n", "sum")), workers=2, store=numbers / "state")
     pq.write_table(pa.table({"n": [1]}), numbers / "in" / "b.parquet")
@@ -102,7 +102,7 @@ def test_a_job_that_never_got_to_a_checkpoint_may_change(numbers):
 def test_what_cannot_be_pickled_is_told_before_the_job_begins(numbers):
     lock = threading.Lock()
     rows = flow.read(flow.files(numbers / "in")).filter(lambda batch: lock and pc.field("n") > 0)
-    with pytest.raises(ConfigError, match=r"cannot be sent to workers: .*lock.*Open connections"):
+    with pytest.raises(ConfigError, match=r"cannot be sent to workers: .*lock.*Create connections"):
         flow.run(rows.write(flow.parquet(numbers / "out")), workers=1, store=numbers / "state")
 
 

@@ -28,5 +28,5 @@ def test_a_sum_may_have_more_digits_than_its_column(make):
     ],
 )
 def test_a_sum_with_too_many_digits_is_refused(value, kind):
-    with pytest.raises(InputError, match=f"a sum of 'd' does not fit {kind.precision} digits"):
+    with pytest.raises(InputError, match=f"a sum of 'd' overflows {kind.precision} digits"):
         total(value, kind)

@@ -40,9 +40,9 @@ def test_aggregates_go_on_over_batches_and_skip_nulls():
 def test_a_sum_that_overflows_is_an_error():
     job = KEYED.aggregate(sum=("price", "sum")).write(SINK)
     large = 2**62
-    with pytest.raises(InputError, match="'sum' does not fit int64"):
+    with pytest.raises(InputError, match="'sum' overflows int64"):
         outputs(job, [batch(user=["a"], price=[large])] * 2)
-    with pytest.raises(InputError, match="a sum of 'price' does not fit 64 bits"):
+    with pytest.raises(InputError, match="a sum of 'price' overflows 64 bits"):
         outputs(job, [batch(user=["a", "a"], price=[large, large])])
     made = outputs(job, [batch(user=["a", "b", "a"], price=[large, large, -5])])
     assert [row["sum"] for row in made] == [large - 5, large]
