@@ -54,7 +54,7 @@ def run_batch_job(
     if arguments.dry_run:
         return _dry_run(spec_of(arguments), arguments.json)
     try:
-        host = open_cluster(
+        cluster = open_cluster(
             arguments.on,
             arguments.workers,
             memory_limit_bytes=arguments.memory_limit,
@@ -64,10 +64,10 @@ def run_batch_job(
     except WorkerError as error:
         complain(f"laminar: {one_line(error)}")
         return EXIT_FAILURE
-    if host is not None:
-        arguments.workers = host.workers
+    if cluster is not None:
+        arguments.workers = cluster.workers
     spec = spec_of(arguments)
-    host = host or PreforkHost(spec.workers, "laminar.repartition")
+    host = cluster or PreforkHost(spec.workers, "laminar.repartition")
     display = BestEffort(open_display(sys.stderr, quiet=arguments.quiet), sys.stderr)
     code = anyio.run(_start, arguments, spec, host, display)
     if code > EXIT_SIGNAL:  # a thread may still wait for a slow disk: do not wait with it
