@@ -127,7 +127,7 @@ class AdminClient:
         async for chunk in response.content.iter_any():
             body += chunk
             if len(body) > ANSWER_BYTES_MAX:
-                raise ProtocolError("admin", f"an answer of more than {ANSWER_BYTES_MAX} bytes")
+                raise ProtocolError("admin", f"the response exceeds {ANSWER_BYTES_MAX} bytes")
         return bytes(body)
 
     async def _lines(self, response: aiohttp.ClientResponse) -> AsyncIterator[Any]:

@@ -95,7 +95,7 @@ class Dashboard:
         def take() -> Overview | None:
             nonlocal told
             if told is not None and told.headline.ended:
-                raise ClosedError("there is nothing more to see")
+                raise ClosedError("the run has ended")
             before, told = told, self._latest or self.record()
             return None if told is before else told
 

@@ -91,7 +91,7 @@ METRICS: Final[tuple[Metric, ...]] = (
     ),
     *_each((), _one(lambda node: node.uptime_s), ("laminar_node_uptime_seconds", "", "Uptime.")),
     *_each(
-        ("state",), _members, ("laminar_members", "", "Nodes in that state, this one included.")
+        ("state",), _members, ("laminar_members", "", "Members in each state, including this node.")
     ),
     *_each(
         ("peer", "channel"),
@@ -104,7 +104,7 @@ METRICS: Final[tuple[Metric, ...]] = (
         (
             "laminar_shuffle_send_queued_bytes",
             "window_used_bytes",
-            "Bytes of data sent or waiting, and not yet consumed.",
+            "Bytes of data sent or queued, and not yet consumed.",
         ),
         (
             "laminar_shuffle_send_blocked_seconds_total",
@@ -116,8 +116,16 @@ METRICS: Final[tuple[Metric, ...]] = (
         ("peer",),
         _by_name(lambda node: node.sender.peers),
         ("laminar_shuffle_send_reconnects_total", "reconnects", "Reconnections to the peer."),
-        ("laminar_shuffle_wire_sent_bytes_total", "bytes_sent", "Bytes written, with resends."),
-        ("laminar_shuffle_wire_sent_frames_total", "frames_sent", "Frames written, with resends."),
+        (
+            "laminar_shuffle_wire_sent_bytes_total",
+            "bytes_sent",
+            "Bytes written, including retransmissions.",
+        ),
+        (
+            "laminar_shuffle_wire_sent_frames_total",
+            "frames_sent",
+            "Frames written, including retransmissions.",
+        ),
         ("laminar_shuffle_send_connected", "alive", "1 while there is a connection to the peer."),
         ("laminar_shuffle_send_connections_total", "connections", "Connections to the peer."),
         (
@@ -130,7 +138,11 @@ METRICS: Final[tuple[Metric, ...]] = (
         ("peer", "channel"),
         _received,
         ("laminar_shuffle_received_frames_total", "frames", "Frames received."),
-        ("laminar_shuffle_receive_credit_bytes", "credit_bytes", "Bytes the peer may still send."),
+        (
+            "laminar_shuffle_receive_credit_bytes",
+            "credit_bytes",
+            "Credit that the peer has left, in bytes.",
+        ),
         ("laminar_shuffle_receive_queued_frames", "window_used_frames", "Frames not yet consumed."),
         ("laminar_shuffle_received_bytes_total", "bytes", "Bytes of data received."),
         ("laminar_shuffle_received_batches_total", "batches", "Record batches delivered."),
@@ -145,7 +157,11 @@ METRICS: Final[tuple[Metric, ...]] = (
         _by_name(lambda node: node.receiver.peers),
         ("laminar_shuffle_receive_connected", "alive", "1 while the peer is connected."),
         ("laminar_shuffle_receive_reconnects_total", "reconnects", "Reconnections from the peer."),
-        ("laminar_shuffle_receive_silence_seconds", "silent_s", "Time since the peer was heard."),
+        (
+            "laminar_shuffle_receive_silence_seconds",
+            "silent_s",
+            "Time since the last traffic from the peer.",
+        ),
         ("laminar_shuffle_receive_duplicates_total", "duplicates", "Duplicate frames dropped."),
         ("laminar_shuffle_receive_connections_total", "connections", "Connections from the peer."),
     ),
@@ -203,8 +219,16 @@ METRICS: Final[tuple[Metric, ...]] = (
         ),
         ("laminar_gossip_unanswered_total", "gossip.unanswered", "Pings that timed out."),
         ("laminar_gossip_refutations_total", "gossip.refutations", "Suspicions refuted."),
-        ("laminar_gossip_renewals_total", "gossip.renewals", "Increases of the own incarnation."),
-        ("laminar_gossip_health_score", "gossip.health_score", "0 unless this process runs late."),
+        (
+            "laminar_gossip_renewals_total",
+            "gossip.renewals",
+            "Increments of this node's incarnation.",
+        ),
+        (
+            "laminar_gossip_health_score",
+            "gossip.health_score",
+            "Local health score; above 0 while this process is overloaded.",
+        ),
         ("laminar_gossip_sent_bytes_total", "gossip.bytes_sent", "Bytes of datagrams sent."),
         (
             "laminar_gossip_received_bytes_total",
@@ -214,9 +238,9 @@ METRICS: Final[tuple[Metric, ...]] = (
         (
             "laminar_gossip_suspicions_total",
             "gossip.suspicions",
-            "How often a node became suspect.",
+            "Members marked as suspect.",
         ),
-        ("laminar_gossip_deaths_total", "gossip.deaths", "How often a node was declared dead."),
+        ("laminar_gossip_deaths_total", "gossip.deaths", "Members declared dead."),
         (
             "laminar_gossip_tick_lateness_seconds",
             "gossip.lateness_s",
@@ -238,7 +262,7 @@ METRICS: Final[tuple[Metric, ...]] = (
         (
             "laminar_bus_queued_bytes",
             "queued_bytes",
-            "Bytes of control messages that wait for the connection.",
+            "Bytes of control messages queued for sending.",
         ),
     ),
     *_each(
@@ -249,12 +273,12 @@ METRICS: Final[tuple[Metric, ...]] = (
     *_each(
         (),
         _one(lambda node: node.etcd),
-        ("laminar_etcd_up", "up", "1 while etcd keeps this node's keys, 0 in an outage."),
+        ("laminar_etcd_up", "up", "1 while this node's etcd lease is valid, 0 during an outage."),
     ),
     *_each(
         (),
         _one(lambda node: node.consensus),
-        ("laminar_consensus_term", "term", "The newest term that this voter knows."),
+        ("laminar_consensus_term", "term", "The current Raft term of this voter."),
         (
             "laminar_consensus_has_quorum",
             "has_quorum",
@@ -293,16 +317,16 @@ METRICS: Final[tuple[Metric, ...]] = (
         (
             "laminar_job_late_rows_total",
             "rows_late",
-            "Rows that came too late for their window or join.",
+            "Late rows, which missed their window or join.",
         ),
         ("laminar_job_workers", "workers", "Active workers."),
         ("laminar_job_restarts_total", "restarts", "Workers that died and were replaced."),
-        ("laminar_job_lag_seconds", "lag_s", "How far event time is behind the clock."),
+        ("laminar_job_lag_seconds", "lag_s", "Lag of event time behind the wall clock."),
         ("laminar_job_checkpoint", "checkpoint", "The id of the last committed checkpoint."),
         (
             "laminar_job_checkpoint_duration_seconds",
             "checkpoint_s",
-            "How long the last checkpoint took.",
+            "Duration of the last checkpoint.",
         ),
         (
             "laminar_job_checkpoint_bytes",
@@ -312,12 +336,12 @@ METRICS: Final[tuple[Metric, ...]] = (
         (
             "laminar_job_checkpoint_timestamp_seconds",
             "checkpoint_at",
-            "When the last checkpoint was committed; time() minus this is its age.",
+            "Commit time of the last checkpoint, in Unix seconds.",
         ),
         (
             "laminar_job_epochs_total",
             "epochs",
-            "One for the start, for each recovery, and for each change of workers.",
+            "Epochs started: one at startup, and one per recovery or rescale.",
         ),
     ),
 )

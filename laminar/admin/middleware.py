@@ -64,7 +64,7 @@ def guard(*, local: bool, token_file: str | None = None) -> Middleware:
                 _check_token(request, token_file)
             return await handler(request)
         except web.HTTPNotFound:
-            return error_response(404, f"there is nothing at {request.path}; see /")
+            return error_response(404, f"no route {request.path}; GET / lists the routes")
         except web.HTTPException as error:
             response = error_response(error.status, error.reason)
             for name in ("Allow", "WWW-Authenticate"):

@@ -260,8 +260,8 @@ def _delays(waits: Sequence[Wait], workers: Sequence[Worker]) -> Iterator[str]:
     more = f" and {len(who) - NAMED_MAX} more" if len(who) > NAMED_MAX else ""
     state = next((worker.state for worker in workers if worker.name == slowest), "unknown")
     yield (
-        f"{slowest} ({state}) is slow: {', '.join(who[:NAMED_MAX])}{more} "
-        f"{'wait' if len(who) > 1 else 'waits'} for it, {longest:.0%} of the time"
+        f"{slowest} ({state}) is the bottleneck: {', '.join(who[:NAMED_MAX])}{more} "
+        f"{'wait' if len(who) > 1 else 'waits'} for it {longest:.0%} of the time"
     )
 
 

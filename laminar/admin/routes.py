@@ -105,7 +105,7 @@ class Routes:
         }
         answer = {"min_members": wanted, "ready": ready, "missing": missing}
         if len(ready) < wanted:
-            reason = f"{len(ready)} of {wanted} members are alive and can be sent to"
+            reason = f"{len(ready)} of {wanted} members are alive and reachable"
             return json_response({"error": reason, **answer}, 503)
         return json_response(answer)
 
@@ -144,7 +144,7 @@ class Routes:
         known = sorted(members.keys() | await self._node.kv.scan())
         if node not in known:
             more = f" and {len(known) - NAMED_MAX} more" if len(known) > NAMED_MAX else ""
-            return f"no node {node} is known here; known are {', '.join(known[:NAMED_MAX])}{more}"
+            return f"unknown node {node}; known nodes: {', '.join(known[:NAMED_MAX])}{more}"
         if node in members and members[node].state is MemberState.LEFT:
-            return f"node {node} has left, and its keys with it"
+            return f"node {node} has left, and its keys were removed"
         return f"node {node} has no key {key!r}"

@@ -83,8 +83,8 @@ class HttpServer:
             local = not reaches_beyond_loopback(self._local_addr)
             if not local and not self._config.allow_remote:
                 raise ConfigError(
-                    f"{self._listen} lets other machines read {self._shown}: listen at 127.0.0.1, "
-                    "or set AdminConfig.allow_remote=True to allow that"
+                    f"{self._listen} allows other machines to read {self._shown}: listen at "
+                    "127.0.0.1, or set AdminConfig.allow_remote=True"
                 )
             self._runner = runner = self._make_runner(local)
             await runner.setup()
@@ -106,7 +106,7 @@ class HttpServer:
     def local_addr(self) -> str:
         """Where it listens, ``host:port``."""
         if self._server is None:
-            raise ClosedError("an HTTP server listens inside its `async with` block")
+            raise ClosedError("an HTTP server must be used inside its `async with` block")
         return self._local_addr
 
     def _make_runner(self, local: bool) -> web.AppRunner:
@@ -148,7 +148,7 @@ class Admin(HttpServer):
     ) -> None:
         """Prepare to serve ``node`` at ``listen`` (``host:port``; port 0 is chosen).
 
-        Raises :class:`~laminar.errors.ConfigError` when that is no address.
+        Raises :class:`~laminar.errors.ConfigError` for an invalid address.
         """
 
         def table(watchers: Watchers) -> list[web.RouteDef]:

@@ -53,7 +53,7 @@ class Watchers:
         """Answer ``request`` with every change that ``watch`` tells, until either side goes."""
         if len(self._scopes) >= self._config.watchers_max:
             raise web.HTTPServiceUnavailable(
-                reason=f"there are {self._config.watchers_max} watchers already"
+                reason=f"the limit of {self._config.watchers_max} watchers is reached"
             )
         response = web.StreamResponse(
             headers={"Content-Type": framing.content_type, "Cache-Control": "no-store"}

@@ -66,9 +66,9 @@ class BusPeerEvent:
 
 
 class Bus:
-    """Small messages to other nodes: at most once, in order while a connection lasts.
+    """Control messages between nodes, delivered at most once and in order per connection.
 
-    ``node.bus`` of a :class:`~laminar.Node`. It connects to all members by itself.
+    Available as :attr:`laminar.Node.bus`. It connects to all members automatically.
     """
 
     def __init__(
@@ -135,10 +135,10 @@ class Bus:
     def try_send(self, peer: str, topic: str, payload: bytes) -> None:
         """Queue a message for ``peer``, without waiting.
 
-        It arrives once, or not at all: who needs more sends it again until it is answered.
-        Raises :class:`~laminar.errors.Backpressure` when the peer's queue is full,
-        :class:`~laminar.errors.PeerUnreachableError` when there is no connection to it now,
-        and :class:`~laminar.errors.ConfigError` when the message is too large.
+        Delivery is at most once; for reliability, retransmit until the peer acknowledges. Raises
+        :class:`~laminar.errors.Backpressure` when the peer's queue is full,
+        :class:`~laminar.errors.PeerUnreachableError` when there is no connection to it now, and
+        :class:`~laminar.errors.ConfigError` when the message is too large.
         """
         frame = encode_message(topic, payload)
         if peer == self._local:
@@ -147,22 +147,22 @@ class Bus:
         connection = self._connections.get(peer)
         if self._closed or connection is None:
             self._drops["not_connected"] += 1
-            raise PeerUnreachableError(f"the bus has no connection to {peer} now", peer=peer)
+            raise PeerUnreachableError(f"the bus has no connection to {peer}", peer=peer)
         if not connection.try_send(frame):
             self._drops["backpressure"] += 1
             raise Backpressure(f"{connection.queue.bytes} bytes are already queued for {peer}")
 
     def subscribe(self, topic: str) -> Subscription:
-        """Receive the messages on ``topic`` from now on, until the result is let go of.
+        """Receive the messages on ``topic`` until the returned iterator is released.
 
-        ``async for peer, payload in node.bus.subscribe("votes"): …``. What comes faster than it
-        is taken is dropped and counted. Raises :class:`~laminar.errors.ConfigError` when
-        somebody has subscribed to the topic already.
+        ``async for peer, payload in node.bus.subscribe("votes"): …``. Messages that overflow the
+        queue are dropped and counted. Raises :class:`~laminar.errors.ConfigError` if the topic
+        already has a subscriber.
         """
         if self._closed:
             raise ClosedError("this bus is closed")
         if topic in self._subscriptions:
-            raise ConfigError(f"the topic {topic!r} has a subscriber already")
+            raise ConfigError(f"the topic {topic!r} already has a subscriber")
         subscription = Subscription(self._config.receive_queue_bytes)
         self._subscriptions[topic] = subscription
         return subscription
@@ -181,16 +181,16 @@ class Bus:
         return peer in self._connections
 
     def watch_peers(self) -> AbstractAsyncContextManager[AsyncIterator[BusPeerEvent]]:
-        """Follow connections as they begin and end, beginning with how they are now.
+        """Stream each peer's current connection state, then its changes.
 
-        Whoever lags gets the newest event of each peer.
+        A lagging watcher gets each peer's latest event.
         """
         return self._watchers.watch(self._events)
 
     def ask(self, peers: Iterable[NodeId]) -> list[NodeId]:
-        """Ask the hosts of ``peers`` for a sign of life; return whose gave one since the last call.
+        """Probe the hosts of ``peers``, and return those that responded since the last call.
 
-        The operating system answers for a process that is too busy to.
+        The operating system responds even if the process is busy.
         """
         now, before = anyio.current_time(), self._asked
         self._asked = {peer: self._connections[peer] for peer in peers if peer in self._connections}
@@ -198,7 +198,7 @@ class Bus:
         return [peer for peer in answered if before.get(peer) is self._asked[peer]]
 
     def busy(self) -> list[NodeId]:
-        """Members without a connection whose host accepts one, while their process says nothing."""
+        """Disconnected members whose host accepts connections but whose process is silent."""
         return [peer for peer, budget in self._budgets.items() if budget.busy]
 
     async def wait_connected(self, peer: str) -> None:
@@ -208,7 +208,7 @@ class Bus:
                 await anext(events)
 
     def statistics(self) -> BusStatistics:
-        """A snapshot."""
+        """Return a snapshot of the counters."""
         peers = {
             c.peer: BusPeerStatistics(c.generation, c.sent, c.received, c.queue.bytes)
             for c in self._connections.values()
@@ -218,7 +218,7 @@ class Bus:
     # -- connections ---------------------------------------------------------------------
 
     def join(self, peer: NodeId, addr: str) -> None:
-        """``peer`` is a member, at ``addr``: keep a connection to it."""
+        """Keep a connection to the member ``peer`` at ``addr``."""
         if peer == self._local or self._addrs.get(peer) == addr or not self._tasks or self._closed:
             return
         self._addrs[peer] = addr
@@ -230,7 +230,7 @@ class Bus:
             self._tasks.start_soon(keep, peer)
 
     def leave(self, peer: NodeId) -> None:
-        """``peer`` is no member any more: a connection that ends now is the last one."""
+        """Stop reconnecting to ``peer``, which is no longer a member."""
         self._addrs.pop(peer, None)
         if peer not in self._connections:
             self._events.pop(peer, None)
@@ -239,7 +239,7 @@ class Bus:
                 self._attempts[peer].cancel()
 
     def take(self, accepted: Accepted) -> None:
-        """Serve a connection that another node has dialled.
+        """Serve an inbound connection from another node.
 
         Raises :class:`~laminar.errors.ProtocolError` to refuse it.
         """
@@ -247,10 +247,12 @@ class Bus:
         if self._tasks is None or self._closed:
             raise ProtocolError("closed", f"the bus of {self._local} is closed")
         if peer > self._local:
-            raise ProtocolError("direction", f"{self._local} dials {peer} on the bus")
+            raise ProtocolError(
+                "direction", f"the bus connection must be opened by {self._local}, not by {peer}"
+            )
         current = self._events.get(peer)
         if current is not None and current.connected and current.incarnation > incarnation:
-            raise ProtocolError("incarnation", f"a newer life of {peer} is connected")
+            raise ProtocolError("incarnation", f"a newer incarnation of {peer} is connected")
         welcome = Welcome(self._local, self._incarnation, 1, 1, 1, {})
         first = accepted.prefaced(encode_frame(Kind.WELCOME, control.encode(welcome)))
         accepted.decoder.open_for_data(_no_data, 0)
@@ -324,7 +326,7 @@ class Bus:
         incarnation: Incarnation,
         frames: Iterable[Frame] = (),
     ) -> None:
-        peer, ending = connection.peer, Ending("it was closed on this side")
+        peer, ending = connection.peer, Ending("the connection was closed locally")
         try:
             ending = await connection.run(decoder, frames)
         finally:

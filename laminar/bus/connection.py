@@ -100,7 +100,7 @@ class BusConnection:
 
     async def run(self, decoder: FrameDecoder, frames: Iterable[Frame] = ()) -> Ending:
         """Send and receive until the connection ends; ``frames`` came with the handshake."""
-        ending = Ending("it was closed on this side")
+        ending = Ending("the connection was closed locally")
         try:
             async with anyio.create_task_group() as tasks:
                 tasks.start_soon(self._write)
@@ -110,10 +110,10 @@ class BusConnection:
                 except StreamError as error:
                     ending = Ending(str(self._watchdog.cause(error)))
                 except ProtocolError as error:
-                    ending = Ending(f"{self.peer} was cut off: {error}")
+                    ending = Ending(f"{self.peer} was disconnected: {error}")
                 except Exception as error:  # noqa: BLE001 - logged: a mistake of ours
                     _log.exception("the bus connection of peer %s failed unexpectedly", self.peer)
-                    ending = Ending(f"{self.peer} was cut off: {error!r}")
+                    ending = Ending(f"{self.peer} was disconnected: {error!r}")
                 finally:
                     tasks.cancel_scope.cancel()
         finally:

@@ -23,8 +23,8 @@ def encode_message(topic: str, payload: bytes) -> bytes:
         )
     if len(name) + len(payload) > CONTROL_BODY_BYTES_MAX:
         raise ConfigError(
-            f"a message on {topic!r} has {len(payload)} bytes, and at most "
-            f"{CONTROL_BODY_BYTES_MAX - len(name)} fit: send larger things as data, or in parts"
+            f"a message on {topic!r} has {len(payload)} bytes; the limit is "
+            f"{CONTROL_BODY_BYTES_MAX - len(name)}: split it, or send it as data"
         )
     return encode_frame(Kind.MESSAGE, name + payload, channel=len(name))
 

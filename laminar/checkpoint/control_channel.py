@@ -282,14 +282,14 @@ class ControlChannel:
             now,
         )
         if error is not None:
-            core.fail(f"{self._node.id} cannot coordinate it: {error}")
+            core.fail(f"{self._node.id} cannot coordinate the job: {error}")
         self.coordinator_driver = CoordinatorDriver(
             core, self._log, self._config, self._send, self._clean, tasks
         )
         for peer, report in self._reports.items():
             core.reported(peer, report, now)
         for peer in self._election.gone(self._nodes):
-            core.lost(peer, "it was gone before", now)
+            core.lost(peer, "it was lost before this coordinator started", now)
         await self.coordinator_driver.run()
         if error is not None:
             raise error
@@ -308,7 +308,7 @@ class ControlChannel:
         """Somebody else coordinates: find out who."""
         if self._fixed is not None:
             raise JobTakenError(
-                f"another process coordinates the job {self._name!r}, so this one stops: {error}"
+                f"another process coordinates the job {self._name!r}; this one is stopping: {error}"
             ) from error
         owner, epoch = await anyio.to_thread.run_sync(owner_of, self._log)
         self._election.ordered(owner, epoch)

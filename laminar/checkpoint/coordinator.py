@@ -170,7 +170,7 @@ class Coordinator:
         """From now on ``nodes`` are to take part; those that are left out are gone."""
         nodes = frozenset(nodes)
         for node in self._nodes - nodes:
-            self._leave(node, "it was taken out")
+            self._leave(node, "it was removed")
         self._awaited |= nodes - self._nodes
         self._nodes, self._nodes_min = nodes, nodes_min or self._nodes_min
         self._decide(now)
@@ -270,7 +270,7 @@ class Coordinator:
     def _decide(self, now: float) -> None:
         """Find what is to be written or begun next."""
         for peer in [peer for peer, until in self._absent.items() if until <= now]:
-            self._lose(peer, "its connection broke, and it did not come back")
+            self._lose(peer, "its connection broke, and it did not reconnect")
         self.wake_at = min(self._absent.values(), default=inf)
         if self.append is not None or self.over is not None or self.damaged is not None:
             return

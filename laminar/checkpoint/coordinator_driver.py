@@ -103,7 +103,8 @@ class CoordinatorDriver:
             return
         if numbers and numbers[-1] > self.core.newest:
             raise AlreadyExistsError(
-                f"record {numbers[-1]} is there, after {self.core.newest}, the last one known here"
+                f"record {numbers[-1]} exists, but the last record known to this coordinator is "
+                f"{self.core.newest}"
             )
 
     async def _append(self, number: int, record: Record) -> None:
@@ -142,6 +143,6 @@ class CoordinatorDriver:
         try:
             await anyio.to_thread.run_sync(self._clean, abandon_on_cancel=True)
         except LaminarError as error:  # the job does not need it
-            _log.warning("old checkpoints are kept for now: %s", error)
+            _log.warning("cannot delete old checkpoints yet: %s", error)
         finally:
             self._cleaning = False

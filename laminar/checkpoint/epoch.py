@@ -26,7 +26,7 @@ if TYPE_CHECKING:
 
 
 class JobEpoch:
-    """A job on one node, from the start or a recovery to the next one.
+    """One execution attempt of a job on one node, until the next recovery or rescale.
 
     Open all exchanges and sinks before the first of them is used.
     """
@@ -67,7 +67,7 @@ class JobEpoch:
         participant.unclaimed = set() if checkpoint is None else exchanges_in(checkpoint.state)
 
     def state(self, operator: str) -> StateParts:
-        """The chunks with the state of ``operator`` for :attr:`vnodes`, as it was saved."""
+        """Return the checkpointed state chunks of ``operator`` for :attr:`vnodes`."""
         saved = () if self._checkpoint is None else self._checkpoint.parts_of(operator, self.vnodes)
         parts = AssignedParts(saved)
         parts.held_by = self._hold
@@ -118,7 +118,7 @@ class JobEpoch:
         )
 
     def save(self, message: Barrier, operator: str, state: Capturable) -> None:
-        """Make the state of ``operator``, as it is now, part of the checkpoint of ``message``.
+        """Add the current state of ``operator`` to the checkpoint of ``message``.
 
         Returns immediately; a background thread stores the snapshot.
         """

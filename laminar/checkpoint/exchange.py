@@ -28,10 +28,10 @@ from laminar.wire.messages import Barrier, Data
 
 
 class JobExchange:
-    """One operator's exchange in one epoch; made by :meth:`JobEpoch.exchange`.
+    """One operator's exchange in one epoch; created by :meth:`JobEpoch.exchange`.
 
-    Iterate over it as over an :class:`~laminar.Exchange`. A barrier counts as handled when the next
-    message is asked for: save the state before.
+    Iterate over it as over an :class:`~laminar.Exchange`. Save the state at each barrier before
+    requesting the next message, which acknowledges the barrier.
     """
 
     def __init__(
@@ -45,7 +45,7 @@ class JobExchange:
         restore: Callable[[], Iterable[pa.RecordBatch]] | None,
         save: Callable[[CheckpointId, Captured], None] | None,
     ) -> None:
-        """``restore`` reads rows in flight, and ``save`` stores them, if barriers may overtake."""
+        """``restore`` and ``save`` read and store the in-flight rows of unaligned checkpoints."""
         self.name = exchange.name
         self._restore, self._save = restore, save
         self._participant = participant
@@ -89,9 +89,9 @@ class JobExchange:
     def source(self, *others: JobExchange) -> Source:
         """Read a source into this exchange, in an ``async with`` block.
 
-        Every node that sends on the exchange does this once, also if it has nothing to read.
-        ``others`` are forwarding exchanges fed by the same source, which get its barriers too;
-        send to them within :meth:`Source.atomic`.
+        Every node that sends on the exchange does this once, even if it has nothing to read.
+        ``others`` are forwarding exchanges fed by the same source, which get its barriers too; send
+        to them within :meth:`Source.atomic`.
         """
         if self._forwards:
             raise ConfigError(f"{self.name} forwards barriers of other exchanges: use send")
@@ -139,7 +139,7 @@ class JobExchange:
     def more_rows(self, rows: pa.RecordBatch, most: int) -> pa.RecordBatch:
         """Extend ``rows``, the last batch emitted, with the buffered ones after it, up to ``most``.
 
-        Many small batches take much longer than a large one.
+        Coalescing amortizes the per-batch overhead.
         """
         batches, count = [rows], rows.num_rows
         while count < most and self._next is None and not self._in_flight:
@@ -165,11 +165,11 @@ class JobExchange:
 
 
 class Source:
-    """What one node reads into an exchange; made by :meth:`JobExchange.source`.
+    """One node's input to an exchange; created by :meth:`JobExchange.source`.
 
-    Barriers are injected between the calls of :meth:`send`, also while there is nothing to send.
-    Leaving the block waits until all sources of the job have been read, and for the last
-    checkpoint's barrier: behind it, the exchange ends.
+    Barriers are injected between calls of :meth:`send`, and while the source is idle. Leaving the
+    block waits until all sources of the job have been read, and for the last checkpoint's barrier,
+    after which the exchange ends.
     """
 
     def __init__(
@@ -200,10 +200,10 @@ class Source:
             await self._ended.wait()
 
     async def send(self, data: ArrowData | None, positions: Mapping[str, Json]) -> None:
-        """Send ``data``, if any; each split that it is of was then read up to its position.
+        """Send ``data``, if any, and record the read position of each split in ``positions``.
 
-        A position is anything that JSON can hold. After a recovery, :attr:`JobEpoch.positions` has
-        those of all nodes. ``None`` forgets a split. Raises as :meth:`laminar.Exchange.send`.
+        A position is any JSON value. After a recovery, :attr:`JobEpoch.positions` has those of all
+        nodes. ``None`` removes a split. Raises as :meth:`laminar.Exchange.send`.
         """
         async with self._turn:
             self._check_whole()

@@ -108,9 +108,9 @@ class _Reader:
             if isinstance(record, Checkpoint):
                 if self.damage and record.transactional:
                     raise CorruptObjectError(
-                        f"{self.damage}. The checkpoint before it, {record.id}, can be read, but "
-                        "output of what came after it may have been committed, and would be "
-                        f"written twice. To roll back anyway, delete the records after {number}"
+                        f"{self.damage}. The previous checkpoint, {record.id}, is readable, but "
+                        "later output may have been committed and would be written twice. To "
+                        f"roll back anyway, delete the records after {number}"
                     )
                 return number, record
             number -= 1
@@ -118,4 +118,6 @@ class _Reader:
 
     def hopeless(self) -> CorruptObjectError:
         """There is nothing to go on from."""
-        return CorruptObjectError(f"{self.damage or 'no checkpoint'}: there is none before it")
+        return CorruptObjectError(
+            f"{self.damage or 'no checkpoint'}: there is no earlier checkpoint"
+        )

@@ -82,7 +82,7 @@ class Job:
         ids = [node_id(each) for each in nodes]
         fixed = None if coordinator is None else node_id(coordinator)
         if not ids and fixed in (None, node.id):
-            raise ConfigError(f"the job {name!r} needs the ids of the nodes that take part")
+            raise ConfigError(f"the job {name!r} requires the ids of its nodes")
         self.name = name
         self._node = node
         self._store = store
@@ -145,7 +145,7 @@ class Job:
         :class:`~laminar.errors.StoreError`.
         """
         if self._run:
-            raise ClosedError(f"the job {self.name!r} was run already: make another Job")
+            raise ClosedError(f"the job {self.name!r} has already been run: create a new Job")
         self._run = True
         errors: list[Exception] = []
         async with anyio.create_task_group() as tasks:
@@ -215,7 +215,7 @@ class Job:
         """Other nodes own this one's keys now: its copies would be counted twice."""
         if self._custom_state:
             _log.warning(
-                "job %s continues without %s: discard the state there, other nodes own it now",
+                "job %s continues without %s: discard that node's state, which other nodes now own",
                 self.name,
                 self._node.id,
             )
@@ -275,7 +275,7 @@ class Job:
             restoring = self._participant is None or not self._participant.ready
             self._failure = failure_of(cause, restoring=restoring)
             level, where = logging.ERROR if self._failure.fatal else logging.INFO, self._node.id
-            _log.log(level, "job %s: epoch %d ends on %s: %r", self.name, epoch, where, cause)
+            _log.log(level, "job %s: epoch %d failed on %s: %r", self.name, epoch, where, cause)
             if self._failure.fatal:
                 return cause
         finally:
@@ -303,8 +303,8 @@ class Job:
                     f"epoch {epoch} began in an earlier incarnation of {self._node.id}"
                 ) from error
             raise ConfigError(
-                f"{self._node.id} does not find what the coordinator of the job {self.name!r} has "
-                f"written ({error}): give all nodes the same store"
+                f"{self._node.id} cannot find the records that the coordinator of the job "
+                f"{self.name!r} wrote ({error}): use the same store on all nodes"
             ) from error
         if not isinstance(generation, Generation):
             raise ConfigError(f"record {epoch} of the job {self.name!r} does not start an epoch")
@@ -332,8 +332,8 @@ class Job:
             elif anyio.current_time() >= stuck_at:
                 stuck_at = inf
                 _log.warning(
-                    "job %s: epoch %d is over, and the function on %s has not returned %g s after "
-                    "it was cancelled: the others wait for it",
+                    "job %s: epoch %d has ended, but the function on %s has not returned %g s "
+                    "after cancellation: the other nodes are waiting for it",
                     self.name,
                     participant.epoch,
                     self._node.id,

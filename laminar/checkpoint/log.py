@@ -62,7 +62,8 @@ class StoreLog:
         if newest != number:
             # It had been there, and was deleted. Nobody reads it: it is older than the oldest.
             raise AlreadyExistsError(
-                f"{self.name(number)} was written long ago: the newest is {newest}"
+                f"{self.name(number)} was already written and trimmed: the newest record is "
+                f"{newest}"
             )
 
     def numbers(self) -> list[int]:

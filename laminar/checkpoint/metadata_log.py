@@ -32,9 +32,9 @@ _log = logging.getLogger(__name__)
 
 
 class MetadataLog:
-    """See :class:`~laminar.checkpoint.log.JobLog`; ``store`` is that of the job.
+    """A :class:`~laminar.checkpoint.log.JobLog` in the metadata store; ``store`` is the job's.
 
-    Calls are made in threads that :mod:`anyio` has started from the loop of ``metadata``.
+    Call it from :mod:`anyio` worker threads of the event loop that runs ``metadata``.
     """
 
     def __init__(self, metadata: MetadataStore, store: Store, job: str) -> None:
@@ -57,7 +57,7 @@ class MetadataLog:
             try:
                 return from_thread.run(call)
             except MetadataUnavailableError as error:
-                _log.warning("job %s waits: %s", self._job, error)
+                _log.warning("job %s is waiting: %s", self._job, error)
 
     async def _append(self, number: int, value: bytes) -> None:
         key = self._key(number)
@@ -71,7 +71,7 @@ class MetadataLog:
                 pass
         there = await self._metadata.get(key)
         if there is None or there.value != value:  # otherwise an earlier attempt has succeeded
-            raise AlreadyExistsError(f"{key} is not the newest record of the job any more")
+            raise AlreadyExistsError(f"{key} is no longer the newest record of the job")
 
     def numbers(self) -> list[int]:
         """The numbers of all records; see :class:`~laminar.checkpoint.log.JobLog`."""
@@ -83,13 +83,13 @@ class MetadataLog:
         key = self._key(number)
         item = self._wait_for(partial(self._metadata.get, key))
         if item is None:
-            raise NotFoundError(f"there is no {key} in the metadata store")
+            raise NotFoundError(f"{key} does not exist in the metadata store")
         name = self._object(item.value)
         value = item.value if name is None else self._store.read(name).to_pybytes()
         return decode_record(name or key, value, self._job)
 
     def trim(self, oldest: int) -> None:
-        """Delete what is older; see :class:`~laminar.checkpoint.log.JobLog`."""
+        """Delete older records; see :class:`~laminar.checkpoint.log.JobLog`."""
         for key, item in from_thread.run(self._metadata.scan, self._prefix).items():
             if key >= self._key(oldest):
                 break

@@ -87,8 +87,8 @@ class ParticipantDriver:
         """Raise :class:`~laminar.errors.ConfigError` when it is too late for ``what``."""
         if self._used:
             raise ConfigError(
-                f"{what} comes too late: open all exchanges and sinks of an epoch before any of "
-                "them is used, so that no checkpoint misses one"
+                f"{what} was opened too late: open all exchanges and sinks of an epoch before "
+                "using any of them, so that every checkpoint includes them"
             )
 
     def expect(self, what: str) -> None:
@@ -114,7 +114,9 @@ class ParticipantDriver:
     def open_source(self, exchange: str, inject: Callable[[], Coroutine[Any, Any, None]]) -> None:
         """The source of ``exchange`` is open; ``inject`` sends its barriers."""
         if exchange not in self._unopened:
-            raise ConfigError(f"{exchange} has one source on each node that sends, and no other")
+            raise ConfigError(
+                f"{exchange} allows one source on each sending node, and none on other nodes"
+            )
         self._used = True
         self._unopened.remove(exchange)
         self._tasks.start_soon(inject, name=f"barriers into {exchange}")

@@ -32,7 +32,7 @@ VALUE_BYTES_MAX = 64 * 1024
 
 @dataclass(frozen=True, slots=True)
 class KvEvent:
-    """What a key of a node's slot holds now; ``value`` is ``None`` once it was deleted."""
+    """The current value of a node's key; ``value`` is ``None`` after a deletion."""
 
     node: NodeId
     key: str
@@ -40,32 +40,32 @@ class KvEvent:
 
 
 class ClusterKv(Protocol):
-    """One node's handle on the store that its cluster shares."""
+    """One node's handle on the cluster's key-value store."""
 
     @property
     def local_node(self) -> NodeId:
-        """The node whose slot :meth:`write` and :meth:`delete` change."""
+        """The node whose keys :meth:`write` and :meth:`delete` change."""
 
     @property
     def value_bytes_max(self) -> int:
-        """Bytes of the largest value, as UTF-8, that :meth:`write` takes whatever the key.
+        """Maximum value size that :meth:`write` accepts for any key, in bytes of UTF-8.
 
         At most ``VALUE_BYTES_MAX``.
         """
 
     async def write(self, key: str, value: str) -> None:
-        """Set ``key`` in the own slot.
+        """Set this node's ``key``.
 
-        Raises :class:`~laminar.errors.ConfigError` when the key or the value breaks
-        :func:`check_key` or :func:`check_value`, or is too large for this store; nothing is
-        written then.
+        Raises :class:`~laminar.errors.ConfigError` when the key or the value fails
+        :func:`check_key` or :func:`check_value`, or is too large for this store; nothing is written
+        then.
         """
 
     async def delete(self, key: str) -> None:
-        """Remove ``key`` from the own slot; a key that is not there is no error."""
+        """Delete this node's ``key``; does nothing if it is absent."""
 
     async def read_from(self, node: str, key: str) -> str | None:
-        """Return what ``node`` holds under ``key``, or ``None``, also for an unknown node."""
+        """Return the value of ``key`` on ``node``, or ``None`` if either is unknown."""
 
     async def scan(self, prefix: str = "") -> dict[NodeId, dict[str, str]]:
         """Return a copy of all keys that start with ``prefix``, by node.
@@ -110,7 +110,7 @@ def check_value(key: str, value: str) -> str:
     length = _utf8_length(value, f"the value of KV key {key!r}")
     if length > VALUE_BYTES_MAX:
         raise ConfigError(
-            f"the value of KV key {key!r} has {length} bytes, at most {VALUE_BYTES_MAX} fit"
+            f"the value of KV key {key!r} has {length} bytes; the limit is {VALUE_BYTES_MAX}"
         )
     return value
 

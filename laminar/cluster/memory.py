@@ -14,10 +14,10 @@ from laminar.model import NodeId, node_id
 
 
 class InMemoryKv:
-    """One node's handle on a store shared by all handles made from one another.
+    """One node's handle on an in-memory store, shared with the handles derived from it.
 
-    A change is seen by every handle at once. All handles belong to one event loop: nothing
-    here is safe to use from several threads.
+    Changes are visible to all handles immediately. They must share one event loop, and are not
+    thread-safe.
 
     ::
 
@@ -27,9 +27,9 @@ class InMemoryKv:
     """
 
     def __init__(self, node: str) -> None:
-        """Make a store of its own for ``node``; :meth:`for_node` adds nodes to it.
+        """Create a new store for ``node``; :meth:`for_node` adds nodes to it.
 
-        Raises :class:`~laminar.errors.ConfigError` when ``node`` is no valid node id.
+        Raises :class:`~laminar.errors.ConfigError` when ``node`` is not a valid node id.
         """
         self._node = node_id(node)
         self._store = _Store()
@@ -52,12 +52,12 @@ class InMemoryKv:
 
     @property
     def local_node(self) -> NodeId:
-        """The node whose slot this handle writes."""
+        """The node whose keys this handle writes."""
         return self._node
 
     @property
     def value_bytes_max(self) -> int:
-        """Bytes of the largest value."""
+        """Maximum value size in bytes."""
         return VALUE_BYTES_MAX
 
     async def write(self, key: str, value: str) -> None:

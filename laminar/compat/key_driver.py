@@ -31,7 +31,7 @@ GRACE_INTERVALS: Final = 4
 POLLS_PER_INTERVAL: Final = 4
 
 _TIMED_OUT: Final = {
-    Stage.INSTALL: "not all members installed key {}, so nobody uses it",
+    Stage.INSTALL: "not all members installed key {}, so it is not in use",
     Stage.USE: "not all members use key {}, so no key was removed",
     Stage.REMOVE: "all members use key {}, but not all have removed the old keys",
 }
@@ -120,7 +120,7 @@ class KeyDriver:
             await anyio.sleep(self._config.interval_s / POLLS_PER_INTERVAL)
             self._check_running()
             if self.rotation.highest > order.claim:
-                raise KeyRotationError("another node started a later change of keys", {})
+                raise KeyRotationError("another node started a later key rotation", {})
 
     async def _apply(self) -> None:
         try:
@@ -138,9 +138,13 @@ class KeyDriver:
         self._check_running()
         keys_after(self.keyring, order, Stage.INSTALL)
         if self._node in self.rotation.orders:
-            raise ConfigError("this node is changing the keys already; wait until it has finished")
+            raise ConfigError(
+                "a key rotation is already in progress on this node; wait until it has finished"
+            )
         if self._joining:
-            raise ConfigError("this node has not found any other yet: a new key would isolate it")
+            raise ConfigError(
+                "this node has not discovered any peer yet: a new key would isolate it"
+            )
         if not order.skip_dead and (dead := self._dead()):
             raise KeyRotationError(
                 "nothing was changed: start the dead members, or skip them and copy the new key "

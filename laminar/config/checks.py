@@ -46,18 +46,18 @@ _LIMITS = ("_bytes", "_max", "_s", "_threshold")
 
 
 def check_keys(keys: object) -> None:
-    """Raise :class:`~laminar.errors.ConfigError`, which shows none, unless these are keys."""
+    """Raise :class:`~laminar.errors.ConfigError` for invalid keys, without revealing them."""
     if not isinstance(keys, tuple) or not all(type(key) is bytes for key in keys):
-        raise ConfigError("keys must be a tuple of bytes, also when it is only one: (key,)")
+        raise ConfigError("keys must be a tuple of bytes, even for one key: (key,)")
     if len(keys) > KEYS_MAX:
         raise ConfigError(f"at most {KEYS_MAX} keys are valid at once, got {len(keys)}")
     if len(set(keys)) < len(keys):
-        raise ConfigError("keys holds the same key twice")
+        raise ConfigError("keys contains the same key twice")
     for key in keys:
         if not KEY_BYTES_MIN <= len(key) <= KEY_BYTES_MAX:
             raise ConfigError(
-                f"keys have {KEY_BYTES_MIN} to {KEY_BYTES_MAX} random bytes, got {len(key)}; make "
-                "one with `laminar keys new`, or secrets.token_bytes(32)"
+                f"a key must have {KEY_BYTES_MIN} to {KEY_BYTES_MAX} random bytes, got "
+                f"{len(key)}; create one with `laminar keys new` or secrets.token_bytes(32)"
             )
 
 

@@ -44,8 +44,8 @@ class DatagramConfig:
         )
         if not 512 <= self.datagram_bytes_max <= 65507:
             raise ConfigError(
-                "datagram_bytes_max must be between 512 and 65507, the most that UDP carries, "
-                f"got {self.datagram_bytes_max}"
+                "datagram_bytes_max must be between 512 and 65507 (the UDP limit), got "
+                f"{self.datagram_bytes_max}"
             )
         if self.reordered_max > 65536:
             raise ConfigError(f"reordered_max must be at most 65536, got {self.reordered_max}")
@@ -115,7 +115,8 @@ class EtcdConfig:
                 )
         if not 1 <= len(self.prefix) <= 128 or self.prefix.endswith("/"):
             raise ConfigError(
-                f"prefix has 1 to 128 characters and does not end with '/', got {self.prefix!r}"
+                "prefix must have 1 to 128 characters and must not end with '/', got "
+                f"{self.prefix!r}"
             )
         check_positive(self)
         check_order(self, "backoff_initial_s", "backoff_max_s")

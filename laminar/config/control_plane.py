@@ -39,8 +39,8 @@ class ConsensusConfig:
         check_positive(self)
         if self.message_bytes_max > 192 * KIB:
             raise ConfigError(
-                f"message_bytes_max must be at most {192 * KIB}, which fits a message of the bus, "
-                f"got {self.message_bytes_max}"
+                f"message_bytes_max must be at most {192 * KIB} to fit in a bus message, got "
+                f"{self.message_bytes_max}"
             )
         if self.heartbeat_s * 2 > self.election_timeout_s:
             raise ConfigError(
@@ -84,8 +84,8 @@ class MetadataConfig:
             raise ConfigError("transaction_bytes_max must not be less than the largest value")
         if self.transaction_bytes_max > 96 * KIB:
             raise ConfigError(
-                f"transaction_bytes_max must be at most {96 * KIB}, which fits a message of the "
-                f"bus, got {self.transaction_bytes_max}"
+                f"transaction_bytes_max must be at most {96 * KIB} to fit in a bus message, got "
+                f"{self.transaction_bytes_max}"
             )
 
 

@@ -114,7 +114,7 @@ class Lifecycle:
             )
             raise ProtocolError("cluster", detail, peer=peer)
         if envelope.recipient not in (None, self.id):
-            detail = f"{peer} wants {envelope.recipient}, and this is {self.id}"
+            detail = f"{peer} addressed replica {envelope.recipient}, but this replica is {self.id}"
             raise ProtocolError("recipient", detail, peer=peer)
         self._supported[sender] = envelope.supported_version
         if isinstance(message, JoinRequest):

@@ -79,4 +79,7 @@ def check_change(before: Membership, after: Membership) -> None:
     if not after.voters:
         raise ConfigError("this would remove the last voter: add another one first")
     if len(set(before.voters) ^ set(after.voters)) > 1:
-        raise ConfigError("add or remove one voter at a time, the next one when that is committed")
+        raise ConfigError(
+            "only one voter can be added or removed at a time: wait for the previous change to "
+            "commit"
+        )

@@ -58,7 +58,7 @@ class AppendRequest(msgspec.Struct, frozen=True, tag="a", array_like=True, gc=Fa
     def __post_init__(self) -> None:
         for index, entry in enumerate(self.entries, self.previous_index + 1):
             if entry.index != index:
-                raise ValueError(f"entry {entry.index} is in the place of {index}")
+                raise ValueError(f"found entry {entry.index} at index {index}")
 
 
 class AppendReply(msgspec.Struct, frozen=True, tag="A", array_like=True, gc=False):

@@ -150,7 +150,7 @@ class Replica:
         self, leader: ReplicaId, message: AppendRequest | SnapshotRequest | HandOver, now: float
     ) -> None:
         if self.leadership is not None or self.leader not in (None, leader):
-            detail = f"both {self.leader} and {leader} lead in term {self.term}"
+            detail = f"both {self.leader} and {leader} are leaders in term {self.term}"
             raise ProtocolError("consensus", detail, peer=leader)
         self._follow(leader, now)
         if isinstance(message, AppendRequest):
@@ -184,7 +184,9 @@ class Replica:
                 f"{len(command)}"
             )
         if self.log.bytes > self._config.log_bytes_max:
-            raise Backpressure(f"{self.log.bytes} bytes wait to be committed and compacted")
+            raise Backpressure(
+                f"{self.log.bytes} bytes of the log are waiting to be committed and compacted"
+            )
         return self._add(command)
 
     def change_membership(self, membership: Membership) -> Entry:
@@ -196,7 +198,7 @@ class Replica:
         leadership = self._require_leadership()
         check_change(self.log.membership, membership)
         if self.commit < max(self.log.membership_index, leadership.first_index):
-            raise Backpressure("the last change of the membership is not committed yet")
+            raise Backpressure("the last membership change is not committed yet")
         for voter in set(membership.voters) - set(self.log.membership.voters):
             self._require_caught_up(leadership, voter)
         entry = self._add(membership=membership)

@@ -140,7 +140,7 @@ class ReplicatedLog:
         )
         if self._storage.saved is not None:
             saved = self._storage.saved
-            _log.info("%s has the log up to entry %d", self._storage.replica, saved.last_index)
+            _log.info("%s loaded the log up to entry %d", self._storage.replica, saved.last_index)
             self._lifecycle.start(self._storage.cluster, saved, anyio.current_time())
         self._tasks = await self._stack.enter_async_context(anyio.create_task_group())
         self._tasks.start_soon(self._run, self._drive)
@@ -295,7 +295,7 @@ class ReplicatedLog:
             self._lifecycle.receive(peer, data, anyio.current_time())
         except ProtocolError as error:
             if not self._refused[error.reason]:
-                _log.warning("refused a message on the replicated log: %s", error)
+                _log.warning("rejected a Raft message: %s", error)
             self._refused[error.reason] += 1
         self._wake()
 
@@ -362,7 +362,7 @@ class ReplicatedLog:
 
     def _restore(self, snapshot: Snapshot) -> None:
         _log.info(
-            "%s loads a snapshot up to entry %d (%d bytes)",
+            "%s is installing a snapshot up to entry %d (%d bytes)",
             self._lifecycle.id,
             snapshot.index,
             len(snapshot.state),
@@ -381,7 +381,7 @@ class ReplicatedLog:
         result = self._machine.apply(entry.command) if entry.command else None
         term, answer = self._proposals.pop(entry.index, (0, None))
         if answer is not None:
-            lost = NotLeaderError("another leader was elected, and the command is not applied")
+            lost = NotLeaderError("another leader was elected, and the command was not applied")
             answer.give(result if term == entry.term else lost)
 
     def _log_membership(self, membership: Membership) -> None:

@@ -23,28 +23,28 @@ UPGRADE_ADVICE: Final = (
 
 @dataclass(frozen=True, slots=True)
 class ConsensusStatistics:
-    """What the replica of one node is and knows."""
+    """The Raft state of one node's replica."""
 
     replica: str
     cluster: str
-    """Empty until it belongs to one."""
+    """The cluster id; empty until the replica joins one."""
     role: str
     """``joining``, ``learner``, ``follower``, ``candidate`` or ``leader``."""
     term: int
     leader: NodeId | None
-    """Who leads, as far as this node knows."""
+    """The leader, as far as this node knows."""
     voters: tuple[NodeId, ...]
     learners: tuple[NodeId, ...]
     commit_index: int
     last_index: int
     log_bytes: int
-    """The size of its file."""
+    """The size of the log file."""
     lag: Mapping[NodeId, int]
-    """How many entries each other member lacks; empty unless this one leads."""
+    """Replication lag of each other member, in entries; empty except on the leader."""
     down: tuple[NodeId, ...]
-    """Other members that cannot be sent to now."""
+    """Other members that are currently unreachable."""
     refused: Mapping[str, int]
-    """Messages that were refused, by reason."""
+    """Rejected messages, by reason."""
     cluster_version: int = 1
     """The committed cluster version; 1 until every voter has been upgraded from 0.1.0."""
 
@@ -60,5 +60,5 @@ class ConsensusStatistics:
 
     @property
     def leads(self) -> bool:
-        """Whether this node leads."""
+        """Whether this node is the leader."""
         return self.role == "leader"

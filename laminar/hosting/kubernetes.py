@@ -83,5 +83,5 @@ def _variable(name: str) -> str:
         return os.environ[name]
     except KeyError:
         raise ConfigError(
-            f"--on kubernetes is for the pods that `laminar manifest` describes: {name} is not set"
+            f"--on kubernetes works only in pods created by `laminar manifest`: {name} is not set"
         ) from None

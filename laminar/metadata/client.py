@@ -176,7 +176,7 @@ class MetadataClient:
                 f"metadata.bytes_max from {self._config.bytes_max} on all nodes"
             )
         if isinstance(result, Refused):
-            raise ConfigError(f"the metadata store refuses a transaction: {result.reason}")
+            raise ConfigError(f"the metadata store rejected a transaction: {result.reason}")
         return checked(result, Done).number
 
     @asynccontextmanager
@@ -214,7 +214,7 @@ def answered_within(timeout_s: float, calls: Calls) -> Iterator[None]:
             yield
     except TimeoutError as error:
         raise MetadataUnavailableError(
-            f"the metadata store did not answer within {timeout_s:g} s: {calls.advice}"
+            f"the metadata store did not respond within {timeout_s:g} s: {calls.advice}"
         ) from error
 
 

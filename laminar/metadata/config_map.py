@@ -133,7 +133,8 @@ class ConfigMap:
                 yield response
         except (aiohttp.ClientError, TimeoutError) as error:
             raise MetadataUnavailableError(
-                f"Kubernetes at {self._config.api_server} does not answer: {error!r}"
+                f"the Kubernetes API server at {self._config.api_server} is not responding: "
+                f"{error!r}"
             ) from error
 
     async def _refuse(self, method: str, response: aiohttp.ClientResponse) -> None:
@@ -152,8 +153,8 @@ class ConfigMap:
             return (self._account / name).read_text().strip()
         except OSError as error:
             raise ConfigError(
-                f"{self._account / name} cannot be read ({error.strerror}): the metadata store in "
-                "Kubernetes is for pods with a service account"
+                f"cannot read {self._account / name} ({error.strerror}): the Kubernetes metadata "
+                "store requires a pod with a service account"
             ) from error
 
 

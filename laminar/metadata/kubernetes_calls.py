@@ -71,7 +71,7 @@ class KubernetesCalls:
         self._state = MetadataState(limits.history_bytes_max, _SESSIONS_MAX)
         self._reader = StateReader(self._state)
         self._stack = AsyncExitStack()
-        self.advice = "its API server does not answer"
+        self.advice = "the Kubernetes API server is not responding"
 
     async def __aenter__(self) -> Self:
         self._clock = LeaseClock(anyio.current_time())
@@ -107,7 +107,7 @@ class KubernetesCalls:
             except MetadataUnavailableError as error:
                 once = False
                 self.advice = str(error)
-                _log.debug("asking again: %s", error)
+                _log.debug("retrying: %s", error)
             await anyio.sleep(backoff_s(attempt, *_PAUSE_S, self._rng))
         raise MetadataUnavailableError("unreachable")
 
@@ -206,4 +206,4 @@ def _logged(what: str) -> Iterator[None]:
     try:
         yield
     except LaminarError as error:
-        _log.warning("the metadata store in Kubernetes %s now: %s", what, error)
+        _log.warning("the metadata store in Kubernetes %s: %s", what, error)

@@ -98,7 +98,9 @@ class LeaderCalls:
         try:
             for attempt in count():
                 if self._closed:
-                    raise ClosedError("the metadata store is used outside the block of its node")
+                    raise ClosedError(
+                        "the metadata store must be used inside its node's `async with` block"
+                    )
                 if not asked.over.is_set():
                     # A second timeout on a frozen leader could cost the caller its lease.
                     voters = [each for each in self._voters if each != silent] or self._voters

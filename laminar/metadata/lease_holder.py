@@ -67,7 +67,7 @@ async def holding(
                         return
                     block.deadline = asked_at + duration_s
                 except LaminarError as error:
-                    _log.warning("a lease could not be renewed: %s", error)
+                    _log.warning("cannot renew a lease: %s", error)
 
     tasks.start_soon(keep, since)
     try:
@@ -79,5 +79,5 @@ async def holding(
             await end(lease)
     if block.cancelled_caught:
         raise LeaseLostError(
-            f"a lease has ended: it was revoked, or could not be renewed within {duration_s:g} s"
+            f"the lease was revoked, or could not be renewed within {duration_s:g} s"
         )

@@ -125,13 +125,14 @@ def check_transaction(
                 raise ConfigError(f"the value of {key!r} must be bytes, got {type(value).__name__}")
             if len(value) > config.value_bytes_max:
                 raise ConfigError(
-                    f"the value of {key!r} has {len(value)} bytes, at most "
-                    f"{config.value_bytes_max} fit"
+                    f"the value of {key!r} has {len(value)} bytes; the limit is "
+                    f"{config.value_bytes_max}"
                 )
             size += len(value)
     if size > config.transaction_bytes_max:
         raise ConfigError(
-            f"a transaction has {size} bytes, at most {config.transaction_bytes_max} fit: split it"
+            f"the transaction has {size} bytes; the limit is {config.transaction_bytes_max}: "
+            "split it"
         )
 
 

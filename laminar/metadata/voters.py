@@ -16,7 +16,8 @@ from laminar.model import NodeId
 class Voters:
     """Administration of the voters. Calls are forwarded to the Raft leader.
 
-    Raises :class:`~laminar.errors.MetadataUnavailableError` when none answers in ``timeout_s``.
+    Raises :class:`~laminar.errors.MetadataUnavailableError` if no leader responds within
+    ``timeout_s``.
     """
 
     def __init__(

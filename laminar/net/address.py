@@ -27,7 +27,7 @@ def parse_addr(addr: str) -> tuple[str, int]:
     elif ":" in host:
         raise ConfigError(f"an IPv6 address needs brackets, like [::1]:4000, got {addr!r}")
     if not colon or not host or not port.isascii() or not port.isdigit() or int(port) > 65535:
-        raise ConfigError(f"an address looks like 127.0.0.1:4000, got {addr!r}")
+        raise ConfigError(f"an address must have the form 127.0.0.1:4000, got {addr!r}")
     return host, int(port)
 
 

@@ -107,7 +107,7 @@ class Dispatcher:
         self.drops[what, reason] += 1
         count = self.drops[what, reason]
         if count & (count - 1) == 0 and reason != "gone":  # what has ended is told otherwise
-            _log.warning("%ss that no shard got (%s): %d so far", what, reason, count)
+            _log.warning("%ss not delivered to any shard (%s): %d so far", what, reason, count)
 
 
 async def _shard_meant(stream: TcpStream) -> int:

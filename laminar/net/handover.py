@@ -158,4 +158,4 @@ class HandedListener:
             raise self._closed_error() from error
 
     def _closed_error(self) -> StreamClosedError:
-        return StreamClosedError(f"no more connections come from {self.local_addr}")
+        return StreamClosedError(f"the listener at {self.local_addr} was closed")

@@ -33,7 +33,9 @@ def decode_selector(data: bytes) -> tuple[int, int]:
     """
     _, version, to, source = SELECTOR.unpack(data)
     if version != VERSION:
-        raise ProtocolError("version", f"a selector of version {version}, not {VERSION}")
+        raise ProtocolError(
+            "version", f"unsupported shard selector version {version}, expected {VERSION}"
+        )
     return to, source
 
 

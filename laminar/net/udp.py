@@ -168,5 +168,5 @@ def _numeric(addr: str, family: int) -> tuple[str, int]:
     except ValueError as error:
         raise StreamBrokenError(f"{addr!r} is not a numeric address: {error}") from error
     if version != (4 if family == socket.AF_INET else 6):
-        raise StreamBrokenError(f"{addr} is not of the IP version of this socket")
+        raise StreamBrokenError(f"{addr} does not match the IP version of this socket")
     return host, port

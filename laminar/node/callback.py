@@ -66,7 +66,7 @@ async def request_callbacks(
                         event = await anext(events)
                         if event.value and event.node in nodes:
                             results[event.node] = event.value
-    return {node: results.get(node, "UDP: no result arrived") for node in nodes}
+    return {node: results.get(node, "UDP: no result was received") for node in nodes}
 
 
 async def serve_callbacks(agent: GossipAgent, config: NodeConfig, ring: Keyring | None) -> None:

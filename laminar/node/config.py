@@ -109,7 +109,7 @@ class NodeConfig:
         seeds: object = self.seeds
         if isinstance(seeds, str):
             raise ConfigError(
-                "seeds must be a tuple of addresses, also when it is one: ('host:port',)"
+                "seeds must be a tuple of addresses, even for one address: ('host:port',)"
             )
         self._check_voters()
         parse_addr(self.listen)
@@ -123,8 +123,7 @@ class NodeConfig:
             parse_addr(self.advertise)
         elif is_unspecified(self.listen):
             raise ConfigError(
-                f"others cannot reach {self.listen}: give the address that they can reach as "
-                "`advertise`"
+                f"peers cannot connect to {self.listen}: set `advertise` to a reachable address"
             )
         ways = {"seeds": self.seeds, "peers": self.peers, "etcd": self.etcd}
         given = [name for name, value in ways.items() if value]
@@ -141,7 +140,7 @@ class NodeConfig:
                 "once per keepalive"
             )
         if self.keys_file is not None and self.shuffle.keys:
-            raise ConfigError("keys come from `keys_file` or `shuffle.keys`, not from both")
+            raise ConfigError("set either `keys_file` or `shuffle.keys`, not both")
 
     def _check_voters(self) -> None:
         voters: object = self.voters
@@ -152,7 +151,7 @@ class NodeConfig:
         if self.replica_folder is not None and not self.voters:
             raise ConfigError("`replica_folder` requires `voters`")
         if self.node in self.voters and self.replica_folder is None:
-            raise ConfigError(f"{self.node} is one of the `voters`: give it a `replica_folder`")
+            raise ConfigError(f"{self.node} is listed in `voters` and requires a `replica_folder`")
         decide = {"voters": self.voters, "etcd": self.etcd, "kubernetes": self.kubernetes}
         given = [f"`{name}`" for name, value in decide.items() if value]
         if len(given) > 1:
@@ -161,6 +160,5 @@ class NodeConfig:
             )
         if self.metadata.transaction_bytes_max * 4 > self.consensus.message_bytes_max * 3:
             raise ConfigError(
-                "consensus.message_bytes_max has to be a third more than "
-                "metadata.transaction_bytes_max"
+                "consensus.message_bytes_max must exceed metadata.transaction_bytes_max by a third"
             )

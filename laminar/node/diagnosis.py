@@ -103,19 +103,21 @@ class Verdict:
 
 ADVICE: Final = {
     "address": "correct the name, or this machine's DNS or /etc/hosts",
-    "unreachable": "start the node; if it runs, open its port for TCP, and have it advertise an "
-    "address that others can reach",
-    "cluster": "give both the same --cluster",
-    "key": "give both the same --keys file (`laminar keys show FILE` lists the key ids)",
+    "unreachable": (
+        "start the node; if it is running, open its TCP port and set --advertise to a reachable "
+        "address"
+    ),
+    "cluster": "use the same --cluster on both sides",
+    "key": "use the same --keys file on both sides (`laminar keys show FILE` lists the key ids)",
     "certificate": (
         "each certificate must be signed by a CA that the other side trusts, and name its node "
         "(set --id to match the doctor's certificate)"
     ),
     "tls": "set TLS on both sides",
-    "magic": "something else listens there: check host and port",
-    "version": "run versions of Laminar that speak the same protocol",
-    "timeout": "something else listens there, or the process is hung: check it",
-    "hangup": "it rejects connections: check its limits and its log",
+    "magic": "another service is listening at this address: check host and port",
+    "version": "run Laminar versions with compatible protocols",
+    "timeout": "another service is listening at this address, or the process is unresponsive",
+    "hangup": "the node rejects connections: check its limits and its log",
 }
 
 
@@ -165,22 +167,27 @@ def _answered(addr: str, answer: Answer, missing: Collection[NodeId]) -> Iterato
     """What an answer says of ``addr``, and of those who should be there and answered nowhere."""
     about = f"node {names(missing)}" if missing else f"seed {addr}"
     if answer.reason:
-        advice = ADVICE.get(answer.reason, "look at the log of the node there")
+        advice = ADVICE.get(answer.reason, "check the log of the node at this address")
         where = "" if addr in answer.detail else f"{addr}: "
         what = "name" if answer.reason == "address" else "TCP"
         yield Verdict(Level.WRONG, about, where + answer.detail, advice, what)
         return
     if missing:
         advice = "check that its process is running and advertises its own address"
-        yield Verdict(Level.WRONG, about, f"{addr}: {answer.node} answers there", advice)
+        yield Verdict(
+            Level.WRONG, about, f"{addr}: the node at this address is {answer.node}", advice
+        )
     about = f"node {answer.node}"
     if answer.status is None:
         text = f"{addr}: answers, but does not report its membership view"
         yield Verdict(
-            Level.WRONG, about, text, "it is about to start, or a receiver without a node"
+            Level.WRONG,
+            about,
+            text,
+            "the node is still starting, or this is a standalone ShuffleReceiver",
         )
     elif not answer.gossips:
-        advice = "open its port for UDP too, in both directions: that is how nodes find each other"
+        advice = "open its port for UDP in both directions; gossip requires it"
         yield Verdict(
             Level.WRONG, about, f"{addr}: answers over TCP, but not over UDP", advice, "UDP"
         )
@@ -250,7 +257,7 @@ def _leadership(
         text = f"no quorum among the voters {names(best.voters)} ({views})"
         yield Verdict(Level.WRONG, "quorum", text, NO_QUORUM_ADVICE)
         return
-    text = f"{best.leader} leads the voters {names(best.voters)} in term {best.term}"
+    text = f"{best.leader} is the leader of the voters {names(best.voters)} in term {best.term}"
     yield Verdict(Level.OK, "quorum", text)
     isolated = {node for node, each in replicas.items() if each.has_quorum is False}
     if missing := isolated | ({*best.voters, *best.learners} - present):
@@ -272,7 +279,7 @@ def _presence(findings: Findings, expected: int | Collection[str] | None) -> Ver
     advice = "see the errors above"
     text = f"{len(found)} answered" + (f": {names(found)}" if found else "")
     if findings.unprobed:
-        text += f"; {findings.unprobed} more addresses were not tried"
+        text += f"; {findings.unprobed} more addresses were not probed"
     elif expected is None and found:
         text += ". The expected membership is unknown"
         return Verdict(Level.NOTE, "members", text, "pass node ids or a count with --expect")

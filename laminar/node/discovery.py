@@ -73,7 +73,7 @@ def check_exposure(config: NodeConfig, keyring: Keyring | None) -> None:
         and reaches_beyond_loopback(config.listen)
     ):
         raise ConfigError(
-            f"{config.listen} lets other machines gossip with {config.node} without "
-            "authentication: set keys_file or shuffle.keys, or shuffle.allow_unauthenticated=True "
-            "if everybody who can reach it may take part"
+            f"{config.listen} allows other machines to gossip with {config.node} without "
+            "authentication: set keys_file or shuffle.keys, or "
+            "shuffle.allow_unauthenticated=True on a trusted network"
         )

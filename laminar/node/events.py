@@ -22,10 +22,12 @@ ALONE_S: Final = 5.0
 """How long a node looks for its seeds before it says that it has not found them."""
 
 DATAGRAMS: Final[Mapping[str, str]] = {
-    "cluster": "of another cluster: the sender has this node as a seed, but a different --cluster",
+    "cluster": (
+        "from another cluster: the sender has this node as a seed, but a different --cluster"
+    ),
     "unsealed": "without a key, but this node requires one: their sender needs --keys",
     "key": "encrypted with an unknown key: all nodes need the same --keys",
-    "version": "with an incompatible gossip version: run the same Laminar everywhere",
+    "version": "with an incompatible gossip version: run the same Laminar version on all nodes",
     "too_old": "from release 5d7eed5, which is too old to join: upgrade that node",
     "forged": "that failed authentication (corrupt or forged)",
     "malformed": "that are not Laminar gossip",
@@ -36,13 +38,13 @@ DATAGRAMS: Final[Mapping[str, str]] = {
 """Those worth telling: what comes twice or late is as the network is."""
 
 CONNECTIONS: Final[Mapping[str, str]] = {
-    "cluster": "of another cluster: the peer has a different --cluster",
-    "key": "without a key that this node has: all nodes need the same --keys",
+    "cluster": "from another cluster: the peer has a different --cluster",
+    "key": "without a matching key: all nodes need the same --keys",
     "certificate": "whose certificate is not trusted, or names another node",
-    "tls": "with TLS on one side only, or none in common",
-    "magic": "by something that is not Laminar",
-    "version": "of another version of the protocol: run the same Laminar everywhere",
-    "identity": "under this node's own id",
+    "tls": "with TLS on one side only, or with incompatible TLS settings",
+    "magic": "from a client that is not Laminar",
+    "version": "with an incompatible protocol version: run the same Laminar version on all nodes",
+    "identity": "using this node's own id",
     "peers": "because peers_max was reached",
     "connections": "because connections_max was reached",
     "handshakes": "because handshakes_max was reached",
@@ -51,8 +53,8 @@ CONNECTIONS: Final[Mapping[str, str]] = {
 
 NETWORK: Final[Mapping[str, str]] = {
     "resolve": "a DNS name of a seed or member could not be resolved",
-    "send": "the system refused to send a datagram",
-    "receive": "the system reported an error while receiving datagrams",
+    "send": "the operating system failed to send a datagram",
+    "receive": "the operating system reported an error while receiving datagrams",
 }
 
 REFUSALS: Final[Mapping[str, Mapping[str, str]]] = {
@@ -142,7 +144,7 @@ class EventLog:
         if now < self._alone_at:
             return None
         self._alone_at = now + REPEAT_S
-        text = f"no other node answers {self._own}; `laminar doctor` finds out why"
+        text = f"no other node responds to {self._own}; run `laminar doctor`"
         return Event("alone", text)
 
     def _is_alone(self, members: Mapping[NodeId, Member]) -> bool:
@@ -184,8 +186,8 @@ class EventLog:
         if before in (None, self._incarnation):
             return None
         text = (
-            f"{member.node} continues with a newer incarnation: another process has or had its id, "
-            "or its clock went back"
+            f"{member.node} increased its incarnation: another process has used its id, or its "
+            "clock moved backwards"
         )
         return _of(member, "renewed", text, member.addr)
 
@@ -204,7 +206,7 @@ class EventLog:
             return _of(member, "joined", f"{node} has joined at {addr}", addr)
         restarted = member.incarnation != before.incarnation
         if before.state.gone:
-            text = f"{node} is back at {addr}" + (", restarted" if restarted else "")
+            text = f"{node} has rejoined at {addr}" + (", restarted" if restarted else "")
             return _of(member, "returned", text, addr, restarted)
         if restarted:
             return _of(member, "restarted", f"{node} has restarted at {addr}", addr, restarted)
@@ -227,7 +229,7 @@ def _refusal(kind: str, why: str, count: int, source: str | None) -> str:
     if kind == "network_errors":
         return why + (f" ({count} times)" if count > 1 else "")
     nouns = kind.removesuffix("s_refused") + ("" if count == 1 else "s")
-    at = f" (the last one from {source})" if source else ""
+    at = f" (most recently from {source})" if source else ""
     return f"refused {count} {nouns}{at} {why}"
 
 

@@ -54,7 +54,7 @@ class IncarnationFile:
             raise ConfigError(f"cannot read the state file {self._path}: {error}") from error
         if not text.isdigit() or len(text) > 19:
             raise ConfigError(
-                f"the state file {self._path} holds the invalid incarnation {text[:40]!r}; delete "
-                "it if this node's clock is right"
+                f"the state file {self._path} contains the invalid incarnation {text[:40]!r}; "
+                "delete it if this node's clock is correct"
             )
         return int(text)

@@ -59,7 +59,7 @@ class NodeKeys:
                 except LaminarError as error:  # tried again at the next look
                     if str(error) != trouble:
                         trouble = str(error)
-                        logger.warning("cannot publish which keys this node has: %s", trouble)
+                        logger.warning("cannot publish this node's key ids: %s", trouble)
             if self._file is None and published:
                 return
             await anyio.sleep(LOOK_INTERVAL_S)

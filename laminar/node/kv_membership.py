@@ -73,7 +73,7 @@ class KvMembership:
     async def wait_stopped(self) -> LaminarError:
         """Never returns: nobody takes a node's place in a KV."""
         await anyio.sleep_forever()
-        raise ClosedError("a KV stops nobody")
+        raise ClosedError("KV discovery never stops a node")
 
     async def _follow_addresses(self) -> None:
         async with self._kv.watch(SHUFFLE_ADDR_KEY) as events:

@@ -189,8 +189,8 @@ class Node:
             self._admin = await self._stack.enter_async_context(admin)
         except StreamBrokenError as error:
             raise StreamBrokenError(
-                f"the admin server of {self.id} {error}; give `admin` (--admin) another HOST:PORT, "
-                "or none"
+                f"the admin server of {self.id} {error}; set `admin` (--admin) to another "
+                "HOST:PORT, or to none"
             ) from error
 
     async def _open_parts(self, incarnation: Incarnation) -> None:
@@ -260,17 +260,17 @@ class Node:
 
     @property
     def sender(self) -> ShuffleSender:
-        """The sending end; it finds every peer by its id."""
+        """The data plane's sender, which addresses peers by node id."""
         return self._require(self._sender)
 
     @property
     def receiver(self) -> ShuffleReceiver:
-        """The receiving end."""
+        """The data plane's receiver."""
         return self._require(self._receiver)
 
     @property
     def bus(self) -> Bus:
-        """Small messages to and from the other nodes, at most once."""
+        """Control messages to and from other nodes, delivered at most once."""
         return self._require(self._bus)
 
     @property
@@ -283,7 +283,7 @@ class Node:
 
     @property
     def voters(self) -> Voters:
-        """The nodes that elect leaders and keep :attr:`metadata`.
+        """Administration of the Raft voters that replicate :attr:`metadata`.
 
         Raises :class:`~laminar.errors.ConfigError` when there are none.
         """
@@ -326,7 +326,7 @@ class Node:
         return self._require(self._membership).watch_members()
 
     async def ready(self, min_members: int = 1) -> list[NodeId]:
-        """Wait until ``min_members`` nodes, this one included, are alive and can be sent to.
+        """Wait until ``min_members`` nodes, this one included, are alive and reachable.
 
         Returns their ids, sorted.
         """
@@ -358,7 +358,7 @@ class Node:
         inputs: Iterable[str] | None = None,
         epoch: int = 0,
     ) -> Exchange:
-        """One operator's :class:`~laminar.Exchange` over ``partitioner.nodes``, in ``epoch``."""
+        """Open an :class:`~laminar.Exchange` over ``partitioner.nodes``, in ``epoch``."""
         return Exchange(
             name,
             sender=self.sender,

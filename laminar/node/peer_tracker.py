@@ -128,6 +128,6 @@ class PeerTracker:
 
 def _taken(node: NodeId, addr: str) -> NodeIdTakenError:
     return NodeIdTakenError(
-        f"another live node has the id {node!r} and started later, at {addr}, so this one stops. "
-        "Give each node an id of its own"
+        f"another live node has the id {node!r} and started later, at {addr}; this node is "
+        "stopping. Node ids must be unique"
     )

@@ -63,13 +63,13 @@ def read_config(
     environ: Mapping[str, str] | None = None,
     overrides: Mapping[str, object] | None = None,
 ) -> NodeConfig:
-    """The configuration of a node.
+    """Load a node's configuration.
 
     ``path`` is the TOML file, ``environ`` the environment, and ``overrides`` are settings by name,
-    within a section as ``"shuffle.cluster"``; each may be left out.
+    within a section as ``"shuffle.cluster"``; all are optional.
 
-    Raises :class:`~laminar.errors.ConfigError`, saying where, when something is not known, not of
-    its type or out of range.
+    Raises :class:`~laminar.errors.ConfigError` for a setting that is unknown, has the wrong type or
+    is out of range.
     """
     table = _read_file(Path(path)) if path is not None else {}
     for setting, value in _read_environment(environ or {}):
@@ -93,7 +93,7 @@ def _read_file(path: Path) -> dict[str, Any]:
     except OSError as error:
         raise ConfigError(f"cannot read {path}: {error.strerror}") from error
     except (tomllib.TOMLDecodeError, UnicodeDecodeError) as error:
-        raise ConfigError(f"{path} is not TOML: {error}") from error
+        raise ConfigError(f"{path} is not valid TOML: {error}") from error
     _check_known(table, NodeConfig, (), path)
     for name in _FILES:
         section: object = table
@@ -111,7 +111,7 @@ def _check_known(table: Mapping[str, Any], kind: type, at: tuple[str, ...], path
         if name not in hints:
             near = get_close_matches(name, hints, 1)
             guess = f"; did you mean {near[0]!r}?" if near else ""
-            raise ConfigError(f"{path}: there is no setting {here!r}{guess}")
+            raise ConfigError(f"{path}: unknown setting {here!r}{guess}")
         section = _section(hints[name])
         if section is not None and isinstance(value, dict):
             _check_known(value, section, (*at, name), path)
@@ -133,7 +133,7 @@ def _read_environment(environ: Mapping[str, str]) -> Iterator[tuple[_Setting, ob
             near = get_close_matches(variable, settings, 1, 0.85)
             guess = f"; did you mean {near[0]}?" if near else ""
             if near or variable.startswith(sections):
-                raise ConfigError(f"there is no setting {variable}{guess}")
+                raise ConfigError(f"unknown setting {variable}{guess}")
 
 
 def _split(text: str, kind: Any) -> object:

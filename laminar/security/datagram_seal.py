@@ -89,8 +89,8 @@ REASONS: Final[Mapping[str, str]] = MappingProxyType(
     {
         "size": "larger than the datagram size limit",
         "short": "truncated",
-        "version": "of another version of the protocol",
-        "cluster": "of another cluster",
+        "version": "from another protocol version",
+        "cluster": "from another cluster",
         "too_old": "from release 5d7eed5, which is too old: upgrade that node",
         "unsealed": "unencrypted, but a key is required",
         "key": "encrypted with an unknown key",
@@ -125,7 +125,9 @@ class DatagramSealer:
         Raises :class:`~laminar.errors.ConfigError` when ``life`` or ``node`` is not valid.
         """
         if len(life) != LIFE_BYTES:
-            raise ConfigError(f"the life of a sealer has {LIFE_BYTES} bytes, got {len(life)}")
+            raise ConfigError(
+                f"the sealer's instance id must have {LIFE_BYTES} bytes, got {len(life)}"
+            )
         self._config = config if config is not None else DatagramConfig()
         self._cluster = cluster.encode()
         self._cluster_id = hashlib.sha256(self._cluster).digest()[:4]
@@ -172,8 +174,8 @@ class DatagramSealer:
         """Return a datagram that holds ``payload``, sealed with the primary key."""
         if len(payload) > self.payload_bytes_max:
             raise ConfigError(
-                f"a payload of {len(payload)} bytes does not fit a datagram, at most "
-                f"{self.payload_bytes_max} do"
+                f"a payload of {len(payload)} bytes exceeds the datagram limit of "
+                f"{self.payload_bytes_max}"
             )
         number, self._number = self._number, self._number + 1
         primary = (UNSEALED, None) if self._keyring is None else self._keyring.primary

@@ -45,8 +45,7 @@ def load(path: str | Path) -> Keyring:
             keys.append(_key(entry, f"{path}, line {number}"))
     if not keys:
         raise ConfigError(
-            f"{path} is not a keyring: there is no key in it; `laminar keys new FILE` makes a "
-            "file with one"
+            f"{path} is not a keyring: it contains no key; create one with `laminar keys new FILE`"
         )
     try:
         return Keyring(keys)
@@ -87,9 +86,9 @@ def create(path: str | Path) -> Keyring:
         _write(target, keyring)
         sync_folder(target.parent)
     except FileExistsError:
-        raise ConfigError(f"{path} exists already; it may hold the only copy of a key") from None
+        raise ConfigError(f"{path} already exists; it may hold the only copy of a key") from None
     except OSError as error:
-        raise ConfigError(f"cannot make the keyring {path}: {error.strerror}") from error
+        raise ConfigError(f"cannot create the keyring {path}: {error.strerror}") from error
     return keyring
 
 
@@ -100,7 +99,8 @@ def _read(path: Path) -> str:
             data = file.read(KEYRING_FILE_BYTES_MAX + 1)
     except FileNotFoundError as error:
         raise ConfigError(
-            f"cannot read the keyring {path}: {error.strerror}; `laminar keys new {path}` makes one"
+            f"cannot read the keyring {path}: {error.strerror}; create one with `laminar keys new "
+            f"{path}`"
         ) from error
     except IsADirectoryError as error:
         raise ConfigError(f"{path} is not a keyring: it is a folder; name a file in it") from error
@@ -135,8 +135,8 @@ def _check_private(path: Path, status: os.stat_result) -> None:
     if os.name == "posix" and mode & strangers:
         raise ConfigError(
             f"other users can access the keyring {path} (mode {mode:04o}): run `chmod 600 "
-            f"{path}`, in Kubernetes set the secret's defaultMode to 0400, and replace its keys "
-            "if somebody may have read them"
+            f"{path}`, or in Kubernetes set the Secret's defaultMode to 0400. Rotate its keys if "
+            "they may have been exposed"
         )
 
 

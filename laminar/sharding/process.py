@@ -79,7 +79,7 @@ class ShardProcess:
             return f"{name} was killed by {signal.Signals(-code).name}{cause}"
         if code:
             return f"{name} exited with code {code}"
-        return None if self.is_ready else f"{name} ended before it was ready"
+        return None if self.is_ready else f"{name} exited before it was ready"
 
     def _listen(self) -> None:
         """Take in what it has said."""

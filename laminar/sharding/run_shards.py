@@ -123,7 +123,7 @@ class Supervisor:
                     failure = await self._supervise(dispatcher)
                 tasks.cancel_scope.cancel()
         if failure is not None:
-            raise WorkerError(f"all shards of {self._config.node} have ended: {failure}")
+            raise WorkerError(f"all shards of {self._config.node} have stopped: {failure}")
 
     async def _supervise(self, dispatcher: Dispatcher) -> str | None:
         """One life of all shards after the other; returns why the last one ended."""
@@ -174,7 +174,7 @@ class Supervisor:
                         dispatching.start_soon(dispatcher.pass_connections)
                 dispatching.cancel_scope.cancel()
         except OSError as error:
-            failures.append(f"a shard cannot be started: {error}")
+            failures.append(f"cannot start a shard: {error}")
         finally:
             with anyio.CancelScope(shield=True):
                 await self._end(dispatcher)
@@ -197,7 +197,7 @@ class Supervisor:
             late = ", ".join(str(it.number) for it in self.processes if not it.is_ready)
             return f"shards not ready after {limit_s:g} s: {late}"
         node, count = self._config.node, self._count
-        log(Event("shards", f"{node} serves with {count} shards", node=node))
+        log(Event("shards", f"{node} is running with {count} shards", node=node))
         for process in self.processes:
             process.serve()
         return None

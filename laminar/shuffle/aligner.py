@@ -245,8 +245,8 @@ class BarrierAligner(Generic[Item]):
     def _check_input(self, peer: NodeId) -> None:
         if peer not in self.inputs:
             raise ConfigError(
-                f"peer {peer} is not among the inputs of {self._channel!r}: name it in inputs "
-                "when the exchange is made"
+                f"peer {peer} is not among the inputs of {self._channel!r}: list it in `inputs` "
+                "when creating the exchange"
             )
 
     def abort(self, checkpoint_id: CheckpointId, now: float) -> list[Aligned]:

@@ -206,11 +206,11 @@ class Exchange:
         unsent.raise_failures(f"exchange {self.channel!r}")
 
     async def watermark(self, timestamp: int) -> None:
-        """Promise every node that this one will send no row older than ``timestamp``."""
+        """Tell every node that this one will send no row older than ``timestamp``."""
         await self._output.broadcast(Watermark(timestamp, self.channel))
 
     async def barrier(self, barrier: CheckpointBarrier) -> None:
-        """Send ``barrier`` to every node, behind the rows sent before."""
+        """Send ``barrier`` to every node, after all rows sent so far."""
         await self._output.broadcast(Barrier(barrier, self.channel))
 
     async def end(self) -> None:
@@ -298,7 +298,9 @@ class Exchange:
     def _check_remote(self, peer: str) -> NodeId:
         node = node_id(peer)
         if node == self._sender.local_id:
-            raise ConfigError(f"{node} is this node itself, which never leaves {self.channel!r}")
+            raise ConfigError(
+                f"{node} is the local node, which cannot leave or rejoin {self.channel!r}"
+            )
         return node
 
     def statistics(self) -> AlignmentStatistics:
@@ -347,7 +349,7 @@ class Exchange:
         _log.warning(
             "exchange %r on %s has waited %g s for barrier %s from %s: that input has not sent "
             "it, or it is queued behind rows for a slow consumer. Every input must send every "
-            "barrier; abort() gives the checkpoint up",
+            "barrier; abort() abandons the checkpoint",
             self.channel,
             self._sender.local_id,
             after_s,
@@ -382,8 +384,8 @@ class Exchange:
         if sent and about.peer not in self._aligner.inputs and not self._stranger_told:
             self._stranger_told = True
             raise ConfigError(
-                f"peer {about.peer} sends on {self.channel!r} but is not among the inputs there: "
-                "give every node of an exchange the same nodes, or name it in inputs"
+                f"peer {about.peer} sends on {self.channel!r} but is not among the inputs: use "
+                "the same nodes on every node of the exchange, or list it in `inputs`"
             )
 
     def _refuse(self, item: Item) -> bool:

@@ -102,7 +102,7 @@ class LocalLane:
             raise ClosedError(f"channel {message.channel!r} was closed")
         if self._ended:
             raise ChannelEndedError(
-                f"channel {message.channel!r} was ended; nothing follows an End"
+                f"channel {message.channel!r} was ended; nothing can be sent after End"
             )
         if isinstance(message, Data):
             size = size_of(message.batch)

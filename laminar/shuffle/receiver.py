@@ -46,14 +46,14 @@ from laminar.wire.messages import Close, Hello, Purpose
 
 _log = logging.getLogger(__name__)
 
-_NOT_OPEN = "this ShuffleReceiver is not open; use it inside its async with"
+_NOT_OPEN = "this ShuffleReceiver is not open; use it inside its `async with` block"
 
 
 class ShuffleReceiver:
-    """Accepts peers and delivers what they send, tagged with their ids.
+    """Accepts connections and delivers each peer's messages, tagged with its id.
 
-    Made by :meth:`bind`; an async context manager. :meth:`recv` delivers the channels that
-    nobody claimed with :meth:`channel`.
+    Created by :meth:`bind`; an async context manager. :meth:`recv` delivers the channels that were
+    not claimed with :meth:`channel`.
     """
 
     def __init__(
@@ -177,7 +177,7 @@ class ShuffleReceiver:
                 if await kv.read_from(self.local_id, SHUFFLE_ADDR_KEY) == own:
                     await kv.delete(SHUFFLE_ADDR_KEY)
         except Exception as error:  # noqa: BLE001 - logged: a store that is out keeps nobody here
-            why = f"no answer within {limit_s:g} s" if isinstance(error, TimeoutError) else error
+            why = f"no response within {limit_s:g} s" if isinstance(error, TimeoutError) else error
             _log.warning(
                 "%s has left, but cannot remove its stale address %s from the KV: %s",
                 self.local_id,
@@ -216,7 +216,7 @@ class ShuffleReceiver:
         return self._inboxes.unclaimed
 
     def channel(self, name: str) -> Inbox:
-        """Claim the channels called ``name``, of all peers: only the returned inbox has them."""
+        """Claim the channel ``name`` of all peers; only the returned inbox delivers it."""
         control.check_channel_name(name)
         return self._inboxes.claim(name, self._peers.sessions.values())
 
@@ -260,7 +260,7 @@ class ShuffleReceiver:
         return self._inboxes.opened(self._peers.sessions[peer], channel)
 
     def is_alive(self, peer: str) -> bool:
-        """The liveness flag: whether there is a working connection from ``peer`` now."""
+        """Whether there is currently a working connection from ``peer``."""
         return self._board.is_connected(node_id(peer))
 
     def watch_peers(self) -> AbstractAsyncContextManager[AsyncIterator[PeerEvent]]:
@@ -268,7 +268,7 @@ class ShuffleReceiver:
         return self._board.watch()
 
     async def wait_dead(self, peer: str) -> PeerEvent:
-        """Wait until ``peer`` is lost, restarted or has left; at once if it is so now."""
+        """Wait until ``peer`` is lost, has restarted or has left."""
         return await self._board.wait_dead(node_id(peer))
 
     def peer_died(self, peer: str, incarnation: int, *, restarted: bool = False) -> None:
@@ -303,7 +303,7 @@ class ShuffleReceiver:
         return dict(self._drops + self._inboxes.drops + self.acceptor.drops)
 
     def statistics(self) -> ReceiverStatistics:
-        """A snapshot of all peers."""
+        """Return a snapshot of the counters of all peers."""
         now = anyio.current_time()
         heard = {peer: by.watchdog.heard_at(now) for peer, by in self._connections.items()}
         return ReceiverStatistics(
@@ -334,11 +334,11 @@ class ShuffleReceiver:
         for channel in session.channels.values():
             if channel.mailbox is teller:
                 channel.mailbox = None  # its consumer gets the returned error instead
-        self._lose(session, f"was cut off: {error}")
+        self._lose(session, f"was disconnected: {error}")
         connection = self._connections.get(session.peer)
         if connection is not None and connection.session is session:
             connection.cut()
-        return PeerLostError(f"peer {session.peer} was cut off: {error}", peer=session.peer)
+        return PeerLostError(f"peer {session.peer} was disconnected: {error}", peer=session.peer)
 
     # -- connections ---------------------------------------------------------------------
 
@@ -386,7 +386,7 @@ class ShuffleReceiver:
         if isinstance(outcome, Close):
             self._end(session, PeerState.LEFT, outcome.reason, outcome)
         elif isinstance(outcome, ProtocolError):
-            self._lose(session, f"was cut off: {outcome}")
+            self._lose(session, f"was disconnected: {outcome}")
         else:
             self._note(session, PeerState.DISCONNECTED, str(outcome))
             await self._await_return(session, outcome)
@@ -406,7 +406,7 @@ class ShuffleReceiver:
             self._note(session, PeerState.LOST, str(lost))
             self._inboxes.tell(session, lost)
         else:
-            self._note(session, PeerState.RESTARTED, "a newer incarnation came")
+            self._note(session, PeerState.RESTARTED, "a newer incarnation connected")
             self._inboxes.tell(session, PeerRestartedError(f"peer {peer} restarted", peer=peer))
 
     async def _await_return(self, session: InboundSession, why: StreamError) -> None:
@@ -420,7 +420,7 @@ class ShuffleReceiver:
         if self._returns.get(session.peer) is scope:
             del self._returns[session.peer]
             after = f"for {self.config.reconnect_timeout_s:g} s"
-            self._lose(session, f"is gone {after}: {why}")
+            self._lose(session, f"has been unreachable {after}: {why}")
 
     def _lose(self, session: InboundSession, why: str) -> None:
         error = PeerLostError(f"peer {session.peer} {why}", peer=session.peer)

@@ -195,9 +195,9 @@ class ShuffleSender:
     def try_send(self, peer: str, message: Sendable) -> None:
         """Send without waiting.
 
-        Raises :class:`~laminar.errors.Backpressure` when the window has no room for all of
-        it, and what :meth:`send_to` raises. The peer must be registered or connected, since
-        asking the KV takes time.
+        Raises :class:`~laminar.errors.Backpressure` when the window cannot hold the whole message,
+        and the errors of :meth:`send_to`. The peer must be registered or connected, because a KV
+        lookup would block.
         """
         peer = node_id(peer)
         check_message(message)
@@ -210,7 +210,7 @@ class ShuffleSender:
         if isinstance(message, Data) and _is_foreign(message):
             message = Data(single_batch(message.batch), message.channel, message.vnode)
         if not link.offer(message):
-            raise Backpressure(f"no credit for {peer} on {message.channel!r} now")
+            raise Backpressure(f"no credit for {peer} on {message.channel!r}")
 
     def progress(self, peer: str, channel: str) -> tuple[int, int]:
         """Return the last queued and last consumed frame numbers for ``peer`` on ``channel``."""
@@ -221,7 +221,7 @@ class ShuffleSender:
     async def open_channel(self, peer: str, channel: str) -> None:
         """Open ``channel`` to ``peer`` before anything is sent on it.
 
-        The peer learns of it, and barriers fanned out from now on travel on it too.
+        The peer is notified, and :meth:`fan_out_barrier` includes the channel from now on.
         """
         link = await self._open(peer)
         link.session.channel(channel).kept = True
@@ -274,8 +274,8 @@ class ShuffleSender:
     async def flush(self) -> None:
         """Wait until every peer has received everything sent to it so far.
 
-        Received, not consumed: a slow consumer does not hold this up. Raises the failure of
-        the one peer that was lost, or :class:`~laminar.errors.FanOutError` for several.
+        It does not wait for the data to be consumed. Raises the failure of the one peer that was
+        lost, or :class:`~laminar.errors.FanOutError` for several.
         """
         self._check_open()
         failures: dict[str, LaminarError] = {}
@@ -283,7 +283,7 @@ class ShuffleSender:
         raise_failures("flush", failures)
 
     def is_alive(self, peer: str) -> bool:
-        """The liveness flag: whether there is a working connection to ``peer`` now."""
+        """Whether there is currently a working connection to ``peer``."""
         link = self._links.get(node_id(peer))
         return link is not None and link.alive
 
@@ -296,7 +296,7 @@ class ShuffleSender:
         return self._board.watch()
 
     async def wait_dead(self, peer: str) -> PeerEvent:
-        """Wait until ``peer`` is lost, restarted or has left; at once if it is so now."""
+        """Wait until ``peer`` is lost, has restarted or has left."""
         return await self._board.wait_dead(node_id(peer))
 
     def heard(self) -> dict[NodeId, float]:
@@ -317,7 +317,7 @@ class ShuffleSender:
         return [link.session.peer for link in self._links.values() if link.dials_in_vain]
 
     def statistics(self) -> SenderStatistics:
-        """A snapshot of all links."""
+        """Return a snapshot of the counters of all peers."""
         now = anyio.current_time()
         return SenderStatistics(
             peers={link.session.peer: _statistics(link, now) for link in self._links.values()},
@@ -368,7 +368,9 @@ class ShuffleSender:
 
     def _check_open(self) -> TaskGroup:
         if self.closed or self._tasks is None:
-            raise ClosedError("this ShuffleSender is not open; use it inside its async with")
+            raise ClosedError(
+                "this ShuffleSender is not open; use it inside its `async with` block"
+            )
         return self._tasks
 
     async def _resolve(self, peer: NodeId) -> str:
@@ -422,15 +424,17 @@ class ShuffleSender:
             if not link.busy:
                 why = f": {link.trouble}" if link.trouble and not link.alive else ""
                 failures[peer] = PeerLostError(
-                    f"peer {peer} did not confirm everything sent to it within close_timeout_s "
-                    f"({limit_s:g} s){why}. It may lack {link.session.unconsumed}",
+                    f"peer {peer} did not acknowledge all messages within close_timeout_s "
+                    f"({limit_s:g} s){why}. It may be missing {link.session.unconsumed}",
                     peer=peer,
                 )
                 return
             if not told:
                 told = True
                 lacks = link.session.unconsumed
-                _log.warning("%s is busy, and may lack %s: this sender waits for it", peer, lacks)
+                _log.warning(
+                    "%s is busy, and may be missing %s: this sender is waiting for it", peer, lacks
+                )
 
 
 def _is_foreign(message: Sendable) -> bool:
@@ -444,7 +448,7 @@ def _checked(peer: NodeId, addr: str) -> str:
     try:
         parse_addr(addr)
     except ConfigError as error:
-        raise StreamBrokenError(f"peer {peer} published a bad address: {error}") from error
+        raise StreamBrokenError(f"peer {peer} published an invalid address: {error}") from error
     return addr
 
 

@@ -160,8 +160,8 @@ class ReceiveWindow:
         if self.held_bytes and self.held_bytes + charge > self.window_bytes:
             raise ProtocolError(
                 "credit",
-                f"a body of {charge} bytes on top of {self.held_bytes} overdraws the window "
-                f"of {self.window_bytes}",
+                f"a body of {charge} bytes on top of {self.held_bytes} exceeds the window of "
+                f"{self.window_bytes}",
             )
 
     def receive(self, sequence: int, charge: int) -> bool:

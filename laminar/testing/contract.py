@@ -25,9 +25,7 @@ async def hold_to(
             with anyio.fail_after(timeout_seconds):
                 await check(made)
     except TimeoutError as error:
-        raise AssertionError(
-            f"{check.__name__}: what must come did not within {timeout_seconds} s"
-        ) from error
+        raise AssertionError(f"{check.__name__}: timed out after {timeout_seconds} s") from error
     except AssertionError as error:
         error.add_note(f"in {check.__name__}")
         raise

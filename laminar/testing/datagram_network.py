@@ -92,7 +92,7 @@ class SimulatedDatagrams:
         host, port = parse_addr(addr)
         addr = format_addr(host, port or next(self._ports))
         if addr in self._sockets:
-            raise StreamBrokenError(f"cannot bind to {addr}: somebody else has")
+            raise StreamBrokenError(f"cannot bind to {addr}: address already in use")
         sock = self._sockets[addr] = SimulatedDatagramSocket(self, addr)
         return sock
 

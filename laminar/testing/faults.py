@@ -101,7 +101,9 @@ class Faults:
                 raise ConfigError(f"{field.name} must not be negative, got {value!r}")
         for name in CHANCES:
             if getattr(self, name) > 1:
-                raise ConfigError(f"{name} is a chance from 0 to 1, got {getattr(self, name)!r}")
+                raise ConfigError(
+                    f"{name} must be a probability from 0 to 1, got {getattr(self, name)!r}"
+                )
         for name in ("buffer_bytes", "segment_bytes", "slow_bytes_per_s"):
             if not getattr(self, name) > 0:
                 raise ConfigError(f"{name} must be greater than 0, got {getattr(self, name)!r}")

@@ -44,7 +44,7 @@ class StoreFaults:
     def __post_init__(self) -> None:
         chances = [getattr(self, field.name) for field in fields(self)]
         if min(chances) < 0 or sum(chances) > 1:
-            raise ConfigError(f"chances are from 0 to 1, all together: {self}")
+            raise ConfigError(f"probabilities must be non-negative and sum to at most 1: {self}")
 
 
 class FaultyStore:

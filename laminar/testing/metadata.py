@@ -90,7 +90,7 @@ async def a_transaction_is_done_or_not(stores: Stores) -> None:
             expect(when[error.key], error.wanted)
             expect(error.found, first if error.key == "k" else ABSENT)
         else:
-            raise AssertionError(f"{when} was taken to be true")
+            raise AssertionError(f"the false condition {when} was accepted")
     expect(await a.scan(), {"k": Item(b"1", first)})
     await b.commit({"k": None, "other": b"yes"}, {"k": first})
     expect(list(await a.scan()), ["other"])
@@ -232,7 +232,7 @@ async def limits_are_enforced(stores: Stores) -> None:
         raise AssertionError(f"{str(changes)[:80]} was accepted")
     try:
         async with a.watch("\ud800"):
-            raise AssertionError("a prefix that is no text was accepted")
+            raise AssertionError("a prefix that is not a string was accepted")
     except ConfigError:
         pass
     expect(await a.scan(), {})
@@ -271,4 +271,4 @@ async def _expect_lost(store: MetadataStore, lease: LeaseId) -> None:
         await store.commit({"late": b""}, lease=lease)
     except LeaseLostError:
         return
-    raise AssertionError("a lease that has ended was accepted")
+    raise AssertionError("an expired lease was accepted")

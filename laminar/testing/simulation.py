@@ -119,7 +119,7 @@ def simulate(
         with _scheduling_from(seed, run_module):
             return anyio.run(run, backend="trio", backend_options=options)
     except BaseException as error:
-        error.add_note(f"in the simulation of seed {seed}, which repeats it exactly")
+        error.add_note(f"in the simulation with seed {seed}, which reproduces it")
         if simulation:
             ending = simulation[0].trace.lines(TRACE_LINES)
             error.add_note("the last events:\n" + "\n".join(ending))
@@ -147,13 +147,13 @@ def _load_trio() -> tuple[ModuleType, ModuleType]:
         from trio._core import _run
     except ImportError as error:
         raise ConfigError(
-            "a simulation runs on trio, which is not installed: "
-            "pip install 'laminar-fabric[testing]'"
+            "simulations require trio: pip install 'laminar-fabric[testing]'"
         ) from error
     # There is no public way to repeat trio's scheduling; this is the one Hypothesis uses.
     if not (hasattr(_run, "_r") and hasattr(_run, "_ALLOW_DETERMINISTIC_SCHEDULING")):
         raise ConfigError(
-            f"trio {trio.__version__} does not let its scheduling be repeated; take another version"
+            f"trio {trio.__version__} does not support deterministic scheduling; use another "
+            "version"
         )
     return trio, _run
 

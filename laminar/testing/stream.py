@@ -103,7 +103,7 @@ async def a_large_send_waits_and_arrives(network: Network) -> None:
         first = await receive_exactly(ends.far, 1)
         expect(sent, False)
         if first + await receive_exactly(ends.far, LARGE_BYTES - 1) != data:
-            raise AssertionError("a large send did not arrive as it was")
+            raise AssertionError("a large send arrived corrupted")
 
 
 async def a_receive_takes_what_there_is(network: Network) -> None:
@@ -343,7 +343,7 @@ async def _start_and_cancel(call: Callable[[], Awaitable[object]]) -> None:
 
     async def begin() -> None:
         await call()
-        raise AssertionError("a call returned although there was nothing for it")
+        raise AssertionError("a call returned although it should have blocked")
 
     async with anyio.create_task_group() as tasks:
         tasks.start_soon(begin)

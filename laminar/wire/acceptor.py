@@ -167,9 +167,9 @@ class Acceptor:
         asks = self._keyring is not None or config.authenticated
         if not asks and not config.allow_unauthenticated and reaches_beyond_loopback(addr):
             raise ConfigError(
-                f"{self._addr} lets other machines connect to {self._local} without "
-                "authentication: share a keyring, set ShuffleConfig.keys or tls, or "
-                "allow_unauthenticated=True if everybody who can connect may send"
+                f"{self._addr} allows other machines to connect to {self._local} without "
+                "authentication: share a keyring, set ShuffleConfig.keys or tls, or set "
+                "allow_unauthenticated=True on a trusted network"
             )
 
     async def _accept_loop(self, listener: Listener, tasks: TaskGroup) -> None:

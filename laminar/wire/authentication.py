@@ -146,13 +146,13 @@ class Challenger:
 def refusal(hello: Hello) -> str:
     """Why a receiver with keys refuses ``hello``."""
     if hello.key_ids:
-        return f"{hello.node} offers no key that is valid here; give both sides a common one"
+        return f"{hello.node} offers no matching key; configure a common key on both sides"
     return (
-        f"{hello.node} offers no key, and this node asks for one: set ShuffleConfig.keys "
-        "or share a keyring"
+        f"{hello.node} offers no key, but this node requires one: set ShuffleConfig.keys or share "
+        "a keyring"
     )
 
 
 def _check(nonce: bytes) -> None:
     if len(nonce) != NONCE_BYTES:
-        raise ConfigError(f"a nonce has {NONCE_BYTES} bytes, got {len(nonce)}")
+        raise ConfigError(f"a nonce must have {NONCE_BYTES} bytes, got {len(nonce)}")

@@ -205,7 +205,7 @@ def encode_barrier(barrier: CheckpointBarrier, last_sequence: int) -> bytes:
     epoch = _index("a barrier's epoch", barrier.epoch)
     flags = int(barrier.flags)
     if flags & ~_BARRIER_FLAGS_MAX:
-        raise ConfigError(f"a barrier has no flags {flags:#x}")
+        raise ConfigError(f"unknown barrier flags {flags:#x}")
     return encode(_Barrier(number, epoch, flags, last_sequence))
 
 

@@ -106,7 +106,7 @@ class Dialler:
         config = self._config
         uris = await certified(stream)
         if uris is not None and node_uri(config.cluster, peer) not in uris:
-            raise ProtocolError("certificate", f"the certificate is not that of {peer}")
+            raise ProtocolError("certificate", f"the certificate does not identify {peer}")
         hello = Hello(config.cluster, self._local, self._incarnation, round=1, purpose=purpose)
         keys = () if self._keyring is None else self._keyring.keys
         (frame, *more), decoder = await introduce(stream, hello, keys)

@@ -125,7 +125,8 @@ def negotiate(preface: bytes) -> int:
     if low > high or version < max(low, VERSION_MIN):
         raise ProtocolError(
             "version",
-            f"the peer speaks versions {low} to {high}, this side {VERSION_MIN} to {VERSION_MAX}",
+            f"the peer supports protocol versions {low} to {high}, this side {VERSION_MIN} to "
+            f"{VERSION_MAX}",
         )
     return int(version)
 

@@ -52,7 +52,7 @@ class ClientHandshake:
         Raises :class:`~laminar.errors.ProtocolError` when it has not.
         """
         if self._prover is None or self._proven:
-            raise ProtocolError("order", "a Challenge that was not asked for")
+            raise ProtocolError("order", "an unexpected Challenge")
         preface = encode_preface()
         proof = self._prover.answer(challenge, preface, self.peer_preface, self._body)
         self._proven = True
@@ -121,8 +121,8 @@ class ServerHandshake:
         if hello.key_ids:
             raise ProtocolError(
                 "key",
-                f"{hello.node} asks for a key, and this node has none: set ShuffleConfig.keys "
-                "or share a keyring",
+                f"{hello.node} requires a key, but this node has none: set ShuffleConfig.keys or "
+                "share a keyring",
             )
         return hello
 

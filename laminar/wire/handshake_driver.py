@@ -60,7 +60,7 @@ async def receive_frames(stream: ByteStream, decoder: FrameDecoder) -> list[Fram
 
 
 def _no_data(channel: int, length: int) -> None:
-    raise ProtocolError("order", f"a receiver does not send a body of {length} bytes")
+    raise ProtocolError("order", f"unexpected body of {length} bytes from a receiver")
 
 
 async def receive_hello(
@@ -76,7 +76,7 @@ async def receive_hello(
     while True:
         frames = await receive_frames(stream, decoder)
         if len(frames) > 1 or not decoder.idle:
-            raise ProtocolError("order", "the peer did not wait for the answer to its introduction")
+            raise ProtocolError("order", "the peer did not wait for the handshake response")
         reply = greeting.on_frame(frames[0])
         if isinstance(reply, Hello):
             return reply, decoder

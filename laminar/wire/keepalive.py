@@ -75,7 +75,7 @@ class Keepalive:
         if self._silent_s > self._timeout_s:
             self.cause = f"no data received for {self._timeout_s:g} s"
         elif self._busy_s > self._busy_timeout_s:
-            self.cause = f"the process was too busy to answer for {self._busy_timeout_s:g} s"
+            self.cause = f"the process was too busy to respond for {self._busy_timeout_s:g} s"
         return Verdict.DEAD if self.dead else Verdict.PING
 
     def heard_at(self, now: float) -> float:

@@ -60,7 +60,7 @@ class SchemaChanged:
 
 @dataclass(slots=True, unsafe_hash=True)
 class Barrier:
-    """A checkpoint barrier, behind everything sent before it on the channel."""
+    """A checkpoint barrier, ordered after all earlier messages on the channel."""
 
     barrier: CheckpointBarrier
     channel: str = DEFAULT_CHANNEL
@@ -82,7 +82,7 @@ class Watermark:
 
 @dataclass(slots=True, unsafe_hash=True)
 class End:
-    """Nothing follows on the channel."""
+    """End-of-stream: the last message on the channel."""
 
     channel: str = DEFAULT_CHANNEL
 
@@ -131,7 +131,7 @@ class Hello(Struct, frozen=True, omit_defaults=True, rename={"key_ids": "keys"})
 
     def __post_init__(self) -> None:
         if bool(self.nonce) != bool(self.key_ids):
-            raise ValueError("a nonce comes with keys, and keys with a nonce")
+            raise ValueError("a nonce and keys must be sent together")
 
 
 class Challenge(Struct, frozen=True, rename={"key_id": "key"}):

@@ -64,7 +64,7 @@ class Prober:
             with anyio.fail_after(self._timeout_s):
                 stream = await self._network.connect(addr)
         except TimeoutError as error:
-            raise StreamBrokenError(f"no answer within {self._timeout_s:g} s") from error
+            raise StreamBrokenError(f"no response within {self._timeout_s:g} s") from error
         with closing(stream):
             try:
                 with anyio.fail_after(self._timeout_s):
@@ -99,7 +99,7 @@ class Prober:
         try:
             node = node_id(name.decode())
         except (ConfigError, UnicodeDecodeError) as error:
-            raise ProtocolError("control", f"a status without a node's id: {error}") from error
+            raise ProtocolError("control", f"a status without a valid node id: {error}") from error
         uri = node_uri(self._cluster, node)
         if uris is not None and uri not in uris:
             raise ProtocolError("certificate", f"the certificate of {node} lacks {uri}")

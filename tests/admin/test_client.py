@@ -137,7 +137,7 @@ async def test_a_node_that_dies_within_an_answer():
 async def test_what_is_too_large(monkeypatch):
     monkeypatch.setattr(module, "ANSWER_BYTES_MAX", 100)
     async with answering(http(b'"' + b"x" * 200 + b'"')) as client:
-        with pytest.raises(ProtocolError, match="more than 100 bytes"):
+        with pytest.raises(ProtocolError, match="exceeds 100 bytes"):
             await client.get("/members")
 
 

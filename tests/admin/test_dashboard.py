@@ -120,7 +120,7 @@ async def test_the_page_in_a_browser(width, scheme, tmp_path):
         text = await page.evaluate("document.body.innerText")
         for part in (Run.EVIL, "50% read · 25% written", "3.0 MiB", "Rows in 5 partitions"):
             assert part in text
-        assert "is slow" in text
+        assert "is the bottleneck" in text
         assert "partition 2 has 69% of all rows" in text
         assert await page.evaluate("document.querySelectorAll('.graph > path').length") == 1
         assert await page.evaluate("document.querySelectorAll('img').length") == 0

@@ -65,15 +65,15 @@ def test_who_waits_is_told_in_shares_of_the_last_seconds():
         activity(4, waited_s={("a", "b"): 103.0, ("b", "a"): 3.0, ("c", "b"): 90.0}),
     )
     assert found.waits == (Wait("c", "b", 1.0), Wait("a", "b", 0.75))
-    assert found.findings == ("b (reading) is slow: c, a wait for it, 100% of the time",)
+    assert found.findings == ("b (reading) is the bottleneck: c, a wait for it 100% of the time",)
 
 
 @pytest.mark.parametrize(
     ("waits", "slowest"),
     [
-        ({("a", "b"): 0.9, ("b", "c"): 0.6}, "c (reading) is slow: b waits"),
+        ({("a", "b"): 0.9, ("b", "c"): 0.6}, "c (reading) is the bottleneck: b waits"),
         ({("a", "b"): 0.9, ("b", "a"): 0.8}, "backpressure on all workers"),
-        ({("a", "b"): 0.9, ("b", "a"): 0.1}, "b (reading) is slow: a waits"),
+        ({("a", "b"): 0.9, ("b", "a"): 0.1}, "b (reading) is the bottleneck: a waits"),
         ({("a", "b"): 0.1}, None),
     ],
 )

@@ -78,7 +78,7 @@ async def test_a_node_is_ready_when_enough_can_be_sent_to():
         await node.ready(1)
         assert await ask(client, "/readyz") == alone
         assert await ask(client, "/readyz?min_members=2", 503) == {
-            "error": "1 of 2 members are alive and can be sent to",
+            "error": "1 of 2 members are alive and reachable",
             **alone,
             "min_members": 2,
         }
@@ -174,10 +174,10 @@ async def test_whose_keys_there_are_none_of():
             await a.ready(3)
             assert await refused(client, "/kv/c/rack", 404) == "node c has no key 'rack'"
             told = await refused(client, "/kv/d/rack", 404)
-            assert told == "no node d is known here; known are a, b, c"
+            assert told == "unknown node d; known nodes: a, b, c"
         await eventually(lambda: a.members()["c"].state is MemberState.LEFT)
         told = await refused(client, "/kv/c/rack", 404)
-        assert told == "node c has left, and its keys with it"
+        assert told == "node c has left, and its keys were removed"
 
 
 @limited
@@ -187,7 +187,7 @@ async def test_of_many_nodes_a_few_are_named():
         await kv.for_node(f"n{number:02}").write("rack", "7")
     async with asked(kv=kv) as (_, client):
         told = await refused(client, "/kv/x/rack", 404)
-        assert told.startswith("no node x is known here; known are a, n00, n01")
+        assert told.startswith("unknown node x; known nodes: a, n00, n01")
         assert told.endswith(", n08 and 11 more")
 
 
@@ -197,8 +197,8 @@ async def test_of_many_nodes_a_few_are_named():
 @limited
 async def test_requests_that_make_no_sense_are_told_so():
     async with asked() as (_, client):
-        assert await refused(client, "/nowhere", 404) == "there is nothing at /nowhere; see /"
-        assert "takes none" in await refused(client, "/healthz?verbose")
+        assert await refused(client, "/nowhere", 404) == "no route /nowhere; GET / lists the routes"
+        assert "has no parameters" in await refused(client, "/healthz?verbose")
         assert "it takes watch" in await refused(client, "/members?watched")
         assert "it takes prefix and watch" in await refused(client, "/kv?suffix=x")
         assert await refused(client, "/kv?watch=maybe") == "watch must be 0 or 1, got 'maybe'"
@@ -352,7 +352,7 @@ async def test_watchers_are_limited_and_one_that_goes_makes_room():
     ):
         assert (first.status, second.status) == (200, 200)
         error = await refused(client, "/members?watch", 503)
-        assert error == "there are 2 watchers already"
+        assert error == "the limit of 2 watchers is reached"
         await ask(client, "/members")
         first.close()
         await room_for_a_watcher(client)

@@ -27,7 +27,7 @@ def test_what_is_encoded_is_decoded(topic, payload):
 def test_the_largest_message_fits_and_a_larger_one_is_refused():
     payload = b"x" * (CONTROL_BODY_BYTES_MAX - 5)
     assert decode(encode_message("votes", payload)) == ("votes", payload)
-    with pytest.raises(ConfigError, match="in parts"):
+    with pytest.raises(ConfigError, match="split it"):
         encode_message("votes", payload + b"x")
 
 

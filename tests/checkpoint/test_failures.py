@@ -145,7 +145,7 @@ async def test_a_node_with_another_store_is_told(cluster):
             store = FaultyStore(random.Random(0)) if name == "c" else None
             tasks.start_soon(partial(cluster.run, name, cluster.work(name), store=store))
     assert isinstance(cluster.raised["c"], ConfigError)
-    assert "give all nodes the same store" in str(cluster.raised["a"])
+    assert "use the same store on all nodes" in str(cluster.raised["a"])
 
 
 @scenario
@@ -256,7 +256,7 @@ async def test_a_function_that_does_not_return_is_named(cluster):
 
 def test_the_one_who_hangs_is_named_in_the_log(caplog):
     test_a_function_that_does_not_return_is_named()
-    assert "the function on a has not returned 10 s after it was cancelled" in caplog.text
+    assert "the function on a has not returned 10 s after cancellation" in caplog.text
 
 
 @scenario
@@ -314,7 +314,7 @@ async def test_nobody_listens_to_who_coordinated_an_earlier_epoch(cluster):
 async def test_a_job_is_run_once(cluster):
     cluster.outcome.may_end.set()
     await cluster.run_all()
-    with pytest.raises(ClosedError, match="make another Job"):
+    with pytest.raises(ClosedError, match="create a new Job"):
         await cluster.jobs["a"].run(None)
 
 

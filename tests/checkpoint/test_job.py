@@ -69,7 +69,7 @@ async def test_without_a_quorum_rows_go_on_and_decisions_wait(tmp_path, monkeypa
             patch.setattr(ReplicatedLog, "receive", lambda *message: None)
             await eventually(lambda: not any(node.statistics().consensus.leads for node in nodes))
             caplog.clear()
-            await eventually(lambda: "job sums waits" in caplog.text)
+            await eventually(lambda: "job sums is waiting" in caplog.text)
             decided, totals = [job.checkpoint for job in jobs], expected(100)
             outcome.may_begin.set()
             await eventually(lambda: sum((work.totals for work in works), Counter()) == totals)

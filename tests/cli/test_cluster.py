@@ -307,7 +307,7 @@ def test_the_doctor_with_another_key(keyed, settings, tmp_path):
     other = ("--config", settings, "--seed", a.addr, "--keys", tmp_path / "other.keys")
     done, wrong = examine(*other)
     assert done.returncode == 1
-    assert "offers no key that is valid here" in wrong[f"seed {a.addr}"]
+    assert "offers no matching key" in wrong[f"seed {a.addr}"]
     told = a.until("connections_refused")
     assert (told["reason"], "--keys" in told["text"]) == ("key", True)
 
@@ -371,7 +371,7 @@ def test_a_second_signal_ends_a_node_at_once(start):
 def test_a_taken_admin_port_names_the_flag(pair, settings):
     done = run("node", "--config", settings, "--id", "e", "--admin", pair[0].admin)
     assert (done.returncode, done.stdout) == (1, "")
-    assert "(--admin) another HOST:PORT, or none" in done.stderr
+    assert "(--admin) to another HOST:PORT, or to none" in done.stderr
     assert done.stderr.count("\n") == 1
 
 

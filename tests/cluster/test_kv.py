@@ -33,7 +33,7 @@ def test_values_that_fit(value):
 @pytest.mark.parametrize(
     ("value", "message"),
     [
-        ("v" * (VALUE_BYTES_MAX + 1), "key 'k' has 65537 bytes, at most 65536 fit"),
+        ("v" * (VALUE_BYTES_MAX + 1), "key 'k' has 65537 bytes; the limit is 65536"),
         ("€" * (VALUE_BYTES_MAX // 2), "key 'k' has 98304 bytes"),
         (None, "key 'k' must be a string, got NoneType"),
         ("\ud800", "cannot be encoded as UTF-8"),

@@ -93,5 +93,5 @@ async def test_the_suite_does_not_wait_for_ever():
         async with kvs["a"].watch() as events:
             await anext(events)
 
-    with pytest.raises(AssertionError, match="never_told: what must come did not"):
+    with pytest.raises(AssertionError, match="never_told: timed out"):
         await run_check(never_told, memory_cluster, timeout_seconds=0.01)

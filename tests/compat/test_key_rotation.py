@@ -183,7 +183,7 @@ def test_a_key_that_one_member_cannot_save_is_not_used(tmp_path, monkeypatch):
         file = tmp_path / "missing/keys"
         async with cluster.agent("d", keys_file=file) as d:
             await anyio.sleep(5)
-            with pytest.raises(KeyRotationError, match="nobody uses it: d: cannot save"):
+            with pytest.raises(KeyRotationError, match="it is not in use: d: cannot save"):
                 await a.rotate_key(NEW, timeout_s=10)
             assert {keys[0] for keys in cluster.keys} == {OLD}
             file.parent.mkdir()

@@ -142,7 +142,7 @@ def test_voters_change_one_at_a_time_and_when_they_have_the_log():
     with pytest.raises(Backpressure, match="not committed"):
         leader.change_membership(THREE.with_learner("d@1"))
     leader.receive("b@1", AppendReply(1, True, 1), 5.0)
-    with pytest.raises(ConfigError, match="one voter at a time"):
+    with pytest.raises(ConfigError, match="only one voter can be added or removed"):
         leader.change_membership(Membership(("a@1", "b@1", "c@1", "d@1", "e@1")))
     for _ in range(5):
         leader.propose(b"x")
@@ -185,7 +185,7 @@ def test_answers_of_a_replaced_disk_do_not_count():
 def test_two_leaders_in_a_term_are_an_error_and_change_nothing():
     follower = replica(term=1)
     follower.receive("b@1", AppendRequest(1, 0, 0, 0, 1), 5.0)
-    with pytest.raises(ProtocolError, match="both b@1 and c@1 lead"):
+    with pytest.raises(ProtocolError, match="both b@1 and c@1 are leaders"):
         follower.receive("c@1", AppendRequest(1, 0, 0, 0, 1), 5.0)
     assert follower.leader == "b@1"
 
@@ -197,7 +197,7 @@ def test_no_more_is_taken_than_can_be_kept():
         leader.propose(b"")
     while leader.log.bytes <= CONFIG.log_bytes_max:
         leader.propose(bytes(CONFIG.message_bytes_max))
-    with pytest.raises(Backpressure, match="wait to be committed"):
+    with pytest.raises(Backpressure, match="waiting to be committed"):
         leader.propose(b"x")
 
 

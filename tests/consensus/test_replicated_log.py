@@ -110,7 +110,11 @@ async def test_who_was_away_gets_what_was_compacted(tmp_path, caplog):
             await trio.propose(b"%d " % number * 20)
         async with trio.running("c"):
             await until(lambda: trio.machines["c"].texts == trio.machines["a"].texts)
-    for step in ("has joined the cluster", "has the log up to entry", "loads a snapshot up to"):
+    for step in (
+        "has joined the cluster",
+        "loaded the log up to entry",
+        "is installing a snapshot up to",
+    ):
         assert f"{log.statistics(bool).replica} {step}" in caplog.text
 
 

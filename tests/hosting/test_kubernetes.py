@@ -85,7 +85,7 @@ def test_the_key_is_in_the_secret_only(manifest):
         (["--user=app", "run", "job.py", "--store=s3://b/state", "--workers=2"], "numeric UID"),
         (["--volume=a:/lake", "run", "job.py", "--store=/lake2", "--workers=2"], "/lake2"),
         (["--volume=lake", "run", "job.py", "--store=/lake", "--workers=2"], "CLAIM:/PATH"),
-        (["run", "job.py", "--store=s3://b/state", "--workers=2", "--on=ray"], "leave --on out"),
+        (["run", "job.py", "--store=s3://b/state", "--workers=2", "--on=ray"], "omit --on"),
     ],
 )
 def test_what_pods_cannot_run_is_refused(arguments, why, capsys):

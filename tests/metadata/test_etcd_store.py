@@ -120,7 +120,7 @@ async def test_who_is_behind_a_compaction_is_told_everything_again(server):
 async def test_an_etcd_that_is_away_is_unavailable(server):
     async with store(server, request_timeout_s=0.2) as metadata:
         server.kill()
-        with pytest.raises(MetadataUnavailableError, match="did not answer"):
+        with pytest.raises(MetadataUnavailableError, match="did not respond"):
             await metadata.commit({"k": b"1"})
 
 

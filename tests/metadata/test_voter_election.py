@@ -83,7 +83,7 @@ def test_a_standby_reports_an_outage_and_leads_afterwards(outage, caplog):
 
     on_cluster(check)
     assert tokens[0] < tokens[1]
-    warning = "x is waiting to lead 'reports': the metadata store did not answer"
+    warning = "x is waiting to lead 'reports': the metadata store did not respond"
     assert (warning in caplog.text) == outage
 
 

@@ -26,7 +26,7 @@ from laminar.node.config import NodeConfig
         ({"voters": ("b",), "kubernetes": KubernetesConfig()}, "`voters` and `kubernetes`"),
         ({"etcd": EtcdConfig(), "kubernetes": KubernetesConfig()}, "`etcd` and `kubernetes`"),
         ({"shuffle": ShuffleConfig(keepalive_interval_s=4.5)}, r"must be at least .* \(9\.0\)"),
-        ({"keys_file": "k", "shuffle": ShuffleConfig(keys=(bytes(16),))}, "not from both"),
+        ({"keys_file": "k", "shuffle": ShuffleConfig(keys=(bytes(16),))}, "not both"),
     ],
 )
 def test_what_cannot_be_is_refused(settings, says):

@@ -76,7 +76,7 @@ def test_a_name_that_stands_for_several_nodes():
 def test_not_all_is_well_when_not_all_was_tried():
     findings = Findings({A: None}, {A: [answer("a"), answer("b")]}, unprobed=3)
     ((about, text),) = judged(findings, Level.WRONG)
-    assert (about, text.endswith("3 more addresses were not tried")) == ("members", True)
+    assert (about, text.endswith("3 more addresses were not probed")) == ("members", True)
 
 
 REPLICA = ConsensusStatistics(

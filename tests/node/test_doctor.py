@@ -182,7 +182,7 @@ async def test_seeds_that_do_not_answer():
 @limited
 @pytest.mark.parametrize(
     ("keys", "said"),
-    [((OTHER,), "offers no key that is valid here"), ((), "offers no key, and this node asks")],
+    [((OTHER,), "offers no matching key"), ((), "offers no key, but this node requires one")],
 )
 async def test_another_key(keys, said):
     async with cluster("a", shuffle=ShuffleConfig(keys=(KEY,))) as (a,):
@@ -237,7 +237,7 @@ async def test_a_fixed_list_of_peers():
         _, wrong = await examine(peers={"a": a, "b": b, "c": c})
         assert [about for about, _ in wrong] == ["node c"]
         _, wrong = await examine(peers={"a": a, "c": b})
-        assert wrong == [("node c", f"{b}: b answers there")]
+        assert wrong == [("node c", f"{b}: the node at this address is b")]
 
 
 # -- etcd -----------------------------------------------------------------------------------------

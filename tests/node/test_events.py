@@ -57,7 +57,7 @@ def test_an_event_has_all_there_is_to_know():
     assert (died.node, died.addr) == ("b", "10.0.0.2:1")
     back = it.member(replace(B, incarnation=Incarnation(2)))
     assert (back.event, back.restarted) == ("returned", True)
-    assert back.text == "b is back at 10.0.0.2:1, restarted"
+    assert back.text == "b has rejoined at 10.0.0.2:1, restarted"
 
 
 def test_who_is_forgotten_comes_anew():
@@ -132,7 +132,7 @@ def test_each_reason_is_told_at_once_and_then_now_and_then():
 @pytest.mark.parametrize(
     ("kind", "reason", "text"),
     [
-        ("datagrams_refused", "cluster", "refused 1 datagram of another cluster"),
+        ("datagrams_refused", "cluster", "refused 1 datagram from another cluster"),
         ("connections_refused", "tls", "refused 1 connection with TLS on one side only"),
         ("network_errors", "resolve", "a DNS name of a seed or member could not be resolved"),
     ],
@@ -147,7 +147,7 @@ def test_where_datagrams_came_from_is_told():
     (event,) = event_log().refusals("datagrams_refused", {"key": 2}, 0.0, {"key": "10.0.0.7:1"})
     assert event.addr == "10.0.0.7:1"
     assert event.text.startswith(
-        "refused 2 datagrams (the last one from 10.0.0.7:1) encrypted with"
+        "refused 2 datagrams (most recently from 10.0.0.7:1) encrypted with"
     )
 
 

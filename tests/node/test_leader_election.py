@@ -80,7 +80,7 @@ async def test_a_node_without_voters_elects_nobody_and_keeps_no_metadata():
 
 
 def test_voters_need_a_folder():
-    with pytest.raises(ConfigError, match="a is one of the `voters`"):
+    with pytest.raises(ConfigError, match="a is listed in `voters`"):
         config_of("a", voters=VOTERS)
     with pytest.raises(ConfigError, match="`replica_folder` requires `voters`"):
         config_of("d", replica_folder="d")

@@ -104,12 +104,12 @@ def test_a_section_that_is_off_is_on_once_it_is_named():
 @pytest.mark.parametrize(
     ("text", "says"),
     [
-        ("node = ", "not TOML"),
+        ("node = ", "not valid TOML"),
         ('listen = "h:1"', "needs an id"),
         ("node = 1", "Expected `str`, got `int`"),
-        ('node = "a"\nseed = ["h:1"]', "no setting 'seed'; did you mean 'seeds'"),
-        ('node = "a"\n[gossip]\ninterval = 1', "no setting 'gossip.interval'; did you mean"),
-        ('node = "a"\n[shuffle.tls]\ncert = "x"', "no setting 'shuffle.tls.cert'"),
+        ('node = "a"\nseed = ["h:1"]', "unknown setting 'seed'; did you mean 'seeds'"),
+        ('node = "a"\n[gossip]\ninterval = 1', "unknown setting 'gossip.interval'; did you mean"),
+        ('node = "a"\n[shuffle.tls]\ncert = "x"', "unknown setting 'shuffle.tls.cert'"),
         ('node = "a"\n[shuffle.tls]\nkey = "x"', "missing required field"),
         ('node = "a"\nshuffle = 1', "Expected `object`, got `int`"),
         ('node = "a"\n[shuffle]\ntls = "x"', "shuffle.tls"),

@@ -307,4 +307,4 @@ def test_an_embedded_node_that_nobody_answers_says_so(caplog):
     simulate(1, scenario)
     (warning,) = [record for record in caplog.records if record.levelno >= logging.WARNING]
     assert warning.name == "laminar.node"
-    assert warning.getMessage().startswith("no other node answers a")
+    assert warning.getMessage().startswith("no other node responds to a")

@@ -54,7 +54,7 @@ def test_what_is_sealed_is_opened(payload, keys):
 def test_the_largest_payload_makes_the_largest_datagram(node, keys):
     a, b = sealer(node, keys), sealer("b", keys)
     assert len(a.seal(bytes(a.payload_bytes_max))) == 1200
-    with pytest.raises(ConfigError, match="does not fit a datagram"):
+    with pytest.raises(ConfigError, match="exceeds the datagram limit"):
         a.seal(bytes(a.payload_bytes_max + 1))
     assert a.statistics().sealed == 1
     largest = a.seal(bytes(a.payload_bytes_max))

@@ -77,7 +77,7 @@ def test_a_new_file_has_one_new_key(path, tmp_path):
     assert len(ring.keys[0]) == 32
     assert keyring_file.load(path).keys == ring.keys
     assert keyring_file.create(tmp_path / "other").keys != ring.keys
-    with pytest.raises(ConfigError, match=r"laminar\.keys exists already"):
+    with pytest.raises(ConfigError, match=r"laminar\.keys already exists"):
         keyring_file.create(path)
     assert keyring_file.load(path).keys == ring.keys
 
@@ -114,13 +114,13 @@ def test_the_group_may_read_a_file_of_roots(path, owned_by):
 @pytest.mark.parametrize(
     ("text", "why"),
     [
-        ("", "there is no key in it"),
-        ("# nothing\n", "there is no key in it"),
+        ("", "it contains no key"),
+        ("# nothing\n", "it contains no key"),
         (f"{OLD64}\nnot base64!\n", "line 2: a key must be in base64"),
         (f"{OLD64[:-1]}\n", "line 1: a key must be in base64"),
         (f"{OLD64} # mine\n", "line 1: a key must be in base64"),
-        ("c2hvcnQ=\n", "line 1: keys have 16 to 64 random bytes"),
-        (b64encode(bytes(65)), "line 1: keys have 16 to 64"),
+        ("c2hvcnQ=\n", "line 1: a key must have 16 to 64 random bytes"),
+        (b64encode(bytes(65)), "line 1: a key must have 16 to 64"),
         (f"{OLD64}\n#\n{OLD64}\n", "the same key twice"),
         ("".join(f"{b64encode(bytes([n]) * 32).decode()}\n" for n in range(9)), "at most 8 keys"),
         (b"\xff\xfe", "not plain text"),
@@ -142,7 +142,7 @@ def test_a_file_that_is_not_there_is_told(path, tmp_path):
     with pytest.raises(ConfigError, match=rf"{tmp_path} is not a keyring: it is a folder"):
         keyring_file.load(tmp_path)
     for write in (lambda file: keyring_file.save(file, Keyring([OLD])), keyring_file.create):
-        with pytest.raises(ConfigError, match=r"cannot (save|make) the keyring .*No such file"):
+        with pytest.raises(ConfigError, match=r"cannot (save|create) the keyring .*No such file"):
             write(tmp_path / "nowhere" / "keys")
 
 

@@ -632,7 +632,7 @@ async def test_a_node_that_vanishes_is_an_error_to_its_receivers():
             await peer.send_batch(numbered(0, 5))
             assert rows_of((await anext(exchange))[1].batch) == list(range(5))
             peer.stream.close()
-            with pytest.raises(PeerLostError, match="peer a is gone"):
+            with pytest.raises(PeerLostError, match="peer a has been unreachable"):
                 await anext(exchange)
 
 
@@ -709,7 +709,7 @@ async def test_the_loss_of_an_input_that_is_waited_for_is_told_before_the_barrie
         a, b = await two_that_send(receiver)
         assert told(await anext(into)) == ("a", [0])
         b.stream.close()
-        with pytest.raises(PeerLostError, match="peer b is gone"):
+        with pytest.raises(PeerLostError, match="peer b has been unreachable"):
             await anext(into)
         await a.send(a.frame(Kind.END))
         assert [told(event) async for event in into] == [
@@ -730,7 +730,7 @@ async def test_a_barrier_that_skips_a_frame_never_comes_out():
         body = control.encode_barrier(BARRIER, 5)
         await a.send(a.data(numbered(0, 1)), a.frame(Kind.BARRIER, body), a.frame(Kind.END))
         assert told(await anext(into)) == ("a", [0])
-        with pytest.raises(ProtocolError, match=r"gap: .* barrier 2 says it follows 5"):
+        with pytest.raises(ProtocolError, match=r"gap: .* barrier 2 claims to follow frame 5"):
             await anext(into)
         with pytest.raises(StopAsyncIteration):
             await anext(into)
@@ -921,7 +921,7 @@ async def test_a_name_belongs_to_one_exchange_of_a_receiver():
     async with AsyncExitStack() as stack:
         node = (await cluster(stack, ("a",)))["a"]
         node.exchange(("a",))
-        with pytest.raises(ConfigError, match="exchange 'orders' is open here already"):
+        with pytest.raises(ConfigError, match="exchange 'orders' is already open on this node"):
             node.exchange(("a",))
         with pytest.raises(ConfigError, match="a channel's name must have 1 to"):
             node.exchange(("a",), name="")

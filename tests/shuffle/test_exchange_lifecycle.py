@@ -202,10 +202,10 @@ async def test_an_epoch_begins_once_and_one_at_a_time():
     async with AsyncExitStack() as stack:
         (a,) = (await cluster(stack, ("a",))).values()
         async with a.exchange(("a",), epoch=3):
-            with pytest.raises(ConfigError, match="is open here already, in epoch 3"):
+            with pytest.raises(ConfigError, match="is already open on this node, in epoch 3"):
                 a.exchange(("a",), epoch=4)
         for epoch in (0, 2, 3):
-            with pytest.raises(ConfigError, match="is over: the next one begins at 4"):
+            with pytest.raises(ConfigError, match="is over: the next available epoch is 4"):
                 a.exchange(("a",), epoch=epoch)
         async with a.exchange(("a",), epoch=4):
             pass

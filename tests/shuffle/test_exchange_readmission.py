@@ -475,7 +475,7 @@ async def test_who_cannot_be_readmitted_or_dismissed():
     async with cluster() as nodes:
         b = (await nodes.start("b")).exchange(BroadcastPartitioner(["a", "b"]))
         for action in (b.readmit, b.dismiss):
-            with pytest.raises(ConfigError, match="b is this node itself"):
+            with pytest.raises(ConfigError, match="b is the local node"):
                 action("b")
             with pytest.raises(ConfigError, match="c is not among the inputs of 'orders'"):
                 action("c")

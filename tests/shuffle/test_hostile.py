@@ -276,7 +276,7 @@ async def test_a_peer_that_breaks_the_protocol_is_cut_off(name):
         drops = receiver.statistics().drops
         assert drops == {reason: 1} if reason else sum(drops.values()) == 1
         await eventually(lambda: receiver.statistics().peers.keys() == {"a"})
-        with pytest.raises(PeerLostError, match="evil was cut off") as told:
+        with pytest.raises(PeerLostError, match="evil was disconnected") as told:
             while True:
                 await receiver.recv()
         assert told.value.peer == "evil"
@@ -302,7 +302,7 @@ async def test_what_came_whole_before_a_bad_frame_is_taken_in():
         await evil.cut_off()
         assert receiver.statistics().drops == {"kind": 1}
         assert rows_of((await receiver.recv())[1].batch) == list(range(5))
-        with pytest.raises(PeerLostError, match="evil was cut off"):
+        with pytest.raises(PeerLostError, match="evil was disconnected"):
             await receiver.recv()
 
 
@@ -329,7 +329,7 @@ async def test_overdrawn_credit_is_refused_and_what_was_within_it_is_delivered()
         await evil.cut_off()
         assert receiver.statistics().drops == {"credit": 1}
         rows = []
-        with pytest.raises(PeerLostError, match="overdraws the window"):
+        with pytest.raises(PeerLostError, match="exceeds the window"):
             while True:
                 rows += rows_of((await receiver.recv())[1].batch)
         assert rows == list(range(60))
@@ -393,7 +393,7 @@ async def test_a_body_that_is_no_batch_is_refused(name):
     async with bystander() as receiver:
         evil = await Raw.greeted(receiver.local_addr)
         await evil.send(evil.frame(Kind.DATA, BODIES[name], flags=2))
-        with pytest.raises(ProtocolError, match="arrow: nothing more of channel 'default' of peer"):
+        with pytest.raises(ProtocolError, match="arrow: channel 'default' of peer"):
             await receiver.recv()
         assert receiver.statistics().drops == {"arrow": 1}
         assert receiver.drain_available() == []

@@ -203,7 +203,7 @@ async def test_a_receiver_leaves_while_its_kv_is_down(caplog, silent):
         addr = receiver.local_addr
     (message,) = caplog.messages
     assert f"cannot remove its stale address {addr}" in message
-    assert ("no answer within 0.05 s" if silent else "etcd is away") in message
+    assert ("no response within 0.05 s" if silent else "etcd is away") in message
 
 
 @limited
@@ -222,7 +222,7 @@ async def test_outside_its_block_a_receiver_is_closed():
     with pytest.raises(ClosedError):
         _ = receiver.local_addr
     for inbox in (receiver, receiver.channel("claimed early")):
-        with pytest.raises(ClosedError, match="not open; use it inside its async with"):
+        with pytest.raises(ClosedError, match="not open; use it inside its `async with`"):
             await inbox.recv()
     async with receiver:
         async with ShuffleSender("a", config=QUICK) as sender:
@@ -429,7 +429,7 @@ async def test_a_sender_whose_clock_went_back_is_let_in_once_it_knows_its_last_l
         last = await Raw.greeted(receiver.local_addr, "a", incarnation=2_000)
         async with ShuffleSender("a", config=QUICK, incarnation=1_000) as sender:
             sender.register_peer("b", receiver.local_addr)
-            with pytest.raises(HandshakeRefusedError, match="a newer life of a"):
+            with pytest.raises(HandshakeRefusedError, match="a newer incarnation of a"):
                 await sender.send_to("b", Data(numbered(0, 1)))
                 await sender.flush()
             sender.incarnation = 2_001
@@ -451,7 +451,7 @@ async def test_a_peer_that_vanishes_is_told_once_to_those_who_miss_something():
         await eventually(lambda: received(receiver, "a", "parts") == 1)
         peer.stream.close()
         assert rows_of((await orders.recv())[1].batch) == [0]
-        with pytest.raises(PeerLostError, match="peer a is gone"):
+        with pytest.raises(PeerLostError, match="peer a has been unreachable"):
             await orders.recv()
         assert orders.drain_available() == []
         assert parts.drain_available() == [("a", End("parts"))]

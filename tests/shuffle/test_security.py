@@ -152,7 +152,7 @@ async def test_a_shared_ring_counts_for_the_next_connection():
             assert receiver.statistics().drops == {}
             proxy.cut()
             await sender.send_to("b", Watermark(1))
-            with pytest.raises(HandshakeRefusedError, match="no key that is valid here"):
+            with pytest.raises(HandshakeRefusedError, match="no matching key"):
                 await sender.flush()
             assert receiver.statistics().drops == {"key": 1}
 
@@ -239,7 +239,7 @@ async def test_chance_comes_from_the_outside():
     [
         ((), (OLD,), "set ShuffleConfig.keys"),
         ((OLD,), (), "this node has none: set ShuffleConfig.keys"),
-        ((NEW,), (OLD,), "no key that is valid here"),
+        ((NEW,), (OLD,), "no matching key"),
     ],
     ids=["no key", "a key too many", "another key"],
 )
@@ -487,7 +487,9 @@ async def test_an_impostor_with_another_certificate_supersedes_nobody(authority)
 @pytest.mark.parametrize("addr", ["0.0.0.0:0", "[::]:0"])
 @limited
 async def test_nobody_listens_to_the_world_by_accident(addr):
-    with pytest.raises(ConfigError, match=r"ShuffleConfig.keys or tls, or allow_unauthenticated"):
+    with pytest.raises(
+        ConfigError, match=r"ShuffleConfig.keys or tls, or set allow_unauthenticated"
+    ):
         async with ShuffleReceiver.bind("b", addr):
             pass
 
@@ -511,7 +513,7 @@ class Elsewhere:
 @limited
 async def test_a_name_counts_as_what_it_resolves_to():
     network = Elsewhere()
-    with pytest.raises(ConfigError, match=r"node7\.example:4000 lets other machines"):
+    with pytest.raises(ConfigError, match=r"node7\.example:4000 allows other machines"):
         async with ShuffleReceiver.bind("b", "node7.example:4000", network=network):
             pass
     assert network.closed

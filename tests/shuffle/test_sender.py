@@ -868,7 +868,7 @@ def test_leaving_waits_for_who_is_busy_and_not_for_who_is_gone(met, caplog):
             assert rows == list(range(500))
 
     simulate(1, scenario)
-    assert "busy is busy, and may lack 5" in caplog.text
+    assert "busy is busy, and may be missing 5" in caplog.text
 
 
 def test_a_peer_that_restarted_has_its_full_time_however_long_the_last_life_was_dialled():
@@ -1228,9 +1228,9 @@ async def test_what_is_no_message_or_address_is_told_so():
         sender.register_peer("b", receiver.local_addr)
         for wrong in (numbered(0, 1), "text"):
             for _ in range(2):  # without a connection, and with one
-                with pytest.raises(TypeError, match=r"a batch travels as Data\(batch\)"):
+                with pytest.raises(TypeError, match=r"wrap a batch as Data\(batch\)"):
                     await sender.send_to("b", wrong)
-                with pytest.raises(TypeError, match=r"a batch travels as Data\(batch\)"):
+                with pytest.raises(TypeError, match=r"wrap a batch as Data\(batch\)"):
                     sender.try_send("b", wrong)
                 await sender.send_to("b", Watermark(1))
                 await sender.flush()

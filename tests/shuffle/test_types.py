@@ -271,11 +271,14 @@ DICTIONARY = pa.dictionary(pa.int8(), pa.string())
 @pytest.mark.parametrize(
     ("kind", "message"),
     [
-        (pa.dictionary(pa.int8(), DICTIONARY), "no dictionary of dictionaries"),
-        (pa.list_(pa.dictionary(pa.int8(), Labelled(pa.int8(), "x"))), "or extensions"),
-        (Labelled(Labelled(pa.int8(), "x"), "y"), "an extension type within another"),
+        (pa.dictionary(pa.int8(), DICTIONARY), "a dictionary of dictionaries"),
+        (pa.list_(pa.dictionary(pa.int8(), Labelled(pa.int8(), "x"))), "or extension types"),
+        (Labelled(Labelled(pa.int8(), "x"), "y"), "an extension type nested in another"),
         (pa.map_(pa.field("k", pa.string(), False), pa.int8()), "'key' and 'value', not"),
-        (pa.struct([("a", pa.map_(pa.int8(), pa.dictionary(pa.int8(), DICTIONARY)))]), "no dict"),
+        (
+            pa.struct([("a", pa.map_(pa.int8(), pa.dictionary(pa.int8(), DICTIONARY)))]),
+            "a dictionary of dict",
+        ),
         (INTERVALS[0], "cast it to month_day_nano_interval"),
         (pa.list_(INTERVALS[1]), "cast it to month_day_nano_interval"),
     ],

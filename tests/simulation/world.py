@@ -457,7 +457,7 @@ class World:
         """The consumer of an inbox was told of a loss."""
         peer = self.peer_of(error)
         self.simulation.trace.record("lost", name, peer, type(error).__name__)
-        if "was cut off" in str(error):
+        if "was disconnected" in str(error):
             self.fail("honest peers", f"{name}: {error}")
         if self.plan.fate == "lossless":
             self.fail("told", f"{name}: {type(error).__name__}: {error}")

@@ -32,7 +32,7 @@ async def test_what_does_not_come_in_time_is_a_broken_promise():
     async def never_comes(made):
         await anyio.sleep_forever()
 
-    with pytest.raises(AssertionError, match=r"never_comes: .* within 0.01 s"):
+    with pytest.raises(AssertionError, match=r"never_comes: timed out after 0.01 s"):
         await hold_to(never_comes, subject([]), 0.01)
 
 

@@ -72,7 +72,7 @@ def test_repeating_a_create_ends_well():
 
 
 def test_chances_are_chances():
-    with pytest.raises(ConfigError, match="from 0 to 1"):
+    with pytest.raises(ConfigError, match="sum to at most 1"):
         StoreFaults(refused=0.6, torn=0.6)
-    with pytest.raises(ConfigError, match="from 0 to 1"):
+    with pytest.raises(ConfigError, match="sum to at most 1"):
         StoreFaults(refused=-0.1)

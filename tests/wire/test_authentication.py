@@ -44,7 +44,7 @@ def test_two_sides_with_a_key_in_common_agree_on_the_first_one_of_the_sender(
     mine, yours = mine[:mine_count], yours[:yours_count]
     common = [key for key in mine if key in yours]
     if not common:
-        with pytest.raises(ProtocolError, match="no key that is valid") as caught:
+        with pytest.raises(ProtocolError, match="no matching key") as caught:
             greeted(mine, yours)
         assert caught.value.reason == "key"
         return
@@ -132,15 +132,15 @@ def test_a_proof_before_the_challenge_is_refused():
 
 def test_no_keys_is_another_reason_than_the_wrong_ones():
     challenger = Challenger([OLD], THERE, "b", encode_preface())
-    with pytest.raises(ProtocolError, match="offers no key, and this node asks for one"):
+    with pytest.raises(ProtocolError, match="offers no key, but this node requires one"):
         challenger.challenge(Hello("c", "a", 1, 1), b"", encode_preface())
 
 
 @pytest.mark.parametrize("nonce", [b"", bytes(31), bytes(33)])
 def test_a_nonce_is_not_forgotten(nonce):
-    with pytest.raises(ConfigError, match="a nonce has 32 bytes"):
+    with pytest.raises(ConfigError, match="a nonce must have 32 bytes"):
         Prover([OLD], nonce)
-    with pytest.raises(ConfigError, match="a nonce has 32 bytes"):
+    with pytest.raises(ConfigError, match="a nonce must have 32 bytes"):
         Challenger([OLD], nonce, "b", b"")
 
 

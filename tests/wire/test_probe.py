@@ -53,9 +53,9 @@ async def test_a_receiver_tells_its_status(size, keys):
     ("own", "theirs", "reason", "words"),
     [
         ({"cluster": "other"}, {}, "cluster", "this node's cluster is not 'other'"),
-        ({"keys": (KEY,)}, {"keys": (OTHER,)}, "key", "offers no key that is valid here"),
-        ({}, {"keys": (OTHER,)}, "key", "offers no key, and this node asks for one"),
-        ({"keys": (KEY,)}, {}, "key", "doctor asks for a key, and this node has no"),
+        ({"keys": (KEY,)}, {"keys": (OTHER,)}, "key", "offers no matching key"),
+        ({}, {"keys": (OTHER,)}, "key", "offers no key, but this node requires one"),
+        ({"keys": (KEY,)}, {}, "key", "doctor requires a key, but this node has no"),
     ],
 )
 async def test_a_refusal_is_told_as_it_was_said(own, theirs, reason, words):

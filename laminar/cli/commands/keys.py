@@ -51,7 +51,7 @@ def _changed(keyring: Keyring, action: str, chosen: str | None) -> tuple[bytes, 
     key = next((key for key in keyring.keys if key_id(key).hex() == chosen), None)
     others = tuple(other for other in keyring.keys if other != key)
     if key is None:
-        raise ConfigError(f"there is no key {chosen}; `laminar keys show` lists the ids")
+        raise ConfigError(f"unknown key {chosen}; `laminar keys show` lists the ids")
     if action == "use":
         return (key, *others)
     if key == keyring.keys[0]:
@@ -84,7 +84,7 @@ async def _rotate(arguments: argparse.Namespace, client: AdminClient) -> None:
     if not arguments.json:
         members, skipped = plural(len(step["members"]), "member"), ", ".join(step["skipped"])
         advice = f"; copy the keyring file to {skipped}" if skipped else ""
-        print(f"key {step['key']} is the only one of {members} now{advice}", flush=True)
+        print(f"key {step['key']} is now the only key on {members}{advice}", flush=True)
 
 
 def _progress(step: dict[str, Any]) -> str:

@@ -35,7 +35,7 @@ def run(arguments: argparse.Namespace) -> int:
     if job.workers is None:
         raise ConfigError(f"specify the number of pods: {arguments.job} … --workers N")
     if job.on is not None:
-        raise ConfigError("a manifest is for Kubernetes: leave --on out")
+        raise ConfigError("a manifest always runs on Kubernetes: omit --on")
     volumes = [_volume(text) for text in arguments.volume]
     shared = job.store if arguments.job == "run" else job.out
     if "://" not in shared and not any(

@@ -72,7 +72,10 @@ def _create_cluster(arguments: argparse.Namespace) -> Recovered:
     overrides = {} if arguments.id is None else {"node": arguments.id}
     config = read_config(arguments.config, environ=os.environ, overrides=overrides)
     if config.replica_folder is None or config.node not in config.voters:
-        raise ConfigError(f"{config.node} is not listed in `voters`: pass the settings of a voter")
+        raise ConfigError(
+            f"{config.node} is not listed in `voters`: pass the settings of a voter, or add this "
+            "node to the list"
+        )
     target = Path(config.replica_folder), node_id(config.node), [*map(node_id, config.voters)]
     if arguments.action == "recover":
         return recover(*target)

@@ -53,11 +53,21 @@ def register(add: Adder) -> None:
     )
     doctor.add_argument("--json", action="store_true", help="print JSON")
     back = doctor.add_argument_group("reverse probe").add_argument
-    back("--listen", metavar="HOST:PORT", help="join as a guest, and have each node connect here")
-    back("--advertise", metavar="HOST:PORT", help="the address for that, if not --listen")
+    back(
+        "--listen",
+        metavar="HOST:PORT",
+        help="join as a guest, and have each node connect back to this address",
+    )
+    back(
+        "--advertise",
+        metavar="HOST:PORT",
+        help="address that nodes connect back to (default: --listen)",
+    )
     back("--allow-unauthenticated", action="store_true", help="listen beyond loopback without keys")
     old = doctor.add_argument_group("deprecated")
-    old.add_argument("--admin", metavar="HOST:PORT", help="take seed and cluster from this node")
+    old.add_argument(
+        "--admin", metavar="HOST:PORT", help="read the seed and cluster name from this admin server"
+    )
 
 
 def _expected(text: str) -> int | frozenset[str]:

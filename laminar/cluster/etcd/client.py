@@ -123,9 +123,8 @@ class EtcdClient:
                     last = error
                 await self.pause(attempt)
         raise KvUnavailableError(
-            f"etcd at {', '.join(self._config.endpoints)} did not answer {method} within "
-            f"{self._config.request_timeout_s:g} s"
-            + (f"; the last attempt: {last}" if last else "")
+            f"etcd at {', '.join(self._config.endpoints)} did not respond to {method} within "
+            f"{self._config.request_timeout_s:g} s" + (f"; last attempt: {last}" if last else "")
         ) from last
 
     @asynccontextmanager
@@ -265,8 +264,8 @@ class EtcdClient:
         if size > self._config.response_bytes_max:
             raise ProtocolError(
                 "etcd",
-                f"an answer of etcd is larger than {self._config.response_bytes_max} bytes; "
-                "raise response_bytes_max or lower page_keys_max",
+                f"an etcd response exceeds {self._config.response_bytes_max} bytes; raise "
+                "response_bytes_max or lower page_keys_max",
             )
 
     def _fail_over(self, member: int) -> None:

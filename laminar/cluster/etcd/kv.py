@@ -210,5 +210,5 @@ class EtcdKv:
 
     def _check_open(self) -> TaskGroup:
         if self._tasks is None:
-            raise ClosedError("this EtcdKv is not open; use it inside its async with")
+            raise ClosedError("this EtcdKv is not open; use it inside its `async with` block")
         return self._tasks

@@ -156,7 +156,7 @@ class LeasedKeys:
 
     async def _replace_lease(self) -> None:
         if self._closed:
-            raise ClosedError("the EtcdKv was closed while this was being written")
+            raise ClosedError("the EtcdKv was closed during this write")
         if self._lease != NO_LEASE:
             self._lease = NO_LEASE
             self._counters.leases_lost += 1

@@ -88,7 +88,7 @@ class GossipAgent(KeyMethods):
         Raises :class:`~laminar.errors.ConfigError` when ``node`` or an address is not valid.
         """
         if keys_file is not None and keyring is None:
-            raise ConfigError(f"a keyring is needed with keys_file: load it from {keys_file}")
+            raise ConfigError(f"keys_file requires a keyring: load it from {keys_file}")
         if last_incarnation:
             deprecated("GossipAgent(last_incarnation=)", "pass a higher value as `incarnation`")
             incarnation = max(incarnation or time.time_ns(), last_incarnation + 1)
@@ -121,10 +121,10 @@ class GossipAgent(KeyMethods):
     # -- life -----------------------------------------------------------------------------------
 
     async def __aenter__(self) -> Self:
-        """Bind, and begin to look for others.
+        """Bind, and start discovering peers.
 
         Raises :class:`~laminar.errors.StreamBrokenError` when the address cannot be bound, and
-        :class:`~laminar.errors.ConfigError` when others could not reach it.
+        :class:`~laminar.errors.ConfigError` when peers could not connect to it.
         """
         if self._socket is not None:
             raise ClosedError("a GossipAgent can be entered only once")
@@ -179,7 +179,7 @@ class GossipAgent(KeyMethods):
     def kv(self) -> GossipKv:
         """The keys of all nodes."""
         if self._kv is None:
-            raise ClosedError("a GossipAgent has a KV inside its `async with` block")
+            raise ClosedError("GossipAgent.kv is available only inside the `async with` block")
         return self._kv
 
     @property
@@ -194,7 +194,7 @@ class GossipAgent(KeyMethods):
             return core.incarnation
 
     def members(self) -> dict[NodeId, Member]:
-        """All nodes that are known, this one included."""
+        """Return all known members, including this node."""
         with self._require_core() as core:
             return core.members()
 
@@ -245,7 +245,7 @@ class GossipAgent(KeyMethods):
         return error
 
     def statistics(self) -> GossipStatistics:
-        """A snapshot."""
+        """Return a snapshot of the gossip counters."""
         with self._require_core() as core:
             found = core.statistics()
         invalid = self.key_driver.rotation.drops if self.key_driver else 0
@@ -254,7 +254,9 @@ class GossipAgent(KeyMethods):
     def seal_statistics(self) -> SealStatistics:
         """Return a snapshot of the datagram encryption counters."""
         if self._sealer is None:
-            raise ClosedError("a GossipAgent has statistics inside its `async with` block")
+            raise ClosedError(
+                "GossipAgent statistics are available only inside the `async with` block"
+            )
         with self._require_core():
             return self._sealer.statistics()
 
@@ -355,7 +357,7 @@ class GossipAgent(KeyMethods):
         addr = self._advertise or local_addr
         if is_unspecified(addr):
             raise ConfigError(
-                f"others cannot reach {addr}: give the address that they can reach as `advertise`"
+                f"peers cannot connect to {addr}: set `advertise` to a reachable address"
             )
         self._sealer = DatagramSealer(
             self._cluster,
@@ -406,5 +408,7 @@ class GossipAgent(KeyMethods):
 
     def _require_socket(self) -> DatagramSocket:
         if self._socket is None:
-            raise ClosedError("a GossipAgent has an address inside its `async with` block")
+            raise ClosedError(
+                "the address of a GossipAgent is available only inside the `async with` block"
+            )
         return self._socket

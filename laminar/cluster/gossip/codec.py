@@ -62,7 +62,7 @@ class MessageWriter:
         self._limit_bytes = limit_bytes
         self._size_min = 0
         if not self.add(own):
-            raise ConfigError(f"{limit_bytes} bytes are too few for any gossip message")
+            raise ConfigError(f"{limit_bytes} bytes are too few for a gossip message")
 
     @property
     def says_more(self) -> bool:
@@ -136,7 +136,7 @@ def decode(payload: bytes) -> Message:
     except (MsgspecError, ValueError, RecursionError) as error:
         raise ProtocolError(_reason(payload), f"no gossip: {error!s:.200}") from error
     if not message.digests and message.heartbeats is None:
-        raise ProtocolError("malformed", "no digest of the sender's own")
+        raise ProtocolError("malformed", "the sender's own digest is missing")
     for delta in message.deltas:
         versions = [delta.start, *(item.version for item in delta.items)]
         if versions != sorted(set(versions)) or not delta.start < delta.end >= versions[-1]:

@@ -100,8 +100,8 @@ class GossipCore:
         """Most bytes of a key and its value together: they must fit a datagram of any node."""
         if self.value_bytes_max < 1:
             raise ConfigError(
-                f"a datagram with room for {sealer.payload_bytes_max} bytes is too small for "
-                f"gossip: the longest key would not fit; raise the size of datagrams"
+                f"a datagram payload of {sealer.payload_bytes_max} bytes is too small for gossip: "
+                "the longest key would not fit; raise datagram_bytes_max"
             )
         self._view.write(ADDR_KEY, addr, now, None)
 

@@ -24,25 +24,25 @@ class GossipKv:
     """
 
     def __init__(self, core: SharedCore, tell: Callable[[], None]) -> None:
-        """``tell`` is called after a change of the own slot, to hand out its events."""
+        """``tell`` is called after each local write, to deliver its events."""
         self._core = core
         self._tell = tell
         self._watchers = KvWatchers()
 
     @property
     def local_node(self) -> NodeId:
-        """The node whose slot this handle writes."""
+        """The node whose keys this handle writes."""
         with self._core as core:
             return core.node
 
     @property
     def value_bytes_max(self) -> int:
-        """Bytes of the largest value, whatever the key; shorter keys leave room for more."""
+        """Maximum value size for any key, in bytes; shorter keys allow larger values."""
         with self._core as core:
             return core.value_bytes_max
 
     async def write(self, key: str, value: str, *, ttl_s: float | None = None) -> None:
-        """Set ``key`` in the own slot, for ``ttl_s`` seconds if that is given.
+        """Set this node's ``key``, with an optional time to live ``ttl_s``.
 
         See :meth:`ClusterKv.write`. Raises :class:`~laminar.errors.NodeIdTakenError` once
         another node has taken this one's id.
@@ -81,7 +81,7 @@ class GossipKv:
             yield events
 
     def changed(self, event: KvEvent) -> None:
-        """Tell the watchers of a change."""
+        """Notify the watchers of a change."""
         if not event.key.startswith(RESERVED_PREFIX):
             self._watchers.changed(event.node, event.key, event.value)
 

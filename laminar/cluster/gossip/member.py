@@ -29,7 +29,7 @@ class MemberState(Enum):
 
 @dataclass(frozen=True, slots=True)
 class Member:
-    """A node in the view of another one."""
+    """A cluster member, as seen by one node."""
 
     node: NodeId
     incarnation: Incarnation

@@ -47,14 +47,14 @@ class OwnIncarnation:
         own = self._own
         if not message.digests:
             if sender == own.node:
-                raise ProtocolError("echo", "this node's own view")
+                raise ProtocolError("echo", "an echo of this node's own view")
             return
         first = message.digests[0]
         if first.node != sender:
             raise ProtocolError("sender", f"{sender} speaks as {first.node}")
         mine = first.node == own.node and first.incarnation == own.incarnation
         if mine and not own.never_said(first):
-            raise ProtocolError("echo", "this node's own words")
+            raise ProtocolError("echo", "an echo of this node's own message")
 
     def hear(self, digest: Digest, now: float, rng: Random) -> None:
         """Somebody tells how far this node is."""
@@ -68,9 +68,9 @@ class OwnIncarnation:
             self.renew(rng, digest.incarnation)
         elif verdict is Verdict.YIELD:
             self.error = NodeIdTakenError(
-                f"another live node has the id {own.node!r} and started later: its incarnation "
-                f"is {digest.incarnation}, this one's {own.incarnation}, so this one stops. Give "
-                f"each node an id of its own, or stop the other one first"
+                f"another live node has the id {own.node!r} and started later (incarnation "
+                f"{digest.incarnation}, this node {own.incarnation}); this node is stopping. Use "
+                "unique node ids, or stop the other node first"
             )
 
     def outlive(self, life: Forgotten, now: float, rng: Random) -> None:

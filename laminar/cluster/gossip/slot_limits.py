@@ -28,19 +28,19 @@ def check_room(
     size = len(key.encode()) + len(value.encode())
     if size > entry_bytes_max or len(key.encode()) > KEY_LENGTH_MAX:
         raise ConfigError(
-            f"the KV key {key[:64]!r} and its value have {size} bytes; what is gossiped must "
-            f"fit one datagram: at most {entry_bytes_max} bytes together, and "
-            f"{KEY_LENGTH_MAX} for the key. Publish where to get it instead"
+            f"the KV key {key[:64]!r} and its value have {size} bytes; a gossip entry must fit in "
+            f"one datagram: at most {entry_bytes_max} bytes in total, and {KEY_LENGTH_MAX} for "
+            "the key. Publish a reference to the value instead"
         )
     old = own.keys.entry(key)
     if old is None and len(own.keys) >= config.keys_max:
         raise ConfigError(
-            f"there is no room for the KV key {key!r}: this node has {len(own.keys)} of at most "
+            f"cannot add the KV key {key!r}: this node has {len(own.keys)} of at most "
             f"{config.keys_max} keys (keys_max), including tombstones"
         )
     replaced = 0 if old is None else len(key.encode()) + len((old.value or "").encode())
     if own.keys.size_bytes - replaced + size > config.slot_bytes_max:
         raise ConfigError(
-            f"there is no room for the KV key {key!r}: this node's keys have "
-            f"{own.keys.size_bytes} of at most {config.slot_bytes_max} bytes (slot_bytes_max)"
+            f"cannot add the KV key {key!r}: this node's keys have {own.keys.size_bytes} of at "
+            f"most {config.slot_bytes_max} bytes (slot_bytes_max)"
         )

@@ -14,7 +14,7 @@ REFUSED: Final[Mapping[str, str]] = MappingProxyType(
         "malformed": "a malformed payload",
         "version": "a message of another version",
         "sender": "a message whose sender differs from the authenticated sender",
-        "echo": "this node's own words",
+        "echo": "an echo of this node's own message",
     }
 )
 """Why a datagram is refused that :data:`laminar.security.datagram_seal.REASONS` let through."""

@@ -228,7 +228,7 @@ class BatchDecoder:
         except (pa.ArrowException, StopIteration, EOFError, OSError, ValueError) as error:
             raise ProtocolError("arrow", f"the batch cannot be read: {error}") from error
         if size != len(body):
-            raise ProtocolError("arrow", "bytes follow the batch")
+            raise ProtocolError("arrow", "trailing bytes after the batch")
         if batch.num_rows < 0:  # without columns nothing contradicts it
             raise ProtocolError("arrow", f"a batch of {batch.num_rows} rows")
         return batch
@@ -244,7 +244,7 @@ class BatchDecoder:
             schema = self._reader.schema
             self._schema = None if has_dictionaries(schema) else schema
         if self._reader is None:
-            raise ProtocolError("arrow", "a batch came before the schema")
+            raise ProtocolError("arrow", "a batch arrived before the schema")
         batch = self._reader.read_next_batch()
         size = source.position
         source.feed(b"")  # lest it keeps the body
@@ -256,8 +256,8 @@ class BatchDecoder:
         if size > self._inflated_bytes_max:
             raise ProtocolError(
                 "arrow",
-                f"a body of {len(body):,} bytes inflates to {size:,}, more than the largest frame "
-                f"of {self._inflated_bytes_max:,}",
+                f"a body of {len(body):,} bytes decompresses to {size:,}, more than the largest "
+                f"frame of {self._inflated_bytes_max:,}",
             )
 
 

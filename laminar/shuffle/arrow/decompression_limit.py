@@ -41,7 +41,9 @@ def inflated_sizes(body: memoryview, start: int = 0) -> Iterator[int]:
         for message, data in _messages(body, start):
             yield _of_message(message, data)
     except struct.error as error:
-        raise ProtocolError("arrow", f"the messages of a body are cut short: {error}") from error
+        raise ProtocolError(
+            "arrow", f"the IPC messages of a body are truncated: {error}"
+        ) from error
 
 
 def _messages(body: memoryview, start: int) -> Iterator[tuple[_Table, memoryview]]:
@@ -59,7 +61,7 @@ def _messages(body: memoryview, start: int) -> Iterator[tuple[_Table, memoryview
         data_bytes = message.i64(3)
         start += length
         if not 0 <= data_bytes <= len(body) - start:
-            raise ProtocolError("arrow", f"a message names {data_bytes} bytes of data")
+            raise ProtocolError("arrow", f"an IPC message declares {data_bytes} bytes of data")
         yield message, body[start : start + data_bytes]
         start += data_bytes
 
@@ -73,7 +75,7 @@ def _of_message(message: _Table, data: memoryview) -> int:
         batch = batch.table(1)
     if message.has(4):
         # Where Arrow 0.17 said how a batch is compressed, which pyarrow still understands.
-        raise ProtocolError("arrow", "a batch with metadata of its own")
+        raise ProtocolError("arrow", "a batch with custom metadata")
     if batch is None or not batch.has(3):
         return 0
     return sum(_of_buffer(data, offset, length) for offset, length in batch.buffers(2))
@@ -149,5 +151,7 @@ def _offset(data: memoryview, place: int) -> int:
 
 def _inside(data: memoryview, place: int) -> int:
     if not 0 <= place < len(data):
-        raise ProtocolError("arrow", f"a message refers to its byte {place} of {len(data)}")
+        raise ProtocolError(
+            "arrow", f"an IPC message refers to offset {place} of {len(data)} bytes"
+        )
     return place

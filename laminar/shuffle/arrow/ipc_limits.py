@@ -33,14 +33,17 @@ def _obstacle(kind: Any) -> str:
     if isinstance(kind, pa.BaseExtensionType):
         inner = [kind.storage_type]
         if isinstance(kind.storage_type, pa.BaseExtensionType):
-            return "Arrow IPC loses an extension type within another; send the inner one"
+            return "Arrow IPC drops an extension type nested in another; send the inner type"
     elif pat.is_dictionary(kind):
         inner = [kind.value_type]
         if isinstance(kind.value_type, pa.BaseExtensionType) or pat.is_dictionary(kind.value_type):
-            return "Arrow IPC has no dictionary of dictionaries or extensions; decode it once"
+            return (
+                "Arrow IPC does not support a dictionary of dictionaries or extension types; "
+                "decode it once"
+            )
     elif pat.is_map(kind):
         inner = [kind.key_type, kind.item_type]
         names = (kind.key_field.name, kind.item_field.name)
         if names != ("key", "value"):
-            return f"Arrow IPC calls a map's fields 'key' and 'value', not {names}; cast it"
+            return f"Arrow IPC requires the map field names 'key' and 'value', not {names}; cast it"
     return next(filter(None, map(_obstacle, inner)), "")

@@ -109,7 +109,7 @@ class InboundConnection:
         while True:
             count = await stream.receive_into(decoder.buffer())
             if self._superseded:
-                raise StreamClosedError("a newer connection of the peer has taken over")
+                raise StreamClosedError("superseded by a newer connection from the peer")
             if count == 0:
                 raise StreamBrokenError(f"peer {session.peer} closed the connection")
             watchdog.heard()

@@ -28,13 +28,14 @@ class EpochTable:
         """
         if name in self._open:
             raise ConfigError(
-                f"exchange {name!r} is open here already, in epoch {self._open[name]}: close it "
-                "before the next epoch, or give another exchange another name"
+                f"exchange {name!r} is already open on this node, in epoch {self._open[name]}: "
+                "close it before the next epoch, or use another name"
             )
         over, _ = self._closed.get(name, (-1, ""))
         if epoch <= over:
             raise ConfigError(
-                f"epoch {epoch} of exchange {name!r} is over: the next one begins at {over + 1}"
+                f"epoch {epoch} of exchange {name!r} is over: the next available epoch is "
+                f"{over + 1}"
             )
         self._open[name] = epoch
 
@@ -57,5 +58,7 @@ class EpochTable:
             last, failure = self._closed.get(name, (-1, ""))
             if failure and epoch == last:
                 return failure
-            return f"epoch {last} of exchange {name!r} is over there" if epoch <= last else ""
+            return (
+                f"epoch {last} of exchange {name!r} is over on that node" if epoch <= last else ""
+            )
         return f"it is in epoch {current} of exchange {name!r}" if epoch < current else ""

@@ -331,7 +331,7 @@ class Inbox:
         """What the consumer of ``channel`` is told of it."""
         self.drops[error.reason] += 1
         peer = channel.session.peer
-        detail = f"nothing more of channel {channel.name!r} of peer {peer}: {error.detail}"
+        detail = f"channel {channel.name!r} of peer {peer} failed: {error.detail}"
         return ProtocolError(error.reason, detail, peer=peer)
 
     def _report_all(self) -> None:

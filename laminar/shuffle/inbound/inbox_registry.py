@@ -196,4 +196,4 @@ class Inboxes:
 
 
 def _too_late(peer: NodeId) -> str:
-    return f"a later life of {peer} is waited for there"
+    return f"a later incarnation of {peer} is expected"

@@ -101,7 +101,7 @@ class InboundChannel:
                     return SchemaChanged(data.batch.schema, self.name)
             return self.read(frame)
         except Exception as error:
-            self.close(f"it could not read what came: {error}")
+            self.close(f"it could not decode a frame: {error}")
             raise
 
     def close(self, reason: str) -> None:
@@ -137,7 +137,7 @@ class InboundChannel:
             barrier, last = control.decode_barrier(frame.body_bytes())
             if last != sequence - 1:
                 raise ProtocolError(
-                    "gap", f"barrier {sequence} says it follows {last} on {self.name!r}"
+                    "gap", f"barrier {sequence} claims to follow frame {last} on {self.name!r}"
                 )
             return Barrier(barrier, self.name)
         return End(self.name)
@@ -222,7 +222,7 @@ class InboundSession:
         than a connection that this session has seen.
         """
         if hello.round <= self.round:
-            raise ProtocolError("round", f"round {hello.round} of {self.peer} is not new")
+            raise ProtocolError("round", f"connection round {hello.round} of {self.peer} is stale")
         self.round = hello.round
         self.since = self.since or hello.round
         self.connections += 1
@@ -308,7 +308,7 @@ class InboundSession:
         elif frame.kind == Kind.CLOSE:
             return control.decode_close(body)
         elif frame.kind != Kind.PONG:
-            raise ProtocolError("order", f"a sender does not send {KIND_NAMES[frame.kind]} here")
+            raise ProtocolError("order", f"unexpected {KIND_NAMES[frame.kind]} frame from a sender")
         return None
 
     def _open(self, number: int, name: str, consumed: int) -> None:

@@ -35,14 +35,16 @@ class Peers:
         if current is not None:
             if hello.incarnation < current.incarnation:
                 raise ProtocolError(
-                    "incarnation", f"a newer life of {hello.node} has already been here"
+                    "incarnation", f"a newer incarnation of {hello.node} has already connected"
                 )
             if hello.incarnation == current.incarnation and hello.session <= current.number:
                 if hello.session < current.number:
-                    raise ProtocolError("round", f"{hello.node} has given up that session")
+                    raise ProtocolError("round", f"{hello.node} has abandoned that session")
                 return current, None
         if current is None and len(self.sessions) >= self._config.peers_max:
-            raise ProtocolError("peers", f"this node serves {self._config.peers_max} peers already")
+            raise ProtocolError(
+                "peers", f"this node has reached its limit of {self._config.peers_max} peers"
+            )
         session = InboundSession(hello, self._config, partial(self._mailbox_of, hello.node))
         self.sessions[hello.node] = session
         return session, current

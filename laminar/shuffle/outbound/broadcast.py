@@ -65,8 +65,8 @@ def check_message(message: object) -> None:
     """Raise ``TypeError`` unless ``message`` is one that a user sends."""
     if not isinstance(message, Sendable):
         raise TypeError(
-            f"expected Data, Barrier, Watermark or End, got {type(message).__name__}; "
-            "a batch travels as Data(batch)"
+            f"expected Data, Barrier, Watermark or End, got {type(message).__name__}; wrap a "
+            "batch as Data(batch)"
         )
 
 

@@ -213,7 +213,9 @@ class OutboundChannel:
 
     def _check_open(self) -> None:
         if self.ended:
-            raise ChannelEndedError(f"channel {self.name!r} was ended; nothing follows an End")
+            raise ChannelEndedError(
+                f"channel {self.name!r} was ended; nothing can be sent after End"
+            )
 
     def _push_body(
         self,

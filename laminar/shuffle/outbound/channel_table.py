@@ -73,7 +73,7 @@ class ChannelTable:
         if reason:
             raise self._closed_error(name, reason)
         if reason is not None:
-            raise ChannelEndedError(f"channel {name!r} was ended; nothing follows an End")
+            raise ChannelEndedError(f"channel {name!r} was ended; nothing can be sent after End")
         if len(self.by_name) >= self._config.channels_max:
             self._reset_finished()
         number = next(
@@ -95,8 +95,8 @@ class ChannelTable:
         finished = [channel for channel in self.by_name.values() if channel.finished]
         if not finished:
             raise ConfigError(
-                f"more than {self._config.channels_max} channels to {self._peer}: "
-                "end or close those that are done, or raise channels_max on both sides"
+                f"more than {self._config.channels_max} channels to {self._peer}: end or close "
+                "unused ones, or raise channels_max on both sides"
             )
         for channel in finished:
             self._reset(channel)

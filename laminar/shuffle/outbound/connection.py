@@ -167,7 +167,9 @@ class Link:
             raise self._closed_error()
 
     def _closed_error(self) -> ClosedError:
-        return ClosedError(f"the sender was closed; {self.session.peer} may lack messages")
+        return ClosedError(
+            f"the sender was closed; {self.session.peer} may not have received all messages"
+        )
 
     async def _send_batch(self, channel: OutboundChannel, message: Data) -> None:
         for batch in batches_of(message.batch):
@@ -417,7 +419,7 @@ class Link:
                         await self._receive(stream, decoder)
                         watchdog.heard()
                         self._fruitless = 0
-                raise StreamClosedError("it was time for a new connection")
+                raise StreamClosedError("the connection reached its age or byte limit")
             except StreamError as error:
                 # Only this connection is gone: the session resumes on the next one.
                 self.trouble = str(watchdog.cause(error))
@@ -494,4 +496,4 @@ class _Unused(Exception):
 
 
 def _no_data(channel: int, length: int) -> None:
-    raise ProtocolError("order", f"a receiver does not send a body of {length} bytes")
+    raise ProtocolError("order", f"unexpected body of {length} bytes from a receiver")

@@ -348,7 +348,9 @@ class OutboundSession:
         elif frame.kind == Kind.PING:
             self._pong = frame.sequence
         else:
-            raise ProtocolError("order", f"a receiver does not send {KIND_NAMES[frame.kind]}")
+            raise ProtocolError(
+                "order", f"unexpected {KIND_NAMES[frame.kind]} frame from a receiver"
+            )
 
     def _on_close(self, close: Close) -> None:
         if self.state is State.GREETING:

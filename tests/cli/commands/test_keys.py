@@ -19,7 +19,7 @@ def test_a_new_file_is_the_owners_only_and_never_overwrites(tmp_path, capsys):
     assert stat.S_IMODE(os.stat(path).st_mode) == 0o600
     assert main(["keys", "new", str(path)]) == 2
     assert keyring_file.load(path).ids[0].hex() == identity
-    assert capsys.readouterr().err.startswith(f"laminar: {path} exists already")
+    assert capsys.readouterr().err.startswith(f"laminar: {path} already exists")
 
 
 def test_ids_are_shown_and_never_keys(tmp_path, capsys):
@@ -37,8 +37,8 @@ def test_ids_are_shown_and_never_keys(tmp_path, capsys):
     ("text", "mode", "said"),
     [
         ("nonsense!", 0o600, "line 1"),
-        ("", 0o600, "not a keyring: there is no key in it; `laminar keys new FILE` makes"),
-        ("# nothing\n", 0o600, "there is no key in it"),
+        ("", 0o600, "not a keyring: it contains no key; create one with `laminar keys new"),
+        ("# nothing\n", 0o600, "it contains no key"),
         ("", 0o644, "chmod 600"),
     ],
 )
@@ -73,4 +73,4 @@ def test_a_key_is_replaced_step_by_step(tmp_path, capsys):
     assert "laminar kv scan node:keys" in capsys.readouterr().out
     assert ids("remove", old) == [new]
     assert ids("remove", old, code=2) == ids("use", old, code=2) == [new]
-    assert f"there is no key {old}" in capsys.readouterr().err
+    assert f"unknown key {old}" in capsys.readouterr().err

@@ -163,9 +163,9 @@ async def test_a_stream_that_falls_silent_ends():
 async def test_a_stream_that_breaks_or_never_ends_its_line_raises():
     with pytest.raises(KvUnavailableError, match="http://one:1: ReadError: reset"):
         await messages(b'{"n":1}\n', then=httpx2.ReadError("reset"))
-    with pytest.raises(ProtocolError, match="larger than 100 bytes"):
+    with pytest.raises(ProtocolError, match="exceeds 100 bytes"):
         await messages(*[b"x" * 40] * 4)
-    with pytest.raises(ProtocolError, match="larger than 100 bytes"):
+    with pytest.raises(ProtocolError, match="exceeds 100 bytes"):
         await messages(b"x" * 101 + b"\n")
     with pytest.raises(KvUnavailableError, match="leader"):
         await messages(b'{"error":{"grpc_code":14,"message":"no leader"}}\n')

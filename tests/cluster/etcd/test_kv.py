@@ -271,7 +271,7 @@ async def test_calls_end_in_time_when_etcd_is_away(server):
         ):
             with (
                 impatient(a),
-                pytest.raises(KvUnavailableError, match=r"within 0.2 s; the last attempt: http"),
+                pytest.raises(KvUnavailableError, match=r"within 0.2 s; last attempt: http"),
             ):
                 await call
     with pytest.raises(KvUnavailableError):

@@ -126,7 +126,7 @@ def test_what_may_be_written_fits_a_datagram_of_any_node(key):
     node = Node()
     room = node.core.entry_bytes_max - len(key.encode())
     node.core.write(key, "v" * room, NOW)
-    with pytest.raises(ConfigError, match=f"at most {node.core.entry_bytes_max} bytes together"):
+    with pytest.raises(ConfigError, match=f"at most {node.core.entry_bytes_max} bytes in total"):
         node.core.write(key, "v" * (room + 1), NOW)
     peer = Peer("p" * 128)
     join(node, peer)
@@ -165,8 +165,9 @@ def test_what_is_refused_is_said_and_nothing_is_written():
     with pytest.raises(ConfigError) as refusal:
         node.core.write("k", "v" * 1200, NOW)
     assert str(refusal.value) == (
-        f"the KV key 'k' and its value have 1201 bytes; what is gossiped must fit one datagram: at "
-        f"most {most} bytes together, and 256 for the key. Publish where to get it instead"
+        f"the KV key 'k' and its value have 1201 bytes; a gossip entry must fit in one datagram: "
+        f"at most {most} bytes in total, and 256 for the key. "
+        "Publish a reference to the value instead"
     )
     assert node.core._own.digest == before
     assert node.core.take_events() == []
@@ -202,7 +203,7 @@ def test_what_is_there_can_be_changed_at_the_limit():
 
 def test_datagrams_must_have_room_for_keys():
     sealer = DatagramSealer("test", NodeId("n"), bytes(12), None, DatagramConfig(512))
-    with pytest.raises(ConfigError, match="raise the size of datagrams"):
+    with pytest.raises(ConfigError, match="raise datagram_bytes_max"):
         GossipCore(NodeId("n"), "a:1", 1, sealer, GossipConfig(), wall_ns=0, now=0.0)
 
 

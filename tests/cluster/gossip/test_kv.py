@@ -36,7 +36,7 @@ async def test_a_short_key_leaves_room_for_a_larger_value():
         await kvs["a"].write("k", value)
         async with kvs["b"].watch() as events:
             assert (await anext(events)).value == value
-        with pytest.raises(ConfigError, match=r"must fit one datagram: at most \d+ bytes"):
+        with pytest.raises(ConfigError, match=r"must fit in one datagram: at most \d+ bytes"):
             await kvs["a"].write("k", value * 2)
 
 

@@ -61,7 +61,7 @@ def test_the_body_begins_where_told():
 def test_a_bomb_is_refused_before_it_goes_off(compression):
     body = body_of(ZEROS, compression)
     before = pa.total_allocated_bytes()
-    with pytest.raises(ProtocolError, match=r"inflates to 1,048,576, more than .* 1,048,575"):
+    with pytest.raises(ProtocolError, match=r"decompresses to 1,048,576, more than .* 1,048,575"):
         BatchDecoder(MIB - 1, validate_full=True).decode(body, starts_stream=True)
     assert pa.total_allocated_bytes() == before
     assert BatchDecoder(MIB, validate_full=True).decode(body, starts_stream=True).num_rows == MIB
@@ -89,7 +89,7 @@ def test_a_negative_length_is_refused(forged):
 
 
 def test_a_forged_length_counts():
-    with pytest.raises(ProtocolError, match="inflates to"):
+    with pytest.raises(ProtocolError, match="decompresses to"):
         BatchDecoder(MIB, validate_full=True).decode(forge(2**40), starts_stream=True)
 
 
@@ -98,7 +98,7 @@ def test_metadata_of_a_single_batch_is_refused():
     sink = pa.BufferOutputStream()
     with pa.ipc.new_stream(sink, ZEROS.schema) as writer:
         writer.write_batch(ZEROS, custom_metadata={"ARROW:experimental_compression": "zstd"})
-    with pytest.raises(ProtocolError, match="metadata of its own"):
+    with pytest.raises(ProtocolError, match="custom metadata"):
         inflated_bytes(sink.getvalue())
 
 

@@ -177,7 +177,7 @@ class TestRecv:
         a.frame("x", Kind.WATERMARK, b"short")
         a.send("x", 2)
         a.send("y", 1)
-        with pytest.raises(ProtocolError, match="nothing more of channel 'x' of peer a") as told:
+        with pytest.raises(ProtocolError, match="channel 'x' of peer a failed") as told:
             await inbox.recv()
         assert (told.value.peer, told.value.reason) == ("a", "control")
         assert inbox.drops == {"control": 1}

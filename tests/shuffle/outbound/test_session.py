@@ -892,7 +892,7 @@ class TestFinishedChannels:
             out.offer(End("a"))
         taken(out)
         out.on_frame(credit(0, 1))
-        with pytest.raises(ConfigError, match="more than 1 channels to you: end or close those"):
+        with pytest.raises(ConfigError, match="more than 1 channels to you: end or close unused"):
             out.offer(Data(rows(), "b"))
 
     def test_their_names_are_not_used_again(self):
