@@ -62,10 +62,10 @@ class AcknowledgedMessages:
         Raises :class:`~laminar.errors.ProtocolError`.
         """
         if len(packet) < _HEADER.size:
-            raise ProtocolError("worker", f"a packet of {len(packet)} bytes")
+            raise ProtocolError("worker", f"invalid packet of {len(packet)} bytes")
         number, arrived = _HEADER.unpack_from(packet)
         if arrived > self._sent:
-            raise ProtocolError("worker", f"{arrived} messages acknowledged of {self._sent}")
+            raise ProtocolError("worker", f"{arrived} messages acknowledged, but {self._sent} sent")
         while len(self._kept) > self._sent - arrived:
             self._kept_bytes -= len(self._kept.popleft())
         if number != self._received:

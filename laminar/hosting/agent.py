@@ -108,14 +108,14 @@ def _to_one_process(dial: Dial) -> Dial:
         dialled = await dial(peer, addr, purpose, budget)
         if first.setdefault(peer, dialled.incarnation) != dialled.incarnation:
             dialled.stream.close()
-            raise PeerLostError(f"another process answers at {addr} now", peer=peer)
+            raise PeerLostError(f"the driver at {addr} has restarted", peer=peer)
         return dialled
 
     return checked
 
 
 async def _reach(bus: Bus, address: str) -> None:
-    why = f"no answer from {address}"
+    why = f"no response from {address}"
     with anyio.move_on_after(REACH_S):
         async with bus.watch_peers() as events:
             async for event in events:

@@ -74,8 +74,8 @@ class DaskCluster:
         if not free >= self.workers > 0:
             self.close()
             raise WorkerError(
-                f"the Dask cluster has no room for {self.workers or 'any'} workers: {free} of its "
-                f"threads are free. Add Dask workers{', or lower --workers' if free else ''}"
+                f"the Dask cluster has no capacity for {self.workers or 'any'} workers: {free} of "
+                f"its threads are free. Add Dask workers{', or lower --workers' if free else ''}"
             )
 
     def _free_threads(self) -> Mapping[str, int]:
@@ -100,7 +100,7 @@ class DaskCluster:
             if self._client.status == "running" and not isinstance(error, OSError):
                 raise
             raise WorkerError(
-                f"the Dask scheduler at {self.address} is gone: run this again when it is back"
+                f"the Dask scheduler at {self.address} is unreachable: retry when it is available"
             ) from error
 
     def launch(self, ticket: Ticket) -> None:
@@ -113,7 +113,7 @@ class DaskCluster:
                 self._client.wait_for_workers(1, RETURN_S)
             except TimeoutError:
                 raise WorkerError(
-                    f"the Dask cluster has had no worker for {RETURN_S:g} s: add some"
+                    f"the Dask cluster has had no workers for {RETURN_S:g} s: start at least one"
                 ) from None
         place = max(free, key=lambda name: free[name])
         task = self._client.submit(
@@ -134,11 +134,11 @@ class DaskCluster:
         workers, ended = self._workers(), {}
         for name, (place, task) in list(self._tasks.items()):
             if place not in workers:
-                ended[name] = f"has ended with the Dask worker {place}"
+                ended[name] = f"was lost with the Dask worker {place}"
                 task.cancel()
             elif task.done():
                 error = task.exception()
-                ended[name] = "has left" if error is None else f"has failed: {error}"
+                ended[name] = "exited" if error is None else f"failed: {error}"
         for name in ended:
             del self._tasks[name]
         return ended

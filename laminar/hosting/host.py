@@ -28,8 +28,8 @@ FATAL: Final = "Fatal Python error"
 KEY_BYTES: Final = 32
 
 LIKELY_CAUSES: Final[dict[int, str]] = {
-    signal.SIGKILL: " (somebody killed it, or the machine ran out of memory)",
-    signal.SIGABRT: " (most likely memory ran out: give it more, or run fewer workers)",
+    signal.SIGKILL: " (by the out-of-memory killer or another process)",
+    signal.SIGABRT: " (probably out of memory: add memory, or run fewer workers)",
 }
 
 

@@ -67,7 +67,7 @@ def cluster_host(
             pods = KubernetesCluster(workers)
             return RemoteHost(pods, advertise, pods.key)
         else:
-            raise ConfigError(f"workers run on one of {', '.join(KINDS)}, and not on {on!r}")
+            raise ConfigError(f"--on must be one of {', '.join(KINDS)}, got {on!r}")
     except ImportError as error:
         raise ConfigError(
             f"{on} requires an extra (pip install 'laminar-fabric[{on}]'): {error}"

@@ -51,8 +51,8 @@ class RayCluster:
                 ray.init(address or "auto", log_to_driver=False, logging_level=logging.ERROR)
             except (ConnectionError, ValueError, RuntimeError, StreamBrokenError) as error:
                 raise ConfigError(
-                    f"there is no Ray cluster at {address or 'this machine'}: run this on one of "
-                    "its nodes, as `ray job submit` does, or name it with --scheduler HOST:6379"
+                    f"cannot connect to Ray at {address or 'this machine'}: run the command on a "
+                    "Ray node, for example with `ray job submit`, or pass --scheduler HOST:6379"
                 ) from error
         self.address: str = ray.get_runtime_context().gcs_address
         self._actors: dict[str, tuple[Any, Any]] = {}
@@ -67,7 +67,7 @@ class RayCluster:
             free = ray.available_resources()
             self.close()
             raise WorkerError(
-                f"the Ray cluster has no room for {self.workers} workers with a CPU and "
+                f"the Ray cluster has no capacity for {self.workers} workers with a CPU and "
                 f"{memory_bytes >> 20:,} MiB each: {free.get('CPU', 0):g} CPUs and "
                 f"{int(free.get('memory', 0)) >> 20:,} MiB are free. Lower --workers or "
                 "--memory-limit"
@@ -105,11 +105,11 @@ def _reason(result: Any) -> str:
     try:
         ray.get(result)
     except RayTaskError as error:
-        return f"has failed: {error.cause}"
+        return f"failed: {error.cause}"
     except RayActorError as error:
         if "No module named 'laminar" in str(error):
-            return "does not have this version of Laminar: install the same everywhere"
-        return f"has ended: {str(error).splitlines()[0]}"
+            return "cannot import Laminar: install the same version on every machine"
+        return f"terminated: {str(error).splitlines()[0]}"
     except RayError as error:
-        return f"has ended: {str(error).splitlines()[0]}"
-    return "has left"
+        return f"terminated: {str(error).splitlines()[0]}"
+    return "exited"

@@ -123,7 +123,7 @@ class RemoteProcess(WorkerProcess):
                 if last := err.held or event.why.encode():
                     self._keep(complained, last)
                 return event.code
-        raise WorkerError(f"{self.name} is followed by two")
+        raise WorkerError(f"the output of {self.name} already has a reader")
 
     async def wait(self) -> None:
         await self._ended.wait()
@@ -244,7 +244,7 @@ class RemoteHost:
                     task_status.started()
             finally:
                 for process in self._pool.processes():
-                    process.lost("was given up")
+                    process.lost("was abandoned when the job ended")
                 await self._ask(self.close)
 
     def close(self) -> None:
@@ -287,7 +287,7 @@ class RemoteHost:
 
     def _killed(self, process: RemoteProcess) -> None:
         if self._pool.drop(process):
-            process.lost("was not needed any more")
+            process.lost("was no longer needed")
         else:
             self._tasks.start_soon(self._expect_end, process)
 
@@ -296,13 +296,13 @@ class RemoteHost:
             await process.wait()
             return
         if (agent := self._pool.agent_of(process)) is not None:
-            self._remove(agent, "does not answer")
+            self._remove(agent, "stopped responding")
 
     # -- agents ------------------------------------------------------------------------------
 
     def _admit(self, accepted: Accepted) -> None:
         if accepted.hello.node in self._gone:
-            raise ProtocolError("lost", f"{accepted.hello.node} was given up")
+            raise ProtocolError("lost", f"{accepted.hello.node} was declared lost")
         self._bus.take(accepted)
 
     async def _listen(self) -> None:
@@ -335,9 +335,9 @@ class RemoteHost:
         if theirs != ours:
             raise WorkerError(
                 f"the worker on {theirs.host} has Laminar {theirs.version} on Python "
-                f"{theirs.python} (worker protocol {theirs.protocol}), and this is Laminar "
+                f"{theirs.python} (worker protocol {theirs.protocol}), but the driver has Laminar "
                 f"{ours.version} on Python {ours.python} (worker protocol {ours.protocol}): "
-                "install the same on both"
+                "install the same versions on both"
             )
 
     async def _watch_connections(self) -> None:
@@ -347,7 +347,7 @@ class RemoteHost:
                     self._pool.connected(event.peer)
                     self._assign()
                 elif event.goodbye:
-                    self._remove(event.peer, "left")
+                    self._remove(event.peer, "disconnected")
                 else:
                     self._pool.disconnected(event.peer, anyio.current_time())
 

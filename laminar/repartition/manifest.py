@@ -224,15 +224,15 @@ def _changes(before: _Stored, now: Plan) -> Iterator[str]:
     found = _fingerprints(now)
     for source, fingerprint in found.items():
         if source not in before.fingerprints:
-            yield f"{source} was not among the inputs"
+            yield f"{source} was added to the inputs"
         elif before.fingerprints[source] != fingerprint:
             yield f"{source} has changed"
     for source in before.fingerprints.keys() - found.keys():
-        yield f"{source} is not among the inputs any more"
+        yield f"{source} was removed from the inputs"
     if before.schema != now.layout.schema:
         yield "the schema differs from that of the finished files"
     if (before.division, before.spread) != (_division(now), now.layout.spread):
-        yield "the inputs would be divided in another way"
+        yield "the input splits have changed"
 
 
 def _shown(value: object) -> str:

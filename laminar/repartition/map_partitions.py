@@ -98,8 +98,8 @@ def map_partitions(  # type: ignore[misc] # the overloads take these options and
 
     ``broadcast`` names inputs that every call receives whole, or maps further names to data.
     ``by``, ``select``, ``where`` and the format options take one value, or a mapping by input name.
-    ``partitions`` defaults to a count that fits the inputs and ``memory_limit_bytes``. The other
-    options are those of :func:`~laminar.run_shuffle`.
+    ``partitions`` defaults to a count that fits the inputs and ``memory_limit_bytes``, which is per
+    worker. The other options are those of :func:`~laminar.run_shuffle`.
 
     Returns a summary once ``out`` is published, or without ``out`` a reader of all results. Raises
     a :class:`~laminar.errors.LaminarError` and publishes nothing on failure; a

@@ -184,22 +184,22 @@ class Ready:
 
 @dataclass(frozen=True, slots=True)
 class Progress:
-    """Totals of one worker so far. Rows and bytes are of the input unless named otherwise."""
+    """Cumulative counters of one worker; they refer to the input unless named otherwise."""
 
     state: str
     rows_read: int
     bytes_read: int
-    """Of the input files, as they are on disk."""
+    """On-disk size of the input read."""
     bytes_held: int
-    """Of rows in memory, as read."""
+    """In-memory size of the rows read."""
     rows_written: int
     bytes_sent: int
     rss_bytes: int
     peak_rss_bytes: int
     partition_rows: str = ""
-    """Rows of each partition that it has, :func:`packed`: only who looks at them unpacks them."""
+    """Rows received per partition; :func:`packed`, so that they are decoded only on demand."""
     waited_s: str = ""
-    """For how long its rows have waited for room at each other worker, in sum, likewise."""
+    """Total seconds of backpressure per receiver, also packed."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -356,7 +356,7 @@ def decode(line: bytes) -> AnyMessage:
             body, _KINDS[body["is"]], strict=False, dec_hook=lambda _, text: location(text)
         )
     except (ValueError, KeyError, TypeError) as error:
-        raise WorkerError(f"not a message of this protocol ({error}): {line[:80]!r}") from error
+        raise WorkerError(f"invalid worker protocol message ({error}): {line[:80]!r}") from error
     return message
 
 
@@ -379,7 +379,7 @@ def unpacked(text: str) -> dict[int, Any]:
 def failure_of(error: LaminarError | MemoryError) -> Failure:
     """An error as it is told to the job's process."""
     if isinstance(error, MemoryError):
-        return Failure("other", f"{OUT_OF_MEMORY}: {str(error) or 'it got none'}")
+        return Failure("other", f"{OUT_OF_MEMORY}: {str(error) or 'allocation failed'}")
     for kind, name in _FAILURES:
         if isinstance(error, kind):
             return Failure(name, str(error))

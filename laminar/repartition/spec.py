@@ -1,4 +1,4 @@
-"""What a `laminar shuffle` run is asked to do, checked before anything is touched."""
+"""The validated specification of a batch job."""
 
 from __future__ import annotations
 
@@ -90,27 +90,27 @@ class JobSpec:
 
     ``inputs`` are files, folders, globs or URIs; ``by`` are the key columns. ``compression``
     is a codec name of the output format, or None for that format's default.
-    Raises :class:`~laminar.errors.ConfigError` when a value makes no sense.
+    Raises :class:`~laminar.errors.ConfigError` for an invalid value.
     """
 
     inputs: tuple[str, ...]
     by: tuple[str, ...] = ()
-    """The key; without one, the columns that make folders."""
+    """The key; defaults to the ``partition_by`` columns."""
     out: Location
-    """A folder, or the URI of a place in a bucket."""
+    """A local folder or an object storage URI."""
     reading: InputOptions = InputOptions()  # noqa: RUF009 - a value that never changes
     writing: OutputOptions = OutputOptions()  # noqa: RUF009 - a value that never changes
     partitions: int = 16
     workers: int = field(default_factory=default_workers)
     memory_limit_bytes: int = 1 << 30
-    """What one worker may hold of rows, on top of the fixed size of its process."""
+    """Memory limit for row data per worker, excluding the fixed overhead of its process."""
     output_format: OutputFormat = "parquet"
     compression: str | None = None
     overwrite: bool = False
     resume: bool = False
-    """Go on with what an earlier run has left that was killed, if there is something."""
+    """Resume from the checkpoint of an interrupted run, if there is one."""
     save_every_s: float = 120.0
-    """How long a run goes on, at least, before it finishes files to resume from, and others."""
+    """Minimum interval between resume checkpoints."""
     hash: HashName = "laminar"
     """The function that assigns a key to its partition."""
     compute: Compute | None = None
@@ -118,9 +118,9 @@ class JobSpec:
 
     def __post_init__(self) -> None:
         if not self.inputs or not all(self.inputs):
-            raise ConfigError("name at least one input file, folder, glob or URI")
+            raise ConfigError("at least one input file, folder, glob or URI is required")
         if not _OUT.match(str(self.out)):
-            raise ConfigError(f"--out must be a local folder, or one in {BUCKETS}: {self.out}")
+            raise ConfigError(f"--out must be a local folder or an {BUCKETS} URI: {self.out}")
         object.__setattr__(self, "out", location(str(self.out)))
         if self.reading.select is not None:
             names = (*self.reading.select, *(column.name for column in self.writing.derived))
@@ -137,9 +137,7 @@ class JobSpec:
         if self.writing.append and self.overwrite:
             raise ConfigError("--append and --overwrite are mutually exclusive")
         if self.writing.append and isinstance(self.out, str):
-            raise ConfigError(
-                "--append adds to local folders only: in a bucket, add to a table with --table"
-            )
+            raise ConfigError("--append requires a local folder: for object storage, use --table")
         if self.writing.table is not None:
             self._check_table()
         if not self.save_every_s > 0:
@@ -220,7 +218,7 @@ class JobSpec:
             raise ConfigError("--table requires Parquet files: omit --format")
         if self.writing.append or self.overwrite:
             raise ConfigError(
-                "a --table may still have the files of an earlier output: name a new folder, "
+                "a --table may still have the files of an earlier output: use a new folder, "
                 "without --append and --overwrite"
             )
 

@@ -1,4 +1,4 @@
-"""What users are told of a run: snapshots while it goes on, and a summary."""
+"""Progress snapshots and the final summary of a batch job."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from laminar.repartition.protocol import Progress, unpacked
 
 @dataclass(frozen=True, slots=True)
 class Snapshot:
-    """How far a job is, as told to :data:`OnProgress`."""
+    """The progress of a job, as passed to ``on_progress``."""
 
     phase: str
     """``starting``, ``shuffling``, ``publishing``."""
@@ -22,36 +22,36 @@ class Snapshot:
     workers: tuple[Progress | None, ...]
     """The last report of each worker."""
     pids: tuple[int, ...]
-    """The process of each worker."""
+    """The process id of each worker."""
     silent_s: tuple[float, ...]
-    """For how long each worker has said nothing; 0 when that is no reason to worry."""
+    """Seconds since each unresponsive worker's last report; 0 for a responsive one."""
     lost: tuple[Progress, ...] = ()
-    """The last reports of workers that ended and were replaced."""
+    """The last reports of workers that were lost and replaced."""
     losses: tuple[str, ...] = ()
-    """What became of them, a line each."""
+    """One message per lost or slow worker."""
     rows_saved: int = 0
-    """So many are in finished files, from which a later run can go on."""
+    """Rows covered by the last resume checkpoint."""
     computed: tuple[int, int] | None = None
-    """With a function: how many partitions are computed, and how many there are."""
+    """For ``map_partitions``: the numbers of completed and total partitions."""
 
     @property
     def rows_read(self) -> int:
-        """By all workers, those that were lost included."""
+        """Rows read by all workers, including lost ones."""
         return sum(worker.rows_read for worker in (*self.workers, *self.lost) if worker)
 
     @property
     def rows_written(self) -> int:
-        """By all workers."""
+        """Rows written by all workers."""
         return sum(worker.rows_written for worker in self.workers if worker)
 
     @property
     def bytes_read(self) -> int:
-        """Of the input files, by all workers, those that were lost included."""
+        """Bytes of input files read by all workers, including lost ones."""
         return sum(worker.bytes_read for worker in (*self.workers, *self.lost) if worker)
 
     @property
     def partition_rows(self) -> Mapping[int, int]:
-        """Rows that have come to the workers, by partition, those in finished files included."""
+        """Rows received per partition, including those in finished files."""
         rows: Counter[int] = Counter()
         for worker in filter(None, self.workers):
             rows.update(unpacked(worker.partition_rows))
@@ -59,7 +59,7 @@ class Snapshot:
 
     @property
     def waited_s(self) -> Mapping[tuple[int, int], float]:
-        """For how long rows of the first worker have waited for room at the second, in sum."""
+        """Total seconds of backpressure, by ``(sender, receiver)``."""
         return {
             (number, other): seconds
             for number, worker in enumerate(self.workers)
@@ -73,23 +73,23 @@ OnProgress = Callable[[Snapshot], None]
 
 @dataclass(frozen=True, slots=True)
 class Summary:
-    """What a finished job did."""
+    """Statistics of a finished job."""
 
     rows: int
     seconds: float
     rows_per_second: float
     bytes_shuffled: int
-    """Bytes of rows in memory that went through the exchange."""
+    """In-memory size of the shuffled rows."""
     bytes_sent: int
-    """What crossed sockets between workers for that, counted on the wire with all framing."""
+    """Bytes sent between workers, including framing."""
     bytes_written: int
     workers: int
     partitions: int
     peak_rss_bytes: int
-    """Of the largest worker."""
+    """The highest peak resident set size of any worker."""
     output: str
     notes: tuple[str, ...]
     create_table: str | None = None
     """With ``hash="spark"``: the statement that registers the output as a bucketed table."""
     bytes_spilled: int = 0
-    """Input of a function that did not fit in memory and waited on disk."""
+    """For ``map_partitions``: bytes of input spilled to disk."""

@@ -71,7 +71,7 @@ def test_a_cluster_without_room_says_so(servers, folder):
     where = (f"--on={servers.on}", f"--scheduler={servers.address}")
     printed, said = laminar(folder, *command, *where, code=1)
     (line,) = said.splitlines()
-    assert "has no room for 50 workers" in line
+    assert "has no capacity for 50 workers" in line
     assert not printed
 
 

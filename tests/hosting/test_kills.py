@@ -107,7 +107,7 @@ def run_kills(servers, source, folder, runs, seed):
             hits += 1
         else:
             usual_s = min(usual_s, seconds)
-        lost = re.findall(r"(worker \d) .*another process takes its place", said)
+        lost = re.findall(r"(worker \d) .*starting a replacement", said)
         assert node or len(lost) <= 1, said  # the other one goes on with what it has
         log.info("%d: %s, %.1f s %s", hits, "node" if node else "worker", seconds, told)
         check(source, out)
@@ -140,7 +140,7 @@ def test_a_run_waits_for_the_workers_of_dask_and_ends_with_its_scheduler(source,
         servers.scheduler.kill()
         _, said = process.communicate(timeout=RUN_LIMIT_S)
     assert process.returncode == 1
-    assert f"the Dask scheduler at {servers.address.removeprefix('tcp://')} is gone" in said
+    assert f"the Dask scheduler at {servers.address.removeprefix('tcp://')} is unreachable" in said
     assert "Traceback" not in said
 
 

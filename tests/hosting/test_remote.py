@@ -236,7 +236,7 @@ async def test_workers_of_another_version_are_refused():
     program = f"import laminar\nlaminar.__version__ = '0.0.7'\n{PROGRAM}"
     why = await _fails(ProcessCluster(1, program))
     assert "has Laminar 0.0.7 on Python" in why
-    assert why.endswith("install the same on both")
+    assert why.endswith("install the same versions on both")
 
 
 @limited
@@ -306,4 +306,4 @@ def test_the_output_has_to_be_where_all_workers_see_it(tmp_path):
 @limited
 async def test_agents_of_another_protocol_version_are_refused():
     program = f"from laminar.hosting import host\nhost.WORKER_PROTOCOL = 99\n{PROGRAM}"
-    assert "(worker protocol 99), and this is" in await _fails(ProcessCluster(1, program))
+    assert "(worker protocol 99), but the driver" in await _fails(ProcessCluster(1, program))

@@ -96,7 +96,7 @@ def check_kill(source, out, rng, usual_s, *, everything):
     assert bool(resumed) == bool(kept)
     if hit and not everything:
         assert f"(pid {hit[0]}) was killed by SIGKILL" in said or "lost and replaced" not in said
-        assert said.count("another process takes its place") <= 1  # the other one goes on
+        assert said.count("starting a replacement") <= 1  # the other one goes on
     return seconds, said
 
 

@@ -124,18 +124,18 @@ def earlier(orders, tmp_path_factory):
 @pytest.mark.parametrize(
     ("changes", "message"),
     [
-        ({"by": ("note",)}, "has rows that --by and --partitions put elsewhere"),
-        ({"partitions": 3}, "it has 4 --partitions"),
-        ({"partitions": 5}, "it has 4 --partitions"),
+        ({"by": ("note",)}, "was written with a different --by or --partitions"),
+        ({"partitions": 3}, "written with --partitions 4"),
+        ({"partitions": 5}, "written with --partitions 4"),
         ({"output_format": "arrow"}, "has a different --format"),
         (
             {"writing": OutputOptions(append=True, partition_by=("status",))},
             "does not match the --partition-by layout",
         ),
-        ({"source": "other.parquet"}, "has other columns"),
+        ({"source": "other.parquet"}, "has different columns"),
         (
             {"source": "narrow.parquet"},
-            "has column 'id' as int64, and the new rows have it as int32",
+            "has column 'id' as int64, but the new rows have it as int32",
         ),
     ],
 )

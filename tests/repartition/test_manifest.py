@@ -86,10 +86,10 @@ def test_options_that_change_no_file_may_differ():
 @pytest.mark.parametrize(
     ("splits", "reason"),
     [
-        (SPLITS[:2], r"c\.parquet is not among the inputs any more"),
-        ((*SPLITS, dataclasses.replace(SPLITS[0], source="d")), "d was not among the inputs"),
+        (SPLITS[:2], r"c\.parquet was removed from the inputs"),
+        ((*SPLITS, dataclasses.replace(SPLITS[0], source="d")), "d was added to the inputs"),
         ((dataclasses.replace(SPLITS[0], fingerprint="b"), *SPLITS[1:]), "a.parquet has changed"),
-        (SPLITS[::-1], "the inputs would be divided in another way"),
+        (SPLITS[::-1], "the input splits have changed"),
     ],
 )
 def test_other_inputs_are_refused(splits, reason):

@@ -103,7 +103,7 @@ def test_messages_are_lines_and_come_back(message):
     "line", [b"", b"hello\n", b"[]\n", b'{"is":"Nope"}\n', b'{"is":"Ready"}\n']
 )
 def test_anything_else_is_refused(line):
-    with pytest.raises(WorkerError, match="not a message"):
+    with pytest.raises(WorkerError, match="invalid worker protocol message"):
         decode(line)
 
 

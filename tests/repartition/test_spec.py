@@ -49,7 +49,7 @@ def test_defaults():
         ({"compression": "snappy", "output_format": "arrow"}, "--compression for arrow"),
         ({"output_format": "csv"}, "--format"),
         ({"out": Path("s3://bucket/x")}, "local folder"),
-        ({"out": "hdfs://host/x"}, "local folder, or one in s3://"),
+        ({"out": "hdfs://host/x"}, "local folder or an s3://"),
     ],
 )
 def test_nonsense_is_refused(changes, said):

@@ -36,7 +36,7 @@ class Losses:
     def replaced(self, again: int) -> None:
         """Another process takes its place, and ``again`` splits are read again."""
         what = f"{again} {'split is' if again == 1 else 'splits are'} read again"
-        self.told.append(f"{self._how}; another process takes its place, {what}")
+        self.told.append(f"{self._how}; starting a replacement, {what}")
 
     def reads(self, number: int, splits: Sequence[Split]) -> None:
         """These are read, as ``number``, for the first time or not."""
@@ -67,4 +67,4 @@ class Losses:
             return (f"{workers} lost and replaced; nothing was read again",)
         splits = "1 split" if self._splits_again == 1 else f"{self._splits_again} splits"
         rows = f" ({self.rows_again:,} rows)" if self.rows_again else ""
-        return (f"{workers} lost and replaced, which took reading {splits}{rows} again",)
+        return (f"{workers} lost and replaced; recovery reread {splits}{rows}",)

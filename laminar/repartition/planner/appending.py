@@ -68,15 +68,15 @@ def check_appendable(spec: JobSpec, schema: pa.Schema) -> None:
     there = {partition_of(name) for name in names}
     fits = there <= set(range(spec.partitions)) and (folders or len(there) == spec.partitions)
     if spec.by and not fits:  # the result of a function has no key
-        raise OutputError(f"cannot append to {out}: it has {len(there):,} --partitions")
+        raise OutputError(f"cannot append to {out}: it was written with --partitions {len(there)}")
     hashing = spec.by and HashPartitioner(spec.by, ["all"], vnodes=spec.partitions, hash=spec.hash)
     for name in names[:: -(-len(names) // SAMPLED_FILES)]:
         found, rows = _sample(out, name)
         difference = _difference(found, without(schema, folders))
         if difference is not None:
             raise OutputError(
-                f"cannot append to {out}: {name} {difference}: make the columns the same, by "
-                "--select or --csv-types or --folder-types"
+                f"cannot append to {out}: {name} {difference}: match its schema with "
+                "--select, --csv-types or --folder-types"
             )
         _check_metadata(out, name, found, schema)
         for key, value in keys_of(name):
@@ -85,7 +85,7 @@ def check_appendable(spec: JobSpec, schema: pa.Schema) -> None:
                 raise _unlike(spec, name, f"is in a folder whose {key!r} is not {kind}")
             rows = rows.append_column(key, column(value, kind, rows.num_rows))
         if hashing and set(hashing.vnodes(rows).tolist()) - {partition_of(name)}:
-            raise _unlike(spec, name, "has rows that --by and --partitions put elsewhere")
+            raise _unlike(spec, name, "was written with a different --by or --partitions")
 
 
 def _check_metadata(out: Path, name: str, found: pa.Schema, added: pa.Schema) -> None:
@@ -111,19 +111,17 @@ def _sample(out: Path, name: str) -> tuple[pa.Schema, pa.RecordBatch]:
 
 
 def _unlike(spec: JobSpec, name: str, how: str) -> OutputError:
-    return OutputError(
-        f"cannot append to {spec.out}: {name} {how}: give the options it was made with"
-    )
+    return OutputError(f"cannot append to {spec.out}: {name} {how}: use the original options")
 
 
 def _difference(there: pa.Schema, added: pa.Schema) -> str | None:
     """In what a file is unlike what is to be added, if it is."""
     if there.names != added.names:
-        return "has other columns"
+        return "has different columns"
     for one, other in zip(there, added, strict=True):
         if not one.equals(other, check_metadata=False):
             return (
-                f"has column {one.name!r} as {_shown(one)}, and the new rows have it as "
+                f"has column {one.name!r} as {_shown(one)}, but the new rows have it as "
                 f"{_shown(other)}"
             )
     return None

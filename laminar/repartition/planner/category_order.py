@@ -42,8 +42,8 @@ def category_order(spec: JobSpec, plan: Plan) -> Mapping[str, tuple[str, ...]]:
             now = tuple(column.dictionary.cast(pa.string()).to_pylist())
             if before not in ((), now):
                 raise InputError(
-                    f"{split.source}: column {name!r} has other categories than in other files, or "
-                    "another order of them: rows cannot be sorted by it"
+                    f"{split.source}: cannot sort by column {name!r}: its categories or their "
+                    "order differ between files"
                 )
             found[name] = now
     reader.close()

@@ -245,7 +245,9 @@ def _row_filter(where: str, schema: pa.Schema, facts: Sequence[FileFacts]) -> Ro
         if all(fact.source.format != "csv" for fact in facts):
             raise
         types = ", ".join(f"{it.name!r} is {it.type}" for it in selected(schema, columns))
-        raise ConfigError(f"{error}; by the first rows {types}: see --csv-types") from error
+        raise ConfigError(
+            f"{error}; inferred from the first rows, {types}: see --csv-types"
+        ) from error
 
 
 def _filtered(rows: RowFilter, facts: Sequence[FileFacts]) -> list[FileFacts]:
@@ -305,7 +307,7 @@ def _check_memory(spec: JobSpec, facts: Sequence[FileFacts]) -> None:
         needed, least_mib = -(-unit.size_bytes // MIB), -(-least // MIB)
         raise InputError(
             f"{largest.source.name}: {unit.what} takes {needed:,} MiB, all in memory at once: "
-            f"give every worker --memory-limit {least_mib}MiB or more, "
+            f"use --memory-limit {least_mib}MiB or more, "
             f"not {spec.memory_limit_bytes // MIB}MiB"
         )
 

@@ -1,4 +1,4 @@
-"""A dry run: what a job would read and write, and what it would take, without doing it."""
+"""Dry run: the inputs, output and resource estimates of a job."""
 
 from __future__ import annotations
 
@@ -15,33 +15,33 @@ from laminar.repartition.spec import JobSpec
 
 @dataclass(frozen=True, slots=True)
 class Preview:
-    """What is known of a job before it runs."""
+    """The result of a dry run."""
 
     files: int
     size_bytes: int
-    """Of the input files, as they are on disk."""
+    """On-disk size of the input files."""
     rows: int | None
-    """None when the files do not say how many they have."""
+    """None if the row count is unknown before reading."""
     schema: dict[str, str]
-    """Of the output: the type of each column, by name."""
+    """The type of each output column, by name."""
     folders: tuple[str, ...]
-    """Columns that make folders instead."""
+    """Partition columns, which are stored in folder names."""
     partitions: int
     output: str
     workers: int
     memory_bytes: int
-    """The most that all workers together take."""
+    """Maximum memory of all workers together."""
     least_memory_limit_bytes: int
-    """The smallest limit for a worker with which the job would run."""
+    """Minimum memory limit per worker for this job."""
     spilled_bytes: int | None
-    """What is on disk for a while, if rows have to wait for others."""
+    """Estimated temporary disk space; None if unknown."""
     notes: tuple[str, ...]
 
 
 def preview(spec: JobSpec) -> Preview:
-    """Look at the inputs and at the place of the output, and write nothing.
+    """Inspect the inputs and the output location without writing.
 
-    Raises the :class:`~laminar.errors.LaminarError` that a run would begin with.
+    Raises the :class:`~laminar.errors.LaminarError` that a run would raise at startup.
     """
     open_output(spec.target, "0").check()
     table = open_table(spec.target)

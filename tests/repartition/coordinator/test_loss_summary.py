@@ -15,10 +15,8 @@ def test_what_happened_and_what_it_cost():
     assert losses.notes() == ("a worker was lost and replaced; nothing was read again",)
     losses.reads(0, [SPLIT])
     (told,) = losses.told
-    assert told.endswith("SIGKILL; another process takes its place, 1 split is read again")
-    assert losses.notes() == (
-        "a worker was lost and replaced, which took reading 1 split (100 rows) again",
-    )
+    assert told.endswith("SIGKILL; starting a replacement, 1 split is read again")
+    assert losses.notes() == ("a worker was lost and replaced; recovery reread 1 split (100 rows)",)
     assert (losses.progress, losses.rows_again, losses.bytes_again) == ([last], 100, 5_000)
 
 

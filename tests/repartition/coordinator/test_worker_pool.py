@@ -74,7 +74,7 @@ async def test_the_likely_cause_of_a_death_is_named():
         [sys.executable, "-c", code, *said], stdin=subprocess.PIPE
     ) as process:
         how = await _end_of(Member(0, PooledWorker(ChildProcess("worker 0", process))))
-    assert "was killed by SIGABRT (most likely memory ran out" in how
+    assert "was killed by SIGABRT (probably out of memory" in how
     assert how.endswith("; last output: Fatal Python error: too bad")
 
 
