@@ -116,14 +116,20 @@ def _stage_dask(frame: Any, write: Write, on_cluster: bool, scheduler: str | Non
             from laminar.hosting.dask_cluster import computing_on
 
             stack.enter_context(computing_on(scheduler))
-        stage = dask.delayed(partial(_stage_partition, write), f"stage-{secrets.token_hex(8)}")
+        task = partial(_stage_partition, write, frame.dtypes.to_dict())
+        stage = dask.delayed(task, f"stage-{secrets.token_hex(8)}")
         written = dask.compute(*map(stage, frame.to_delayed()))
     # The dtypes of an empty partition are often guesses.
     return [file for file, rows in written if rows] or [written[0][0]]
 
 
-def _stage_partition(write: Write, partition: Any) -> tuple[str, int]:
+def _stage_partition(write: Write, dtypes: dict[Any, Any], partition: Any) -> tuple[str, int]:
     import pyarrow as pa
 
+    # pandas guesses the dtype of a column without values; the null type merges with any other.
+    for name, column in partition.items():
+        if len(column) and column.dtype != dtypes.get(name, column.dtype) and column.isna().all():
+            partition = partition.copy(deep=False)
+            partition[name] = None
     named = any(name not in (None, "__null_dask_index__") for name in partition.index.names)
     return write(pa.Table.from_pandas(partition, preserve_index=named)), len(partition)

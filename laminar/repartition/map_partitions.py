@@ -136,7 +136,8 @@ def map_partitions(  # type: ignore[misc] # the overloads take these options and
         replace_rows=replace_rows,
     )
     serve_elsewhere(on, advertise, scheduler)
-    with ExitStack() as inputs_kept, ExitStack() as result_kept:
+    # Inputs may be staged inside the result's temporary folder, so they are deleted first.
+    with ExitStack() as result_kept, ExitStack() as inputs_kept:
         spec = compute_spec(
             function,
             named,

@@ -277,6 +277,8 @@ def input_names(data: Data) -> tuple[str, ...]:
     """The paths and URIs of ``data``, or a placeholder for a stream."""
     if isinstance(data, ArrowStream) or engine_of(data):
         return (STREAM,)
+    if hasattr(data, "__dask_graph__"):  # iterating would compute it, and yield values as paths
+        raise ConfigError(f"a Dask {type(data).__name__} is not an input: pass a DataFrame")
     names = [data] if isinstance(data, str | os.PathLike) else data
     if not isinstance(names, Iterable):
         raise ConfigError(

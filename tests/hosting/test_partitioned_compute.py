@@ -10,8 +10,9 @@ import pyarrow.parquet as pq
 import pytest
 
 import laminar
-from laminar.errors import InputError
+from laminar.errors import ConfigError, InputError
 from laminar.repartition.distributed_input import staged_blocks
+from laminar.repartition.function import Query
 from tests.hosting.clusters import missing
 from tests.hosting.test_clusters import laminar as run_command
 from tests.repartition.compute.queries import ALL, KEYS, expected, found, write_inputs
@@ -119,6 +120,16 @@ def test_join_group_by_distinct_and_window_equal_duckdb(
     assert not list(tmp_path.glob(".*"))
 
 
+@pytest.mark.nightly
+def test_spilled_queries_equal_duckdb(on, tmp_path):
+    inputs, out = write_inputs(tmp_path, 200_000, note_bytes=512), tmp_path / "out"
+    summary = laminar.map_partitions(
+        Query(ALL), inputs, by=KEYS, out=out, workers=2, memory_limit_bytes=64 << 20, **on
+    )
+    assert found(out) == expected(inputs)
+    assert summary.bytes_spilled > 0
+
+
 def test_run_shuffle_reads_distributed_data(on, distributed, inputs, blocks, tmp_path):
     out, staging = tmp_path / "out", tmp_path / "day=1" / "[a]"  # neither a column nor a glob
     options = {"where": "price > 0", "workers": 1, "memory_limit_bytes": 64 << 20}
@@ -147,6 +158,29 @@ def test_a_persisted_frame_uses_the_current_client_and_keeps_its_index(servers, 
         frame = frame.set_index("note").persist()
         laminar.run_shuffle(frame, by="note", out=tmp_path / "out", on="dask", workers=1)
     assert found(tmp_path / "out") == expected(inputs, "select price, note from items")
+
+
+@missing("dask")
+def test_a_dask_partition_of_nulls_takes_the_type_of_the_others():
+    import dask.dataframe as dd
+    import pandas as pd
+
+    frame = dd.from_map(lambda k: pd.DataFrame({"k": [k], "v": None if k else 1.5}), range(2))
+    result = laminar.map_partitions(lambda rows: rows, {"rows": frame}, by="k", workers=1)
+    assert result.read_all().sort_by("k") == pa.table({"k": [0, 1], "v": [1.5, None]})
+
+
+@missing("dask")
+def test_refused_dask_inputs_leave_nothing_and_log_nothing(tmp_path, monkeypatch, caplog):
+    import dask.dataframe as dd
+
+    monkeypatch.setenv("TMPDIR", str(tmp_path))
+    frame = dd.from_dict({"k": ["a"]}, npartitions=1)
+    with pytest.raises(ConfigError, match="a Dask Series is not an input"):
+        laminar.map_partitions(lambda rows: rows, {"rows": frame["k"]}, by="k")
+    with pytest.raises(InputError, match="no column 'j'"):
+        laminar.map_partitions(lambda rows: rows, {"rows": frame}, by="j", workers=1)
+    assert (os.listdir(tmp_path), caplog.messages) == ([], [])
 
 
 def test_own_modules_reach_streaming_workers(servers, inputs, tmp_path):
