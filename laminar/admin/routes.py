@@ -27,7 +27,7 @@ laminar {version}, node {node}
 GET /                        this list; for a browser, the dashboard
 GET /events                  what the dashboard shows, as server-sent events
 GET /healthz                 200 while the node is a member of its cluster
-GET /readyz?min_members=N    200 when N nodes are alive and can be sent to
+GET /readyz?min_members=N    200 when N nodes are alive and reachable
 GET /members                 the nodes of the cluster; ?watch follows them
 GET /statistics              all statistics, as JSON
 GET /metrics                 all metrics, for Prometheus

@@ -21,62 +21,62 @@ if TYPE_CHECKING:  # an extra
 
 @dataclass(frozen=True, slots=True)
 class DiscoveryStatistics:
-    """A snapshot of the gossip with all that it stands on."""
+    """A snapshot of the gossip protocol and its transport."""
 
     gossip: GossipStatistics
     seal: SealStatistics
     network_errors: Mapping[str, int]
-    """How often the system refused to ``send``, ``receive`` or ``resolve``."""
+    """Counts of failed ``send``, ``receive`` and ``resolve`` calls."""
 
 
 @dataclass(frozen=True, slots=True)
 class JobStatistics:
-    """How far a job is that this node supervises."""
+    """The progress of a job that this node supervises."""
 
     rows_read: int
-    """By all workers, those included that were read again after a failure."""
+    """Rows read by all workers, including replays after a failure."""
     rows_written: int
     rows_late: int
-    """Rows that came too late for their window or join."""
+    """Late rows, which missed their window or join."""
     workers: int
     restarts: int
     """How many workers died and were replaced."""
     lag_s: float | None
-    """How far event time is behind the clock; ``None`` without event time."""
+    """Lag of event time behind the wall clock; ``None`` without event time."""
     checkpoint: int
-    """The id of the last checkpoint that counts; 0 for none."""
+    """The id of the last committed checkpoint; 0 for none."""
     checkpoint_s: float
-    """How long it took."""
+    """Its duration."""
     checkpoint_bytes: int
-    """The size of all that it refers to."""
+    """Its total size."""
     checkpoint_at: float
-    """When it was decided, in seconds since 1970; 0 for none."""
+    """Its commit time, in Unix seconds; 0 for none."""
     epochs: int
-    """How often the job has begun or gone on, since this process coordinates it."""
+    """Epochs started since this process became the coordinator."""
 
 
 @dataclass(frozen=True, slots=True)
 class NodeStatistics:
-    """What one node has done, and what it sees."""
+    """A snapshot of one node's counters and membership view."""
 
     node: NodeId
     cluster: str
     version: str
-    """Of Laminar."""
+    """The Laminar version."""
     addr: str
-    """Where others reach it."""
+    """The advertised address."""
     uptime_s: float
     members: Mapping[NodeId, Member]
     sender: SenderStatistics
     receiver: ReceiverStatistics
     bus: BusStatistics
     keys: ReloadStatistics | None
-    """Of ``keys_file``, if there is one."""
+    """Reload counters of ``keys_file``, if there is one."""
     discovery: DiscoveryStatistics | None
     """``None`` without gossip."""
     etcd: EtcdStatistics | None = None
-    """``None`` unless the nodes find each other there."""
+    """``None`` without etcd discovery."""
     consensus: ConsensusStatistics | None = None
-    """``None`` unless the node takes part in electing leaders."""
+    """``None`` on a node without a Raft replica."""
     jobs: Mapping[str, JobStatistics] = field(default_factory=dict)
     """By name."""

@@ -42,24 +42,24 @@ class JobEpoch:
     ) -> None:
         self._hold = hold
         self.number = participant.epoch
-        """Grows with each recovery."""
+        """The epoch number, which increases with each recovery or rescale."""
         self.job = generation.job
         """The name of the job."""
         self.node = node.id
         self.nodes = generation.nodes
-        """Who takes part."""
+        """The participating nodes."""
         self.vnodes = generation.vnodes_of(node.id)
-        """The vnodes whose keys this node has."""
+        """The vnodes that this node owns."""
         self.store = store
         self.restored = None if checkpoint is None else checkpoint.id
-        """The checkpoint to go on from; ``None`` at the very beginning."""
+        """The restored checkpoint; ``None`` on the first start."""
         self.positions: Mapping[str, Json] = {} if checkpoint is None else checkpoint.positions
-        """How far each split had been read then, on whatever node."""
+        """The restored read position of each split, from all nodes."""
         self.transactions: Mapping[str, Sequence[Json]] = (
             {} if checkpoint is None else checkpoint.transactions
         )
-        """Those of all nodes that the restored checkpoint decided, by sink. They are committed, or
-        will be; whatever else a sink had prepared before this epoch will never be."""
+        """The restored checkpoint's transactions from all nodes, by sink. They are or will be
+        committed; any other transaction prepared before this epoch never will be."""
         self._node = node
         self._generation = generation
         self._checkpoint = checkpoint
@@ -145,16 +145,16 @@ class JobEpoch:
 
 
 class Sink:
-    """An output of one node; made by :meth:`JobEpoch.sink`."""
+    """One node's two-phase commit sink; created by :meth:`JobEpoch.sink`."""
 
     def __init__(self, name: str, participant: ParticipantDriver) -> None:
         self.name = name
         self._participant = participant
 
     def prepare(self, message: Barrier, function: Callable[[], Json]) -> None:
-        """Have ``function`` make all output before ``message`` durable, but visible to nobody.
+        """Pre-commit: ``function`` makes the output before ``message`` durable but invisible.
 
-        It is called in a thread; this returns at once. What it returns, anything that JSON can
-        hold, is the transaction to commit once the checkpoint is decided.
+        It is called in a thread; this method returns immediately. Its result, any JSON value,
+        identifies the transaction to commit once the checkpoint completes.
         """
         self._participant.prepare(message.barrier.checkpoint_id, self.name, function)

@@ -263,7 +263,7 @@ class Replica:
     def _require_leadership(self) -> Leadership:
         if self.leadership is None or self.leadership.resigning:
             leader = None if self.leader in (None, self.id) else node_of(self.leader)
-            known = "no leader is known" if leader is None else f"{self.leader} does"
+            known = "no leader is known" if leader is None else f"{self.leader} is"
             raise NotLeaderError(f"{self.id} is not the leader, {known}", leader=leader)
         return self.leadership
 

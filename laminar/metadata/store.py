@@ -34,35 +34,35 @@ NO_CONDITION: Final[Mapping[str, int]] = MappingProxyType({})
 
 
 class Item(msgspec.Struct, frozen=True, gc=False):
-    """What a key holds, since when."""
+    """A key's value, and the revision that wrote it."""
 
     value: bytes
     revision: int
 
 
 class Update(msgspec.Struct, frozen=True):
-    """What a watch tells at once: a transaction, or everything."""
+    """One watch event: a transaction, or the complete state."""
 
     revision: int
     items: dict[str, Item | None]
-    """What keys hold now; ``None`` for those that are gone."""
+    """The new values; ``None`` for deleted keys."""
     complete: bool = False
-    """Whether there is nothing but ``items``: forget what you knew."""
+    """Whether ``items`` is the complete state, which replaces all earlier updates."""
 
 
 class MetadataStore(Protocol):
     """One node's handle on the store.
 
     Every call may raise :class:`~laminar.errors.MetadataUnavailableError` when the store does not
-    answer within ``MetadataConfig.request_timeout_s``, and :class:`~laminar.errors.ConfigError`
-    when a limit of :class:`~laminar.config.MetadataConfig` is broken.
+    respond within ``MetadataConfig.request_timeout_s``, and :class:`~laminar.errors.ConfigError`
+    when a limit of :class:`~laminar.config.MetadataConfig` is exceeded.
     """
 
     async def get(self, key: str) -> Item | None:
-        """What ``key`` holds, or ``None``."""
+        """Return the item at ``key``, or ``None``."""
 
     async def scan(self, prefix: str = "") -> dict[str, Item]:
-        """All keys that start with ``prefix``, sorted, as they are at one moment."""
+        """Return a consistent, sorted snapshot of the keys that start with ``prefix``."""
 
     async def commit(
         self,
@@ -70,40 +70,39 @@ class MetadataStore(Protocol):
         when: Mapping[str, int] = NO_CONDITION,
         lease: LeaseId = NO_LEASE,
     ) -> int:
-        """Set all keys in ``changes``, and delete those for ``None``, or do nothing.
+        """Atomically set the keys in ``changes``; ``None`` deletes a key.
 
-        It is done if each key in ``when`` has the revision there: ``{"k": item.revision}`` is a
-        compare-and-set, and ``{"k": ABSENT}`` creates a key. What is set vanishes with ``lease``.
+        It commits only if each key in ``when`` has the given revision: ``{"k": item.revision}`` is
+        a compare-and-set, and ``{"k": ABSENT}`` creates a key. With ``lease``, the keys are deleted
+        when it ends.
 
-        Returns the revision of the store, with the changes. Raises
-        :class:`~laminar.errors.ConflictError` when a key has another revision, and
-        :class:`~laminar.errors.LeaseLostError` when the lease has ended; nothing is done then.
-        After :class:`~laminar.errors.MetadataUnavailableError`, or when cancelled, it is done once
-        or not at all.
+        Returns the store's new revision. Raises :class:`~laminar.errors.ConflictError` when a key
+        has another revision, and :class:`~laminar.errors.LeaseLostError` when the lease has ended;
+        nothing is written then. After :class:`~laminar.errors.MetadataUnavailableError`, or when
+        cancelled, the transaction is applied at most once.
         """
 
     def watch(self, prefix: str = "") -> AbstractAsyncContextManager[AsyncIterator[Update]]:
-        """Follow the keys that start with ``prefix``.
+        """Watch the keys that start with ``prefix``.
 
-        First comes all that is there, then each transaction that changes any of them, in order.
-        Whoever was slow or cut off for so long that some are forgotten is told all that is there
-        again, which :attr:`Update.complete` says. It waits for a store that does not answer. A
-        cancelled read loses nothing. Outside its ``async with`` block the iterator raises
-        :class:`~laminar.errors.ClosedError`.
+        Yields the complete state, then each transaction that changes it, in order. A watcher that
+        lags beyond the retained history gets the complete state again, marked
+        :attr:`Update.complete`. During an outage the watch waits. A cancelled read loses nothing.
+        Outside its ``async with`` block the iterator raises :class:`~laminar.errors.ClosedError`.
         """
 
     def lease(self, duration_s: float) -> AbstractAsyncContextManager[LeaseId]:
-        """Keep a lease for as long as the block runs: for keys that are to vanish with this node.
+        """Hold a lease while the block runs, for ephemeral keys.
 
         ::
 
             async with node.metadata.lease(10) as lease:
                 await node.metadata.commit({"workers/a": b"here"}, lease=lease)
 
-        They vanish when the block is left, or ``duration_s`` after this node was last heard of. If
-        it cannot say that it lives for so long, the block is cancelled, and left with
-        :class:`~laminar.errors.LeaseLostError`. A lease is no lock: who stood still learns late
-        that it has ended. ``duration_s`` should be longer than it takes to elect a leader.
+        The keys are deleted when the block exits, or ``duration_s`` after the last renewal. If the
+        lease cannot be renewed in time, the block is cancelled and raises
+        :class:`~laminar.errors.LeaseLostError`. A lease is not a lock: a paused process notices the
+        expiry late. ``duration_s`` should exceed the duration of a leader election.
         """
 
 

@@ -16,16 +16,15 @@ class ChannelStatistics:
     frames: int
     """Frames queued for sending, or received, since the session began."""
     batches: int
-    """Record batches handed in by ``send_to``, or handed out by ``recv``."""
+    """Record batches passed to ``send_to``, or returned by ``recv``."""
     bytes: int
     """Bytes of DATA bodies queued for sending, or received."""
     window_used_bytes: int
     """Bytes of DATA bodies that count against the window now: queued and not yet consumed."""
     window_used_frames: int
-    """Frames, those without data included, that are queued and not yet consumed. Batches that
-    wait for company count as one."""
+    """Unconsumed frames, including control frames. Batches being coalesced count as one."""
     credit_bytes: int
-    """Bytes for which the window has room now."""
+    """Available credit, in bytes."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -33,8 +32,7 @@ class OutboundChannelStatistics(ChannelStatistics):
     """A snapshot of one channel, sending."""
 
     blocked_s: float
-    """How long senders have waited for room on this channel, in sum; those that wait now
-    included, and each counted for itself."""
+    """Total time that senders have waited for credit, summed over senders, including now."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -44,15 +42,15 @@ class LinkStatistics:
     alive: bool
     silent_s: float | None
     """Seconds since anything was last heard on the connection; None without one. See
-    :meth:`ShuffleSender.heard <laminar.shuffle.sender.ShuffleSender.heard>` for how exact."""
+    :meth:`ShuffleSender.heard <laminar.shuffle.sender.ShuffleSender.heard>` for its precision."""
     connections: int
-    """How many connections there have been: one, and one more per reconnect."""
+    """Number of connections, including reconnections."""
     trouble: str
     """Why the last attempt to connect failed, or the last connection ended; empty if none did."""
     frames_sent: int
-    """Frames of channels, those sent again after a reconnect included."""
+    """Channel frames written, including retransmissions."""
     bytes_sent: int
-    """Their bytes on the wire."""
+    """Their size on the wire."""
     channels: Mapping[str, OutboundChannelStatistics]
 
     @property
@@ -67,7 +65,7 @@ class SenderStatistics:
 
     peers: Mapping[NodeId, LinkStatistics]
     certificates: ReloadStatistics | None = None
-    """Of this node's certificate files; None without TLS."""
+    """Reload counters of this node's certificate files; ``None`` without TLS."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -78,9 +76,9 @@ class PeerStatistics:
     silent_s: float | None
     """Seconds since anything was last heard on the connection; None without one."""
     connections: int
-    """How many connections there have been: one, and one more per reconnect."""
+    """Number of connections, including reconnections."""
     duplicates: int
-    """Frames that came again after a reconnect and were dropped."""
+    """Duplicate frames dropped after a reconnection."""
     channels: Mapping[str, ChannelStatistics]
 
     @property
@@ -91,7 +89,7 @@ class PeerStatistics:
 
 @dataclass(frozen=True, slots=True)
 class AlignmentStatistics:
-    """A snapshot of the inputs of one operator and the checkpoints among them."""
+    """A snapshot of one operator's inputs and barrier alignment."""
 
     inputs: int
     """Inputs that have neither ended nor left."""
@@ -100,22 +98,21 @@ class AlignmentStatistics:
     missing: frozenset[NodeId]
     """The inputs that have not delivered it."""
     returned: frozenset[NodeId]
-    """Those that were gone and send again: it waits until they are readmitted or dismissed."""
+    """Lost inputs that send again; their data waits until they are readmitted or dismissed."""
     held_messages: int
     """Messages that wait behind a barrier, or for the consumer right after one."""
     held_bytes: int
     """Bytes of their data, which count against the windows of their channels."""
     aligned: int
-    """Checkpoints whose barrier has come out."""
+    """Checkpoints whose barrier was emitted."""
     superseded: int
-    """Checkpoints that were given up because an input went on to a newer one."""
+    """Checkpoints abandoned because an input skipped to a newer one."""
     aborted: int
     """Checkpoints that the caller aborted."""
     longest_wait_s: float
-    """Longest time from the first barrier of a checkpoint until nobody waited for it."""
+    """Longest alignment, from a checkpoint's first barrier until it finished."""
     drops: Mapping[str, int]
-    """Messages that were not let through, by reason: ``duplicate``, ``late`` and ``aborted``
-    are barriers, ``departed`` and ``stranger`` whatever came from those who are no input."""
+    """Dropped messages by reason; see :class:`~laminar.BarrierAligner`."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -124,7 +121,7 @@ class ReceiverStatistics:
 
     peers: Mapping[NodeId, PeerStatistics]
     drops: Mapping[str, int]
-    """Connections that were refused or cut off, and channels that broke, by reason."""
+    """Rejected connections, dropped connections and failed channels, by reason."""
     accept_failures: int
     certificates: ReloadStatistics | None = None
-    """Of this node's certificate files; None without TLS."""
+    """Reload counters of this node's certificate files; ``None`` without TLS."""

@@ -33,23 +33,21 @@ PATIENCE_LEASES: Final = 0.1
 
 
 class EtcdKv:
-    """One node's handle on the store that its cluster has in etcd 3.4 or newer.
+    """One node's handle on the cluster's key-value store in etcd 3.4 or newer.
 
     ::
 
         async with EtcdKv("a", EtcdConfig(endpoints=("http://etcd:2379",))) as kv:
             await kv.write("greeting", "hello")
 
-    All keys of a node hang on a lease. Leaving the block ends it, and the keys are gone; when
-    the node dies they go ``lease_s`` later, but not while its event loop is merely blocked. A
-    lease that ended because etcd was out of reach for that long is replaced, and the keys are
-    written again.
+    A node's keys are attached to a lease. Exiting revokes it and deletes them. After a crash they
+    expire in ``lease_s``, but not while the event loop is merely blocked. A lease that expired
+    during an etcd outage is replaced, and the keys are rewritten.
 
-    Every call may raise :class:`~laminar.errors.KvUnavailableError` after
-    ``request_timeout_s``, :class:`~laminar.errors.KvRefusedError`,
-    :class:`~laminar.errors.ProtocolError` when etcd answers what it should not, and
-    :class:`~laminar.errors.ClosedError` outside the block. A watch raises only the last: it goes
-    on when etcd is back.
+    Every call may raise :class:`~laminar.errors.KvUnavailableError` after ``request_timeout_s``,
+    :class:`~laminar.errors.KvRefusedError`, :class:`~laminar.errors.ProtocolError` for an invalid
+    response, and :class:`~laminar.errors.ClosedError` outside the block. A watch raises only the
+    last: it resumes after an outage.
     """
 
     def __init__(
@@ -60,13 +58,12 @@ class EtcdKv:
         transport: Transport | None = None,
         rng: random.Random | None = None,
     ) -> None:
-        """Name the node and its etcd.
+        """Create the handle of ``node`` without connecting.
 
-        ``transport`` makes what carries the requests: one with an ``ssl.SSLContext`` of your own,
-        say (``lambda: httpx2.AsyncHTTPTransport(verify=context)``). ``rng`` spreads repeated
-        attempts.
+        ``transport`` creates the HTTP transport, for example with a custom ``ssl.SSLContext``
+        (``lambda: httpx2.AsyncHTTPTransport(verify=context)``). ``rng`` provides the retry jitter.
 
-        Raises :class:`~laminar.errors.ConfigError` when ``node`` is no valid node id.
+        Raises :class:`~laminar.errors.ConfigError` when ``node`` is not a valid node id.
         """
         self._node = node_id(node)
         self._config = config if config is not None else EtcdConfig()
@@ -92,16 +89,16 @@ class EtcdKv:
 
     @property
     def local_node(self) -> NodeId:
-        """The node whose slot this handle writes."""
+        """The node whose keys this handle writes."""
         return self._node
 
     @property
     def value_bytes_max(self) -> int:
-        """Bytes of the largest value."""
+        """Maximum value size in bytes."""
         return VALUE_BYTES_MAX
 
     async def __aenter__(self) -> Self:
-        """Take a lease."""
+        """Acquire a lease."""
         if self._entered:
             raise ClosedError("an EtcdKv can be entered only once")
         self._entered = True
@@ -177,7 +174,7 @@ class EtcdKv:
             watcher.close()
 
     def statistics(self) -> EtcdStatistics:
-        """A snapshot."""
+        """Return a snapshot of the counters."""
         counters = self._counters
         return EtcdStatistics(
             up=counters.up,

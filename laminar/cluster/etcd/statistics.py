@@ -10,23 +10,23 @@ class EtcdStatistics:
     """A snapshot of one :class:`~laminar.cluster.etcd.EtcdKv`."""
 
     up: bool = True
-    """Whether the lease was renewed, or replaced, when that was last due."""
+    """Whether the last renewal or replacement of the lease succeeded."""
     keys: int = 0
-    """Keys of the own slot."""
+    """Keys that this node publishes."""
     watches: int = 0
     """Watches that are open."""
     attempts_failed: int = 0
-    """Requests that a member of etcd did not answer, or could not carry out then."""
+    """Requests that timed out or failed transiently on an etcd member."""
     renewals_failed: int = 0
     """How often the lease could neither be renewed nor replaced in time."""
     leases_lost: int = 0
-    """How often the lease ended, so that all keys of the own slot were to be written again."""
+    """How often the lease expired, so that this node's keys had to be rewritten."""
     watch_restarts: int = 0
-    """How often a watch was interrupted and went on."""
+    """How often a watch was interrupted and resumed."""
     rereads: int = 0
-    """How often a watch read everything, the first time included."""
+    """Full reads by watches, including the initial ones."""
     strange_keys: int = 0
-    """Keys below the prefix that watches and scans passed over: no node writes such."""
+    """Unrecognized keys under the prefix that watches and scans skipped."""
 
 
 @dataclass(slots=True)

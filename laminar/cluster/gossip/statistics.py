@@ -37,30 +37,30 @@ DOUBTED: Final[Mapping[str, str]] = MappingProxyType(
 
 @dataclass(frozen=True, slots=True)
 class GossipStatistics:
-    """What one node has done, and how it sees the others."""
+    """A snapshot of one node's gossip counters and membership view."""
 
     rounds: int
     members: Mapping[MemberState, int]
-    """How many nodes are in each state, the own one included."""
+    """Members in each state, including this node."""
     datagrams_sent: int
     bytes_sent: int
     datagrams_received: int
     bytes_received: int
-    """Those that were refused included."""
+    """Including rejected datagrams."""
     unanswered: int
-    """How often a node was asked whether it is there and did not answer in time."""
+    """Pings that timed out."""
     suspicions: int
     """How often a node became suspect."""
     refutations: int
-    """How often this node showed that it lives because it was said not to answer."""
+    """Suspicions that this node refuted."""
     deaths: int
-    """How often a node was taken for dead."""
+    """How often a node was declared dead."""
     renewals: int
-    """How often this node took a newer incarnation because of what was said of it."""
+    """How often gossip about this node made it increase its incarnation."""
     lateness_s: float
-    """By how much the latest tick was late."""
+    """Delay of the latest tick."""
     health_score: int
-    """0 when this process keeps time; all timeouts are that many times longer."""
+    """Local health score: 0 while ticks are on time. Higher values lengthen all timeouts."""
     drops: Mapping[str, int]
     """What was refused or not believed, by reason: see :data:`REFUSED`, :data:`DOUBTED` and
     :data:`laminar.security.datagram_seal.REASONS`."""
