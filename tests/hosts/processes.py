@@ -93,6 +93,11 @@ class NodeProcess:
         wanted = {"event": event, **fields}.items()
         return [each for each in list(self.events) if wanted <= each.items()]
 
+    def forget(self, event: str) -> None:
+        """Drop the events of that kind so far."""
+        with self._news:
+            self.events = [each for each in self.events if each["event"] != event]
+
     def wait_told(self, event: str, **fields) -> dict:
         """Wait for the first such event."""
         return self._wait(f"{event} {fields}", lambda: self.told(event, **fields))[0]

@@ -16,6 +16,10 @@ def test_a_killed_node_that_comes_back_elsewhere_is_told_and_sent_to_again():
         cluster = Cluster(stack, LOOPS)
         cluster.wait_whole()
         *survivors, killed = cluster.nodes.values()
+        # A node that starts slowly can be declared dead before it connects. That error precedes
+        # its first rows, which have arrived by now.
+        for node in survivors:
+            node.forget("error")
         killed.kill()
         cluster.wait_flow("abc")
         again = cluster.start("d")

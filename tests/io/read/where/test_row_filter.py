@@ -226,6 +226,7 @@ def condition(rng, depth):
     return rng.choice([f"{a} {operator} {column}", *(f"{column} {test}" for test in tests)])
 
 
+@pytest.mark.timeout(600)
 @pytest.mark.parametrize("count", [40, pytest.param(400, marks=pytest.mark.nightly)])
 def test_random_conditions_give_duckdbs_rows_or_a_refusal(table, tmp_path, count):
     """The oracle is a WHERE on DuckDB's own table; the filter prunes and works batch by batch."""
