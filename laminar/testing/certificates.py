@@ -1,6 +1,6 @@
-"""A certificate authority for tests: nodes' certificates as TLS wants them, made in a moment.
+"""A certificate authority that quickly issues TLS node certificates for tests.
 
-Needs the package ``cryptography``. Not for production: the keys lie about unprotected.
+Requires the ``cryptography`` package. Not for production: private keys are stored unprotected.
 """
 
 from __future__ import annotations
@@ -21,11 +21,11 @@ LIFETIME: Final = datetime.timedelta(days=1)
 
 
 class Authority:
-    """Certifies the nodes of one cluster; its files go to ``folder``."""
+    """Issues certificates for the nodes of one cluster, and writes its files to ``folder``."""
 
     def __init__(self, folder: Path, cluster: str = "laminar", name: str = "authority") -> None:
         self.path = folder / f"{name}.pem"
-        """The authority's own certificate."""
+        """The CA certificate."""
         self._folder = folder
         self._cluster = cluster
         self._name = _named(name)
@@ -43,9 +43,9 @@ class Authority:
     def certify(
         self, node: str, *, file: str | None = None, lifetime: datetime.timedelta = LIFETIME
     ) -> TlsConfig:
-        """A certificate and a key for ``node``, as ``file`` (by default the node's name).
+        """Issue a certificate and key for ``node``, named ``file`` (by default the node's name).
 
-        A negative ``lifetime`` makes one that has expired.
+        A negative ``lifetime`` produces an expired certificate.
         """
         key = ec.generate_private_key(ec.SECP256R1())
         uri = x509.UniformResourceIdentifier(node_uri(self._cluster, node))
@@ -53,7 +53,7 @@ class Authority:
             self._begin(_named(node[:64]), key, lifetime)
             .add_extension(x509.BasicConstraints(ca=False, path_length=None), critical=True)
             .add_extension(x509.SubjectAlternativeName([uri]), critical=False)
-            .add_extension(  # tells two authorities of the same name apart
+            .add_extension(  # distinguishes two authorities with the same name
                 x509.AuthorityKeyIdentifier.from_issuer_public_key(self._key.public_key()),
                 critical=False,
             )

@@ -1,4 +1,4 @@
-"""A simulated connection's two ends, and who accepts them."""
+"""The endpoints of a simulated connection, and the listener that accepts them."""
 
 from __future__ import annotations
 
@@ -22,25 +22,25 @@ if TYPE_CHECKING:
 class SimulatedStream:
     """One end of a connection: a :class:`~laminar.net.stream.ByteStream`.
 
-    Made by :meth:`SimulatedHost.connect <laminar.testing.network.SimulatedHost.connect>` and
-    handed out by :meth:`SimulatedListener.accept`.
+    Returned by :meth:`SimulatedHost.connect <laminar.testing.network.SimulatedHost.connect>` and
+    :meth:`SimulatedListener.accept`.
     """
 
     def __init__(self, name: str, host: SimulatedHost, outgoing: Pipe, incoming: Pipe) -> None:
         self.name = name
-        """Number of the connection and host of this end, for the trace."""
+        """The connection number and this end's host, for the trace."""
         self.host = host
         self.outgoing = outgoing
         self.incoming = incoming
         self.peer: SimulatedStream = self
         self.reset_after: float = inf
-        """The connection breaks when so many bytes were sent, both directions together."""
+        """The connection is reset after this many bytes, counting both directions."""
         self.closed = False
         self._finished = False
         self._receiving: anyio.Event | None = None
         self._sending: anyio.Event | None = None
 
-    # -- the seam ------------------------------------------------------------------------
+    # -- ByteStream interface ------------------------------------------------------------
 
     async def send_vectored(self, buffers: Sequence[SendBuffer]) -> None:
         rest = memoryview(b"".join(buffers))
@@ -83,7 +83,7 @@ class SimulatedStream:
         return not self.incoming.silent
 
     def close(self) -> None:
-        """Close this end; the other sees the end, or a reset if it was not listened to."""
+        """Close this end. The peer sees EOF, or a reset if this end had unread data."""
         if self.closed:
             return
         self.closed = True
@@ -98,22 +98,22 @@ class SimulatedStream:
         self.wake()
         self.peer.wake()
 
-    # -- what the network does to it -----------------------------------------------------
+    # -- fault injection -----------------------------------------------------------------
 
     def reset(self) -> None:
-        """Break the connection for both ends, as a box in the middle would; bytes are lost."""
+        """Reset both ends, as a middlebox would. Bytes in flight are lost."""
         at = anyio.current_time()
         for end in (self, self.peer):
             end.incoming.reset(at)
             end.wake()
 
     def wake(self) -> None:
-        """Something may have changed for a call that waits."""
+        """Wake blocked calls so that they recheck their condition."""
         for event in (self._receiving, self._sending):
             if event is not None:
                 event.set()
 
-    # -- inside --------------------------------------------------------------------------
+    # -- internals -----------------------------------------------------------------------
 
     def _check_open(self) -> None:
         if self.closed:
@@ -124,7 +124,7 @@ class SimulatedStream:
         if self.incoming.broken(anyio.current_time()):
             raise StreamBrokenError(f"connection {self.name} was reset by the peer")
         if self._finished:
-            raise StreamBrokenError(f"connection {self.name} was ended on this side")
+            raise StreamBrokenError(f"connection {self.name} was half-closed on this side")
 
     async def _perhaps_yield(self) -> None:
         network = self.host.network
@@ -134,7 +134,7 @@ class SimulatedStream:
     def _send_some(self, data: memoryview, now: float) -> int:
         network = self.host.network
         if self.peer.closed:
-            # Whoever talks to a closed end hears so, after the way there and back.
+            # Sending to a closed end causes a reset after one round trip.
             self.incoming.reset(now + 2 * network.faults.delay_s)
         left = self.reset_after - self.outgoing.sent - self.incoming.sent
         size = self.outgoing.push(data[: max(1, int(min(left, len(data))))], now)
@@ -174,7 +174,7 @@ class SimulatedStream:
 
 
 async def _wait(event: anyio.Event, deadline: float) -> None:
-    """Wait for ``event``, at the longest until ``deadline``."""
+    """Wait for ``event``, until ``deadline`` at the latest."""
     if deadline == inf:
         await event.wait()
     else:
@@ -208,7 +208,7 @@ class SimulatedListener:
             await self._accepting.wait()
 
     def close(self) -> None:
-        """Stop listening; connections that nobody accepted are reset."""
+        """Stop listening, and reset the connections that were not accepted."""
         if not self._closed:
             self._closed = True
             self._host.network.unbind(self._addr)
@@ -219,11 +219,11 @@ class SimulatedListener:
             self.wake()
 
     def offer(self, stream: SimulatedStream) -> None:
-        """A connection has been made."""
+        """Queue an established connection for :meth:`accept`."""
         self._backlog.append(stream)
         self.wake()
 
     def wake(self) -> None:
-        """Something may have changed for a call that waits."""
+        """Wake blocked calls so that they recheck their condition."""
         if self._accepting is not None:
             self._accepting.set()

@@ -1,4 +1,4 @@
-"""What the suites of contracts have in common: one promise, checked on something fresh."""
+"""Shared helpers of the contract test suites: each check runs on a fresh instance."""
 
 from __future__ import annotations
 
@@ -16,9 +16,9 @@ async def hold_to(
     subject: AbstractAsyncContextManager[T],
     timeout_seconds: float,
 ) -> None:
-    """Make the ``subject``, and put it to ``check`` for at most ``timeout_seconds``.
+    """Create the ``subject`` and run ``check`` on it for at most ``timeout_seconds``.
 
-    Raises ``AssertionError``, naming the check, when the promise is broken.
+    Raises ``AssertionError``, naming the check, if it fails.
     """
     try:
         async with subject as made:

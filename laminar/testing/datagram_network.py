@@ -1,8 +1,8 @@
-"""A simulated network for drivers that speak in datagrams.
+"""A simulated network for datagram drivers.
 
-It implements :class:`~laminar.net.datagram.DatagramNetwork` and starts no task: what was sent lies
-in the socket of its receiver until it arrives, so under trio's mock clock all of it takes virtual
-time only.
+It implements :class:`~laminar.net.datagram.DatagramNetwork` and starts no task: a datagram is
+queued in the receiver's socket until its arrival time, so under trio's mock clock delivery takes
+only virtual time.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ from laminar.net.address import format_addr, parse_addr
 from laminar.testing.datagrams import DatagramWeather
 
 RECEIVE_BUFFER_DATAGRAMS = 1024
-"""Datagrams that one socket holds; further ones are lost, as in a kernel's buffer."""
+"""Capacity of a socket's receive buffer; further datagrams are dropped, as in the kernel."""
 
 
 class SimulatedDatagramSocket:
@@ -37,7 +37,7 @@ class SimulatedDatagramSocket:
         return self._addr
 
     async def send_to(self, addr: str, datagram: bytes) -> None:
-        """Send ``datagram``; whether it arrives, and when, is the weather's business."""
+        """Send ``datagram``. The :class:`DatagramWeather` decides whether and when it arrives."""
         self._check_open()
         await checkpoint()
         self._network.carry(self._addr, addr, datagram)
@@ -56,13 +56,13 @@ class SimulatedDatagramSocket:
                 await self._wake.wait()
 
     def close(self) -> None:
-        """Close at once."""
+        """Close immediately."""
         self._closed = True
         self._network.unbind(self)
         self._wake.set()
 
     def deliver(self, when: float, order: int, source: str, datagram: bytes) -> None:
-        """Let a datagram arrive at that time."""
+        """Schedule a datagram to arrive at the given time."""
         if len(self._arriving) < RECEIVE_BUFFER_DATAGRAMS:
             heapq.heappush(self._arriving, (when, order, source, datagram))
             self._wake.set()
@@ -73,20 +73,20 @@ class SimulatedDatagramSocket:
 
 
 class SimulatedDatagrams:
-    """A :class:`~laminar.net.datagram.DatagramNetwork` under a weather."""
+    """A :class:`~laminar.net.datagram.DatagramNetwork` with fault injection."""
 
     def __init__(self, weather: DatagramWeather) -> None:
         self.weather = weather
         self.names: dict[str, list[str]] = {}
-        """What ``name:port`` stands for."""
+        """The addresses that each ``name:port`` resolves to."""
         self._sockets: dict[str, SimulatedDatagramSocket] = {}
         self._order = count()
         self._ports = count(40000)
 
     async def bind(self, addr: str) -> SimulatedDatagramSocket:
-        """Bind a socket; port 0 takes the next one that is free.
+        """Bind a socket; port 0 selects the next free port.
 
-        Raises :class:`~laminar.errors.StreamBrokenError` when the address is taken.
+        Raises :class:`~laminar.errors.StreamBrokenError` if the address is in use.
         """
         await checkpoint()
         host, port = parse_addr(addr)
@@ -97,7 +97,7 @@ class SimulatedDatagrams:
         return sock
 
     async def resolve(self, addr: str) -> list[str]:
-        """Return what a name stands for; a name that is not in :attr:`names` is an address."""
+        """Resolve a name. A name that is not in :attr:`names` is treated as an address."""
         await checkpoint()
         found = self.names.get(addr, [addr])
         if not found:
@@ -105,13 +105,13 @@ class SimulatedDatagrams:
         return list(found)
 
     def carry(self, source: str, target: str, datagram: bytes) -> None:
-        """Give a datagram to the weather, and what it leaves of it to the target."""
+        """Apply faults to a datagram, and deliver the resulting copies to the target."""
         for when, arrived in self.weather.carry(source, target, datagram, anyio.current_time()):
             sock = self._sockets.get(target)
             if sock is not None:
                 sock.deliver(when, next(self._order), source, arrived)
 
     def unbind(self, sock: SimulatedDatagramSocket) -> None:
-        """The socket's address is free again."""
+        """Release the socket's address."""
         if self._sockets.get(sock.local_addr) is sock:
             del self._sockets[sock.local_addr]

@@ -1,6 +1,6 @@
-"""A network of datagrams that does to them what networks do, in simulated time.
+"""A fault model for datagram networks, in simulated time.
 
-Pure: it says what arrives when; whoever has an event loop delivers it.
+It performs no I/O: it computes what arrives and when, and the caller's event loop delivers it.
 """
 
 from __future__ import annotations
@@ -12,33 +12,33 @@ from random import Random
 from typing import Final
 
 FAULTS: Final[dict[str, str]] = {
-    "loss": "a datagram vanished",
+    "loss": "a datagram was dropped",
     "duplication": "a datagram arrived twice",
-    "reordering": "a datagram overtook one sent earlier on the same way",
-    "delay": "a datagram took more than twice the shortest time",
-    "partition": "a datagram was sent between nodes that do not reach each other",
-    "one_way_partition": "the same, where the other direction works",
-    "mtu": "a datagram was larger than the network carries",
-    "corruption": "a datagram arrived with bits changed",
+    "reordering": "a datagram overtook one sent earlier on the same path",
+    "delay": "a datagram took more than twice the minimum latency",
+    "partition": "a datagram was sent between partitioned nodes",
+    "one_way_partition": "the same, with only one direction blocked",
+    "mtu": "a datagram exceeded the MTU",
+    "corruption": "a datagram arrived with flipped bits",
 }
-"""What can happen to a datagram, and what has to happen for it to be counted."""
+"""Each datagram fault, and the condition under which it is counted."""
 
 
 @dataclass(frozen=True, slots=True)
 class DatagramFaults:
-    """How often what happens; chances from 0 to 1."""
+    """Datagram fault rates, as probabilities from 0 to 1."""
 
     delay_s: tuple[float, float] = (0.001, 0.003)
-    """Shortest and longest time on the way."""
+    """Minimum and maximum latency."""
     loss: float = 0.0
     duplication: float = 0.0
     corruption: float = 0.0
     mtu_bytes: int = 65507
-    """Larger datagrams vanish."""
+    """Larger datagrams are dropped."""
 
 
 class DatagramWeather:
-    """Decides the fate of each datagram, and counts the faults that really struck."""
+    """Injects faults into datagrams, and counts the faults that took effect."""
 
     def __init__(self, rng: Random, faults: DatagramFaults | None = None) -> None:
         self.faults = faults or DatagramFaults()
@@ -49,22 +49,22 @@ class DatagramWeather:
         self._latest: dict[tuple[str, str], float] = {}
 
     def cut(self, sources: Iterable[str], targets: Iterable[str]) -> None:
-        """From now on nothing gets from any of ``sources`` to any of ``targets``."""
+        """Drop all further datagrams from any of ``sources`` to any of ``targets``."""
         targets = list(targets)
         self._cut.update((source, target) for source in sources for target in targets)
 
     def heal(self) -> None:
-        """Everybody reaches everybody again."""
+        """Heal all network partitions."""
         self._cut.clear()
 
     def joins(self, one: str, other: str) -> bool:
-        """Whether they reach each other, as a connection takes."""
+        """Whether both nodes can reach each other, as a connection requires."""
         return not self._cut & {(one, other), (other, one)}
 
     def carry(
         self, source: str, target: str, datagram: bytes, now: float
     ) -> list[tuple[float, bytes]]:
-        """When what of ``datagram`` arrives: nothing, once or twice."""
+        """Return the arrival times and contents of ``datagram``: zero, one or two copies."""
         self.datagrams += 1
         faults, rng = self.faults, self._rng
         if (source, target) in self._cut:

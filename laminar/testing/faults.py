@@ -1,4 +1,4 @@
-"""What can go wrong in a simulated network, how often, and a count of what did."""
+"""The faults of a simulated network, their probabilities and their counters."""
 
 from __future__ import annotations
 
@@ -25,21 +25,21 @@ Fault: TypeAlias = Literal[
 ]
 
 FAULTS: Final[dict[Fault, str]] = {
-    "delay": "somebody waited for bytes that were on their way",
-    "full_buffer": "a send waited because the connection held all it can hold",
-    "byte_by_byte": "one byte was delivered although more were there",
-    "slow_reader": "bytes were under way on a connection that crawls",
-    "refused": "a dial was turned away",
-    "unanswered": "a dial was never answered",
-    "reset": "a connection broke under a send",
-    "one_sided_reset": "the same, but only one end heard of it; the other got what was sent",
-    "half_open": "bytes vanished on a connection that looked alive",
-    "partition": "bytes or a dial waited for the hosts to reach each other again",
-    "one_way_partition": "the same, where only one direction was cut",
-    "pause": "a host that stood still had something to do",
-    "crash": "connections were open on a host that vanished",
+    "delay": "a receive waited for bytes in flight",
+    "full_buffer": "a send blocked because the connection's buffer was full",
+    "byte_by_byte": "one byte was delivered although more were available",
+    "slow_reader": "bytes were in flight on a throttled connection",
+    "refused": "a connection attempt was refused",
+    "unanswered": "a connection attempt got no response",
+    "reset": "a connection was reset during a send",
+    "one_sided_reset": "only one end saw a reset; the other received what was sent",
+    "half_open": "bytes were dropped on a connection that appeared healthy",
+    "partition": "bytes or a connection attempt waited for a partition to heal",
+    "one_way_partition": "the same, with only one direction blocked",
+    "pause": "a paused host had pending work",
+    "crash": "a host crashed with open connections",
 }
-"""Every fault, and what has to happen for it to be counted."""
+"""Each fault, and the condition under which it is counted."""
 
 
 CHANCES: Final = (
@@ -56,42 +56,42 @@ CHANCES: Final = (
 
 @dataclass(frozen=True, slots=True)
 class Faults:
-    """How often what goes wrong; chances (0 to 1) are drawn for every dial or connection.
+    """Fault settings. Probabilities (0 to 1) apply to each connection attempt or connection.
 
     Raises :class:`~laminar.errors.ConfigError` when a value is out of range.
     """
 
     delay_s: float = 0.001
-    """How long bytes are on their way."""
+    """One-way latency."""
     jitter_s: float = 0.0
-    """Up to how much longer; within a connection, bytes never overtake one another."""
+    """Maximum additional latency. Bytes are never reordered within a connection."""
     buffer_bytes: int = 64 * 1024
-    """How much one direction of a connection holds, on its way and unread, before sends wait."""
+    """Bytes in flight or unread, per direction of a connection, before sends block."""
     segment_bytes: int = 16 * 1024
-    """Most bytes that travel together: a larger send arrives in pieces."""
+    """Maximum segment size: a larger send arrives in pieces."""
     yields: float = 0.5
-    """Chance that a call which need not wait lets other tasks run first."""
+    """Probability that a call that need not block yields to other tasks first."""
 
     refused: float = 0.0
-    """Chance that a dial is turned away."""
+    """Probability that a connection attempt is refused."""
     unanswered: float = 0.0
-    """Chance that a dial is never answered."""
+    """Probability that a connection attempt gets no response."""
     reset: float = 0.0
-    """Chance that a connection breaks, for both ends, after so many bytes:"""
+    """Probability that a connection is reset, at both ends, within ``reset_bytes_max`` bytes."""
     reset_bytes_max: int = 4096
-    """at most this many, both directions together."""
+    """Maximum bytes before such a reset, counting both directions."""
     one_sided: float = 0.0
-    """Chance that such a break is heard of at one end only; the other gets what was sent."""
+    """Probability that only one end sees such a reset; the other receives what was sent."""
     half_open: float = 0.0
-    """Chance that one direction of a connection swallows everything, after so many bytes:"""
+    """Probability that one direction of a connection starts to drop all data silently."""
     half_open_bytes_max: int = 4096
-    """at most this many in that direction."""
+    """Maximum bytes in that direction before it starts to drop data."""
     byte_by_byte: float = 0.0
-    """Chance that the beginning of a connection is delivered one byte at a time,"""
+    """Probability that the start of a connection is delivered one byte at a time."""
     byte_by_byte_bytes: int = 96
-    """namely so many bytes of each direction."""
+    """Number of bytes delivered one at a time, in each direction."""
     slow_reader: float = 0.0
-    """Chance that one direction of a connection crawls, at so many bytes per second:"""
+    """Probability that one direction of a connection is throttled to ``slow_bytes_per_s``."""
     slow_bytes_per_s: float = 4096.0
 
     def __post_init__(self) -> None:
@@ -110,7 +110,7 @@ class Faults:
 
 
 NO_FAULTS: Final = Faults()
-"""A network on which nothing goes wrong."""
+"""A network without faults."""
 
 FaultCounts: TypeAlias = Counter[Fault]
-"""How often each fault fired: not how often it was arranged, but how often it bit."""
+"""How often each fault took effect, as opposed to how often it was scheduled."""

@@ -1,7 +1,7 @@
-"""A store in memory on which creating an object goes wrong, for simulations.
+"""An in-memory store that injects faults into object creation, for simulations.
 
-What it does wrong is what stores do: :class:`StoreFaults` has each case. Reading what is there
-works always.
+The faults are those of real stores; :class:`StoreFaults` lists them. Reads of existing objects
+always succeed.
 """
 
 from __future__ import annotations
@@ -25,21 +25,21 @@ from laminar.storage.store import Data, check_name, check_same, parts_of
 
 @dataclass(frozen=True, slots=True)
 class StoreFaults:
-    """Chances (0 to 1) of what happens instead of creating an object; at most one does.
+    """Probabilities (0 to 1) of the faults in creating an object; at most one occurs per call.
 
-    Raises :class:`~laminar.errors.ConfigError` when they are no chances, or more than 1 together.
+    Raises :class:`~laminar.errors.ConfigError` if one is out of range or their sum exceeds 1.
     """
 
     refused: float = 0.0
     """Nothing is created: the disk is full, or the service throttles."""
     answer_lost: float = 0.0
-    """The object is there, and the caller gets an error."""
+    """The object is created, but the caller gets an error."""
     late: float = 0.0
     """The caller gets an error, and the object appears later, unless the name is taken by then."""
     sync_failed: float = 0.0
-    """The disk cannot keep it; the object is there or not, and the caller's process must end."""
+    """Syncing fails: the object may or may not exist, and the caller's process must exit."""
     torn: float = 0.0
-    """The caller gets an error, and a part of the object is there: the disk lied, and crashed."""
+    """Torn write: the caller gets an error, and a partial object remains, as after a crash."""
 
     def __post_init__(self) -> None:
         chances = [getattr(self, field.name) for field in fields(self)]
@@ -48,11 +48,11 @@ class StoreFaults:
 
 
 class FaultyStore:
-    """Objects in memory; the same ``rng`` makes the same faults. Not for several threads."""
+    """An in-memory store whose faults are determined by ``rng``. Not thread-safe."""
 
     def __init__(self, rng: Random, faults: StoreFaults = StoreFaults()) -> None:
         self.faults = faults
-        """Set it anew to begin or end a time of trouble."""
+        """Reassign it to start or stop injecting faults."""
         self.happened: Counter[str] = Counter()
         """How often each fault occurred."""
         self._rng = rng
@@ -104,7 +104,7 @@ class FaultyStore:
         return None
 
     def _deliver_late(self) -> None:
-        """Let some of the objects that are late arrive."""
+        """Complete some of the delayed writes."""
         still = []
         for name, content in self._late:
             if self._rng.random() < 0.5:

@@ -26,20 +26,20 @@ from laminar.security.datagram_seal import LIFE_BYTES, DatagramSealer
 from laminar.testing.datagrams import DatagramFaults, DatagramWeather
 
 EPOCH_NS = 1_700_000_000 * 10**9
-"""The time of day when a world begins."""
+"""The wall-clock time at which a simulation starts."""
 
 TICK_S_MIN = 0.0001
-"""Least time between what makes a tick due and the tick."""
+"""Minimum delay between a tick becoming due and its execution."""
 
 LOOKUP_S = (0.001, 0.2)
-"""Shortest and longest time that it takes to look up a name."""
+"""Minimum and maximum duration of a DNS lookup."""
 
 BACKLOG = 256
-"""Datagrams that wait for a node that is paused; more are lost, as in a kernel's buffer."""
+"""Datagrams queued for a paused node; further ones are dropped, as in a kernel buffer."""
 
 
 class GossipNode:
-    """One life of a node in a world."""
+    """One incarnation of a simulated node."""
 
     def __init__(
         self,
@@ -56,34 +56,34 @@ class GossipNode:
         self.late = False
         """Whether a tick was due while it was paused."""
         self.wakes_at = float("inf")
-        """When its next tick is planned."""
+        """The scheduled time of its next tick."""
         self._world = world
         self._clock_s = clock_s
         self._wall_offset_s = wall_offset_s
 
     @property
     def node(self) -> NodeId:
-        """Its name."""
+        """The node's id."""
         return self.core.node
 
     @property
     def now(self) -> float:
-        """The time on its own clock, which has nothing to do with that of others."""
+        """The node's monotonic time, which is independent of other nodes' clocks."""
         return self._world.now + self._clock_s
 
     @property
     def wall_ns(self) -> int:
-        """The time of day, as it takes it to be."""
+        """The node's wall-clock time, including its skew."""
         return self._world.wall_ns(self._wall_offset_s)
 
     @property
     def due(self) -> float:
-        """When the core wants to tick, in the time of the world."""
+        """When the core's next tick is due, in simulation time."""
         return self.core.due - self._clock_s
 
     @property
     def running(self) -> bool:
-        """Whether this life goes on."""
+        """Whether this incarnation is still running."""
         return self._world.nodes.get(self.addr) is self and self.core.error is None
 
     def write(self, key: str, value: str, ttl_s: float | None = None) -> None:
@@ -97,17 +97,17 @@ class GossipNode:
         self._world.plan(self)
 
     def leave(self) -> None:
-        """Say goodbye."""
+        """Leave the cluster gracefully."""
         self.core.leave(self.now)
         self._world.plan(self)
 
     def pause(self, seconds: float) -> None:
-        """Stand still: no ticks, and what arrives waits."""
+        """Pause the node: it does not tick, and incoming datagrams are queued."""
         self.paused_until = self._world.now + seconds
 
 
 class GossipWorld:
-    """Nodes, their network and the time they live in; the same for the same seed."""
+    """Simulated nodes with their network and clock; deterministic for each seed."""
 
     def __init__(
         self,
@@ -121,16 +121,19 @@ class GossipWorld:
         self.config = config or GossipConfig()
         self.weather = DatagramWeather(self.rng, faults)
         self.nodes: dict[str, GossipNode] = {}
-        """Those that run, by address."""
+        """The running nodes, by address."""
         self.struck: Counter[str] = Counter()
-        """What nodes really met: ``pause``, ``crash``, ``sleep``, ``evidence`` from connections,
-        a ``lookup`` that failed."""
+        """Counts of the events that took effect.
+
+        The keys are ``pause``, ``crash``, ``sleep``, ``evidence`` (from connections) and ``lookup``
+        (a failed one).
+        """
         self.after: Callable[[GossipNode], None] = lambda node: None
-        """Called after each step of a node, to see its events."""
+        """Called after each step of a node, to inspect its events."""
         self.names: dict[str, str] = {}
         """The numeric address behind each DNS name; a lookup of any other one fails."""
         self.lookups_lost = 0.0
-        """How many of all lookups fail, from 0 to 1."""
+        """Fraction of lookups that fail, from 0 to 1."""
         self.datagrams = datagrams or DatagramConfig()
         self._queue: list[tuple[float, int, Callable[[], None]]] = []
         self._order = count()
@@ -138,11 +141,11 @@ class GossipWorld:
         self._slept_s = 0.0
 
     def wall_ns(self, offset_s: float = 0.0) -> int:
-        """The time of day on a clock that is so wrong."""
+        """The wall-clock time on a clock with the given offset."""
         return EPOCH_NS + round((self.now + self._slept_s + offset_s) * 1e9)
 
     def sleep(self, seconds: float) -> None:
-        """Suspend all machines: the time of day goes on, and no other clock does."""
+        """Suspend all machines: only the wall clock advances."""
         self._slept_s += seconds
         self.struck["sleep"] += 1
 
@@ -155,9 +158,9 @@ class GossipWorld:
         advertise: str | None = None,
         wall_offset_s: float = 0.0,
     ) -> GossipNode:
-        """Start a node, or another life of one; ``wall_offset_s`` is how wrong its clock is.
+        """Start a node, or a new incarnation of one; ``wall_offset_s`` is its clock skew.
 
-        ``advertise`` is the name that others know it by, if not ``addr``; see :attr:`names`.
+        ``advertise`` is the name that it advertises instead of ``addr``; see :attr:`names`.
         """
         name = node_id(node)
         addr = addr or f"10.0.0.1:{next(self._ports)}"
@@ -181,24 +184,24 @@ class GossipWorld:
         return started
 
     def sealer(self, node: NodeId) -> DatagramSealer:
-        """What a life of ``node`` makes its datagrams with: no key, but a checksum."""
+        """Create the datagram sealer for an incarnation of ``node``: a checksum, without a key."""
         life = self.rng.randbytes(LIFE_BYTES)
         return DatagramSealer("simulated", node, life, None, self.datagrams)
 
     def crash(self, node: GossipNode) -> None:
-        """End a life without a word."""
+        """Stop a node without notifying its peers."""
         del self.nodes[node.addr]
         self.struck["crash"] += 1
 
     def connect(self, one: GossipNode, other: GossipNode, every_s: float) -> None:
-        """Have both hear from each other over a data connection as well, every ``every_s``."""
+        """Simulate a data connection that proves liveness to both nodes every ``every_s``."""
         for node, peer in ((one, other), (other, one)):
             self.at(
                 self.now + self.rng.random() * every_s, partial(self._look, node, peer, every_s)
             )
 
     def _look(self, node: GossipNode, peer: GossipNode, every_s: float) -> None:
-        """Tell ``node`` what its connection to ``peer`` shows."""
+        """Report the state of the connection to ``peer`` to ``node``."""
         if not (node.running and peer.running):
             return
         awake = max(node.paused_until, peer.paused_until) <= self.now
@@ -210,11 +213,11 @@ class GossipWorld:
         self.at(self.now + every_s, partial(self._look, node, peer, every_s))
 
     def at(self, when: float, action: Callable[[], None]) -> None:
-        """Have something done at that time."""
+        """Schedule an action at the given time."""
         heapq.heappush(self._queue, (when, next(self._order), action))
 
     def plan(self, node: GossipNode) -> None:
-        """Let a node tick when it wants to. What is due takes a moment, as it does elsewhere."""
+        """Schedule a node's next tick. A tick that is already due runs after a short delay."""
         due = max(node.due, self.now + TICK_S_MIN)
         if due < node.wakes_at:
             node.wakes_at = due
@@ -222,7 +225,7 @@ class GossipWorld:
         self._resolve(node)
 
     def _resolve(self, node: GossipNode) -> None:
-        """Look up the names that a node wants to send to."""
+        """Resolve the names that a node needs to send to."""
         while node.core.unresolved:
             name = node.core.unresolved.pop()
             answered = max(self.now, node.paused_until) + self.rng.uniform(*LOOKUP_S)
@@ -240,7 +243,7 @@ class GossipWorld:
         self.plan(node)
 
     def run(self, seconds: float) -> None:
-        """Let time pass."""
+        """Advance simulated time."""
         end = self.now + seconds
         while self._queue and self._queue[0][0] <= end:
             self.now, _, action = heapq.heappop(self._queue)
@@ -248,7 +251,7 @@ class GossipWorld:
         self.now = end
 
     def inject(self, source: str, target: str, datagram: bytes) -> None:
-        """Send a datagram, whoever made it."""
+        """Send an arbitrary datagram."""
         for when, arrived in self.weather.carry(source, target, datagram, self.now):
             self.at(when, lambda data=arrived: self._arrive(source, target, data))  # type: ignore[misc]
 
@@ -271,7 +274,7 @@ class GossipWorld:
         self._send(node, node.core.on_tick(node.now, self.rng))
 
     def wake(self, node: GossipNode) -> None:
-        """End a pause: what waited arrives, and the tick that was due is made up for."""
+        """End a pause: deliver the queued datagrams, and run the overdue tick."""
         if not node.running:
             return
         node.paused_until = min(node.paused_until, self.now)

@@ -1,4 +1,4 @@
-"""The contract of ``ClusterKv`` as a suite that any implementation can be put to.
+"""A contract test suite for any implementation of ``ClusterKv``.
 
 ::
 
@@ -9,8 +9,8 @@
     async def test_contract():
         await check_kv(my_cluster)
 
-Visibility between nodes may take its time (gossip does): the checks watch for what has to
-come and fail when it does not come within ``timeout_seconds``.
+Writes may reach other nodes with a delay, as with gossip: the checks watch for the expected state,
+and fail if it does not appear within ``timeout_seconds``.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ KvCluster: TypeAlias = Mapping[str, ClusterKv]
 """A handle for each node of one cluster."""
 
 KvFactory: TypeAlias = Callable[[Sequence[NodeId]], AbstractAsyncContextManager[KvCluster]]
-"""Makes an empty cluster of the given nodes, and tears it down."""
+"""Creates an empty cluster of the given nodes, and tears it down."""
 
 A = node_id("a")
 B = node_id("b")
@@ -39,19 +39,19 @@ B = node_id("b")
 async def check_kv(factory: KvFactory, *, timeout_seconds: float = 10.0) -> None:
     """Run every check of :data:`KV_CHECKS` on a fresh cluster of the nodes ``a`` and ``b``.
 
-    Raises ``AssertionError``, naming the check, at the first broken promise.
+    Raises ``AssertionError``, naming the check, at the first failure.
     """
     for check in KV_CHECKS:
         await run_check(check, factory, timeout_seconds=timeout_seconds)
 
 
 async def run_check(check: KvCheck, factory: KvFactory, *, timeout_seconds: float = 10.0) -> None:
-    """Run one check on a fresh cluster, at most ``timeout_seconds`` long."""
+    """Run one check on a fresh cluster, for at most ``timeout_seconds``."""
     await hold_to(check, factory([A, B]), timeout_seconds)
 
 
 async def own_writes_are_seen_at_once(kvs: KvCluster) -> None:
-    """A node reads what it just wrote, overwrote and deleted."""
+    """A node immediately reads its own writes, overwrites and deletes."""
     kv = kvs[A]
     expect(kv.local_node, A)
     await kv.write("k", "1")
@@ -65,7 +65,7 @@ async def own_writes_are_seen_at_once(kvs: KvCluster) -> None:
 
 
 async def what_is_not_there_is_none(kvs: KvCluster) -> None:
-    """Unknown nodes and keys read as ``None``; deleting them is no error."""
+    """Unknown nodes and keys read as ``None``; deleting them is not an error."""
     expect(await kvs[A].read_from(A, "k"), None)
     expect(await kvs[A].read_from(node_id("stranger"), "k"), None)
     await kvs[A].delete("k")
@@ -73,7 +73,7 @@ async def what_is_not_there_is_none(kvs: KvCluster) -> None:
 
 
 async def others_see_a_write(kvs: KvCluster) -> None:
-    """What one node wrote and deleted reaches the other."""
+    """One node's writes and deletes reach the other."""
     async with kvs[B].watch() as events:
         await kvs[A].write("k", "1")
         await _until(events, KvEvent(A, "k", "1"))
@@ -109,7 +109,7 @@ async def scan_selects_by_prefix(kvs: KvCluster) -> None:
 
 
 async def watch_begins_with_what_is_there(kvs: KvCluster) -> None:
-    """A late watcher is told the state on entering its block, then the changes."""
+    """A late watcher receives the current state on entering its block, then the changes."""
     watch = kvs[A].watch("x:")
     await kvs[A].write("x:1", "1")
     await kvs[A].write("y:1", "not asked for")
@@ -123,7 +123,7 @@ async def watch_begins_with_what_is_there(kvs: KvCluster) -> None:
 
 
 async def slow_watchers_get_the_last_state(kvs: KvCluster) -> None:
-    """A watcher that did not read for long gets one event for each key that differs."""
+    """A slow watcher receives one event for each changed key."""
     await kvs[A].write("gone", "1")
     async with kvs[A].watch() as events:
         expect(await anext(events), KvEvent(A, "gone", "1"))
@@ -132,7 +132,7 @@ async def slow_watchers_get_the_last_state(kvs: KvCluster) -> None:
             await kvs[A].write(f"passing:{number}", "x")
             await kvs[A].delete(f"passing:{number}")
         await kvs[A].delete("gone")
-        # A marker key ends the wait: whatever came before it has been told by then.
+        # A marker key ends the wait: all earlier changes have been delivered by then.
         await kvs[A].write("marker", "here")
         told = [await anext(events) for _ in range(3)]
         expected = [KvEvent(A, "gone", None), KvEvent(A, "k", "199"), KvEvent(A, "marker", "here")]
@@ -140,7 +140,7 @@ async def slow_watchers_get_the_last_state(kvs: KvCluster) -> None:
 
 
 async def a_cancelled_read_loses_nothing(kvs: KvCluster) -> None:
-    """An event that a cancelled read did not return is there for the next read."""
+    """An event that a cancelled read did not return is returned by the next read."""
     async with kvs[A].watch() as events:
         for number in range(20):
             await kvs[A].write("k", str(number))
@@ -154,7 +154,7 @@ async def a_cancelled_read_loses_nothing(kvs: KvCluster) -> None:
 
 
 async def a_waiting_reader_is_woken(kvs: KvCluster) -> None:
-    """A reader that waits gets each change, and an end when the watch is closed under it."""
+    """A blocked reader wakes on each change, and when the watch is closed."""
     told: list[KvEvent] = []
     closed = anyio.Event()
 
@@ -178,7 +178,7 @@ async def a_waiting_reader_is_woken(kvs: KvCluster) -> None:
 
 
 async def a_closed_watch_says_so(kvs: KvCluster) -> None:
-    """Reading a watch after its block is an error, whatever was pending."""
+    """Reading a watch after its block is an error, even if events were pending."""
     async with kvs[A].watch() as events:
         await kvs[A].write("k", "1")
     try:
@@ -189,7 +189,7 @@ async def a_closed_watch_says_so(kvs: KvCluster) -> None:
 
 
 async def limits_are_enforced(kvs: KvCluster) -> None:
-    """Keys and values fit exactly or are refused with nothing written."""
+    """Keys and values at the limit are accepted; larger ones are rejected without a write."""
     kv = kvs[A]
     longest_key = "k" * KEY_LENGTH_MAX
     largest_value = "ä" * (kv.value_bytes_max // 2) + "x" * (kv.value_bytes_max % 2)
@@ -212,7 +212,7 @@ async def limits_are_enforced(kvs: KvCluster) -> None:
 
 
 KvCheck: TypeAlias = Callable[[KvCluster], Awaitable[None]]
-"""One promise of the contract, checked on an empty cluster of ``a`` and ``b``."""
+"""One contract check, run on an empty cluster of ``a`` and ``b``."""
 
 KV_CHECKS: tuple[KvCheck, ...] = (
     own_writes_are_seen_at_once,

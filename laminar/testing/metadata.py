@@ -1,4 +1,4 @@
-"""The contract of ``MetadataStore`` as a suite that any implementation can be put to.
+"""A contract test suite for any implementation of ``MetadataStore``.
 
 ::
 
@@ -9,7 +9,7 @@
     async def test_contract():
         await check_metadata(my_stores)
 
-The factory makes two handles on one empty store, as two nodes have them.
+The factory creates two handles on one empty store, representing two nodes.
 """
 
 from __future__ import annotations
@@ -31,20 +31,20 @@ Stores: TypeAlias = tuple[MetadataStore, MetadataStore]
 StoresFactory: TypeAlias = Callable[[], AbstractAsyncContextManager[Stores]]
 
 LIMITS = MetadataConfig()
-"""What each store has to take."""
+"""The limits that every store must support."""
 
 
 async def check_metadata(factory: StoresFactory, *, timeout_seconds: float = 30.0) -> None:
     """Run every check of :data:`METADATA_CHECKS` on a fresh store.
 
-    Raises ``AssertionError``, naming the check, at the first broken promise.
+    Raises ``AssertionError``, naming the check, at the first failure.
     """
     for check in METADATA_CHECKS:
         await hold_to(check, factory(), timeout_seconds)
 
 
 async def everybody_reads_what_was_committed(stores: Stores) -> None:
-    """At once, and with the revision of the transaction."""
+    """A commit is immediately visible to all nodes, with the transaction's revision."""
     a, b = stores
     expect(await a.get("k"), None)
     expect(await a.scan(), {})
@@ -58,7 +58,7 @@ async def everybody_reads_what_was_committed(stores: Stores) -> None:
 
 
 async def scan_selects_by_prefix(stores: Stores) -> None:
-    """Keys are sorted, and any text will do."""
+    """Keys are sorted, and may be any text."""
     a, b = stores
     revision = await a.commit(dict.fromkeys(("x/2", "x/1", "y", "x", "x0", "ä/\x00%", "x/ö"), b""))
     expect(list(await b.scan("x/")), ["x/1", "x/2", "x/ö"])
@@ -67,7 +67,7 @@ async def scan_selects_by_prefix(stores: Stores) -> None:
 
 
 async def scan_returns_more_than_one_message_holds(stores: Stores) -> None:
-    """However much there is."""
+    """A scan returns all results, regardless of their size."""
     a, b = stores
     value = b"x" * 60_000
     for number in range(7):
@@ -80,7 +80,7 @@ async def scan_returns_more_than_one_message_holds(stores: Stores) -> None:
 
 
 async def a_transaction_is_done_or_not(stores: Stores) -> None:
-    """All of it when all conditions hold, and otherwise nothing."""
+    """A transaction is applied in full if all its conditions hold, and otherwise not at all."""
     a, b = stores
     first = await a.commit({"k": b"1"}, {"k": ABSENT, "other": ABSENT})
     for when in ({"k": ABSENT}, {"k": first, "other": first}, {"k": first + 1}):
@@ -97,7 +97,7 @@ async def a_transaction_is_done_or_not(stores: Stores) -> None:
 
 
 async def nobody_loses_an_increment(stores: Stores) -> None:
-    """Several count at once, by compare-and-set."""
+    """Concurrent compare-and-set increments lose no update."""
 
     async def count(store: MetadataStore) -> None:
         for _ in range(3):
@@ -118,7 +118,7 @@ async def nobody_loses_an_increment(stores: Stores) -> None:
 
 
 async def a_watch_tells_everything_in_order(stores: Stores) -> None:
-    """What is there, then each transaction as a whole."""
+    """A watch delivers the current state, then each transaction atomically."""
     a, b = stores
     first = await a.commit({"x/1": b"1", "y": b""})
     async with b.watch("x/") as updates:
@@ -139,7 +139,7 @@ async def a_watch_tells_everything_in_order(stores: Stores) -> None:
 
 
 async def a_watcher_misses_nothing(stores: Stores) -> None:
-    """While it is slow, cancelled, and others write."""
+    """A watcher misses no event when it is slow or cancelled during concurrent writes."""
     a, b = stores
 
     async def write() -> None:
@@ -159,7 +159,7 @@ async def a_watcher_misses_nothing(stores: Stores) -> None:
 
 
 async def a_waiting_reader_is_woken(stores: Stores) -> None:
-    """By a change, and with an error when the watch ends under it."""
+    """A blocked reader wakes on a change, and with an error when the watch is closed."""
     a, b = stores
     told: list[Update] = []
     closed = anyio.Event()
@@ -183,7 +183,7 @@ async def a_waiting_reader_is_woken(stores: Stores) -> None:
 
 
 async def keys_vanish_with_their_lease(stores: Stores) -> None:
-    """When its block is left. Those that were set again without it stay."""
+    """Exiting a lease's block deletes its keys, except those overwritten without the lease."""
     a, b = stores
     async with a.lease(5) as lease:
         await a.commit({"mine": b"", "kept": b""}, lease=lease)
@@ -199,7 +199,7 @@ async def keys_vanish_with_their_lease(stores: Stores) -> None:
 
 
 async def a_lease_lasts_as_long_as_its_block(stores: Stores) -> None:
-    """Beyond its duration."""
+    """A lease is renewed beyond its duration while its block is open."""
     a, b = stores
     async with a.lease(3) as lease:  # a busy machine may be late to renew it
         await a.commit({"mine": b""}, lease=lease)
@@ -208,7 +208,7 @@ async def a_lease_lasts_as_long_as_its_block(stores: Stores) -> None:
 
 
 async def limits_are_enforced(stores: Stores) -> None:
-    """Keys and values fit exactly, or are refused with nothing done."""
+    """Keys and values at the limit are accepted; larger ones are rejected without effect."""
     a, _ = stores
     key, value = "ä" * (LIMITS.key_bytes_max // 2), bytes(LIMITS.value_bytes_max)
     revision = await a.commit({key: value}, {key: ABSENT})
@@ -239,7 +239,7 @@ async def limits_are_enforced(stores: Stores) -> None:
 
 
 MetadataCheck: TypeAlias = Callable[[Stores], Awaitable[None]]
-"""One promise of the contract, checked on an empty store."""
+"""One contract check, run on an empty store."""
 
 METADATA_CHECKS: tuple[MetadataCheck, ...] = (
     everybody_reads_what_was_committed,
@@ -257,7 +257,7 @@ METADATA_CHECKS: tuple[MetadataCheck, ...] = (
 
 
 def apply(update: Update, state: dict[str, Item]) -> None:
-    """Have ``state`` follow a watch."""
+    """Apply a watch's events to ``state``."""
     if update.complete:
         state.clear()
     for key, item in update.items.items():

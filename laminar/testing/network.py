@@ -1,4 +1,4 @@
-"""A network that exists only in memory, for the stream seam in :mod:`laminar.net.stream`.
+"""An in-memory network that implements the interfaces of :mod:`laminar.net.stream`.
 
 ::
 
@@ -6,9 +6,9 @@
     async with ShuffleReceiver.bind("b", network=network.host("b")) as receiver:
         async with ShuffleSender("a", network=network.host("a")) as sender: ...
 
-All chance comes from the one generator it is given, and all time from the event loop's clock.
-It starts no task: on any loop it works in real time, and under
-:func:`~laminar.testing.simulation.simulate` in virtual time, the same way for the same seed.
+All randomness comes from the given generator, and all time from the event loop's clock. The network
+starts no task. It runs in real time on any event loop, and in virtual time, deterministically for
+each seed, under :func:`~laminar.testing.simulation.simulate`.
 """
 
 from __future__ import annotations
@@ -28,13 +28,13 @@ from laminar.testing.pipe import Path, Pipe
 from laminar.testing.trace import Trace, TraceValue
 
 FIRST_PORT = 40000
-"""The port that is chosen first where the caller leaves it to the network."""
+"""The first ephemeral port."""
 
 
 class SimulatedNetwork:
-    """Hosts, the paths between them, and what goes wrong on the way.
+    """Simulated hosts and the paths between them, with fault injection.
 
-    :attr:`faults` may be replaced at any time; it holds for connections made from then on.
+    :attr:`faults` may be replaced at any time, and applies to new connections.
     """
 
     def __init__(
@@ -43,7 +43,7 @@ class SimulatedNetwork:
         self.rng = rng
         self.faults = faults
         self.fired: FaultCounts = Counter()
-        """How often each fault bit."""
+        """How often each fault took effect."""
         self._trace = trace
         self._watchers: list[Callable[[], None]] = []
         self._hosts: dict[str, SimulatedHost] = {}
@@ -55,18 +55,18 @@ class SimulatedNetwork:
         self._port = FIRST_PORT
 
     def host(self, name: str) -> SimulatedHost:
-        """The host of that name, with which others reach it; made when it is new."""
+        """Return the host with this name, creating it if needed. The name is its address."""
         if name not in self._hosts:
             parse_addr(f"{name}:0")
             self._hosts[name] = SimulatedHost(self, name)
         return self._hosts[name]
 
-    # -- making trouble ------------------------------------------------------------------
+    # -- fault injection -----------------------------------------------------------------
 
     def cut(self, source: str, target: str, *, one_way: bool = False) -> None:
-        """Nothing gets from ``source`` to ``target`` until :meth:`heal`; nor back, by default.
+        """Block traffic from ``source`` to ``target``, by default both ways, until :meth:`heal`.
 
-        Connections stay, and go on where they were: like TCP, which sends again.
+        Connections stay open and resume afterwards, as with TCP retransmission.
         """
         self.trace("cut", source, target, one_way)
         path = self.path(source, target)
@@ -76,7 +76,7 @@ class SimulatedNetwork:
             back.cut, back.bit = "partition", False
 
     def refuse(self, source: str, target: str) -> None:
-        """Turn away every dial from ``source`` to ``target`` until :meth:`heal`."""
+        """Refuse all connections from ``source`` to ``target`` until :meth:`heal`."""
         self.trace("refuse", source, target)
         self.path(source, target).refuses = True
 
@@ -88,16 +88,16 @@ class SimulatedNetwork:
         self.wake_all()
 
     def reset_connections(self, source: str, target: str) -> None:
-        """Break every connection between two hosts."""
+        """Reset every connection between two hosts."""
         for stream in list(self._streams):
             if stream.host.name == source and stream.peer.host.name == target:
                 self.note("reset")
                 stream.reset()
 
     def calm(self) -> None:
-        """From now on nothing goes wrong any more: paths are whole, hosts awake, dials answered.
+        """Stop injecting faults: heal all paths, resume all hosts and accept connections.
 
-        What is gone is gone: a connection that swallows bytes goes on doing so.
+        Lost data is not recovered: a half-open connection keeps dropping bytes.
         """
         self.faults = NO_FAULTS
         for source, target in list(self._paths):
@@ -111,29 +111,29 @@ class SimulatedNetwork:
     # -- for hosts and streams -----------------------------------------------------------
 
     def note(self, fault: Fault) -> None:
-        """``fault`` has bitten."""
+        """Count one occurrence of ``fault``."""
         self.fired[fault] += 1
 
     def trace(self, *what: TraceValue) -> None:
-        """Something happened: record it, and call the watchers."""
+        """Record an event, and call the watchers."""
         if self._trace is not None:
             self._trace.record(*what)
         for watcher in self._watchers:
             watcher()
 
     def watch(self, watcher: Callable[[], None]) -> None:
-        """Call ``watcher`` at every event of the network, to look at what must always hold."""
+        """Call ``watcher`` on every network event, for example to check invariants."""
         self._watchers.append(watcher)
 
     def path(self, source: str, target: str) -> Path:
-        """The way from ``source`` to ``target``."""
+        """Return the path from ``source`` to ``target``."""
         key = (source, target)
         if key not in self._paths:
             self._paths[key] = Path()
         return self._paths[key]
 
     async def dial(self, near: SimulatedHost, addr: str) -> SimulatedStream:
-        """Connect ``near`` to whoever listens at ``addr``."""
+        """Connect ``near`` to the listener at ``addr``."""
         target, port = parse_addr(addr)
         self.trace("dial", near.name, addr)
         await self._travel(near, target)
@@ -153,11 +153,11 @@ class SimulatedNetwork:
         return self._join(near, self.host(target), listener)
 
     async def _travel(self, near: SimulatedHost, target: str) -> None:
-        """There and back, as soon as both ways are open."""
+        """Simulate one round trip, once both directions are open."""
         ways = self.path(near.name, target), self.path(target, near.name)
         while True:
             await anyio.sleep(2 * self.faults.delay_s + self.rng.random() * self.faults.jitter_s)
-            # Both are asked, so that both are counted.
+            # Check both directions, so that both are counted.
             held_up = [way.holds_up(self.note) for way in ways]
             if not any(held_up) and not near.standing_still(busy=True):
                 return
@@ -185,7 +185,7 @@ class SimulatedNetwork:
         return dialled
 
     def _doom(self, stream: SimulatedStream) -> None:
-        """Decide what is to become of a new connection."""
+        """Choose the faults of a new connection."""
         faults, rng = self.faults, self.rng
         pipes = (stream.outgoing, stream.incoming)
         if rng.random() < faults.reset:
@@ -210,11 +210,11 @@ class SimulatedNetwork:
         return listener
 
     def unbind(self, addr: str) -> None:
-        """The listener at ``addr`` is closed."""
+        """Unregister the closed listener at ``addr``."""
         self._listeners.pop(addr, None)
 
     def forget(self, stream: SimulatedStream) -> None:
-        """An end of a connection is closed."""
+        """Unregister a closed end of a connection."""
         self._streams.pop(stream, None)
 
     def streams_of(self, host: SimulatedHost) -> list[SimulatedStream]:
@@ -227,7 +227,7 @@ class SimulatedNetwork:
         return [found for addr, found in self._listeners.items() if addr.startswith(prefix)]
 
     def wake_all(self) -> None:
-        """Whoever waits for the network looks again."""
+        """Wake all blocked calls so that they recheck their condition."""
         if self._healed is not None:
             self._healed.set()
             self._healed = None
@@ -240,17 +240,17 @@ class SimulatedNetwork:
 class SimulatedHost:
     """A :class:`~laminar.net.stream.Network` as seen from one host.
 
-    Made by :meth:`SimulatedNetwork.host`.
+    Created by :meth:`SimulatedNetwork.host`.
     """
 
     def __init__(self, network: SimulatedNetwork, name: str) -> None:
         self.network = network
         self.name = name
         self.paused = False
-        """Whether everything on this host stands still."""
+        """Whether this host is paused."""
         self._pause_bit = False
 
-    # -- the seam ------------------------------------------------------------------------
+    # -- Network interface ---------------------------------------------------------------
 
     async def connect(self, addr: str) -> SimulatedStream:
         """Connect to ``addr``, which is ``host:port`` with the name of a simulated host.
@@ -260,16 +260,16 @@ class SimulatedHost:
         return await self.network.dial(self, addr)
 
     async def listen(self, addr: str) -> SimulatedListener:
-        """Listen at the port of ``addr``, under this host's own name whatever ``addr`` says.
+        """Listen at the port of ``addr`` under this host's name, ignoring the host in ``addr``.
 
-        Raises :class:`~laminar.errors.StreamBrokenError` when the port is taken.
+        Raises :class:`~laminar.errors.StreamBrokenError` if the port is in use.
         """
         return self.network.bind(self, parse_addr(addr)[1])
 
-    # -- making trouble ------------------------------------------------------------------
+    # -- fault injection -----------------------------------------------------------------
 
     def pause(self) -> None:
-        """Let no call on this host get on until :meth:`resume`; its clock does not stop."""
+        """Block all calls on this host until :meth:`resume`. Its clock keeps running."""
         self.network.trace("pause", self.name)
         self.paused, self._pause_bit = True, False
 
@@ -291,7 +291,7 @@ class SimulatedHost:
             stream.close()
 
     def standing_still(self, *, busy: bool) -> bool:
-        """Whether the host is paused; if it is ``busy``, the pause has bitten."""
+        """Whether the host is paused. If it is also ``busy``, the pause is counted as a fault."""
         if self.paused and busy and not self._pause_bit:
             self._pause_bit = True
             self.network.note("pause")

@@ -1,6 +1,6 @@
-"""Bytes on their way between two simulated hosts.
+"""Bytes in flight between two simulated hosts.
 
-Pure: time and chance are arguments, and nothing here waits.
+It performs no I/O and never blocks: time and randomness are arguments.
 """
 
 from __future__ import annotations
@@ -18,18 +18,18 @@ Note = Callable[[Fault], None]
 
 
 class Path:
-    """The way from one host to another; all connections between them share it."""
+    """The one-way path between two hosts, shared by all their connections."""
 
     def __init__(self) -> None:
         self.cut: Literal["partition", "one_way_partition"] | None = None
-        """Why nothing gets through now; it arrives when the path is whole again."""
+        """Why the path is blocked, if it is. Held data arrives after it heals."""
         self.bit = False
-        """Whether the present cut has held anything up."""
+        """Whether the current partition has delayed any traffic."""
         self.refuses = False
-        """Whether every dial is turned away."""
+        """Whether all connection attempts are refused."""
 
     def holds_up(self, note: Note) -> bool:
-        """Whether the path is cut, now that something is to go along it."""
+        """Whether the path is blocked. Called when there is traffic for it."""
         if self.cut is not None and not self.bit:
             self.bit = True
             note(self.cut)
@@ -37,19 +37,19 @@ class Path:
 
 
 class Pipe:
-    """One direction of a connection: what is on its way, and what waits to be read.
+    """One direction of a connection: the bytes in flight and the unread bytes.
 
-    Both count against one limit, so a reader that does not read stops the writer. Bytes never
-    overtake one another. The end (orderly, or a reset) travels behind them.
+    Both count against one limit, so a stalled reader blocks the writer. Bytes are never reordered.
+    An EOF or a reset follows the bytes that were sent before it.
     """
 
     def __init__(self, path: Path, faults: Faults, rng: random.Random, note: Note) -> None:
         self.sent = 0
-        """Bytes that were ever put in."""
+        """Total bytes written."""
         self.dead_after: float = inf
-        """After so many bytes everything vanishes, without an error."""
+        """After this many bytes, all data is dropped silently."""
         self.single = 0
-        """So many bytes are delivered one at a time."""
+        """Number of bytes delivered one at a time."""
         self.bytes_per_s = inf
         self._path = path
         self._faults = faults
@@ -67,19 +67,19 @@ class Pipe:
 
     @property
     def dead(self) -> bool:
-        """Whether everything vanishes that is put in now."""
+        """Whether new writes are dropped silently."""
         return self.sent >= self.dead_after
 
     @property
     def room(self) -> int:
-        """How many bytes may be put in now."""
+        """How many bytes can be written now."""
         return max(0, self._faults.buffer_bytes - self._held)
 
     def push(self, data: memoryview, now: float) -> int:
-        """Put in as much of ``data`` as travels together and has room; how much that was."""
+        """Write at most one segment of ``data``, if it fits; return the number of bytes written."""
         size = min(len(data), self.room, self._faults.segment_bytes)
         if self._gone:
-            return size  # nobody reads it any more
+            return size  # the reader is closed
         if not self.dead:
             size = min(size, max(1, int(min(self.dead_after, 2**62)) - self.sent))
             self._segments.append((self._arrival(size, now), data[:size]))
@@ -91,17 +91,17 @@ class Pipe:
         return size
 
     def finish(self, now: float) -> None:
-        """Nothing more is put in: the end, behind everything on its way."""
+        """End the stream: EOF follows all bytes in flight."""
         if not self.dead:
             self._eof_at = min(self._eof_at, self._arrival(0, now))
 
     def reset(self, at: float) -> None:
-        """The connection is broken for the reader from ``at`` on; later bytes are lost."""
+        """Reset the connection for the reader at time ``at``; later bytes are lost."""
         if not self.dead:
             self._reset_at = min(self._reset_at, at)
 
     def abandon(self) -> None:
-        """The reader is gone: drop what is here, and whatever comes."""
+        """Close the reading end: drop all buffered and future bytes."""
         self._gone = True
         self._segments.clear()
         self._held = 0
@@ -115,7 +115,7 @@ class Pipe:
         return self._last_arrival
 
     def calm(self) -> None:
-        """What has not gone wrong yet never will."""
+        """Cancel the faults that have not taken effect yet."""
         self.bytes_per_s = inf
         if not self.dead:
             self.dead_after = inf
@@ -124,12 +124,12 @@ class Pipe:
 
     @property
     def silent(self) -> bool:
-        """Whether nothing would get through now, be it only an acknowledgement."""
+        """Whether all traffic is blocked now, including acknowledgements."""
         return self._path.cut is not None or self.dead
 
     @property
     def unread(self) -> bool:
-        """Whether bytes are here or on their way."""
+        """Whether any bytes are buffered or in flight."""
         return bool(self._segments)
 
     def broken(self, now: float) -> bool:
@@ -137,20 +137,20 @@ class Pipe:
         return self._reset_at <= now and self._path.cut is None
 
     def next_event(self) -> float:
-        """When the next bytes or the end arrive, as far as is known."""
+        """The arrival time of the next bytes or of EOF, if known."""
         if self._path.cut is not None:
             return inf
         first = self._segments[0][0] if self._segments else self._eof_at
         return min(first, self._reset_at)
 
     def next_reset(self) -> float:
-        """When the reset arrives, as far as is known."""
+        """The arrival time of the reset, if known."""
         return self._reset_at if self._path.cut is None else inf
 
     def pull(self, buffer: memoryview, now: float) -> int | None:
-        """Take bytes that have arrived into ``buffer``: how many; 0 at the end.
+        """Read the bytes that have arrived into ``buffer``; return their number, or 0 at EOF.
 
-        ``None`` while nothing has arrived. A reset is not the end: see :meth:`broken`.
+        Returns ``None`` if nothing has arrived. A reset is not EOF: see :meth:`broken`.
         """
         if self._path.cut is not None:
             if self._segments:

@@ -1,4 +1,4 @@
-"""Runs a program in virtual time, the same way every time.
+"""Deterministic simulation: runs a program in virtual time.
 
 ::
 
@@ -8,10 +8,10 @@
 
     simulate(1234, scenario)
 
-The event loop is trio's, on its mock clock: when every task waits, time jumps to the next
-deadline, so an hour takes as long as its events do. The order in which runnable tasks run is
-drawn from the seed; so is all chance of the network. What is not drawn from
-:attr:`Simulation.rng` (threads, real sockets, ``time``, iterating sets) is not repeated.
+The event loop is trio's, with its mock clock: when all tasks are blocked, time jumps to the next
+deadline, so a simulated hour takes only as long as processing its events. The seed determines the
+task scheduling order and all randomness in the network. Anything that does not come from
+:attr:`Simulation.rng` (threads, real sockets, ``time``, set iteration order) is not reproducible.
 
 trio is an optional dependency: ``pip install 'laminar-fabric[testing]'``.
 """
@@ -35,21 +35,21 @@ from laminar.testing.trace import Trace
 Result = TypeVar("Result")
 
 LIMIT_S = 3600.0
-"""Longest virtual time of a simulation, unless told otherwise."""
+"""Default limit on the virtual time of a simulation."""
 
 TURNS_MAX = 200_000
-"""Most turns of the event loop: one that turns in circles hangs too, in real time."""
+"""Maximum event loop iterations. It detects livelocks, which would hang in real time."""
 
 TRACE_LINES = 40
-"""How much of the trace an error shows."""
+"""Number of trace lines that an error shows."""
 
 
 class SimulationHungError(AssertionError):
-    """The scenario did not come to an end: everything waits, or it turns in circles."""
+    """The scenario did not finish, because of a deadlock or a livelock."""
 
 
 class Simulation:
-    """What a scenario is given: chance, a network and a trace, all from one seed."""
+    """A scenario's context: a random generator, a network and a trace, all from one seed."""
 
     def __init__(self, seed: int, faults: Faults) -> None:
         self.seed = seed
@@ -63,18 +63,18 @@ Scenario = Callable[[Simulation], Awaitable[Result]]
 
 @dataclass(frozen=True, slots=True)
 class Outcome(Generic[Result]):
-    """How a simulation went."""
+    """The result of a simulation."""
 
     result: Result
-    """What the scenario returned."""
+    """The scenario's return value."""
     digest: str
     """Hash of the trace; equal for equal seeds, in every process."""
     fired: FaultCounts
-    """How often each fault bit."""
+    """How often each fault took effect."""
     turns: int
-    """Turns of the event loop."""
+    """Number of event loop iterations."""
     virtual_s: float
-    """How long it took on the virtual clock."""
+    """Elapsed virtual time."""
 
 
 def simulate(
@@ -87,10 +87,10 @@ def simulate(
 ) -> Outcome[Result]:
     """Run ``scenario`` in virtual time.
 
-    Raises what the scenario raises, with the seed and the end of the trace as a note,
-    :class:`SimulationHungError` when it takes more than ``limit_s`` virtual seconds or
-    ``turns_max`` turns of the event loop, and :class:`~laminar.errors.ConfigError` when trio
-    is not installed. Not to be called from within an event loop.
+    Exceptions from the scenario propagate, with the seed and the end of the trace as a note. Raises
+    :class:`SimulationHungError` after ``limit_s`` virtual seconds or ``turns_max`` event loop
+    iterations, and :class:`~laminar.errors.ConfigError` if trio is not installed. Must not be
+    called from a running event loop.
     """
     trio, run_module = _load_trio()
     turns = _Turns(turns_max)
@@ -127,7 +127,7 @@ def simulate(
 
 
 class _Turns:
-    """A trio instrument: counts turns of the event loop, and ends it after too many."""
+    """A trio instrument that counts event loop iterations and stops the loop at the limit."""
 
     def __init__(self, turns_max: int) -> None:
         self.count = 0
@@ -149,7 +149,7 @@ def _load_trio() -> tuple[ModuleType, ModuleType]:
         raise ConfigError(
             "simulations require trio: pip install 'laminar-fabric[testing]'"
         ) from error
-    # There is no public way to repeat trio's scheduling; this is the one Hypothesis uses.
+    # trio has no public API for deterministic scheduling; Hypothesis uses the same hook.
     if not (hasattr(_run, "_r") and hasattr(_run, "_ALLOW_DETERMINISTIC_SCHEDULING")):
         raise ConfigError(
             f"trio {trio.__version__} does not support deterministic scheduling; use another "
@@ -160,7 +160,7 @@ def _load_trio() -> tuple[ModuleType, ModuleType]:
 
 @contextmanager
 def _scheduling_from(seed: int, run_module: Any) -> Iterator[None]:
-    """Let trio draw the order of its tasks from ``seed``."""
+    """Seed trio's task scheduling order with ``seed``."""
     allowed, state = run_module._ALLOW_DETERMINISTIC_SCHEDULING, run_module._r.getstate()
     run_module._ALLOW_DETERMINISTIC_SCHEDULING = True
     run_module._r.seed(seed)

@@ -1,4 +1,4 @@
-"""The contract of a ``Store``, as a suite that every implementation runs.
+"""A contract test suite for any implementation of ``Store``.
 
 ::
 
@@ -25,7 +25,7 @@ from laminar.testing.contract import expect
 
 
 def what_was_created_is_read(store: Store) -> None:
-    """Whole or in part, given in one piece or in several."""
+    """An object created from one buffer or several can be read in full or by range."""
     store.create("job/whole", b"0123456789")
     store.create("job/pieces", [b"01234", memoryview(b""), bytearray(b"56789")])
     store.create("job/nothing", b"")
@@ -38,7 +38,7 @@ def what_was_created_is_read(store: Store) -> None:
 
 
 def a_name_is_created_once(store: Store) -> None:
-    """Other content is refused, and leaves what is there; the same is there already."""
+    """Creating an object again succeeds with equal content; other content is rejected."""
     store.create("a", b"first")
     for other in (b"second", b"firs", b"first!", b""):
         _expect_error(AlreadyExistsError, "a", store.create, "a", other)
@@ -47,7 +47,7 @@ def a_name_is_created_once(store: Store) -> None:
 
 
 def one_of_many_creates_it(store: Store) -> None:
-    """Of those that try at the same time, one succeeds, and its content is there."""
+    """Exactly one of several concurrent writers succeeds, and its content is stored."""
 
     def attempt(number: int) -> int | None:
         try:
@@ -63,7 +63,7 @@ def one_of_many_creates_it(store: Store) -> None:
 
 
 def what_is_not_there_is_said_to_be(store: Store) -> None:
-    """A name that was never created, or deleted; and bytes behind the end."""
+    """Reading a missing or deleted object, or past the end of one, is reported."""
     _expect_error(NotFoundError, "job/none", store.read, "job/none")
     store.delete("job/none")
     store.create("job/some", b"some")
@@ -76,7 +76,7 @@ def what_is_not_there_is_said_to_be(store: Store) -> None:
 
 
 def names_are_listed_by_prefix(store: Store) -> None:
-    """Sorted, at any depth; a prefix may end within a part of the name."""
+    """Listings are sorted and recursive; a prefix may end within a path segment."""
     expect(store.names(), [])
     expect(store.names("none/of/them"), [])
     everything = ["b", "job-2/log/1", "job/log/08", "job/log/09", "job/log/10", "job/state/x/y"]
@@ -91,7 +91,7 @@ def names_are_listed_by_prefix(store: Store) -> None:
 
 
 def names_stay_within_the_store(store: Store) -> None:
-    """What could lead elsewhere, or is no name everywhere, is refused; limits are exact."""
+    """Names that could escape the store or are not portable are rejected; limits are exact."""
     refused = ("", "/", "/a", "a/", "a//b", "..", "../a", "a/../b", ".a", "a/.", "a\\b", "a\n", "ä")
     long = "x" * PART_LENGTH_MAX
     longest = "/".join([long] * 4 + ["y" * (NAME_LENGTH_MAX - 4 * PART_LENGTH_MAX - 4)])
@@ -107,7 +107,7 @@ def names_stay_within_the_store(store: Store) -> None:
 
 
 StoreCheck: TypeAlias = Callable[[Store], None]
-"""One promise of the contract, checked on an empty store."""
+"""One contract check, run on an empty store."""
 
 STORE_CHECKS: tuple[StoreCheck, ...] = (
     what_was_created_is_read,

@@ -1,4 +1,4 @@
-"""The contract of the stream seam as a suite that any ``Network`` can be put to.
+"""A contract test suite for any implementation of ``Network``.
 
 ::
 
@@ -25,10 +25,10 @@ from laminar.net.stream import ByteStream, Network, SendBuffer, receive_exactly
 from laminar.testing.contract import expect, hold_to
 
 NetworkFactory: TypeAlias = Callable[[], AbstractAsyncContextManager[Network]]
-"""Makes a network that can reach itself, and tears it down."""
+"""Creates a network that can connect to itself, and tears it down."""
 
 LARGE_BYTES = 24 * 1024 * 1024
-"""More than any connection holds on its way."""
+"""More than any connection can buffer."""
 
 LISTEN_ADDR = "127.0.0.1:0"
 
@@ -38,19 +38,19 @@ class Ends:
     """Both ends of a fresh connection."""
 
     near: ByteStream
-    """The end that dialled."""
+    """The end that connected."""
     far: ByteStream
     """The end that was accepted."""
 
 
 StreamCheck: TypeAlias = Callable[[Network], Awaitable[None]]
-"""One promise of the contract, checked on a fresh network."""
+"""One contract check, run on a fresh network."""
 
 
 async def check_stream(factory: NetworkFactory, *, timeout_seconds: float = 10.0) -> None:
     """Run every check of :data:`STREAM_CHECKS` on a fresh network.
 
-    Raises ``AssertionError``, naming the check, at the first broken promise.
+    Raises ``AssertionError``, naming the check, at the first failure.
     """
     for check in STREAM_CHECKS:
         await run_check(check, factory, timeout_seconds=timeout_seconds)
@@ -59,7 +59,7 @@ async def check_stream(factory: NetworkFactory, *, timeout_seconds: float = 10.0
 async def run_check(
     check: StreamCheck, factory: NetworkFactory, *, timeout_seconds: float = 10.0
 ) -> None:
-    """Run one check on a fresh network, at most ``timeout_seconds`` long."""
+    """Run one check on a fresh network, for at most ``timeout_seconds``."""
     await hold_to(check, factory(), timeout_seconds)
 
 
@@ -80,7 +80,7 @@ async def all_bytes_arrive_in_order(network: Network) -> None:
 
 
 async def many_buffers_go_at_once(network: Network) -> None:
-    """More buffers than one system call takes."""
+    """A send may have more buffers than one system call accepts."""
     pieces = [bytes([number % 251]) * (number % 3) for number in range(5000)]
     async with _connected(network) as ends, anyio.create_task_group() as tasks:
         tasks.start_soon(ends.near.send_vectored, pieces)
@@ -89,7 +89,7 @@ async def many_buffers_go_at_once(network: Network) -> None:
 
 
 async def a_large_send_waits_and_arrives(network: Network) -> None:
-    """What does not fit on the way makes the sender wait, and is not lost or mixed up."""
+    """A send that exceeds the buffers blocks, and arrives complete and in order."""
     data = bytes(range(256)) * (LARGE_BYTES // 256)
     sent = False
 
@@ -125,7 +125,7 @@ async def a_receive_takes_what_there_is(network: Network) -> None:
 
 
 async def both_directions_work_at_once(network: Network) -> None:
-    """Each end sends and receives at the same time, more than is held on the way."""
+    """Both ends send and receive concurrently, more than the buffers hold."""
     there, back = bytes(LARGE_BYTES // 4), b"\xff" * (LARGE_BYTES // 4)
     got: dict[str, bytes] = {}
 
@@ -143,7 +143,7 @@ async def both_directions_work_at_once(network: Network) -> None:
 
 
 async def connections_are_apart(network: Network) -> None:
-    """Two connections to one listener have nothing to do with each other."""
+    """Two connections to one listener are independent."""
     with closing(await network.listen(LISTEN_ADDR)) as listener:
         first = Ends(await network.connect(listener.local_addr), await listener.accept())
         second = Ends(await network.connect(listener.local_addr), await listener.accept())
@@ -157,11 +157,11 @@ async def connections_are_apart(network: Network) -> None:
         expect(await receive_exactly(second.near, 1), b"3")
 
 
-# -- cancelling -------------------------------------------------------------------------------
+# -- cancellation -----------------------------------------------------------------------------
 
 
 async def a_cancelled_receive_loses_nothing(network: Network) -> None:
-    """Bytes that a cancelled receive did not return are there for the next one."""
+    """Bytes that a cancelled receive did not return are returned by the next one."""
     expected = bytes(range(200))
     got = bytearray()
     async with _connected(network) as ends:
@@ -179,7 +179,7 @@ async def a_cancelled_receive_loses_nothing(network: Network) -> None:
 
 
 async def a_cancelled_wait_can_be_repeated(network: Network) -> None:
-    """So can an accept, and a receive that was already waiting."""
+    """An accept or a receive that was cancelled while blocked can be retried."""
     with closing(await network.listen(LISTEN_ADDR)) as listener:
         await _start_and_cancel(listener.accept)
         near = await network.connect(listener.local_addr)
@@ -191,16 +191,16 @@ async def a_cancelled_wait_can_be_repeated(network: Network) -> None:
         expect(await receive_exactly(far, 1), b"x")
 
 
-# -- the end ----------------------------------------------------------------------------------
+# -- EOF and closing --------------------------------------------------------------------------
 
 
 async def the_end_of_one_direction_leaves_the_other(network: Network) -> None:
-    """``send_eof`` ends one direction, behind what was sent; the other goes on."""
+    """``send_eof`` ends one direction after the data sent; the other stays open."""
     async with _connected(network) as ends:
         await ends.near.send_vectored([b"last words"])
         await ends.near.send_eof()
         expect(await receive_exactly(ends.far, 10), b"last words")
-        for _ in range(2):  # and it stays at its end
+        for _ in range(2):  # EOF is returned repeatedly
             expect(await ends.far.receive_into(memoryview(bytearray(1))), 0)
         await ends.far.send_vectored([b"heard"])
         expect(await receive_exactly(ends.near, 5), b"heard")
@@ -208,11 +208,11 @@ async def the_end_of_one_direction_leaves_the_other(network: Network) -> None:
 
 
 async def what_was_sent_before_a_close_arrives(network: Network) -> None:
-    """An end that has heard everything closes: the other gets what was sent, and the end."""
+    """After a close without unread data, the peer receives all data sent, then EOF."""
     async with _connected(network) as ends:
         await ends.near.send_vectored([bytes(1000)])
         ends.near.close()
-        ends.near.close()  # harmless
+        ends.near.close()  # idempotent
         expect(await receive_exactly(ends.far, 1000), bytes(1000))
         expect(await ends.far.receive_into(memoryview(bytearray(1))), 0)
 
@@ -226,7 +226,7 @@ async def a_closed_stream_says_so(network: Network) -> None:
 
 
 async def closing_wakes_who_waits(network: Network) -> None:
-    """A receive and a send that wait when their end is closed raise as well."""
+    """Closing an end makes its blocked receive and send raise as well."""
     errors: list[BaseException] = []
 
     async def receive(stream: ByteStream) -> None:
@@ -249,17 +249,17 @@ async def closing_wakes_who_waits(network: Network) -> None:
 
 
 async def a_reset_is_a_broken_stream(network: Network) -> None:
-    """A peer that closes without having listened breaks the stream, both ways."""
+    """A peer that closes with unread data breaks the stream in both directions."""
     async with _connected(network) as ends:
         await ends.near.send_vectored([b"nobody reads this"])
-        await ends.far.receive_into(memoryview(bytearray(1)))  # the rest is there too
+        await ends.far.receive_into(memoryview(bytearray(1)))  # the rest has arrived too
         ends.far.close()
         await _raises(StreamBrokenError, lambda: ends.near.receive_into(memoryview(bytearray(1))))
         await _raises(StreamBrokenError, lambda: ends.near.send_vectored([b"x"]))
 
 
 async def talking_to_a_closed_end_fails(network: Network) -> None:
-    """Who goes on sending to an end that was closed is told, even if it has to send a lot."""
+    """Sending to a closed peer eventually fails, possibly only after a lot of data."""
 
     async def send_for_ever(stream: ByteStream) -> None:
         while True:
@@ -282,14 +282,14 @@ async def a_message_that_ends_early_is_an_error(network: Network) -> None:
 
 
 async def nobody_listens_is_a_broken_stream(network: Network) -> None:
-    """Connecting to where nobody listens any more fails."""
+    """Connecting to an address whose listener was closed fails."""
     listener = await network.listen(LISTEN_ADDR)
     listener.close()
     await _raises(StreamBrokenError, lambda: network.connect(listener.local_addr))
 
 
 async def a_taken_address_is_a_broken_stream(network: Network) -> None:
-    """An address has one listener at a time, and can be had again after it was closed."""
+    """An address has one listener at a time, and can be reused after that one is closed."""
     with closing(await network.listen(LISTEN_ADDR)) as listener:
         await _raises(StreamBrokenError, lambda: network.listen(listener.local_addr))
     again = await network.listen(listener.local_addr)
@@ -297,13 +297,13 @@ async def a_taken_address_is_a_broken_stream(network: Network) -> None:
 
 
 async def closing_a_listener_ends_an_accept(network: Network) -> None:
-    """One that waits, and every later one."""
+    """Closing a listener fails a blocked accept and all later ones."""
     listener = await network.listen(LISTEN_ADDR)
     async with anyio.create_task_group() as tasks:
         tasks.start_soon(_raises, StreamClosedError, listener.accept)
         await anyio.wait_all_tasks_blocked()
         listener.close()
-        listener.close()  # harmless
+        listener.close()  # idempotent
     await _raises(StreamClosedError, listener.accept)
 
 
@@ -339,7 +339,7 @@ async def _connected(network: Network) -> AsyncIterator[Ends]:
 
 
 async def _start_and_cancel(call: Callable[[], Awaitable[object]]) -> None:
-    """Let ``call`` begin to wait, and cancel it."""
+    """Start ``call``, and cancel it once it blocks."""
 
     async def begin() -> None:
         await call()

@@ -1,4 +1,4 @@
-"""What happened in a simulation, in order, and a hash that is equal for equal runs."""
+"""The ordered event trace of a simulation, with a hash that identifies the run."""
 
 from __future__ import annotations
 
@@ -16,14 +16,14 @@ class Trace:
         self._events: list[tuple[TraceValue, ...]] = []
 
     def record(self, *what: TraceValue) -> None:
-        """Note that ``what`` happened now."""
+        """Record the event ``what`` at the current time."""
         self._events.append((self._clock(), *what))
 
     def __len__(self) -> int:
         return len(self._events)
 
     def lines(self, last: int | None = None) -> list[str]:
-        """The events as text, oldest first; only the ``last`` ones if asked."""
+        """The events as text, oldest first; optionally only the ``last`` ones."""
         events = self._events if last is None else self._events[-last:]
         return [f"{now:11.6f}  {' '.join(map(str, what))}" for now, *what in events]
 
