@@ -1,8 +1,8 @@
-"""Two sources, one operator: a checkpoint is one moment for all of them, however unlike they are.
+"""Barrier alignment: two sources of different speed and one operator take a consistent checkpoint.
 
-Both count from 1 and send a barrier after every tenth number; ``steady`` only starts when
-``swift`` is under way. Yet at every barrier the operator has seen exactly what both had sent
-before theirs, because what came early waited in the window of its channel.
+Both sources count from 1 and send a barrier after every tenth number; ``steady`` starts only after
+``swift``. At every barrier the operator has still seen exactly the rows that each source sent
+before that barrier, because early rows wait in their channel's flow-control window.
 """
 
 from __future__ import annotations
@@ -44,9 +44,9 @@ async def emit(exchange: Exchange) -> None:
 
 
 async def operate(exchange: Exchange, swift_is_under_way: anyio.Event) -> None:
-    """Show at each barrier what has come from whom: all of it before, and nothing behind."""
+    """At each barrier, print the last number from each source: the one just before the barrier."""
     newest = dict.fromkeys(SOURCES, 0)
-    async for peer, message in exchange:  # peer is None for what stands for all inputs
+    async for peer, message in exchange:  # peer is None for events merged from all inputs
         match message:
             case Data(batch):
                 newest[str(peer)] = batch["number"][-1].as_py()
@@ -56,12 +56,12 @@ async def operate(exchange: Exchange, swift_is_under_way: anyio.Event) -> None:
                 done = int(barrier.checkpoint_id) * PER_CHECKPOINT
                 assert newest == dict.fromkeys(SOURCES, done)  # noqa: S101
             case Watermark(timestamp):
-                print(f"  nothing below {timestamp} comes from anybody any more")
-    print(f"{exchange.statistics().aligned} checkpoints, none with a row too many or too few")
+                print(f"  nothing below {timestamp} will arrive from any source")
+    print(f"{exchange.statistics().aligned} checkpoints, all consistent")
 
 
 async def main() -> None:
-    """Start the three nodes and let them run to the end."""
+    """Start the three nodes and run them to completion."""
     async with AsyncExitStack() as stack:
         own = await stack.enter_async_context(ShuffleSender("operator"))
         receiver = await stack.enter_async_context(ShuffleReceiver.bind("operator"))

@@ -1,7 +1,7 @@
-"""Four nodes find each other by one seed; one is killed, comes back, and is sent to again.
+"""Four nodes discover each other through one seed; one is killed, restarts and rejoins.
 
-Each is a process that sends words to where their keys belong, without end. Nobody is told an
-address but that of the seed, and those that were not killed never stop.
+Each node is a process that continuously sends words to the nodes that own their keys. Only the
+seed's address is configured, and the surviving nodes keep running throughout.
 """
 
 from __future__ import annotations
@@ -17,14 +17,14 @@ import polars as pl
 
 from laminar import Data, Exchange, HashPartitioner, Node, NodeConfig, NodeId, PeerRestartedError
 
-logging.getLogger("laminar").addHandler(logging.NullHandler())  # what happens is told below
+logging.getLogger("laminar").addHandler(logging.NullHandler())  # events are printed below
 
 NODES = [NodeId(name) for name in ("lima", "oslo", "rome", "tokyo")]
 WORDS = pl.DataFrame({"word": [f"word-{number}" for number in range(100)]})
 
 
 async def work(name: NodeId, seeds: tuple[str, ...], parent: Connection) -> None:
-    """Be one of the nodes."""
+    """Run one node."""
     async with Node(NodeConfig(name, seeds=seeds)) as node:
         if not seeds:
             parent.send(node.local_addr)
@@ -38,37 +38,37 @@ async def work(name: NodeId, seeds: tuple[str, ...], parent: Connection) -> None
 
 
 async def send(words: Exchange) -> None:
-    """Send all words, again and again."""
+    """Send all words repeatedly."""
     while True:
-        with suppress(PeerRestartedError):  # the receiving side tells of it
+        with suppress(PeerRestartedError):  # the receiving side reports it
             await words.send(WORDS)
         await anyio.sleep(0.01)
 
 
 async def receive(words: Exchange, parent: Connection) -> None:
-    """Take what comes; tell when it comes from all, and who restarted."""
+    """Receive words; report when all peers have sent some, and when a peer restarts."""
     heard: set[str] = set()
     while True:
         try:
             peer, message = await anext(words)
         except PeerRestartedError as error:
-            parent.send(f"hears: {error}")
+            parent.send(f"reports: {error}")
             heard.remove(error.peer)
             words.readmit(error.peer)
             continue
         if isinstance(message, Data) and peer is not None and peer not in heard:
             heard.add(peer)
             if len(heard) == len(NODES):
-                parent.send("gets words from all")
+                parent.send("receives words from all nodes")
 
 
 def run(name: NodeId, seeds: tuple[str, ...], parent: Connection) -> None:
-    """Be one of the processes."""
+    """Entry point of a node's process."""
     anyio.run(work, name, seeds, parent)
 
 
 def start(name: NodeId, *seeds: str) -> tuple[BaseProcess, Connection]:
-    """A process that runs the node, and what it tells."""
+    """Start a node's process; return it with the pipe that carries its reports."""
     ours, theirs = multiprocessing.Pipe()
     context = multiprocessing.get_context("spawn")
     process = context.Process(target=run, args=(name, seeds, theirs), daemon=True)
@@ -77,7 +77,7 @@ def start(name: NodeId, *seeds: str) -> tuple[BaseProcess, Connection]:
 
 
 def main() -> None:
-    """Start them, kill one, start it again; print what they tell."""
+    """Start the nodes, kill and restart one, and print their reports."""
     lima, *others = NODES
     nodes = {lima: start(lima)}
     seed = nodes[lima][1].recv()
@@ -88,7 +88,7 @@ def main() -> None:
     tokyo = others.pop()
     nodes[tokyo][0].kill()
     nodes[tokyo] = start(tokyo, seed)  # on another port
-    print("tokyo was killed, and starts again")
+    print("tokyo was killed and is restarting")
     for name in (lima, *others):
         print(name, nodes[name][1].recv())
     for name, (_, tells) in nodes.items():

@@ -1,7 +1,7 @@
-"""A peer restarts on another port and is found again, because it publishes where it is.
+"""A peer restarts on another port and is rediscovered, because it publishes its address.
 
-Every receiver with a ``kv`` writes its address there, and a sender looks the address up each
-time it dials. Nobody is told an address by hand.
+Every receiver with a ``kv`` writes its address there, and a sender looks the address up each time
+it connects. No address is configured manually.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ async def show_next(receiver: ShuffleReceiver) -> None:
 
 
 async def main() -> None:
-    """Send to a peer, and to its next life."""
+    """Send to a peer before and after it restarts."""
     kvs = InMemoryKv.cluster(["alice", "bob"])
     async with ShuffleSender("alice", kv=kvs["alice"]) as sender:
         async with ShuffleReceiver.bind("bob", kv=kvs["bob"]) as receiver:
@@ -38,7 +38,7 @@ async def main() -> None:
         async with ShuffleReceiver.bind("bob", kv=kvs["bob"]) as receiver:
             same = receiver.local_addr == first_addr
             print(f"bob restarted on {'the same' if same else 'another'} port")
-            # Had bob left with something that he did not take, this would raise it, once.
+            # If bob had left with unconsumed data, this would raise the error once.
             await sender.send_to("bob", greeting("hello again"))
             await show_next(receiver)
 

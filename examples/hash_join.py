@@ -1,8 +1,8 @@
-"""A hash join over two channels: orders meet their customers on the node of the customer's id.
+"""A distributed hash join of orders and customers over two channels.
 
-Both sides are partitioned by the same key over the same nodes, so whatever matches meets. Each
-node builds a table of the customers that come to it, then streams the orders past it. While it
-builds, the orders wait in the window of their own channel and hold up nobody else.
+Both sides are partitioned by customer id over the same nodes, so matching rows reach the same node.
+Each node builds a hash table of its customers, then probes it with the stream of orders. During the
+build, the orders wait in their own channel's window and block no other channel.
 """
 
 from __future__ import annotations
@@ -20,19 +20,19 @@ CUSTOMERS, ORDERS = 300, 9_000
 
 
 def customers_at(node: int) -> pa.Table:
-    """What a node has to begin with: every third customer."""
+    """A node's input: every third customer."""
     ids = range(node, CUSTOMERS, len(NODES))
     return pa.table({"customer": ids, "name": [f"customer {number}" for number in ids]})
 
 
 def orders_at(node: int) -> pa.Table:
-    """Every third order, of anybody."""
+    """A node's input: every third order, of any customer."""
     numbers = range(node, ORDERS, len(NODES))
     return pa.table({"order": numbers, "customer": [number * 7 % CUSTOMERS for number in numbers]})
 
 
 async def join(customers: Exchange, orders: Exchange) -> pa.Table:
-    """All orders that come to this node, with the names of their customers."""
+    """Return this node's partition of the orders, joined with the customer names."""
     build = [message.batch async for _, message in customers if isinstance(message, Data)]
     table = pa.Table.from_batches(build)
     joined = []
@@ -46,7 +46,7 @@ async def join(customers: Exchange, orders: Exchange) -> pa.Table:
 async def run_node(
     number: int, receiver: ShuffleReceiver, sender: ShuffleSender, results: dict[str, pa.Table]
 ) -> None:
-    """Send both of the own parts while joining what comes."""
+    """Send this node's share of both inputs while joining the rows it receives."""
     partitioner = HashPartitioner(["customer"], NODES)
     by_customer = partial(Exchange, sender=sender, receiver=receiver, partitioner=partitioner)
 
@@ -65,7 +65,7 @@ async def run_node(
 
 
 async def main() -> None:
-    """Start the nodes, tell each where the others are, and check the join."""
+    """Start the nodes, register their addresses with each other, and check the join."""
     results: dict[str, pa.Table] = {}
     async with AsyncExitStack() as stack:
         receivers = [await stack.enter_async_context(ShuffleReceiver.bind(node)) for node in NODES]
@@ -86,7 +86,7 @@ async def main() -> None:
         "customer": customer,
         "name": name,
     }
-    print("the join is", "complete and right" if right else "WRONG")
+    print("the join is", "complete and correct" if right else "WRONG")
 
 
 if __name__ == "__main__":

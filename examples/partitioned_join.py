@@ -40,7 +40,7 @@ def main() -> None:
         laminar.connect(laminar.NodeConfig("lima")) as lima,
         laminar.connect(laminar.NodeConfig("tokyo", seeds=(lima.local_addr,))) as tokyo,
     ):
-        print(f"{sum(threads.map(join, (lima, tokyo))):,} items met their order")
+        print(f"{sum(threads.map(join, (lima, tokyo))):,} items matched an order")
 
 
 if __name__ == "__main__":

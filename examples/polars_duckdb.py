@@ -1,6 +1,6 @@
-"""polars in, DuckDB out: the fabric takes and gives Arrow, whoever made it.
+"""From polars to DuckDB: the fabric carries Arrow data from and to any library.
 
-One node sends a data frame of polars; the other collects what arrives and asks DuckDB.
+One node sends a polars data frame; the other collects the batches and queries them with DuckDB.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ from laminar import Data, End, ShuffleReceiver, ShuffleSender
 
 
 async def send(addr: str) -> None:
-    """Send a data frame of polars, and the end of the channel."""
+    """Send a polars data frame, then end the channel."""
     flights = polars.DataFrame(
         {
             "carrier": ["UA", "AA", "UA", "DL", "AA", "UA"],
@@ -24,13 +24,13 @@ async def send(addr: str) -> None:
     )
     async with ShuffleSender("loader") as sender:
         sender.register_peer("analyst", addr)
-        for batch in pa.table(flights).to_batches():  # no copy: both speak Arrow
+        for batch in pa.table(flights).to_batches():  # zero-copy: both use Arrow
             await sender.send_to("analyst", Data(batch, channel="flights"))
         await sender.send_to("analyst", End("flights"))
 
 
 async def receive(receiver: ShuffleReceiver) -> pa.Table:
-    """Everything that arrives on the channel, as one table."""
+    """Collect all batches of the channel into one table."""
     batches: list[pa.RecordBatch] = []
     async for _, message in receiver.channel("flights"):
         if isinstance(message, End):

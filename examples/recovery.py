@@ -1,7 +1,7 @@
-"""Running sums over three nodes, each a process, one of which is killed: every row counts once.
+"""Exactly-once running sums over three node processes, one of which is killed.
 
-What an engine author writes is ``add_up``. It is called at the start and after each loss, with the
-last checkpoint: where to go on reading, and the sums up to there.
+The engine author writes ``add_up``. It is called at startup and after each failure with the last
+checkpoint: the positions to resume reading from, and the sums up to those positions.
 """
 
 from __future__ import annotations
@@ -32,14 +32,14 @@ from laminar import (
 NODES = ["lima", "oslo", "tokyo"]
 DAYS = [f"2026-12-{day:02}" for day in range(1, 13)]
 RECEIPTS = 60
-"""Of each day, in batches of ten."""
+"""Receipts per day, in batches of ten."""
 
 SCHEMA = pa.record_batch({"shop": ["any"], "cents": [0]}).schema
 sums = KeyedState(["shop"])
 
 
 async def add_up(epoch: JobEpoch) -> None:
-    """Sum up the receipts of each shop."""
+    """Sum the receipts of each shop."""
     sums.restore(epoch.state("sums"), epoch.store)
     sums.expect(SCHEMA)
     async with epoch.exchange("by-shop", ["shop"]) as rows, anyio.create_task_group() as tasks:
@@ -55,7 +55,7 @@ async def add_up(epoch: JobEpoch) -> None:
 
 
 async def read(epoch: JobEpoch, rows: JobExchange) -> None:
-    """Read this node's share of the days, each from where the checkpoint says."""
+    """Read this node's share of the days, each from its checkpointed position."""
     me = epoch.nodes.index(epoch.node)
     async with rows.source() as source:
         for day in DAYS[me :: len(epoch.nodes)]:
@@ -69,7 +69,7 @@ async def read(epoch: JobEpoch, rows: JobExchange) -> None:
 
 
 async def work(name: str, folder: str, seed: str | None, parent: Connection) -> None:
-    """Be one of the nodes, until the job is finished."""
+    """Run one node until the job finishes."""
     async with Node(NodeConfig(name, seeds=(seed,) if seed else ())) as node:
         parent.send(node.local_addr)
         config = JobConfig(checkpoint_every_s=0.1)
@@ -78,13 +78,13 @@ async def work(name: str, folder: str, seed: str | None, parent: Connection) -> 
 
 
 def run_node(name: str, folder: str, seed: str | None, parent: Connection) -> None:
-    """Be one of the processes."""
-    logging.disable(logging.WARNING)  # that a node dies is meant here
+    """Entry point of a node's process."""
+    logging.disable(logging.WARNING)  # the node failure is intentional
     anyio.run(work, name, folder, seed, parent)
 
 
 def main() -> None:
-    """Start the nodes, and check what those that live have summed up."""
+    """Start the nodes, and check the sums of the survivors."""
     context = multiprocessing.get_context("spawn")
     seed, pipes = None, {}
     with tempfile.TemporaryDirectory() as folder:
@@ -104,8 +104,8 @@ def main() -> None:
             print(f"{name} has the sums of {len(found)} shops")
             total += sum(row["cents"] for row in found)
     if total != 100 * RECEIPTS * len(DAYS):
-        raise SystemExit(f"wrong: {total} cents")
-    print(f"{total} cents: every receipt counts once")
+        raise SystemExit(f"wrong total: {total} cents")
+    print(f"{total} cents: each receipt was counted exactly once")
 
 
 if __name__ == "__main__":

@@ -1,10 +1,10 @@
-"""A running count per word over three workers, each a process, that goes on when one of them dies.
+"""A running word count over three worker processes that recovers from a worker failure.
 
-Every worker reads a third of the text and counts the words whose keys hash to it. After each line
-it sends a barrier; when the barriers of all three have met, the counts are those of exactly the
-lines before, on every worker, and are saved. When a worker dies another one takes its place, and
-all go on from the last line of which all have saved their counts: in the next epoch of the
-exchange, whatever was on its way in the one before.
+Each worker reads a third of the text and counts the words whose keys hash to it. It sends a barrier
+after each line. Once the barriers of all three are aligned, every worker's counts cover exactly the
+preceding lines, and are saved. A worker that dies is replaced, and all workers resume from the last
+line that all of them have saved. They use the next epoch of the exchange, so data in flight in the
+previous epoch has no effect.
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ from laminar import (
     RemoteError,
 )
 
-logging.getLogger("laminar").addHandler(logging.NullHandler())  # what happens is told below
+logging.getLogger("laminar").addHandler(logging.NullHandler())  # events are printed below
 
 WORKERS = ["lima", "oslo", "rome"]
 LINES = 50
@@ -47,11 +47,11 @@ def line(worker: str, number: int) -> list[str]:
 
 
 async def count(node: Node, parent: Connection, epoch: int, done: int, counts: Counts) -> None:
-    """Go on behind ``done`` lines, of which ``counts`` are, and tell the counts after each."""
+    """Resume after ``done`` lines from ``counts``, and report the counts after each line."""
 
     async def send() -> None:
         for number in range(done, LINES):
-            await anyio.sleep(0.01)  # somebody is still writing the text
+            await anyio.sleep(0.01)  # simulate a slow source
             await words.send(pa.record_batch({"word": line(node.id, number)}))
             await words.barrier(CheckpointBarrier(CheckpointId(number + 1)))
         await words.end()
@@ -69,11 +69,11 @@ async def count(node: Node, parent: Connection, epoch: int, done: int, counts: C
                 elif isinstance(message, Barrier):
                     parent.send((node.id, epoch, message.barrier.checkpoint_id, counts))
     except* RemoteError:
-        parent.send((node.id, epoch, None, counts))  # somebody died, or came back
+        parent.send((node.id, epoch, None, counts))  # a peer died or restarted
 
 
 async def work(name: str, seeds: tuple[str, ...], parent: Connection) -> None:
-    """Be a worker, in one epoch after the other, until there is none."""
+    """Run a worker through successive epochs until the job ends."""
     async with Node(NodeConfig(name, seeds=seeds)) as node:
         parent.send(node.local_addr)
         order = await anyio.to_thread.run_sync(parent.recv)
@@ -85,16 +85,16 @@ async def work(name: str, seeds: tuple[str, ...], parent: Connection) -> None:
 
 
 def run_worker(name: str, seeds: tuple[str, ...], parent: Connection) -> None:
-    """Be one of the processes."""
+    """Entry point of a worker's process."""
     anyio.run(work, name, seeds, parent)
 
 
 class Supervisor:
-    """Keeps the workers running, and what they have saved."""
+    """Restarts failed workers, and stores their checkpoints."""
 
     def __init__(self) -> None:
         self.saved = {0: {name: Counter[str]() for name in WORKERS}}
-        """The counts of each worker after so many lines."""
+        """The counts of each worker, by number of lines processed."""
         self._epoch = 0
         self._workers: dict[Connection, BaseProcess] = {}
         self._addresses: dict[str, str] = {}
@@ -105,39 +105,39 @@ class Supervisor:
         return max(number for number, parts in self.saved.items() if len(parts) == len(WORKERS))
 
     def run(self) -> None:
-        """Until all lines are counted."""
+        """Run until all lines are counted."""
         self._begin_epoch()
         killed = False
         while self.done < LINES:
             pipe = next(pipe for pipe in wait(list(self._workers)) if isinstance(pipe, Connection))
             try:
                 name, epoch, number, counts = pipe.recv()
-            except (EOFError, ConnectionError):  # it died
+            except (EOFError, ConnectionError):  # the worker died
                 self._workers.pop(pipe).join()
                 self._begin_epoch()
                 continue
             if epoch != self._epoch:
-                continue  # that one is over
+                continue  # from a previous epoch
             if number is None:
                 self._begin_epoch()
                 continue
             self.saved.setdefault(number, {})[name] = counts
             if self.done >= LINES / 2 and not killed:
                 killed = True
-                print(f"{self.done} lines are counted, and {name} dies")
+                print(f"{self.done} lines counted; killing {name}")
                 self._workers[pipe].kill()
         for pipe in self._workers:
             pipe.send(None)
 
     def _begin_epoch(self) -> None:
-        """Start who is not there, and have all go on from where all have been."""
+        """Start the missing workers, and resume all workers from the last complete checkpoint."""
         for name in set(WORKERS) - {process.name for process in self._workers.values()}:
             self._start(name)
         self._epoch += 1
         done = self.done
         self.saved = {done: self.saved[done]}
         for pipe, process in self._workers.items():
-            with suppress(BrokenPipeError):  # it died, which is noticed next
+            with suppress(BrokenPipeError):  # the worker died; detected on the next read
                 pipe.send((self._epoch, done, self.saved[done][process.name]))
 
     def _start(self, name: str) -> None:
@@ -146,13 +146,13 @@ class Supervisor:
         seeds = tuple(addr for other, addr in self._addresses.items() if other != name)
         process = context.Process(target=run_worker, name=name, args=(name, seeds, theirs))
         process.start()
-        theirs.close()  # so that its death ends the pipe
+        theirs.close()  # so that the pipe closes when the worker dies
         self._addresses[name] = pipe.recv()
         self._workers[pipe] = process
 
 
 def main() -> None:
-    """Have the text counted, and compare with a count that knows of no workers."""
+    """Run the distributed count, and compare it with a single-process count."""
     supervisor = Supervisor()
     supervisor.run()
     parts = list(supervisor.saved[LINES].values())
@@ -161,7 +161,7 @@ def main() -> None:
     )
     if sum(parts, Counter()) != expected or sum(map(len, parts)) != len(expected):
         raise SystemExit("wrong counts")
-    print(f"{expected.total()} words in the end, {expected['the']} of them 'the'")
+    print(f"{expected.total()} words in total, {expected['the']} of them 'the'")
 
 
 if __name__ == "__main__":

@@ -1,7 +1,7 @@
-"""Three processes behind one address share out words by their first letter.
+"""Three processes behind one address partition words by their first letter.
 
-Each of them is a node as any other, for those on other machines too. From the command line the same
-function runs by `laminar node --id lima --shards 3 --call shards:work`.
+Each process is an ordinary node, also to peers on other machines. To run the same function from the
+command line, use `laminar node --id lima --shards 3 --call shards:work`.
 """
 
 from __future__ import annotations
@@ -12,13 +12,13 @@ import pyarrow as pa
 
 from laminar import Data, HashPartitioner, Node, NodeConfig, run_shards
 
-logging.getLogger("laminar").addHandler(logging.NullHandler())  # what happens is told below
+logging.getLogger("laminar").addHandler(logging.NullHandler())  # events are printed below
 
 SHARDS = 3
 
 
 async def work(node: Node) -> None:
-    """What each process does with its node."""
+    """The function that each process runs with its node."""
     nodes = await node.ready(min_members=SHARDS)
     letters = list("laminar")
     async with node.exchange("words", HashPartitioner(["letter"], nodes)) as words:

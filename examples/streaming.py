@@ -1,7 +1,7 @@
-"""A stream that loses a worker while you watch; DuckDB checks that every click counted once.
+"""A streaming job that loses a worker; DuckDB verifies that each click is counted exactly once.
 
-Two workers count the clicks of each user. When half of the clicks are read, one of them is killed
-with SIGKILL. Another one takes its place, and all go on from the last checkpoint.
+Two workers count the clicks of each user. When half of the clicks are read, one worker is killed
+with SIGKILL. It is replaced, and the job resumes from the last checkpoint.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ def make_clicks(file: Path) -> None:
 
 
 def slowly(clicks: pa.RecordBatch) -> pa.RecordBatch:
-    """As if the clicks were coming in right now."""
+    """Throttle the clicks to simulate a live source."""
     time.sleep(0.1)
     return clicks
 
@@ -41,7 +41,7 @@ class Killer:
     killed = False
 
     def __call__(self, progress: flow.Progress) -> None:
-        """Look at how far the job is."""
+        """Check the job's progress."""
         if progress.rows_read > CLICKS / 2 and progress.checkpoint and not self.killed:
             self.killed = True
             print("half of the clicks are read: killing a worker")
@@ -76,7 +76,9 @@ def main() -> None:
         with duckdb.connect() as database:
             wrong = database.execute(f"{answer} except all select * {made}").fetchall()
             ((clicks, users),) = database.execute(f"select sum(clicks), count(*) {made}").fetchall()
-        print(f"{clicks:,} clicks of {users:,} users; DuckDB sees {len(wrong)} of them differently")
+        print(
+            f"{clicks:,} clicks of {users:,} users; {len(wrong)} rows differ from DuckDB's result"
+        )
 
 
 if __name__ == "__main__":

@@ -1,7 +1,6 @@
-"""No asyncio: ordinary programs share out the receipts of some shops, and add them up with polars.
+"""The blocking API: two nodes partition receipts by shop and sum them with polars, without asyncio.
 
-Both run in threads of this process here. In a job each would be a process of its own: what one of
-them does is :func:`add_up`.
+Both nodes run in threads here. In a real job each is a separate process that calls :func:`add_up`.
 """
 
 from __future__ import annotations
@@ -16,24 +15,24 @@ from laminar import BlockingExchange, BlockingNode, Data, HashPartitioner, NodeC
 
 
 def read_receipts(day: int) -> polars.DataFrame:
-    """A day of all shops."""
+    """One day's receipts of all shops."""
     shops = polars.Series("shop", ["harbour", "market", "station"] * 100_000)
     return polars.DataFrame({"shop": shops, "cents": [100 + day] * len(shops)})
 
 
 def send(receipts: BlockingExchange, days: range) -> None:
-    """Send each receipt to where its shop belongs."""
+    """Send each receipt to the node that owns its shop."""
     with receipts.sending():  # ends the stream, or fails the exchange if this block raises
         for day in days:
             receipts.send(read_receipts(day))
 
 
 def add_up(node: BlockingNode, days: range) -> Counter[str]:
-    """Read some of the days; return the sums of some of the shops."""
+    """Read this node's days; return the sums of the shops that it owns."""
     by_shop = HashPartitioner(["shop"], node.ready(2))
     # The exchange closes first: if the loop below raises, that releases a waiting sender.
     with ThreadPoolExecutor(1) as other_thread, node.exchange("receipts", by_shop) as receipts:
-        # Sending waits for nodes that are slow to take their rows, so it has a thread of its own.
+        # Sending blocks under backpressure, so it runs in a separate thread.
         sending = other_thread.submit(send, receipts, days)
         sums: Counter[str] = Counter()
         for _, message in receipts:  # until every node has ended
@@ -45,7 +44,7 @@ def add_up(node: BlockingNode, days: range) -> Counter[str]:
 
 
 def main() -> None:
-    """Start two nodes, give each a half of the days, and print what they find."""
+    """Start two nodes, give each half of the days, and print the results."""
     with (
         laminar.connect(NodeConfig("lima")) as lima,
         laminar.connect(NodeConfig("tokyo", seeds=(lima.local_addr,))) as tokyo,

@@ -1,7 +1,7 @@
 """Two nodes repartition rows between them, so that each name ends up on exactly one node.
 
-Both run in this process here, and talk over real sockets all the same. In a job each would be
-a process of its own: what one node does is :func:`run_node`.
+Both nodes run in this process, but communicate over real sockets. In a real job each is a separate
+process that calls :func:`run_node`.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ from laminar import Data, Exchange, HashPartitioner, NodeId, ShuffleReceiver, Sh
 
 NODES = [NodeId("lima"), NodeId("tokyo")]
 
-# What each node starts with: anybody's orders.
+# Each node's input: orders with arbitrary names.
 ORDERS = {
     "lima": {"name": ["ann", "bob", "cho", "ann"], "amount": [10, 20, 30, 40]},
     "tokyo": {"name": ["bob", "dee", "ann", "cho"], "amount": [1, 2, 3, 4]},
@@ -21,7 +21,7 @@ ORDERS = {
 
 
 async def run_node(receiver: ShuffleReceiver, sender: ShuffleSender) -> dict[str, int]:
-    """Send the own orders to where their names belong; return the totals of those that came."""
+    """Partition this node's orders by name; return the totals of the orders it receives."""
     partitioner = HashPartitioner(["name"], NODES)
 
     async def send() -> None:
@@ -29,7 +29,7 @@ async def run_node(receiver: ShuffleReceiver, sender: ShuffleSender) -> dict[str
         await exchange.end()
 
     totals: dict[str, int] = {}
-    # Sending waits for nodes that are slow to take their rows, so it has a task of its own.
+    # Sending blocks under backpressure, so it runs in a separate task.
     async with (
         Exchange("orders", sender=sender, receiver=receiver, partitioner=partitioner) as exchange,
         anyio.create_task_group() as tasks,
@@ -43,7 +43,7 @@ async def run_node(receiver: ShuffleReceiver, sender: ShuffleSender) -> dict[str
 
 
 async def main() -> None:
-    """Start both nodes, tell each where the other is, and print what they find."""
+    """Start both nodes, register their addresses with each other, and print the results."""
     totals: dict[str, dict[str, int]] = {}
 
     async def run(receiver: ShuffleReceiver, sender: ShuffleSender) -> None:

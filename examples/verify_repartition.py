@@ -2,11 +2,10 @@
 
     python examples/verify_repartition.py INPUT OUTPUT --by COLUMN[,COLUMN...] [--exact]
 
-INPUT is a Parquet file, a folder or a glob; OUTPUT is the folder that the shuffle wrote.
-Checked: the columns are the same, every row of the input is in the output exactly as often,
-and every key is in exactly one partition, which is one file or several. Rows are compared by the
-sum of their 64-bit hashes, with ``--exact`` one by one. The exit code is 1 when any of that does
-not hold.
+INPUT is a Parquet file, a folder or a glob; OUTPUT is the folder that the shuffle wrote. The script
+checks that the columns match, that each row occurs equally often in input and output, and that each
+key is in exactly one partition (one or more files). Rows are compared by the sum of their 64-bit
+hashes, or one by one with ``--exact``. The exit code is 1 if any check fails.
 """
 
 from __future__ import annotations
@@ -19,11 +18,11 @@ from pathlib import Path
 import duckdb
 
 PARTITION = r"regexp_extract(filename, 'part-(\d+)-[0-9a-f]+\.parquet$', 1)"
-"""The number in the name of a row's file."""
+"""The partition number in the name of a row's file."""
 
 
 def main() -> int:
-    """Run the checks and say how they went."""
+    """Run the checks and print the result."""
     arguments = parse_arguments()
     started = time.perf_counter()
     engine = duckdb.connect()
@@ -52,19 +51,19 @@ def main() -> int:
 
 
 def parse_arguments() -> argparse.Namespace:
-    """Read the command line."""
+    """Parse the command line."""
     parser = argparse.ArgumentParser(description=(__doc__ or "").partition("\n")[0])
     parser.add_argument("input", help="Parquet file, folder or glob that was shuffled")
     parser.add_argument("output", help="folder that the shuffle wrote")
     parser.add_argument(
-        "--by", required=True, type=lambda text: text.split(","), help="key columns, by commas"
+        "--by", required=True, type=lambda text: text.split(","), help="comma-separated key columns"
     )
     parser.add_argument("--exact", action="store_true", help="compare row by row, not by hashes")
     return parser.parse_args()
 
 
 def relation(engine: duckdb.DuckDBPyConnection, path: str) -> str:
-    """Return ``path`` as something to select from."""
+    """Return a SQL table expression for ``path``."""
     pattern = f"{path.rstrip('/')}/**/*.parquet" if Path(path).is_dir() else path
     return "read_parquet('{}')".format(pattern.replace("'", "''"))
 

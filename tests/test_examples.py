@@ -25,21 +25,21 @@ bob restarted on another port
   bob got 'hello again' from alice
 """,
     "cluster.py": r"""
-lima gets words from all
-oslo gets words from all
-rome gets words from all
-tokyo gets words from all
-tokyo was killed, and starts again
-lima hears: peer tokyo restarted
-oslo hears: peer tokyo restarted
-rome hears: peer tokyo restarted
-lima gets words from all
-oslo gets words from all
-rome gets words from all
-tokyo gets words from all
+lima receives words from all nodes
+oslo receives words from all nodes
+rome receives words from all nodes
+tokyo receives words from all nodes
+tokyo was killed and is restarting
+lima reports: peer tokyo restarted
+oslo reports: peer tokyo restarted
+rome reports: peer tokyo restarted
+lima receives words from all nodes
+oslo receives words from all nodes
+rome receives words from all nodes
+tokyo receives words from all nodes
 """,
     "partitioned_join.py": r"""
-400,000 items met their order
+400,000 items matched an order
 """,
     "shards.py": r"""
 (lima(/[12])? has \d+ rows
@@ -47,34 +47,34 @@ tokyo gets words from all
 """,
     "barriers.py": r"""
 checkpoint 1: {'swift': 10, 'steady': 10}
-  nothing below 10 comes from anybody any more
+  nothing below 10 will arrive from any source
 checkpoint 2: {'swift': 20, 'steady': 20}
-  nothing below 20 comes from anybody any more
+  nothing below 20 will arrive from any source
 checkpoint 3: {'swift': 30, 'steady': 30}
-  nothing below 30 comes from anybody any more
-3 checkpoints, none with a row too many or too few
+  nothing below 30 will arrive from any source
+3 checkpoints, all consistent
 """,
     "recovery.py": r"""
 lima has the sums of \d shops
 oslo has the sums of \d shops
 tokyo was killed
-72000 cents: every receipt counts once
+72000 cents: each receipt was counted exactly once
 """,
     "running_count.py": r"""
-25 lines are counted, and \w+ dies
-8850 words in the end, 3177 of them 'the'
+25 lines counted; killing \w+
+8850 words in total, 3177 of them 'the'
 """,
     "hash_join.py": r"""
 lima: \d+ orders of \d+ customers
 oslo: \d+ orders of \d+ customers
 tokyo: \d+ orders of \d+ customers
-the join is complete and right
+the join is complete and correct
 """,
     "streaming.py": r"""
 half of the clicks are read: killing a worker
 worker-[12] \(pid \d+\) was killed by SIGKILL .*
 finished: [\d,]+ rows read, [\d,]+ written, including replays after a worker was replaced, .*
-200,000 clicks of 1,000 users; DuckDB sees 0 of them differently
+200,000 clicks of 1,000 users; 0 rows differ from DuckDB's result
 """,
     "synchronous.py": r"""
 harbour: 1,045,000.00

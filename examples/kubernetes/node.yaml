@@ -1,4 +1,4 @@
-# Three members of a cluster, as `laminar node` runs them. The key comes first:
+# A three-node cluster that runs `laminar node`. Create the key first:
 #
 #   laminar keys new laminar.keys
 #   kubectl create secret generic laminar --from-file=keys=laminar.keys
