@@ -17,7 +17,7 @@ from laminar.model import NodeId
 
 Labels: TypeAlias = tuple[str, ...]
 Found: TypeAlias = Callable[[NodeStatistics], Iterable[tuple[Labels, Any]]]
-"""What there is of one kind: the values of its labels, and its statistics or number."""
+"""Finds a metric's series: the label values of each, and its statistics object or number."""
 
 
 class Metric(NamedTuple):
@@ -28,15 +28,15 @@ class Metric(NamedTuple):
     help: str
     found: Found
     attribute: str
-    """Of the statistics, where the number is; empty where that is all there is."""
+    """The attribute path of the value in the statistics; empty if ``found`` yields the value."""
 
     @property
     def is_counter(self) -> bool:
-        """Whether it only grows; otherwise it is a gauge."""
+        """Whether it is a counter rather than a gauge."""
         return self.name.endswith("_total")
 
     def samples(self, node: NodeStatistics) -> Iterator[tuple[Labels, float]]:
-        """Each number that there is now, with the values of the labels."""
+        """The current samples: label values and value."""
         for labels, each in self.found(node):
             value = attrgetter(self.attribute)(each) if self.attribute else each
             if value is not None:
@@ -44,7 +44,7 @@ class Metric(NamedTuple):
 
 
 def _each(labels: Labels, found: Found, *rows: tuple[str, str, str]) -> list[Metric]:
-    """Metrics of the same things: name, attribute, and what it means."""
+    """Metrics that share their series; each row has name, attribute and help text."""
     return [Metric(name, labels, meaning, found, attribute) for name, attribute, meaning in rows]
 
 
@@ -57,12 +57,12 @@ def _members(node: NodeStatistics) -> Iterator[tuple[Labels, int]]:
 def _by_name(
     found: Callable[[NodeStatistics], Mapping[NodeId, object] | Mapping[str, object]],
 ) -> Found:
-    """Things that have names."""
+    """One series per name."""
     return lambda node: [((name,), each) for name, each in found(node).items()]
 
 
 def _one(found: Callable[[NodeStatistics], object | None]) -> Found:
-    """What there is once, if at all."""
+    """At most one series, without labels."""
     return lambda node: [((), each)] if (each := found(node)) is not None else []
 
 
@@ -126,7 +126,7 @@ METRICS: Final[tuple[Metric, ...]] = (
             "frames_sent",
             "Frames written, including retransmissions.",
         ),
-        ("laminar_shuffle_send_connected", "alive", "1 while there is a connection to the peer."),
+        ("laminar_shuffle_send_connected", "alive", "1 while connected to the peer."),
         ("laminar_shuffle_send_connections_total", "connections", "Connections to the peer."),
         (
             "laminar_shuffle_send_silence_seconds",
@@ -141,7 +141,7 @@ METRICS: Final[tuple[Metric, ...]] = (
         (
             "laminar_shuffle_receive_credit_bytes",
             "credit_bytes",
-            "Credit that the peer has left, in bytes.",
+            "The peer's remaining credit, in bytes.",
         ),
         ("laminar_shuffle_receive_queued_frames", "window_used_frames", "Frames not yet consumed."),
         ("laminar_shuffle_received_bytes_total", "bytes", "Bytes of data received."),
@@ -253,7 +253,7 @@ METRICS: Final[tuple[Metric, ...]] = (
         (
             "laminar_gossip_drops_total",
             "",
-            "Datagrams or their parts that were rejected.",
+            "Datagrams rejected in whole or in part.",
         ),
     ),
     *_each(

@@ -26,11 +26,17 @@ class DatagramConfig:
     sender_idle_s: float = 600.0
     """Idle time after which a sender can be evicted from a full replay table."""
 
-    # Deprecated, without effect.
     amplification_max: int = 3
+    """Deprecated and has no effect; remove it."""
+
     addresses_max: int = 16384
+    """Deprecated and has no effect; remove it."""
+
     proof_lifetime_s: float = 600.0
+    """Deprecated and has no effect; remove it."""
+
     cookie_lifetime_s: float = 60.0
+    """Deprecated and has no effect; remove it."""
 
     def __post_init__(self) -> None:
         check_positive(self)
@@ -98,6 +104,7 @@ class EtcdConfig:
     """The etcd user; requires ``password`` or ``password_file``."""
 
     password: str | None = field(default=None, repr=False)
+    """The password of ``username``. Set either this or ``password_file``."""
 
     password_file: str | None = None
     """A file with the password, read at each authentication."""
