@@ -6,14 +6,14 @@ checkpoint barriers. Start with ``ShuffleSender`` and ``ShuffleReceiver`` (point
 
 Package layout; each layer imports only from the layers below it::
 
-    laminar.testing       suites and fakes for tests; imports all, imported by none
+    laminar.testing       contract suites and fakes; imports all, imported by none
     laminar.cli           the command line
     laminar.flow          exactly-once streaming jobs: sources, keyed state, windows, sinks
     laminar.repartition   the job behind ``laminar shuffle``: planner, coordinator, workers
     laminar.sharding      several processes behind the address of one node
     laminar.hosting       worker launchers: local, Ray, Dask and Kubernetes
     laminar.blocking      the synchronous API, with the event loop in a background thread
-    laminar.checkpoint    exactly-once jobs: checkpoints, recovery, the log of decisions
+    laminar.checkpoint    exactly-once jobs: checkpoints, recovery, the decision log
     laminar.io            files and tables, in and out, for both kinds of job
     laminar.state         keyed state: columns, index, snapshots
     laminar.node          one member of a cluster: wires discovery and data plane together
@@ -27,14 +27,14 @@ Package layout; each layer imports only from the layers below it::
     laminar.cluster       discovery: the KV protocol, in memory and on etcd; gossip
     laminar.compat        deprecated features with code of their own: online key rotation
     laminar.wire          frames, control codec, handshake, authentication, keepalive, acceptor
-    laminar.storage       objects that are created once, in a folder or a bucket; an append log
-                          and a superblock, which survive any crash
+    laminar.storage       write-once objects, in a folder or a bucket; a crash-safe append log
+                          and superblock
     laminar.security      shared keys and datagram encryption
     laminar.net           streams, datagrams, TLS; the only place that touches a socket
     laminar.reloading     values that are reloaded when their files change
     laminar.config        limits and settings, each with its unit in its name
-    laminar.model         the vocabulary: NodeId, Epoch, CheckpointBarrier, ...
-    laminar.errors        every error, as one tree
+    laminar.model         core value types: NodeId, Epoch, CheckpointBarrier, ...
+    laminar.errors        the exception hierarchy
 
 The names in ``__init__.pyi`` load lazily, which keeps ``import laminar`` fast.
 """

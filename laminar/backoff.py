@@ -1,4 +1,4 @@
-"""How long to wait between two attempts."""
+"""Exponential backoff with jitter between retries."""
 
 from __future__ import annotations
 
@@ -8,8 +8,8 @@ import random
 def backoff_s(attempt: int, initial_s: float, max_s: float, rng: random.Random) -> float:
     """Seconds to pause after failed attempt number ``attempt`` (from 0).
 
-    Doubles from ``initial_s`` up to ``max_s``; half of it is random, so that nodes which lost
-    the same one do not come back in step ("equal jitter", M. Brooker, Exponential Backoff And
+    Doubles from ``initial_s`` up to ``max_s``. Half of the delay is random, so that nodes that lost
+    the same peer do not retry in lockstep ("equal jitter", M. Brooker, Exponential Backoff And
     Jitter).
     """
     ceiling = min(max_s, initial_s * 2.0 ** min(attempt, 30))

@@ -6,13 +6,14 @@
         with node.exchange("orders", HashPartitioner(["id"], node.ready(3))) as orders:
             for peer, message in orders: ...
 
-The fabric runs in a thread of its own. So peers are answered and data arrives while the program
-computes, within the windows. The objects are those of :class:`~laminar.Node`, and their methods do
-and raise the same. Any thread may use them. Who interrupts a call, with Ctrl-C say, cancels it.
+The fabric runs in a background thread, so it responds to peers and receives data (up to the
+flow-control windows) while the program computes. The objects mirror those of
+:class:`~laminar.Node`, with the same behavior and exceptions, and are thread-safe. Interrupting a
+call, for example with Ctrl-C, cancels it.
 
-Invariant: nothing is lost that was received. To cross from thread to thread costs a hundred times
-what taking a message does, so iterating takes what is there in one crossing. What the program has
-not asked for yet waits in the iterator for whoever goes on.
+Invariant: no received message is lost. A thread switch costs a hundred times as much as taking a
+message, so iteration prefetches the available messages in one switch. Prefetched messages stay in
+the iterator until iteration resumes.
 """
 
 from __future__ import annotations
@@ -55,7 +56,7 @@ _CLOSED = "this node is not open: use it inside its `with` block"
 
 AHEAD_MAX = 1024
 AHEAD_BYTES_MAX = 4 * 1024 * 1024
-"""Iterating takes no more than so many messages, or bytes, that nobody has asked for yet."""
+"""Maximum messages, and bytes, that an iterator prefetches."""
 
 
 def connect(config: NodeConfig, *, kv: ClusterKv | None = None) -> BlockingNode:
@@ -67,7 +68,7 @@ def connect(config: NodeConfig, *, kv: ClusterKv | None = None) -> BlockingNode:
 
 
 class _Thread:
-    """The event loop's thread, and how others call into it."""
+    """The event loop's thread, and the portal through which other threads call into it."""
 
     def __init__(self) -> None:
         self.portal: BlockingPortal | None = None
@@ -81,18 +82,18 @@ class _Thread:
     def call(self, function: Callable[_P, _T], *args: _P.args, **kwargs: _P.kwargs) -> _T: ...
 
     def call(self, function: Callable[..., object], *args: object, **kwargs: object) -> object:
-        """Call ``function`` there, and wait; an exception here, such as Ctrl-C, cancels it."""
+        """Run ``function`` in the event loop and wait. An interrupt, such as Ctrl-C, cancels it."""
         future = self.require_portal().start_task_soon(partial(function, *args, **kwargs))
         try:
             return future.result()
         except CancelledError:
-            raise ClosedError("the node was closed meanwhile") from None
+            raise ClosedError("the node was closed during this call") from None
         except BaseException:
             future.cancel()
             raise
 
     def require_portal(self) -> BlockingPortal:
-        """The way there. Raises :class:`~laminar.errors.ClosedError` when there is none."""
+        """Return the portal. Raises :class:`~laminar.errors.ClosedError` if it is not open."""
         if self.portal is None:
             raise ClosedError(_CLOSED)
         return self.portal
@@ -109,7 +110,7 @@ def _blocking(method: Callable[Concatenate[Any, _P], _T]) -> Callable[Concatenat
 
 
 def _blocking(method: Callable[..., Any]) -> Callable[..., Any]:
-    """A ``method`` of what an object stands for, called in the event loop's thread."""
+    """Wrap ``method`` of the underlying object so that it runs in the event loop's thread."""
 
     @wraps(method)
     def call(self: Any, *args: object, **kwargs: object) -> Any:
@@ -119,13 +120,13 @@ def _blocking(method: Callable[..., Any]) -> Callable[..., Any]:
 
 
 class BlockingIterator(Generic[_T]):
-    """Iterates in synchronous code over what arrives in the event loop's thread."""
+    """A synchronous iterator over items that arrive in the event loop's thread."""
 
     def __init__(self, thread: _Thread, source: AsyncIterator[_T]) -> None:
         self._thread = thread
         self._source = source
         self._ahead: deque[_T | Exception] = deque()
-        """What was taken, and the error behind it if there was one."""
+        """Prefetched items, followed by the error that ended the prefetch, if any."""
 
     def __iter__(self) -> Self:
         return self
@@ -134,7 +135,7 @@ class BlockingIterator(Generic[_T]):
         while True:
             try:
                 taken = self._ahead.popleft()
-            except IndexError:  # another thread may have been faster
+            except IndexError:  # another thread may have taken the item
                 self._thread.call(self._take)
                 continue
             if isinstance(taken, Exception):
@@ -142,11 +143,11 @@ class BlockingIterator(Generic[_T]):
             return taken
 
     async def _take(self) -> None:
-        """Wait for the next one, and take what is there behind it."""
+        """Wait for the next item, then prefetch the items that are already available."""
         ahead, size = self._ahead, 0
         try:
             ahead.append(await anext(self._source))
-            with anyio.move_on_after(0):  # until it would have to wait; that loses nothing
+            with anyio.move_on_after(0):  # stop at the first wait; no item is lost
                 while len(ahead) < AHEAD_MAX and size < AHEAD_BYTES_MAX:
                     taken = await anext(self._source)
                     ahead.append(taken)
@@ -163,7 +164,7 @@ def _listed(names: Iterable[str]) -> Sequence[str]:
 
 
 def _size_of(taken: object) -> int:
-    """Bytes of a message, if it has many."""
+    """The size of a data message in bytes; 0 for any other item."""
     message = taken[1] if isinstance(taken, tuple) else None
     return message.batch.nbytes if isinstance(message, Data) else 0
 
@@ -216,7 +217,7 @@ class BlockingExchange(BlockingIterator[Aligned]):
     def _read(self, data: ArrowData) -> Iterator[pa.RecordBatch]:
         try:
             yield from batches_of(data)
-        except Exception as error:  # even a RemoteError: it is of another exchange
+        except Exception as error:  # even a RemoteError, which comes from another exchange
             self.fail(error)
             raise
 
@@ -333,7 +334,7 @@ class BlockingKv:
 
 
 class BlockingNode:
-    """One member of a cluster for synchronous code; made by :func:`connect`."""
+    """One member of a cluster for synchronous code; created by :func:`connect`."""
 
     def __init__(self, config: NodeConfig, kv: ClusterKv | None) -> None:
         self.id = node_id(config.node)
@@ -343,11 +344,11 @@ class BlockingNode:
         self._stack = ExitStack()
 
     def __enter__(self) -> Self:
-        """Start the thread, and the node in it. Raises what entering a :class:`Node` does."""
+        """Start the thread and the node. Raises the same errors as entering a :class:`Node`."""
         options = {"use_uvloop": find_spec("uvloop") is not None}
         with ExitStack() as stack:
             portal = stack.enter_context(start_blocking_portal("asyncio", options, name="laminar"))
-            # Other threads may still wait for something: they get a ClosedError.
+            # Calls that still wait in other threads raise ClosedError.
             stack.callback(portal.call, portal.stop, True)
             self._node = stack.enter_context(
                 portal.wrap_async_context_manager(portal.call(self._make))
@@ -371,12 +372,12 @@ class BlockingNode:
         return self._require_node().local_addr
 
     def members(self) -> dict[NodeId, Member]:
-        """All nodes that are known; see :meth:`Node.members`."""
+        """Return all known nodes; see :meth:`Node.members`."""
         return self._thread.call(self._require_node().members)
 
     @contextmanager
     def watch_members(self) -> Iterator[BlockingIterator[Member]]:
-        """Follow the members; see :meth:`Node.watch_members`."""
+        """Watch membership changes; see :meth:`Node.watch_members`."""
         with _follow(self._thread, self._require_node().watch_members) as members:
             yield members
 
@@ -450,7 +451,7 @@ def _follow(
     *args: _P.args,
     **kwargs: _P.kwargs,
 ) -> Iterator[BlockingIterator[_T]]:
-    """Follow what ``watch`` tells."""
+    """Iterate over the events of ``watch``."""
     portal = thread.require_portal()
     with portal.wrap_async_context_manager(watch(*args, **kwargs)) as events:
         yield BlockingIterator(thread, events)

@@ -1,4 +1,4 @@
-"""Durable renames: a new name is on disk only once its folder is."""
+"""Durable file updates: a rename is durable only after its folder is synced."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from pathlib import Path
 
 
 def replace_file(path: Path, content: bytes) -> None:
-    """Have ``content`` in the file on disk: a crash leaves either that or what was there before.
+    """Atomically replace the file: a crash leaves either ``content`` or the previous content.
 
     Raises ``OSError``.
     """
@@ -25,7 +25,7 @@ def replace_file(path: Path, content: bytes) -> None:
 
 
 def sync_file(path: Path) -> None:
-    """Have what was written to a file on disk."""
+    """Sync a file's content to disk."""
     descriptor = os.open(path, os.O_RDONLY)
     try:
         os.fsync(descriptor)
@@ -34,6 +34,6 @@ def sync_file(path: Path) -> None:
 
 
 def sync_folder(folder: Path) -> None:
-    """Have the names in ``folder`` on disk. Windows does that by itself."""
+    """Sync the entries of ``folder`` to disk. Not needed on Windows."""
     if os.name == "posix":
         sync_file(folder)

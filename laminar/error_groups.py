@@ -1,4 +1,4 @@
-"""Groups of exceptions: which of them to tell the user."""
+"""Exception groups: selecting the error to report to the user."""
 
 from __future__ import annotations
 
@@ -10,9 +10,9 @@ from laminar.errors import LaminarError, RemoteError
 
 
 def root_cause(error: BaseException) -> BaseException:
-    """The error that explains a failed group: a bug before anything, a lost peer only at last.
+    """Return the root cause of a failed group, ranking bugs first and lost peers last.
 
-    Between tasks a failure shows as a queue that broke or was closed, which explains nothing.
+    A failure reaches other tasks as a broken or closed queue, which does not explain the cause.
     """
 
     def rank(leaf: BaseException) -> int:
@@ -26,7 +26,7 @@ def root_cause(error: BaseException) -> BaseException:
 
 
 def leaves_of(error: BaseException) -> Iterator[BaseException]:
-    """All exceptions in ``error`` that are no groups, in order."""
+    """Flatten ``error`` into its non-group exceptions, in order."""
     if isinstance(error, BaseExceptionGroup):
         for inner in error.exceptions:
             yield from leaves_of(inner)

@@ -150,7 +150,7 @@ class RemoteError(LaminarError):
     def __init__(self, *args: object, peer: str = "") -> None:
         super().__init__(*args)
         self.peer = peer
-        """The id of the peer; empty where the error is about none, or several."""
+        """The peer's id; empty if the error concerns no peer, or several."""
 
 
 class PeerUnreachableError(RemoteError):
@@ -229,7 +229,7 @@ class ConflictError(RemoteError):
         self.key = key
         self.wanted = wanted
         self.found = found
-        """0 when the key is not there."""
+        """0 if the key does not exist."""
 
 
 class LeaseLostError(RemoteError):

@@ -1,4 +1,4 @@
-"""The vocabulary: plain values that every layer shares."""
+"""Core value types shared by all layers."""
 
 from __future__ import annotations
 
@@ -30,8 +30,8 @@ NODE_ID_LENGTH_MAX = 128
 def node_id(text: str) -> NodeId:
     """Check ``text`` and return it as a :data:`NodeId`.
 
-    Raises :class:`~laminar.errors.ConfigError` when it is empty, too long, or holds
-    anything but printable ASCII without spaces.
+    Raises :class:`~laminar.errors.ConfigError` if it is empty, too long, or contains anything other
+    than printable ASCII without spaces.
     """
     if not isinstance(text, str):
         raise ConfigError(f"a node id must be a string, not {type(text).__name__}: {text!r}")
@@ -45,15 +45,16 @@ def node_id(text: str) -> NodeId:
 
 
 def node_uri(cluster: str, node: str) -> str:
-    """How a certificate names a node: ``laminar://<cluster>/<node>``, percent-encoded.
+    """Return a node's certificate URI: ``laminar://<cluster>/<node>``, percent-encoded.
 
-    Both parts are encoded but for letters, digits, and ``-._~``, so that every name has one URI.
+    All characters except letters, digits and ``-._~`` are encoded, so each name has exactly one
+    URI.
     """
     return f"laminar://{quote(cluster, safe='')}/{quote(node, safe='')}"
 
 
 class BarrierFlags(IntFlag):
-    """What a checkpoint barrier asks for beyond a snapshot."""
+    """Actions that a checkpoint barrier requests in addition to a snapshot."""
 
     NONE = 0
     SAVEPOINT = 1

@@ -1,8 +1,8 @@
-"""Hot reload: a value that is read from files, and again when they change.
+"""Hot reload: a value that is loaded from files and reloaded when they change.
 
-The invariant: there is always a whole value. Files that cannot be used leave the last one that
-could in force. They are never written, and may be links that are swapped, as those of a
-Kubernetes secret are.
+Invariant: a complete value is always available. If the files are invalid, the last valid value
+stays in effect. The files are never written, and may be symbolic links that are swapped, as in a
+Kubernetes secret.
 """
 
 from __future__ import annotations
@@ -24,31 +24,31 @@ logger: Final = logging.getLogger(__name__)
 
 @dataclass(frozen=True, slots=True)
 class ReloadStatistics:
-    """A snapshot of how some files are."""
+    """A snapshot of the reload counters."""
 
     reloads: int
-    """How many times they changed and were read again."""
+    """Number of successful reloads."""
     failures: int
-    """How many times they changed and could not be used; what they held before stays in force."""
+    """Number of failed reloads; the previous value stays in effect."""
     last_failure: str | None
-    """Why the present files cannot be used, if they cannot."""
+    """Why the current files are invalid, or ``None`` if they are valid."""
 
 
 class Reloadable(Generic[T]):
-    """What ``load`` makes of the files at ``paths``."""
+    """The value that ``load`` builds from the files at ``paths``."""
 
     def __init__(self, paths: Sequence[str | Path], load: Callable[[], T]) -> None:
-        """Raises :class:`~laminar.errors.ConfigError`, as ``load`` does, when there is no value."""
+        """Load the initial value. Propagates :class:`~laminar.errors.ConfigError` from ``load``."""
         self._paths = paths
         self._load = load
         self._reloads = 0
         self._failures = 0
         self._last_failure: str | None = None
-        self._seen = self._signature()  # before they are read: a change meanwhile counts later
+        self._seen = self._signature()  # before loading, to detect a concurrent change later
         self.value = load()
 
     def refresh(self) -> bool:
-        """Read the files again if they have changed; returns whether there is a new value."""
+        """Reload the files if they have changed; return whether there is a new value."""
         signature = self._signature()
         if signature == self._seen:
             return False
@@ -65,11 +65,11 @@ class Reloadable(Generic[T]):
         return True
 
     def statistics(self) -> ReloadStatistics:
-        """A snapshot."""
+        """Return a snapshot of the reload counters."""
         return ReloadStatistics(self._reloads, self._failures, self._last_failure)
 
     def _signature(self) -> Signature:
-        """What changes when a file does, or who may read it."""
+        """File metadata that changes with a file's content or permissions."""
         found: list[tuple[int, ...] | None] = []
         for path in self._paths:
             try:

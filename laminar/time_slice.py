@@ -1,7 +1,7 @@
-"""Cooperative scheduling: when a task that never has to wait lets the others run.
+"""Cooperative scheduling: makes a task that never blocks yield to other tasks.
 
-Whoever finds work at once each time it asks for some would otherwise keep the event loop to itself:
-no timeout fires, no connection is served.
+A task that always finds work ready would otherwise starve the event loop: no timeout would fire,
+and no connection would be served.
 """
 
 from __future__ import annotations
@@ -15,23 +15,23 @@ import anyio
 from anyio.lowlevel import checkpoint
 
 SLICE_S: Final = 0.001
-"""How long a task may go on without waiting: a hundred times what a checkpoint takes."""
+"""Maximum time a task runs without yielding: a hundred times the cost of a yield."""
 
 
 NAPS: Final = 16
-"""A pause of the event loop counts as this part of a :func:`sleep_awake` at most."""
+"""An event loop stall counts for at most ``1 / NAPS`` of a :func:`sleep_awake`."""
 
 
 class TimeSlice:
-    """The time until the next checkpoint of a call that is made again and again.
+    """The time until a frequently repeated call must yield to the event loop.
 
     ::
 
         if self._slice.over():
             await self._slice.renew()
 
-    A call that hands something over does this first, and awaits nothing once it has taken it: a
-    cancelled one loses nothing.
+    A call that returns an item yields first and awaits nothing after taking the item, so
+    cancellation loses nothing.
     """
 
     __slots__ = ("_clock", "_ends", "_seconds")
@@ -42,47 +42,48 @@ class TimeSlice:
         self._ends = 0.0
 
     def over(self) -> bool:
-        """Whether the caller should :meth:`renew` it before it does anything."""
+        """Whether the caller should call :meth:`renew` before doing more work."""
         if self._clock is None:
             self._clock = _running_clock()
         return self._clock() >= self._ends
 
     def end(self) -> None:
-        """Others have something urgent to do."""
+        """End the slice early, because other tasks have urgent work."""
         self._ends = 0.0
 
     async def renew(self) -> None:
-        """Let the others run. A checkpoint: it raises when the caller is cancelled."""
+        """Yield to other tasks. This is a cancellation point."""
         if self._clock is not None:
-            # Not afterwards: who is cancelled each time gets somewhere all the same.
+            # Renew before yielding, so that a caller that is cancelled every time still progresses.
             self._ends = self._clock() + self._seconds
         await checkpoint()
 
 
 async def sleep_awake(seconds: float) -> None:
-    """Sleep for so long, not counting time in which the event loop did not run.
+    """Sleep, excluding time during which the event loop was stalled.
 
-    What others did meanwhile waits to be taken notice of: it is no reason to give them up.
+    Messages that peers sent during a stall are still unprocessed, so the stall must not count
+    toward their timeouts.
     """
     for _ in range(NAPS):
         await anyio.sleep(seconds / NAPS)
 
 
 def thread_clock() -> Callable[[], float]:
-    """The time of the event loop that runs now, for all threads; its clock must be a real one."""
+    """Return the running event loop's clock, usable from any thread. It must not be virtual."""
     try:
         asyncio.get_running_loop()
-    except RuntimeError:  # trio's clock began anywhere
+    except RuntimeError:  # trio's clock has an arbitrary offset
         ahead = anyio.current_time() - time.monotonic()
         return lambda: time.monotonic() + ahead
     return time.monotonic
 
 
 def _running_clock() -> Callable[[], float]:
-    """The time of the event loop that runs now.
+    """Return the running event loop's clock.
 
-    asyncio's loops read the clock of the system, uvloop only once in each turn. trio's may be a
-    virtual one.
+    asyncio's loops read the system clock, uvloop only once per iteration. trio's clock may be
+    virtual.
     """
     try:
         asyncio.get_running_loop()

@@ -1,1 +1,1 @@
-"""What operators ask a node over HTTP: is it well, whom does it see, and all its numbers."""
+"""A node's admin HTTP server: health, membership and metrics."""

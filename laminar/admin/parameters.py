@@ -14,7 +14,7 @@ def parameters_of(request: web.Request, *known: str) -> dict[str, str]:
     """Those of ``request``, none of them unknown or twice."""
     for name in request.query:
         if name not in known:
-            takes = f"it takes {' and '.join(known)}" if known else "this route has no parameters"
+            takes = f"expected {' and '.join(known)}" if known else "this route has no parameters"
             raise web.HTTPBadRequest(reason=f"unknown parameter {name!r}: {takes}")
     return dict(request.query)
 

@@ -1,1 +1,1 @@
-"""Control bus: small messages between nodes, at most once, beside the data plane."""
+"""Control bus: small at-most-once messages between nodes, separate from the data plane."""

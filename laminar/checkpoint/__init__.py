@@ -1,1 +1,1 @@
-"""Exactly-once jobs: a coordinator, the log of its decisions, and the engine author's API."""
+"""Exactly-once jobs: the coordinator, its decision log and the API for engine authors."""

@@ -1,4 +1,4 @@
-"""The cluster: discovery through a key-value store that each node writes its own part of."""
+"""Cluster discovery through a key-value store in which each node writes its own keys."""
 
 from laminar.cluster.kv import SHUFFLE_ADDR_KEY, ClusterKv, KvEvent
 from laminar.cluster.memory import InMemoryKv

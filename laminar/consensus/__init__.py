@@ -1,1 +1,1 @@
-"""Consensus: one log that several nodes keep, by the Raft algorithm; its core does no I/O."""
+"""Consensus: a log replicated with the Raft algorithm. The core performs no I/O."""

@@ -106,7 +106,7 @@ class Lifecycle:
         envelope = decode(peer, data)
         sender, message = envelope.sender, envelope.message
         if node_of(sender) != peer:
-            raise ProtocolError("consensus", f"{peer} speaks for {sender}", peer=peer)
+            raise ProtocolError("consensus", f"{peer} claims to be {sender}", peer=peer)
         if self.cluster and envelope.cluster not in ("", self.cluster):
             detail = (
                 f"{peer} belongs to the cluster {envelope.cluster}, not to {self.cluster}: "

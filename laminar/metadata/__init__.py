@@ -1,1 +1,1 @@
-"""Metadata: the few facts on which a whole cluster agrees, in one linearizable store."""
+"""Metadata: a linearizable store for small, cluster-wide state."""

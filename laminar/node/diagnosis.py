@@ -179,7 +179,7 @@ def _answered(addr: str, answer: Answer, missing: Collection[NodeId]) -> Iterato
         )
     about = f"node {answer.node}"
     if answer.status is None:
-        text = f"{addr}: answers, but does not report its membership view"
+        text = f"{addr}: responds, but does not report its membership view"
         yield Verdict(
             Level.WRONG,
             about,
@@ -189,7 +189,7 @@ def _answered(addr: str, answer: Answer, missing: Collection[NodeId]) -> Iterato
     elif not answer.gossips:
         advice = "open its port for UDP in both directions; gossip requires it"
         yield Verdict(
-            Level.WRONG, about, f"{addr}: answers over TCP, but not over UDP", advice, "UDP"
+            Level.WRONG, about, f"{addr}: responds over TCP, but not over UDP", advice, "UDP"
         )
     else:
         yield Verdict(Level.OK, about, f"{addr}: answers")

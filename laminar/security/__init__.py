@@ -1,1 +1,1 @@
-"""Keys that nodes share, and datagrams sealed with them."""
+"""Shared cluster keys and datagram encryption."""

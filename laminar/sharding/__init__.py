@@ -1,1 +1,1 @@
-"""Several processes behind one address: started, watched and ended together."""
+"""Several processes behind one address, started, supervised and stopped together."""

@@ -1,6 +1,7 @@
-"""The data plane: sender, receiver, exchange, and what is between them.
+"""The data plane: sender, receiver, exchange and their supporting components.
 
-``from laminar.shuffle import ShuffleSender`` works as ``from laminar import ShuffleSender`` does.
+``from laminar.shuffle import ShuffleSender`` is equivalent to ``from laminar import
+ShuffleSender``.
 """
 
 from __future__ import annotations

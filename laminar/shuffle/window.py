@@ -160,7 +160,7 @@ class ReceiveWindow:
         if self.held_bytes and self.held_bytes + charge > self.window_bytes:
             raise ProtocolError(
                 "credit",
-                f"a body of {charge} bytes on top of {self.held_bytes} exceeds the window of "
+                f"a body of {charge} bytes plus {self.held_bytes} buffered exceeds the window of "
                 f"{self.window_bytes}",
             )
 

@@ -1,1 +1,1 @@
-"""Durable storage: objects that are created once, whole or not at all, in a folder or a bucket."""
+"""Durable storage: write-once objects, created atomically in a folder or a bucket."""

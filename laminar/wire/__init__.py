@@ -1,1 +1,1 @@
-"""The protocol below all connections: frames, control codec, handshake, keepalive, acceptor."""
+"""The wire protocol of all connections: frames, control codec, handshake, keepalive, acceptor."""

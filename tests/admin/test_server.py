@@ -199,8 +199,8 @@ async def test_requests_that_make_no_sense_are_told_so():
     async with asked() as (_, client):
         assert await refused(client, "/nowhere", 404) == "no route /nowhere; GET / lists the routes"
         assert "has no parameters" in await refused(client, "/healthz?verbose")
-        assert "it takes watch" in await refused(client, "/members?watched")
-        assert "it takes prefix and watch" in await refused(client, "/kv?suffix=x")
+        assert "expected watch" in await refused(client, "/members?watched")
+        assert "expected prefix and watch" in await refused(client, "/kv?suffix=x")
         assert await refused(client, "/kv?watch=maybe") == "watch must be 0 or 1, got 'maybe'"
         for count in ("-1", "1e3", "", "٣", "9" * 19):
             assert "must be a number" in await refused(

@@ -62,7 +62,7 @@ def test_refusals_are_noted():
 def test_who_does_not_tell_whom_it_sees_is_not_well():
     findings = Findings({A: None}, {A: [answer("a")], B: [Answer(node="b")]})
     (wrong,) = judged(findings, Level.WRONG)
-    assert wrong == ("node b", f"{B}: answers, but does not report its membership view")
+    assert wrong == ("node b", f"{B}: responds, but does not report its membership view")
 
 
 def test_a_name_that_stands_for_several_nodes():

@@ -199,7 +199,7 @@ async def test_udp_is_blocked_and_tcp_is_not():
         switch = Switch(others=1)
         switch.cut([a])
         _, wrong = await examine(a.local_addr, network=switch)
-        assert wrong == [("node a", f"{a.local_addr}: answers over TCP, but not over UDP")]
+        assert wrong == [("node a", f"{a.local_addr}: responds over TCP, but not over UDP")]
 
 
 @limited

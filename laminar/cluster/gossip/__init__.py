@@ -1,1 +1,1 @@
-"""Gossip: who is there, and what each node tells of itself, without any server."""
+"""Gossip: decentralized membership and dissemination of each node's keys."""

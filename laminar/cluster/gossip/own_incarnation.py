@@ -51,7 +51,7 @@ class OwnIncarnation:
             return
         first = message.digests[0]
         if first.node != sender:
-            raise ProtocolError("sender", f"{sender} speaks as {first.node}")
+            raise ProtocolError("sender", f"{sender} claims to be {first.node}")
         mine = first.node == own.node and first.incarnation == own.incarnation
         if mine and not own.never_said(first):
             raise ProtocolError("echo", "an echo of this node's own message")

@@ -1,1 +1,1 @@
-"""Streaming operators: aggregates, windows and joins. Pure."""
+"""Streaming operators: aggregates, windows and joins. They perform no I/O."""

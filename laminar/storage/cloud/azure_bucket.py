@@ -157,7 +157,7 @@ def _reason(error: AzureError) -> str:
     if isinstance(error, ClientAuthenticationError):
         return "access denied: set AZURE_STORAGE_KEY or AZURE_STORAGE_SAS_TOKEN, or run az login"
     if isinstance(error, ServiceRequestError | ServiceResponseError):
-        return "no answer: check the network, and the name of the account"
+        return "no response: check the network and the account name"
     if isinstance(error, HttpResponseError) and error.reason:
         return error.reason
     return str(error).splitlines()[0]

@@ -234,5 +234,5 @@ def _reason(error: Exception) -> str:
         return "no credentials: set AWS_PROFILE, or AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY"
     if isinstance(error, exceptions.ConnectionError | exceptions.HTTPClientError):
         address = getattr(error, "kwargs", {}).get("endpoint_url", "the service")
-        return f"no answer from {address.split('?')[0]}: check the network, and AWS_ENDPOINT_URL"
+        return f"no response from {address.split('?')[0]}: check the network and AWS_ENDPOINT_URL"
     return str(error).splitlines()[0]

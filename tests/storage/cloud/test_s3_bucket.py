@@ -107,7 +107,7 @@ def test_what_is_wrong_is_said_in_a_line_within_seconds(service, monkeypatch, tm
         monkeypatch.setattr("laminar.storage.cloud.s3_bucket.FIRST_TIMEOUT_S", 0.1)
         monkeypatch.setenv("AWS_ENDPOINT_URL", f"http://127.0.0.1:{silent.getsockname()[1]}")
         started = time.monotonic()
-        with pytest.raises(StoreError, match=r"no answer from http://127.*AWS_ENDPOINT_URL$"):
+        with pytest.raises(StoreError, match=r"no response from http://127.*AWS_ENDPOINT_URL$"):
             open_bucket("s3://lake/x")
         assert time.monotonic() - started < 10
     monkeypatch.delenv("AWS_ACCESS_KEY_ID")
