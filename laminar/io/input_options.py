@@ -26,6 +26,8 @@ class CsvOptions:
     """The columns of files without a header."""
     nulls: tuple[str, ...] = ()
     """Null markers for all columns. By default an empty field is null, except in text columns."""
+    strict_nulls: bool = False
+    """An unquoted empty field or marker is null in every column; a quoted one is a string."""
     types: Mapping[str, str] = field(default_factory=dict)
     """Types of some columns, by name; see :data:`~laminar.io.read.text.csv_types.TYPE_NAMES`."""
     all_text: bool = False

@@ -20,7 +20,7 @@ from typing import Final
 
 MIB: Final = 1 << 20
 
-OUT_OF_MEMORY: Final = "memory ran out (give it more, or lower --memory-limit or --workers)"
+OUT_OF_MEMORY: Final = "out of memory (add memory, or lower --memory-limit or --workers)"
 
 FIXED_PART_BYTES: Final = 256 * MIB
 """What a worker process may take beyond its memory limit, whatever the input's size."""

@@ -59,7 +59,7 @@ def column_index(schema: pa.Schema, column: str) -> int:
     """Where ``column`` is; raises :class:`UnsupportedKeyError` unless there is exactly one."""
     indices = schema.get_all_field_indices(column)
     if len(indices) != 1:
-        found = f"there are {len(indices)} of that name" if indices else "there is none"
+        found = f"ambiguous, found {len(indices)} times" if indices else "not found"
         raise UnsupportedKeyError(
             f"column {column!r}: {found}; the columns are {', '.join(schema.names)}"
         )

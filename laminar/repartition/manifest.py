@@ -44,6 +44,7 @@ OPTIONS: Final = {
     "--csv-skip": "reading.csv.skip_lines",
     "--csv-names": "reading.csv.names",
     "--csv-null": "reading.csv.nulls",
+    "--csv-strict-nulls": "reading.csv.strict_nulls",
     "--csv-types": "reading.csv.types",
     "--csv-all-text": "reading.csv.all_text",
     "--csv-decimal-comma": "reading.csv.decimal_comma",

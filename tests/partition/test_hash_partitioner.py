@@ -188,8 +188,8 @@ def test_a_part_has_no_more_runs_than_its_node_has_vnodes():
 @pytest.mark.parametrize(
     ("columns", "message"),
     [
-        (["absent"], "'absent': there is none; the columns are key, row, map, key2, key2"),
-        (["key", "key2"], "'key2': there are 2 of that name"),
+        (["absent"], "'absent': not found; the columns are key, row, map, key2, key2"),
+        (["key", "key2"], "'key2': ambiguous, found 2 times"),
         (["map"], r"column 'map' \(map<.*cannot be hashed"),
     ],
 )

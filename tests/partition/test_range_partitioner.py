@@ -197,7 +197,7 @@ def test_a_sample_needs_rows():
 @pytest.mark.parametrize(
     ("batch", "message"),
     [
-        ({"y": [1]}, "'x': there is none; the columns are y"),
+        ({"y": [1]}, "'x': not found; the columns are y"),
         ({"x": ["text"]}, "'x' is large_string, but its boundaries are int64"),
         ({"x": [[1]]}, "have no order"),
         ({"x": [{"a": 1}]}, "have no order"),

@@ -128,9 +128,9 @@ def test_other_errors_name_the_worker():
 
 def test_a_lack_of_memory_is_said_to_be_one():
     error = error_of(failure_of(pa.ArrowMemoryError("malloc of size 7 failed")), "worker 3 (pid 7)")
-    assert str(error).startswith("worker 3 (pid 7) failed: memory ran out (")
+    assert str(error).startswith("worker 3 (pid 7) failed: out of memory (")
     assert str(error).endswith("malloc of size 7 failed")
-    assert "memory ran out" in str(error_of(failure_of(MemoryError()), "worker 3"))
+    assert "out of memory" in str(error_of(failure_of(MemoryError()), "worker 3"))
 
 
 def test_paths_travel_as_utf8(monkeypatch):

@@ -76,7 +76,7 @@ async def test_sorted_files_in_folders_are_resumed(rows, write, multiset, tmp_pa
 
 
 async def test_without_resume_it_is_not_thrown_away_unasked(stopped, rows, multiset):
-    with pytest.raises(OutputError, match="--resume continues from them, --overwrite starts over"):
+    with pytest.raises(OutputError, match="--resume continues from there, --overwrite starts over"):
         await run_job(spec(stopped))
     with anyio.fail_after(TEST_LIMIT_S):
         await run_job(spec(stopped, overwrite=True))

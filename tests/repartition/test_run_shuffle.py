@@ -160,7 +160,7 @@ def test_what_is_wrong_is_told_before_anything_is_written(orders, tmp_path, monk
     with pytest.raises(ConfigError, match="--partitions must be between"):
         laminar.run_shuffle(orders, by="id", partitions=0, **given)
     monkeypatch.setenv("TMPDIR", str(tmp_path / "missing"))
-    with pytest.raises(OutputError, match=r"cannot keep the stream in .*missing: No such file"):
+    with pytest.raises(OutputError, match=r"cannot buffer the stream in .*missing: No such file"):
         laminar.run_shuffle(orders, by="id", **given)
     monkeypatch.undo()
     assert os.listdir(tmp_path) == ["tmp"]

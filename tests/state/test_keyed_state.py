@@ -329,7 +329,7 @@ def test_columns_are_declared_or_those_of_the_first_rows():
         state.put(pa.table({"user": ["ann"]}))
     with pytest.raises(SchemaError, match="'user' is string in the state, and int64 here"):
         state.get(pa.table({"user": [1]}))
-    with pytest.raises(UnsupportedKeyError, match="column 'user': there is none"):
+    with pytest.raises(UnsupportedKeyError, match="column 'user': not found"):
         state.delete(pa.table({"name": ["ann"]}))
     assert state.rows().to_pylist() == [{"user": "ann", "total": 1}]
 

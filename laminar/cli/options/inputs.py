@@ -75,6 +75,11 @@ def add_input_options(parser: argparse.ArgumentParser) -> None:
         help="null marker, like NA; '' reads empty text fields as null; may be repeated",
     )
     add(
+        "--csv-strict-nulls",
+        action="store_true",
+        help='read an unquoted empty field as null in text columns too, and "" as an empty string',
+    )
+    add(
         "--csv-types",
         action="append",
         metavar="COL=TYPE",
@@ -122,6 +127,7 @@ def input_options(arguments: argparse.Namespace) -> InputOptions:
             names=_names(arguments.csv_names, "--csv-names") or (),
             nulls=tuple(utf8(text, "--csv-null") for text in arguments.csv_null or ()),
             types=dict(_typed(text, "--csv-types") for text in arguments.csv_types or ()),
+            strict_nulls=arguments.csv_strict_nulls,
             all_text=arguments.csv_all_text,
             decimal_comma=arguments.csv_decimal_comma,
             encoding=arguments.csv_encoding,

@@ -64,8 +64,7 @@ def check_replaceable(
 def stopped_run(shown: object, anew: str = "--overwrite starts over") -> OutputError:
     """What to say when nobody has said what to do with a run that was stopped."""
     return OutputError(
-        f"a run into {shown} was stopped, and has left finished files: --resume continues from "
-        f"them, {anew}"
+        f"a run into {shown} was stopped after a checkpoint: --resume continues from there, {anew}"
     )
 
 

@@ -320,8 +320,8 @@ class Reader:
             values = self._csv_types.typed(field.name, text.column(found), kind)
             if values is None:
                 raise ColumnTypeError(
-                    f"{split.source}: the first values of column {field.name!r} are {field.type}, "
-                    "not all"
+                    f"{split.source}: column {field.name!r} was inferred as {field.type}, but a "
+                    "later value has another type"
                 )
             columns.append(values)
         return pa.RecordBatch.from_arrays(columns, schema=schema)

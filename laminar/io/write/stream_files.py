@@ -56,7 +56,7 @@ def stream_files(reader: pa.RecordBatchReader) -> Iterator[Path]:
             folder = stack.enter_context(TemporaryDirectory(prefix="laminar-", dir=place))
             _write(reader, Path(folder))
         except OSError as error:
-            raise OutputError(f"cannot keep the stream in {place}: {reason(error)}") from error
+            raise OutputError(f"cannot buffer the stream in {place}: {reason(error)}") from error
         yield Path(folder)
 
 

@@ -18,6 +18,7 @@ from laminar.io.dialects.spark import with_calendar
 from laminar.io.hive import check_folders
 from laminar.io.location import shown
 from laminar.io.memory_budget import MIB, beyond_pages
+from laminar.io.nested import leaves
 from laminar.io.read.dataset import split_of, unify
 from laminar.io.read.discovery import find_sources
 from laminar.io.read.file_facts import FileFacts, Piece
@@ -156,7 +157,7 @@ def divide(
     _check_csv_header(spec, facts)
     _check_csv_types(spec, facts)
     schema, found = read_schema(spec, facts)
-    if spec.compute is not None:  # a function would misread Spark's legacy calendar
+    if _interprets_dates(spec, schema):
         schema = with_calendar(schema, julian=False)
     if table is not None:
         stored = as_stored(schema, table, spec.target)
@@ -208,6 +209,15 @@ def divide(
             *notes,
         ),
     )
+
+
+def _interprets_dates(spec: JobSpec, schema: pa.Schema) -> bool:
+    """Whether the job would misread a date in Spark's legacy calendar, rather than copy it."""
+    bucketed = () if spec.hash == "laminar" else spec.by
+    names = {*spec.writing.sources((*bucketed, *spec.writing.partition_by))}
+    names.update(columns_in(spec.reading.where))
+    used = leaves(field for field in schema if field.name in names)
+    return spec.compute is not None or any(pa.types.is_temporal(it.type) for it in used)
 
 
 def read_schema(spec: JobSpec, facts: Sequence[FileFacts]) -> tuple[pa.Schema, tuple[str, ...]]:

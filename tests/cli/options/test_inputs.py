@@ -15,7 +15,7 @@ def test_all_options():
     assert reading() == InputOptions()
     given = reading(
         *("--select", 'id,"a, b"', "--select", "c", "--where", "id > 3", "--union-by-name"),
-        *("--input-format", "csv"),
+        *("--input-format", "csv", "--csv-strict-nulls"),
         *("--csv-delimiter", "TAB", "--csv-names", "id,x=y", "--csv-null", "NA", "--csv-null", ""),
         *("--csv-types", "x=y=decimal(5,2)", "--csv-types", "id=int", "--csv-all-text"),
         *("--csv-quote", "'", "--csv-escape", "\\", "--no-csv-trim", "--csv-thousands", " "),
@@ -35,6 +35,7 @@ def test_all_options():
             names=("id", "x=y"),
             nulls=("NA", ""),
             types={"x=y": "decimal(5,2)", "id": "int"},
+            strict_nulls=True,
             all_text=True,
             quote="'",
             escape="\\",

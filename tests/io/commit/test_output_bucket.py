@@ -145,7 +145,7 @@ def test_a_saved_run_is_resumed_by_another_one(service, out):
         files = written(new, OLD)
         new.save(b"manifest")
     assert service.objects(out) == [MANIFEST]
-    with pytest.raises(OutputError, match="--resume continues from them"):
+    with pytest.raises(OutputError, match="--resume continues from there"):
         output(out).__enter__()
     with output(out, resume=True) as again:
         assert again.resumed

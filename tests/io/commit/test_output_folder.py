@@ -324,7 +324,7 @@ def test_what_a_stopped_run_has_finished_is_resumed_or_thrown_away_on_request(re
         (staging.place / MANIFEST).write_text("x")
         left = staging.place
     assert listing(left) == [MANIFEST, NEW]
-    with pytest.raises(OutputError, match="--resume continues from them"), staged(out):
+    with pytest.raises(OutputError, match="--resume continues from there"), staged(out):
         pass
     with staged(out, run_id="34cd", resume=True) as staging:
         assert staging.resumed

@@ -59,6 +59,15 @@ def test_calendars_mix_unless_they_disagree_on_a_value(add, source, out):
         copy(source, out)
 
 
+@pytest.mark.parametrize("folder", ["d", "year(d) as y"])
+def test_a_legacy_date_is_refused_as_a_partition_value(add, source, out, folder):
+    add({"d": pa.array([-200_000], pa.date32()), "n": [1]}, {spark.VERSION: "2.4.8"})
+    with pytest.raises(InputError, match=r"column 'd' .* legacy calendar"):
+        copy(source, out, partition_by=(folder,))
+    copy(source, out, partition_by=("n",))
+    assert spark.JULIAN in pq.read_schema(out / "n=1/0.parquet").metadata
+
+
 def categorical(names, ordered=False):
     indices = pa.array(range(len(names)), pa.int8())
     return pa.DictionaryArray.from_arrays(indices, names, ordered=ordered)

@@ -128,7 +128,7 @@ def test_damaged_offsets_of_an_arrow_file_are_found(write, tmp_path):
 def test_a_csv_that_is_not_what_its_sample_was_is_not_changed(tmp_path):
     path = tmp_path / "x.csv"
     path.write_text("id\n" + "1\n" * 600_000 + "02\n")
-    with pytest.raises(ColumnTypeError, match="the first values of column 'id' are int64, not all"):
+    with pytest.raises(ColumnTypeError, match="column 'id' was inferred as int64, but a later"):
         read(path)
 
 

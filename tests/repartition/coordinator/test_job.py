@@ -194,9 +194,7 @@ async def test_csv_text_comes_out_as_it_went_in(tmp_path):
     assert sum(map(len, rows[:3_000])) > 1 << 20
     source.write_text("\n".join([f"id,{','.join(NASTY)}", *rows]), newline="")
     summary = await run_job(spec(source, tmp_path / "out"))
-    assert summary.notes[-1].startswith(
-        f"read twice: {source}: the first values of column 'ids' are"
-    )
+    assert summary.notes[-1].startswith(f"read twice: {source}: column 'ids' was inferred as")
     found = duckdb.read_parquet(str(tmp_path / "out" / "*"))
     types = {name: str(kind) for name, kind in zip(found.columns, found.types, strict=True)}
     assert {name: kind for name, kind in types.items() if kind != "VARCHAR"} == {

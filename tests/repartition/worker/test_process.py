@@ -60,7 +60,7 @@ def test_a_lack_of_memory_is_reported():
     ready, failure = said
     assert isinstance(ready, Ready)
     assert isinstance(failure, Failure)
-    assert "memory ran out" in failure.message
+    assert "out of memory" in failure.message
 
 
 @pytest.mark.parametrize("error", ["TypeError('a bug')", "RuntimeError('a bug')"])

@@ -44,6 +44,7 @@ class CsvReader:
         self._delimiter = options.delimiter or ("\t" if _TABS.search(locate(file.name)[1]) else ",")
         self._dialect = partial(Syntax, self._delimiter, options, lenient=file.legacy)
         self._syntax = self._dialect(trim=bool(options.trim))
+        self._nulls = [*options.nulls, *([""] if options.strict_nulls or not options.nulls else [])]
         self._skip_lines = options.skip_lines
         self._block = Record(1, b"")
         self._rejected: set[int] = set()
@@ -198,8 +199,9 @@ class CsvReader:
             convert_options=pacsv.ConvertOptions(
                 include_columns=columns,
                 column_types=dict.fromkeys(self.names, pa.string()),
-                null_values=list(self._options.nulls) or [""],
+                null_values=self._nulls,
                 strings_can_be_null=True,
+                quoted_strings_can_be_null=not self._options.strict_nulls,
             ),
         )
         arrays = [

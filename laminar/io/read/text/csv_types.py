@@ -138,6 +138,7 @@ class ColumnTypes:
     def __init__(self, options: CsvOptions, *, legacy: bool = False) -> None:
         self._options = options
         self._respell = not legacy
+        self._keeps_nulls = bool(options.nulls) or options.strict_nulls
         self._given = {column: type_named(name) for column, name in options.types.items()}
 
     def fitting(self, name: str, text: Any, among: Types | None = None) -> Types | None:
@@ -160,7 +161,7 @@ class ColumnTypes:
         if not pa.types.is_string(text.type):  # see declared()
             return text.cast(kind)
         if pa.types.is_string(kind):
-            return text if self._options.nulls else typed(text, kind)
+            return text if self._keeps_nulls else typed(text, kind)
         if name not in self._given:
             return typed(self._plain(text), kind, respell=self._respell)
         plain = self._plain(text)
@@ -177,7 +178,7 @@ class ColumnTypes:
     def _plain(self, text: Any) -> Any:
         """Null where a field is empty, and numbers as all tools print them."""
         compute: Any = pc
-        if self._options.nulls:
+        if self._keeps_nulls:
             text = compute.if_else(compute.equal(text, ""), None, text)
         if self._options.date_order:
             text = _iso_dates(text, self._options.date_order)

@@ -191,3 +191,10 @@ def test_empty_files_beside_others_are_skipped_with_a_note(tmp_path, extension, 
     table, plan = read(tmp_path)
     assert table.to_pylist() == rows
     assert re.match(r"empty files skipped: 2 .*part-0", plan.notes[0])
+
+
+@pytest.mark.parametrize(("nulls", "marker"), [((), "NA"), (("NA",), None)])
+def test_strict_nulls_tell_null_from_an_empty_string(load, nulls, marker):
+    text = 'id,s\n1,""\n"",\n,"NA"\n4,NA\n'
+    table, _ = load("csv", text, **csv(strict_nulls=True, nulls=nulls))
+    assert table.to_pydict() == {"id": [1, None, None, 4], "s": ["", None, "NA", marker]}
