@@ -45,6 +45,7 @@ from laminar.shuffle.arrow.codec import ArrowData, batches_of
 from laminar.shuffle.buffer.partition_buffer import BufferPool
 from laminar.shuffle.exchange import Exchange
 from laminar.shuffle.partitioned import PartitionedShuffle, Rows, steps_of
+from laminar.threads import result_of
 from laminar.wire.messages import Data
 
 _log = logging.getLogger(__name__)
@@ -85,12 +86,9 @@ class _Thread:
         """Run ``function`` in the event loop and wait. An interrupt, such as Ctrl-C, cancels it."""
         future = self.require_portal().start_task_soon(partial(function, *args, **kwargs))
         try:
-            return future.result()
+            return result_of(future)
         except CancelledError:
             raise ClosedError("the node was closed during this call") from None
-        except BaseException:
-            future.cancel()
-            raise
 
     def require_portal(self) -> BlockingPortal:
         """Return the portal. Raises :class:`~laminar.errors.ClosedError` if it is not open."""

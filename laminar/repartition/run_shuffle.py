@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import os
 from collections.abc import Iterable, Mapping, Sequence
-from concurrent.futures import wait
 from contextlib import AbstractContextManager, ExitStack
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 from typing import (
     TYPE_CHECKING,
@@ -18,8 +18,6 @@ from typing import (
     overload,
     runtime_checkable,
 )
-
-from anyio.from_thread import start_blocking_portal
 
 from laminar.errors import ConfigError
 from laminar.hosting.cores import default_workers
@@ -34,6 +32,7 @@ from laminar.repartition.coordinator.job import run_job
 from laminar.repartition.distributed_input import DaskFrame, RayDataset, engine_of, staged_blocks
 from laminar.repartition.spec import JobSpec
 from laminar.repartition.summary import OnProgress, Summary
+from laminar.threads import run_in_thread
 
 if TYPE_CHECKING:
     from laminar.hosting.remote import RemoteHost
@@ -237,17 +236,7 @@ def open_cluster(
 
 def run_blocking(spec: JobSpec, on_progress: OnProgress | None, host: Host | None) -> Summary:
     """Run a job to its end; an interrupt cancels it."""
-    # In a thread of its own: a notebook has an event loop in this one.
-    with start_blocking_portal() as portal:
-        running = portal.start_task_soon(run_job, spec, on_progress, host)
-        try:
-            # polars installs a SIGINT handler with SA_RESTART, which resumes an untimed wait.
-            while not running.done():
-                wait([running], timeout=1)
-            return running.result()
-        except BaseException:
-            running.cancel()
-            raise
+    return run_in_thread(partial(run_job, spec, on_progress, host))
 
 
 def _preview(spec: JobSpec) -> Preview:

@@ -6,7 +6,6 @@ import json
 import sys
 import time
 from collections.abc import Awaitable, Callable, Mapping
-from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
@@ -35,6 +34,7 @@ from laminar.node.config import NodeConfig
 from laminar.state.snapshot import Json
 from laminar.storage.opening import open_store
 from laminar.storage.store import Store, check_name
+from laminar.threads import run_in_thread
 
 _T = TypeVar("_T")
 
@@ -131,8 +131,7 @@ def _in_loop(work: Callable[[], Awaitable[_T]]) -> _T:
         anyio.current_time()
     except RuntimeError:
         return anyio.run(work)
-    with ThreadPoolExecutor(1) as thread:
-        return thread.submit(anyio.run, work).result()
+    return run_in_thread(work)
 
 
 def prepared(job: Job, store: Store, name: str, *, resuming: bool) -> Plan:

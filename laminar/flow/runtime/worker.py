@@ -33,7 +33,7 @@ from laminar.flow.execution_plan import Plan
 from laminar.flow.operators.aggregates import Aggregates
 from laminar.flow.operators.reducers import AggregateReducer
 from laminar.flow.runtime.job_executor import Runtime
-from laminar.hosting.host import WorkerNetwork
+from laminar.hosting.host import WorkerNetwork, take_stdin
 from laminar.hosting.user_modules import install_modules
 from laminar.node.config import NodeConfig
 from laminar.node.node import Node
@@ -73,7 +73,7 @@ def main() -> NoReturn:
     logging.getLogger(f"{Job.__module__}.stalls").disabled = True
     out = os.fdopen(os.dup(1), "wb")
     os.dup2(2, 1)  # whatever prints must not end up between the messages
-    source = sys.stdin.buffer
+    source = take_stdin()
     network = WorkerNetwork.read(source) or leave(0)
     warm_up()
     gc.freeze()  # what is loaded stays: no collection is to search it again
