@@ -8,7 +8,6 @@ from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import ExitStack
 from dataclasses import replace
 from pathlib import Path
-from tempfile import TemporaryDirectory
 from typing import TYPE_CHECKING, Any, TypeAlias, TypeVar, overload
 
 from laminar.errors import ConfigError
@@ -259,10 +258,9 @@ def _with_staged(spec: JobSpec, data: Mapping[str, Data], kept: ExitStack, **whe
 
 
 def _temporary(kept: ExitStack) -> Path:
-    from laminar.io.write.stream_files import temporary_place
+    from laminar.io.write.temporary_folder import temporary_folder
 
-    folder = kept.enter_context(TemporaryDirectory(prefix="laminar-", dir=temporary_place()))
-    return Path(folder, "result")
+    return kept.enter_context(temporary_folder()) / "result"
 
 
 def _result(folder: Path, kept: ExitStack) -> pa.RecordBatchReader:

@@ -149,6 +149,16 @@ def test_dictionaries_that_change_on_the_way():
     assert table["x"].to_pylist() == ["a", "b"]
 
 
+def test_an_error_of_the_stream_is_an_input_error(tmp_path):
+    def failing():
+        yield pa.record_batch({"id": [1]})
+        raise ConnectionResetError("the database went away")
+
+    reader = pa.RecordBatchReader.from_batches(pa.schema({"id": pa.int64()}), failing())
+    with pytest.raises(InputError, match=r"cannot read the input stream: .*the database went away"):
+        laminar.run_shuffle(reader, by="id", out=tmp_path / "out")
+
+
 def test_what_is_wrong_is_told_before_anything_is_written(orders, tmp_path, monkeypatch):
     given = {"out": tmp_path / "out"}
     with pytest.raises(InputError, match="the data has no column 'nope'; it has: id, status"):

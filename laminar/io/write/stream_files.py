@@ -2,19 +2,18 @@
 
 from __future__ import annotations
 
-import os
 from collections.abc import Iterator, Sized
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
-from tempfile import TemporaryDirectory
 from typing import Any, Final
 
 import pyarrow as pa
 
-from laminar.errors import OutputError
+from laminar.errors import InputError, OutputError
 from laminar.io.dialects.pandas import range_index
 from laminar.io.read.sources import reason
 from laminar.io.schema import conform, physical_schema
+from laminar.io.write.temporary_folder import temporary_folder, temporary_place
 
 BATCH_BYTES: Final = 4 << 20
 FILE_BYTES_MIN: Final = 16 << 20
@@ -22,9 +21,6 @@ FILE_BYTES_MIN: Final = 16 << 20
 
 FILES_MAX: Final = 256
 """About so many, however long the stream is: files grow with it."""
-
-PLACE: Final = "/var/tmp"
-"""For files that may be large; ``/tmp`` is often in memory."""
 
 
 def open_stream(data: Any) -> pa.RecordBatchReader:
@@ -38,11 +34,6 @@ def open_stream(data: Any) -> pa.RecordBatchReader:
     )
 
 
-def temporary_place() -> str | None:
-    """The directory for large temporary files; None for the system's default."""
-    return os.environ.get("TMPDIR") or (PLACE if os.path.isdir(PLACE) else None)
-
-
 @contextmanager
 def stream_files(reader: pa.RecordBatchReader) -> Iterator[Path]:
     """A folder with all rows of a stream, while the block lasts.
@@ -53,16 +44,23 @@ def stream_files(reader: pa.RecordBatchReader) -> Iterator[Path]:
     place = temporary_place()
     with ExitStack() as stack:
         try:
-            folder = stack.enter_context(TemporaryDirectory(prefix="laminar-", dir=place))
-            _write(reader, Path(folder))
+            folder = stack.enter_context(temporary_folder())
+            _write(reader, folder)
         except OSError as error:
             raise OutputError(f"cannot buffer the stream in {place}: {reason(error)}") from error
-        yield Path(folder)
+        yield folder
+
+
+def _read(reader: pa.RecordBatchReader) -> Iterator[pa.RecordBatch]:
+    try:
+        yield from reader
+    except OSError as error:  # of the stream's source, not of the temporary folder
+        raise InputError(f"cannot read the input stream: {reason(error)}") from error
 
 
 def _write(reader: pa.RecordBatchReader, folder: Path) -> None:
     schema = physical_schema(reader.schema, ()).with_metadata(reader.schema.metadata)
-    batches = (part for batch in reader for part in small_batches(batch))
+    batches = (part for batch in _read(reader) for part in small_batches(batch))
     written = files = 0
     more = True
     while more:

@@ -1,0 +1,64 @@
+"""Temporary folders for large files. Those of a killed process are deleted at the next start."""
+
+from __future__ import annotations
+
+import fcntl
+import glob
+import logging
+import os
+import shutil
+import tempfile
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager
+from pathlib import Path
+from typing import Final
+
+_log = logging.getLogger(__name__)
+
+PLACE: Final = "/var/tmp"
+"""For files that may be large; ``/tmp`` is often in memory."""
+
+PREFIX: Final = "laminar-"
+LOCK: Final = f".lock-{os.uname().nodename}"
+"""A file that the folder's owner keeps locked. Other machines may not see the lock."""
+
+
+def temporary_place() -> str:
+    """The directory for large temporary files."""
+    return os.environ.get("TMPDIR") or (PLACE if os.path.isdir(PLACE) else tempfile.gettempdir())
+
+
+@contextmanager
+def temporary_folder() -> Iterator[Path]:
+    """An empty folder in :func:`temporary_place`, while the block lasts."""
+    place = temporary_place()
+    for lock in Path(place).glob(f"{PREFIX}*/{glob.escape(LOCK)}"):
+        _delete_if_abandoned(lock)
+    with ExitStack() as stack:
+        root = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix=PREFIX, dir=place)))
+        # The file gets its name only once it is locked, so a sweep never finds it free.
+        owned = stack.enter_context((root / "new").open("wb"))
+        try:
+            fcntl.flock(owned, fcntl.LOCK_EX)
+        except OSError as error:  # a file system without locks
+            _log.info("%s will not be deleted if this process is killed: %s", root, error)
+        else:
+            (root / "new").rename(root / LOCK)
+        (root / "files").mkdir()
+        try:
+            yield root / "files"
+        finally:
+            (root / LOCK).unlink(missing_ok=True)  # before it is unlocked, or a sweep would race us
+
+
+def _delete_if_abandoned(lock: Path) -> None:
+    try:
+        if lock.parent.lstat().st_uid != os.getuid():
+            return
+        with lock.open("r+b") as file:
+            fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
+            shutil.rmtree(lock.parent)
+    except (BlockingIOError, FileNotFoundError):
+        return  # in use, or another process is deleting it
+    except OSError as error:
+        _log.warning("cannot delete %s, which a killed process left: %s", lock.parent, error)
