@@ -8,6 +8,7 @@ import importlib
 import inspect
 import re
 import typing
+import warnings
 from collections.abc import Iterable, Iterator
 from pathlib import Path
 
@@ -19,6 +20,8 @@ from laminar.cli.main import build_parser
 
 PUBLIC_MODULES = (
     "laminar",
+    "laminar.repartition.summary",
+    "laminar.repartition.planner.preview",
     "laminar.flow",
     "laminar.flow.kafka",
     "laminar.cluster.etcd",
@@ -147,6 +150,7 @@ def _markdown(text: str) -> str:
 
 
 if __name__ == "__main__":
+    warnings.simplefilter("ignore", DeprecationWarning)  # deprecated names are documented too
     for page in (api, commands, settings, metrics):
         file = Path(__file__).with_name("reference") / f"{page.__name__}.md"
         file.write_text("\n\n".join([NOTICE, *filter(None, page())]) + "\n")
