@@ -22,7 +22,9 @@ from laminar.flow.kafka.clients import (
     REQUEST_TIMEOUT_S,
     UNKNOWN_TOPIC,
     Cluster,
+    Outage,
     check_connection,
+    is_transient,
     names,
 )
 from laminar.flow.kafka.decoding import MessageDecoder
@@ -109,8 +111,15 @@ class Topic:
     def _offsets(self, consumer: Any, splits: Sequence[str], time_ms: int) -> dict[str, int]:
         """The first offset at or after a time, in one request per broker; negative if none."""
         asked = [TopicPartition(*self.partition(split), time_ms) for split in splits]
-        found = _checked(consumer.offsets_for_times(asked, REQUEST_TIMEOUT_S))
-        return {self.split(it.topic, it.partition): it.offset for it in found}
+        outage = Outage(self.cluster, REQUEST_TIMEOUT_S, InputError)
+        while True:
+            try:
+                found = _checked(consumer.offsets_for_times(asked, REQUEST_TIMEOUT_S))
+                return {self.split(it.topic, it.partition): it.offset for it in found}
+            except KafkaException as error:  # a leader is moving, or the topic was just created
+                if not (is_transient(error.args[0]) or error.args[0].code() in UNKNOWN_TOPIC):
+                    raise
+                outage.back_off(error.args[0].str())
 
     def resumed(self, facts: Json) -> Source:
         """See :class:`.ResumableSource`."""

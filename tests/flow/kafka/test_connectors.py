@@ -5,7 +5,7 @@ from datetime import datetime
 
 import pyarrow as pa
 import pytest
-from confluent_kafka import Producer
+from confluent_kafka import KafkaError, KafkaException, Producer, TopicPartition
 
 from laminar import flow
 from laminar.errors import ConfigError, NewerFormatError, OutputError
@@ -32,6 +32,23 @@ def test_round_trip_on_the_mock_cluster_of_librdkafka(tmp_path):
     items = filter(None, source.read(dict.fromkeys(source.splits())))
     rows = pa.Table.from_batches(batch for *_, batch in items)
     assert rows.drop(["timestamp"]).to_pydict() == {"key": [b"k"] * 2, "value": [b"1", None]}
+
+
+def test_start_offsets_are_requested_again_while_a_leader_moves():
+    class Client:
+        def __init__(self, *codes):
+            self.codes = list(codes)
+
+        def offsets_for_times(self, asked, timeout):
+            if self.codes:
+                raise KafkaException(KafkaError(self.codes.pop()))
+            return [TopicPartition("t", 0, 7)]
+
+    source = kafka.source(UNUSED, "t")
+    moving = Client(KafkaError.NOT_LEADER_FOR_PARTITION, KafkaError.UNKNOWN_TOPIC_OR_PART)
+    assert source._offsets(moving, ["0"], 0) == {"0": 7}
+    with pytest.raises(KafkaException, match="TOPIC_AUTHORIZATION_FAILED"):
+        source._offsets(Client(KafkaError.TOPIC_AUTHORIZATION_FAILED), ["0"], 0)
 
 
 def test_abandon_removes_only_its_own_undecided_transactions(tmp_path):
