@@ -1,7 +1,7 @@
 """Prefetching: a dedicated thread reads a source while its batches are processed.
 
-Invariant: a poll never blocks for long, so a slow source cannot delay a recovery. Small queued
-batches are concatenated.
+Invariant: a poll never blocks for long, so a slow source cannot delay a recovery. The small queued
+batches of a split are concatenated, so a worker that falls behind processes larger batches.
 """
 
 from __future__ import annotations
@@ -10,7 +10,10 @@ import threading
 import time
 from collections import deque
 from collections.abc import Generator, Iterator
+from dataclasses import dataclass, field
 from typing import Final, Self
+
+import pyarrow as pa
 
 from laminar.flow.connectors.sources import Backlog, Item
 from laminar.shuffle.arrow.codec import concat
@@ -22,12 +25,42 @@ PATIENCE_S: Final = 0.2
 """The timeout of a poll, and the interval at which an empty source is polled again."""
 
 
-class ReadAhead:
-    """Iterates over ``items`` as they come: None when there are none now."""
+@dataclass(slots=True)
+class _Group:
+    """Queued batches of one split and schema."""
 
-    def __init__(self, items: Iterator[Item | None]) -> None:
+    last: Item
+    batches: list[pa.RecordBatch] = field(default_factory=list)
+    rows: int = 0
+
+    def fits(self, batch: pa.RecordBatch) -> bool:
+        return batch.schema == self.last[2].schema and self.rows + batch.num_rows <= ROWS_MAX
+
+    def add(self, item: Item) -> None:
+        self.last = item
+        self.batches.append(item[2])
+        self.rows += item[2].num_rows
+
+    def merged(self) -> Item:
+        if len(self.batches) == 1:
+            return self.last
+        item = self.last[0], self.last[1], concat(self.batches)
+        return Backlog(*item) if isinstance(self.last, Backlog) else item
+
+
+class ReadAhead:
+    """Iterates over ``items`` as they arrive, and yields None while there are none.
+
+    Unless the source is ``ordered``, a batch can overtake those of other splits.
+    """
+
+    def __init__(self, items: Iterator[Item | None], *, ordered: bool = True) -> None:
         self._items = items
-        self._waiting: deque[Item] = deque()
+        self._ordered = ordered
+        self._waiting: deque[_Group] = deque()
+        self._open: dict[str, _Group] = {}
+        """By split, the queued group that takes its next batch."""
+        self._known: set[str] = set()
         self._rows = 0
         self._ended = self._closed = False
         self._error: BaseException | None = None
@@ -38,7 +71,7 @@ class ReadAhead:
         return self
 
     def __next__(self) -> Item | None:
-        """The next rows of one split. Raises what the source raises, behind all rows before."""
+        """The next rows of one split. An error of the source follows the rows before it."""
         with self._changed:
             if not self._waiting and not self._ended:
                 self._changed.wait(PATIENCE_S)
@@ -56,22 +89,28 @@ class ReadAhead:
             self._closed = True
             self._changed.notify_all()
 
+    def _put(self, item: Item) -> None:
+        split, _, batch = item
+        # Order matters between the splits of an ordered source, and before a new split, which
+        # holds back the watermark only from its first rows on.
+        if split not in (self._open if self._ordered else self._known):
+            self._open.clear()
+        if not self._ordered:
+            self._known.add(split)
+        group = self._open.get(split)
+        if group is None or not group.fits(batch):
+            group = self._open[split] = _Group(item)
+            self._waiting.append(group)
+        group.add(item)
+        self._rows += batch.num_rows
+
     def _take(self) -> Item:
-        """The first batch, with those behind it that are of the same split and schema."""
-        split, position, first = last = self._waiting.popleft()
-        batches, rows = [first], first.num_rows
-        while self._waiting:
-            other, at, batch = self._waiting[0]
-            rows += batch.num_rows
-            if other != split or batch.schema != first.schema or rows > ROWS_MAX:
-                break
-            last = self._waiting.popleft()
-            batches.append(batch)
-            position = at
-        self._rows -= sum(batch.num_rows for batch in batches)
+        group = self._waiting.popleft()
+        if self._open.get(split := group.last[0]) is group:
+            del self._open[split]
+        self._rows -= group.rows
         self._changed.notify_all()
-        item = split, position, first if len(batches) == 1 else concat(batches)
-        return Backlog(*item) if isinstance(last, Backlog) else item
+        return group.merged()
 
     def _read(self) -> None:
         try:
@@ -83,8 +122,7 @@ class ReadAhead:
                         rest_s = asked_at + PATIENCE_S - time.monotonic()
                         self._changed.wait_for(lambda: self._closed, rest_s)
                     else:
-                        self._waiting.append(item)
-                        self._rows += item[2].num_rows
+                        self._put(item)
                         self._changed.notify_all()
                         self._changed.wait_for(lambda: self._closed or self._rows < ROWS_MAX)
                     if self._closed:

@@ -43,7 +43,8 @@ class SourceRun:
         """Run until the source has ended and the last barrier is sent."""
         reader = self._reader
         first, *others = (self._links[branch.name] for branch in reader.stage.outputs)
-        with closing(ReadAhead(reader.stage.source.read(dict(reader.positions)))) as items:
+        read = reader.stage.source.read(dict(reader.positions))
+        with closing(ReadAhead(read, ordered=reader.stage.source.ordered)) as items:
             async with first.source(*others) as source:
                 await self._send(source, reader.start())
                 while not reader.ended:

@@ -16,9 +16,9 @@ def taken(ahead):
     return [(split, at, len(batch)) for split, at, batch in filter(None, ahead)]
 
 
-def gathered(items):
+def gathered(items, **options):
     """Everything is read before anything is taken."""
-    ahead = ReadAhead(iter(items))
+    ahead = ReadAhead(iter(items), **options)
     with ahead._changed:
         ahead._changed.wait_for(lambda: ahead._ended)
     return ahead
@@ -27,6 +27,18 @@ def gathered(items):
 def test_small_batches_of_one_split_become_one():
     items = [item("a", 1, 1), item("a", 2, 2, 3), item("b", 1, 4), item("a", 3, 5)]
     assert taken(gathered(items)) == [("a", 2, 3), ("b", 1, 1), ("a", 3, 1)]
+
+
+def test_interleaved_splits_of_an_unordered_source_are_merged_but_not_past_a_new_split():
+    splits = [*"ab" * 50, "new", "a", "new", "a"]
+    ahead = gathered([item(split, at, at) for at, split in enumerate(splits)], ordered=False)
+    assert [(split, at, batch["n"].to_pylist()) for split, at, batch in ahead] == [
+        ("a", 0, [0]),
+        ("b", 99, [*range(1, 100, 2)]),
+        ("a", 98, [*range(2, 100, 2)]),
+        ("new", 102, [100, 102]),
+        ("a", 103, [101, 103]),
+    ]
 
 
 def test_the_last_of_merged_batches_says_whether_there_is_a_backlog():
