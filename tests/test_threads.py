@@ -8,7 +8,7 @@ import pytest
 from laminar.threads import run_in_thread
 
 PRELUDE = """
-import asyncio, os, signal, threading, time
+import asyncio, os, signal, sys, threading, time, traceback
 import pyarrow as pa
 import laminar
 from laminar import flow
@@ -17,10 +17,17 @@ signal.signal(signal.SIGINT, signal.default_int_handler)
 signal.siginterrupt(signal.SIGINT, False)  # as importing polars does
 
 
+def stack_of_main():
+    frame = sys._current_frames()[threading.main_thread().ident]
+    return [each.name for each in traceback.extract_stack(frame)]
+
+
 def node():
     with laminar.connect(laminar.NodeConfig("a")) as node:
 
         async def hang():
+            while "result_of" not in stack_of_main() or stack_of_main()[-1] != "wait":
+                await asyncio.sleep(0.01)
             os.kill(os.getpid(), signal.SIGINT)
             await asyncio.Event().wait()
 
