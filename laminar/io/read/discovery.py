@@ -30,6 +30,8 @@ WILDCARD: Final = re.compile(r"[*?\[]")
 ANY_DEPTH: Final = "**"
 ICEBERG_METADATA: Final = ".metadata.json"
 ICEBERG_VERSION_HINT: Final = "version-hint.text"
+UNREAD_LOGS: Final = frozenset({"_spark_metadata", ".hoodie"})
+"""The commit logs of Spark Structured Streaming and Hudi."""
 
 _ICEBERG_VERSION: Final = re.compile(r"v?\d.*\.metadata\.json(\.gz)?")
 _KNOWN: Final = " ".join(EXTENSIONS)
@@ -161,6 +163,7 @@ class _Search:
         elif kind := self._table_kind(place, path, entries := place.listing.entries(path)):
             yield from self._table_files(kind, place.name_of(path) or ".")
         else:
+            self._kinds.commit_logs.update(UNREAD_LOGS.intersection(entries))
             for name in sorted(entries, key=lambda name: (entries[name].is_folder, name)):
                 child = os.path.join(path, name)
                 if not self._skips(place, child, name) and not _leads_back(child, entries[name]):

@@ -149,6 +149,8 @@ class Kinds:
         self._unknown: Counter[str] = Counter()
         self.formerly_hidden: set[str] = set()
         """Names that are skipped only because release 0.1 started the job."""
+        self.commit_logs: set[str] = set()
+        """Names of the unsupported commit logs that were found."""
 
     def of(self, name: str) -> SourceFormat | None:
         """The format of a file of that name, if it is known."""
@@ -163,13 +165,17 @@ class Kinds:
     @property
     def notes(self) -> tuple[str, ...]:
         """What users may not expect."""
-        if not self.formerly_hidden:
-            return self._unknown_notes()
-        skipped = (
-            f"names like {min(self.formerly_hidden)!r} are skipped, as in the job's first run "
-            "with Laminar 0.1: restart the job to read them"
-        )
-        return (*self._unknown_notes(), skipped)
+        notes = [
+            f"{name} is a commit log that Laminar does not read: uncommitted or replaced files "
+            "beside it are input too"
+            for name in sorted(self.commit_logs)
+        ]
+        if self.formerly_hidden:
+            notes.append(
+                f"names like {min(self.formerly_hidden)!r} are skipped, as in the job's first run "
+                "with Laminar 0.1: restart the job to read them"
+            )
+        return (*self._unknown_notes(), *notes)
 
     def _unknown_notes(self) -> tuple[str, ...]:
         if not self._unknown:

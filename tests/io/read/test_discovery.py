@@ -60,3 +60,15 @@ def test_folders_globs_and_uris_hide_and_order_alike(tmp_path, scheme, pattern):
     for legacy, names in ((False, visible), (True, sorted(visible))):
         found = find_sources([f"{scheme}{tmp_path}{pattern}"], Kinds("csv"), legacy=legacy)
         assert [file.name for file in found] == [f"{scheme}{tmp_path}/{name}" for name in names]
+
+
+@pytest.mark.parametrize("log", ["_spark_metadata", ".hoodie"])
+def test_a_commit_log_that_is_not_read_gets_a_note(tree, log):
+    kinds = Kinds()
+    files = find_sources(["a"], kinds)
+    assert kinds.notes == ()
+    (tree / "a" / log).mkdir()
+    (tree / "a" / log / "0.csv").write_text("")
+    assert find_sources(["a"], kinds) == files
+    (note,) = kinds.notes
+    assert note.startswith(f"{log} is a commit log that Laminar does not read")
