@@ -2,14 +2,16 @@
 
 from __future__ import annotations
 
+import socket
 from base64 import b64decode, b64encode
 from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 from io import BytesIO
 from pathlib import Path
 from typing import Any, Final, Self
 
 import aiohttp
+import anyio
 import msgspec
 
 from laminar.config import KubernetesConfig
@@ -54,6 +56,7 @@ class ConfigMap:
         self._account = Path(config.account_folder)
         self._namespace = config.namespace or self._read("namespace")
         self._path = f"/api/v1/namespaces/{self._namespace}/configmaps"
+        self._sockets: list[socket.socket] = []
 
     def __str__(self) -> str:
         return f"the ConfigMap {self._namespace}/{self._config.config_map}"
@@ -64,14 +67,30 @@ class ConfigMap:
         trusted = trusting(str(self._account / "ca.crt")) if secure else True
         self._session = aiohttp.ClientSession(
             server,
-            connector=aiohttp.TCPConnector(ssl=trusted),
+            connector=aiohttp.TCPConnector(ssl=trusted, socket_factory=self._new_socket),
             timeout=aiohttp.ClientTimeout(total=_TIMEOUT_S),
             read_bufsize=_LINE_BYTES_MAX,
         )
         return self
 
     async def __aexit__(self, *_: object) -> None:
-        await self._session.close()
+        # aiohttp forgets the connection of a cancelled request while its TLS shutdown waits for
+        # the server. It would leak if the event loop ended first, so cut it and await its close.
+        with anyio.move_on_after(_TIMEOUT_S, shield=True):
+            await self._session.close()
+            for each in self._open_sockets():
+                with suppress(OSError):  # not connected, or already reset
+                    each.shutdown(socket.SHUT_RDWR)
+            while self._open_sockets():  # noqa: ASYNC110 - a socket has no close event
+                await anyio.sleep(0.001)
+
+    def _new_socket(self, address: aiohttp.AddrInfoType) -> socket.socket:
+        new = socket.socket(*address[:3])
+        self._sockets = [*self._open_sockets(), new]
+        return new
+
+    def _open_sockets(self) -> list[socket.socket]:
+        return [each for each in self._sockets if each.fileno() != -1]
 
     async def read(self) -> Held:
         """What it holds now. It is made if there is none."""

@@ -7,8 +7,6 @@ import subprocess
 from contextlib import asynccontextmanager
 from uuid import uuid4
 
-import anyio
-import psutil
 import pytest
 from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric import ec
@@ -158,17 +156,7 @@ def test_a_manifest_with_an_existing_secret_is_idempotent(api, manifest):
         assert api.key() == {"keys": "a2V5"}
 
 
-@pytest.fixture
-async def disconnects(api):
-    """Keep the loop running until aiohttp has finished the TLS shutdown of each watch."""
-    yield
-    port = int(api.url.rpartition(":")[2])
-    with anyio.fail_after(60):
-        while any(port in it.raddr for it in psutil.Process().net_connections()):  # noqa: ASYNC110
-            await anyio.sleep(0.01)
-
-
-async def test_metadata_contract(api, disconnects):
+async def test_metadata_contract(api):
     @asynccontextmanager
     async def stores():
         name = uuid4().hex
@@ -187,7 +175,7 @@ async def test_the_api_servers_size_limit_gives_the_same_advice(api, monkeypatch
             await store.commit({"last": bytes(60_000)})
 
 
-async def test_a_full_config_map_recovers_when_keys_are_deleted(api, disconnects):
+async def test_a_full_config_map_recovers_when_keys_are_deleted(api):
     values = random.Random(1)
 
     async def fill():

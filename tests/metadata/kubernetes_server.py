@@ -26,11 +26,13 @@ class KubernetesServer:
         """All changes: the version, and what a watch is told."""
         self.compacted = 0
         """Versions up to this one cannot be watched from."""
+        self.watchers = asyncio.Queue()
+        """The transport of each watch that has started."""
         self._versions = count(1000)
         self._changed = asyncio.Event()
 
     @asynccontextmanager
-    async def running(self):
+    async def running(self, tls=None):
         app = web.Application()
         app.router.add_get(PATH, self._watch)
         app.router.add_post(PATH, self._create)
@@ -38,9 +40,10 @@ class KubernetesServer:
         app.router.add_put(PATH + "/{name}", self._replace)
         runner = web.AppRunner(app, handler_cancellation=True, shutdown_timeout=0.1)
         await runner.setup()
-        site = web.TCPSite(runner, "127.0.0.1", 0)
+        site = web.TCPSite(runner, "127.0.0.1", 0, ssl_context=tls)
         await site.start()
-        self.url = f"http://127.0.0.1:{runner.addresses[0][1]}"
+        self.port = runner.addresses[0][1]
+        self.url = f"{'https' if tls else 'http'}://127.0.0.1:{self.port}"
         try:
             yield self
         finally:
@@ -106,6 +109,7 @@ class KubernetesServer:
             raise web.HTTPGone
         response = web.StreamResponse()
         await response.prepare(request)
+        self.watchers.put_nowait(request.transport)
         while True:
             for version, event in self.events:
                 if (

@@ -1,9 +1,11 @@
 """The metadata store in an object of Kubernetes, on asyncio."""
 
 import random
+import ssl
 from contextlib import asynccontextmanager
 
 import anyio
+import psutil
 import pytest
 
 from laminar.config import KubernetesConfig, MetadataConfig
@@ -13,6 +15,7 @@ from laminar.metadata.client import MetadataClient
 from laminar.metadata.commands import Done, Grant
 from laminar.metadata.kubernetes_calls import KubernetesCalls
 from laminar.metadata.store import Item, Update
+from laminar.testing.certificates import Authority
 from laminar.testing.metadata import check_metadata
 from tests.metadata.kubernetes_server import KubernetesServer
 
@@ -90,6 +93,31 @@ async def test_leases_end_by_the_word_of_others(server):
         async with other.watch("mine") as updates:
             assert (await anext(updates)).items
             assert (await anext(updates)).items == {"mine": None}
+
+
+@pytest.mark.parametrize("cancelled", [False, True])
+async def test_closing_does_not_leave_a_tls_shutdown_pending(tmp_path, monkeypatch, cancelled):
+    files = Authority(tmp_path).certify("api")
+    tls = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH)
+    tls.load_cert_chain(files.certificate, files.key)
+    trusted = ssl.create_default_context(cafile=files.ca)
+    trusted.check_hostname = False
+    monkeypatch.setattr("laminar.metadata.config_map.trusting", lambda _: trusted)
+
+    def connections():
+        return [it for it in psutil.Process().net_connections() if server.port in it.raddr]
+
+    async with KubernetesServer(tmp_path).running(tls) as server:
+        with anyio.CancelScope() as life:
+            async with store(server):
+                watch = await server.watchers.get()
+                watch.pause_reading()  # never answers the client's close_notify
+                assert connections()
+                if cancelled:
+                    life.cancel()
+        left = connections()
+        watch.abort()
+    assert left == []
 
 
 async def test_who_may_not_is_told_what_it_needs(server):
