@@ -71,7 +71,10 @@ async def test_closing_raises_for_discarded_rows_unless_a_flush_confirmed_them(f
     assert ("b closed without consuming" in caplog.text) == flushed
 
 
-@pytest.mark.parametrize("module", ["laminar.cluster.keyring_file", "laminar.testing.host"])
+@pytest.mark.parametrize(
+    "module",
+    ["laminar.cluster.keyring_file", "laminar.storage.object_store", "laminar.testing.host"],
+)
 def test_a_moved_module_warns_in_the_importing_file(module, monkeypatch):
     monkeypatch.delitem(sys.modules, module, raising=False)
     with deprecation("import .*laminar") as caught:
