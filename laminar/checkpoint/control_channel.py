@@ -1,6 +1,6 @@
-"""ControlChannel of a job on one node: what it tells the others over the bus, and hears from them.
+"""A node's control channel for a job: exchanges reports and orders over the bus.
 
-Invariant: a node obeys the newest epoch that it has heard of, and nobody who is behind it.
+Invariant: a node follows the newest epoch known to it, and ignores orders from older epochs.
 """
 
 from __future__ import annotations
@@ -40,7 +40,7 @@ _log = logging.getLogger(__name__)
 
 
 class ControlChannel:
-    """The job ``name`` as ``node`` talks about it."""
+    """The control plane of the job ``name`` on ``node``."""
 
     def __init__(
         self,
@@ -55,9 +55,9 @@ class ControlChannel:
         clean: Callable[[], None],
     ) -> None:
         self.orders = Orders(epoch=Epoch(0))
-        """The newest ones."""
+        """The newest orders received."""
         self.coordinator_driver: CoordinatorDriver | None = None
-        """The coordinator, while it is here."""
+        """The coordinator's driver, while this node coordinates."""
         self._nodes = tuple(nodes)
         self._node, self._name, self._log, self._config = node, name, log, config
         self._fixed, self._nodes_min_given, self._clean = coordinator, nodes_min, clean
@@ -70,17 +70,17 @@ class ControlChannel:
         self._told = Report(life=self._life)
         self._election = Election(node.id, coordinator, config)
         self._reports: dict[NodeId, Report] = {}
-        """What each node has said last, this one included."""
+        """The latest report of each node, including this one."""
         self._term = anyio.CancelScope()
-        """That of the coordinator."""
+        """The cancel scope of this node's term as coordinator."""
         self._released = anyio.Event()
-        """Set when the coordinator here has told all that the job is over, or another is to."""
+        """Set when the local coordinator has announced the job's end or stepped down."""
         self._news = anyio.Event()
         self._repeat_at = -inf
-        """When to say again what was said before."""
+        """The time of the next retransmission."""
 
     def start(self, tasks: TaskGroup, fail: Callable[[LaminarError], None]) -> None:
-        """Talk and listen in ``tasks``; ``fail`` is called when that cannot go on."""
+        """Start the background tasks in ``tasks``; ``fail`` is called if one of them fails."""
 
         async def run(function: Callable[[], Awaitable[None]]) -> None:
             try:
@@ -98,17 +98,17 @@ class ControlChannel:
             tasks.start_soon(run, function)
 
     async def wait(self, seconds: float = inf) -> None:
-        """Wait for something new to hear or to tell, but no longer than ``seconds``."""
+        """Wait for a state change, for at most ``seconds``."""
         with anyio.move_on_after(seconds):
             await self._news.wait()
 
     def changed(self) -> None:
-        """There is something new."""
+        """Wake the tasks that wait for a state change."""
         self._news.set()
         self._news = anyio.Event()
 
     def set_nodes(self, nodes: Iterable[NodeId]) -> None:
-        """From now on ``nodes`` are to take part."""
+        """Set the participants to ``nodes``."""
         before, self._nodes = self._nodes, tuple(nodes)
         self._removed = self._removed.union(before).difference(self._nodes)
         self._nodes_min = self._minimum()
@@ -123,28 +123,28 @@ class ControlChannel:
             self.coordinator_driver.core.set_nodes(self._nodes, now, self._nodes_min)
             self.coordinator_driver.wake()
 
-    # -- telling -------------------------------------------------------------------------------
+    # -- sending -------------------------------------------------------------------------------
 
     def report(self, status: Report) -> None:
-        """Tell the coordinator, again and again, how far this node is."""
+        """Set the status that this node reports periodically to the coordinator."""
         if status != self._status:
             self._status = status
             self.changed()
 
     def leave(self) -> None:
-        """Take no part any more, and tell so, whatever the reason."""
+        """Leave the job, for any reason, and notify the peers."""
         self._status = None
         farewell = msgspec.structs.replace(self._told, number=self._told.number + 1, follows=None)
         for peer in {self._election.leader(anyio.current_time()), *self._reports}:
             self._send(peer, farewell)
 
     async def wait_released(self) -> None:
-        """Wait until others have heard from here that the job is over, if they are to."""
+        """If this node coordinates a job that has ended, wait until it has notified the others."""
         if self.coordinator_driver is not None and self.coordinator_driver.core.over is not None:
             await self._released.wait()
 
     async def _talk(self) -> None:
-        """Report whatever is new, and now and then all of it again."""
+        """Send the report on each change, and retransmit it periodically."""
         while True:
             now = anyio.current_time()
             leader = self._election.leader(now)
@@ -178,11 +178,11 @@ class ControlChannel:
             await self.wait(until - now)
 
     def _send(self, peer: NodeId, message: Message) -> None:
-        with suppress(Backpressure, PeerUnreachableError):  # it is said again
+        with suppress(Backpressure, PeerUnreachableError):  # it will be retransmitted
             for part in encode(message):
                 self._node.bus.try_send(peer, self._topic, part)
 
-    # -- hearing -------------------------------------------------------------------------------
+    # -- receiving -----------------------------------------------------------------------------
 
     async def _listen(self, subscription: Subscription) -> None:
         decoder = Decoder()
@@ -226,7 +226,7 @@ class ControlChannel:
         self.changed()
 
     async def _watch(self) -> None:
-        """Follow who is connected."""
+        """Track peer connections and disconnections."""
         async with self._node.bus.watch_peers() as events:
             async for event in events:
                 now, peer = anyio.current_time(), event.peer
@@ -235,7 +235,7 @@ class ControlChannel:
                     followers.append(self.coordinator_driver.core)
                 for each in followers:
                     if self._node.bus.is_connected(peer):
-                        self._repeat_at = now  # it has heard nothing yet
+                        self._repeat_at = now  # the peer has no report yet
                         each.reconnected(peer, now)
                     elif event.goodbye:
                         each.lost(peer, "its node left", now)
@@ -248,7 +248,7 @@ class ControlChannel:
     # -- coordinating --------------------------------------------------------------------------
 
     async def _lead(self, tasks: TaskGroup) -> None:
-        """Coordinate whenever that is up to this node, until the job is over."""
+        """Run the coordinator whenever this node is the leader, until the job ends."""
         while True:
             if self._election.leader(anyio.current_time()) != self._node.id:
                 await self.wait()
@@ -258,7 +258,7 @@ class ControlChannel:
                 try:
                     await self._coordinate(tasks)
                     self._released.set()
-                    return  # the driver stays, to tell how the job has ended
+                    return  # keep the driver, which holds the job's outcome
                 except AlreadyExistsError as error:
                     await self._give_way(error)
             self.coordinator_driver = None
@@ -268,7 +268,7 @@ class ControlChannel:
         error: LaminarError | None = None
         try:
             history = await anyio.to_thread.run_sync(self._read_history)
-        except LaminarError as failure:  # which the others have to hear of
+        except LaminarError as failure:  # must be announced to the other nodes
             history, error = History(), failure
         now = anyio.current_time()
         core = Coordinator(
@@ -305,7 +305,7 @@ class ControlChannel:
         return history
 
     async def _give_way(self, error: AlreadyExistsError) -> None:
-        """Somebody else coordinates: find out who."""
+        """Step down after being fenced, and look up the new coordinator."""
         if self._fixed is not None:
             raise JobTakenError(
                 f"another process coordinates the job {self._name!r}; this one is stopping: {error}"

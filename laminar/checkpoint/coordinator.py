@@ -1,12 +1,12 @@
-"""Checkpoint coordinator: decides who takes part, when a checkpoint begins, and when it counts.
+"""Checkpoint coordinator: selects the participants, and triggers and commits checkpoints.
 
-Pure: reports of the nodes, losses, results of writes and the time come in; what is to be written
-and what the nodes are to do come out. Invariants:
+Pure: its inputs are node reports, node losses, write results and the time; its outputs are records
+to append and orders for the nodes. Invariants:
 
-- One record, a ``Generation``, says who sends barriers, who is waited for and who owns the vnodes.
-  Nobody hears of an epoch, a commit or the end before its record is durable.
-- A checkpoint counts when every node of its epoch has saved its part, and is then one record.
-- Ids of epochs and checkpoints are used once, whatever fails.
+- One record, a ``Generation``, defines the nodes that send barriers, acknowledge checkpoints and
+  own the vnodes. No epoch, commit or job end is announced before its record is durable.
+- A checkpoint is committed, as one record, once every node of its epoch has saved its snapshot.
+- Epoch and checkpoint ids are never reused, even after failures.
 """
 
 from __future__ import annotations
@@ -32,26 +32,26 @@ class _Running:
 
     number: Epoch
     lives: dict[NodeId, str]
-    """Who takes part, and in which life."""
+    """The incarnation of each participant."""
     next_id: CheckpointId
     begun: dict[CheckpointId, float] = field(default_factory=dict)
-    """Checkpoints under way, and since when."""
+    """The pending checkpoints and their trigger times."""
     last: bool = False
-    """Whether the newest of them is the last one."""
+    """Whether the newest pending checkpoint is the final one."""
     overtakes: CheckpointId = _NONE
-    """The checkpoint whose barriers are to overtake the rows before them."""
+    """The unaligned checkpoint, whose barriers overtake queued rows."""
     switch_after: CheckpointId | None = None
-    """The checkpoint after which others take over."""
+    """The checkpoint after which a new epoch starts, to include joining nodes."""
     committed: CheckpointId = _NONE
     broken: str = ""
-    """Why it cannot go on."""
+    """Why the epoch cannot continue; empty while it can."""
 
 
 class Coordinator:
-    """The coordinator of ``job`` on ``node``, from the record after ``history`` on.
+    """The coordinator of ``job`` on ``node``, resuming the log after ``history``.
 
-    After every call, ``append`` is the record to be written next, if any, ``orders`` what the nodes
-    are to know, and ``wake_at`` the time by which :meth:`tick` is to be called.
+    After every call, ``append`` is the next record to write, if any, ``orders`` is the message for
+    the nodes, and ``wake_at`` is the deadline for calling :meth:`tick`.
     """
 
     def __init__(
@@ -66,18 +66,18 @@ class Coordinator:
         now: float,
     ) -> None:
         self.append: tuple[int, Record] | None = None
-        """A number, and the record to be written there. It stays until :meth:`recorded`."""
+        """The pending record and its number. It remains set until :meth:`recorded`."""
         self.wake_at = inf
         self.over: str | None = None
-        """Why the job is over: empty when it is finished; ``None`` while it goes on."""
+        """Why the job ended: empty on success; ``None`` while it is running."""
         self.newest = history.newest
         """The number of the newest record."""
         self.restores, self.checkpoint = history.restores, history.checkpoint
         """The newest checkpoint, and the number of its record."""
         self.epochs = 0
-        """How many were begun."""
+        """The number of epochs started."""
         self.damaged: tuple[int, str] | None = None
-        """The record of a checkpoint that nodes cannot go on from, and why: :meth:`go_back`."""
+        """The record number of an unrestorable checkpoint, and the reason; see :meth:`go_back`."""
         self.node = node
         self._job, self._life = job, life
         self._config = config
@@ -85,30 +85,30 @@ class Coordinator:
         self._ids_after = history.ids_after
         self._oldest = history.oldest
         self._kept = [] if history.restores is None else [history.restores]
-        """The numbers of the newest checkpoints' records."""
+        """The record numbers of the retained checkpoints."""
         self._nodes = frozenset(nodes)
         self._awaited = set(self._nodes)
-        """Nodes that are to take part and are not known to be away."""
+        """The expected participants that are not known to be down."""
         self._awaited_until = now + config.start_timeout_s
         self._here: dict[NodeId, Report] = {}
-        """What those have last said who follow this coordinator."""
+        """The latest report of each node that follows this coordinator."""
         self._absent: dict[NodeId, float] = {}
-        """Whose connection broke, and when each of them counts as lost."""
+        """The disconnected nodes and their reconnect deadlines."""
         self._epoch: _Running | None = None
         self._next_trigger = now
         self._new_bytes = 0 if self.checkpoint is None else self.checkpoint.bytes
-        """What the last checkpoint has written; after a restart the next one writes everything."""
+        """Bytes written by the last checkpoint; after a restart, the next one is a full one."""
         self._in_vain = 0
         """Epochs that have ended since the last checkpoint."""
         self._not_before = now
         if history.finished:
             self.over = ""
 
-    # -- what nodes are told -------------------------------------------------------------------
+    # -- outputs -------------------------------------------------------------------------------
 
     @property
     def orders(self) -> Orders:
-        """What the nodes are to know."""
+        """The current orders for the nodes."""
         none_yet = Epoch(0 if self.over is None else self.newest)
         epoch = self._epoch or _Running(none_yet, {}, _NONE)
         return Orders(
@@ -124,12 +124,12 @@ class Coordinator:
 
     @property
     def here(self) -> Collection[NodeId]:
-        """Who follows this coordinator, whether it takes part or not."""
+        """The nodes that follow this coordinator, including non-participants."""
         return self._here.keys()
 
     @property
     def waits(self) -> bool:
-        """Whether there are not enough nodes to go on."""
+        """Whether the job is waiting for enough nodes to start an epoch."""
         return self._running is None and self.append is None and self.over is None
 
     @property
@@ -161,13 +161,13 @@ class Coordinator:
 
     @property
     def _running(self) -> _Running | None:
-        """The epoch, if it can go on."""
+        """The current epoch, unless it is broken."""
         return None if self._epoch is None or self._epoch.broken else self._epoch
 
-    # -- what happens --------------------------------------------------------------------------
+    # -- events --------------------------------------------------------------------------------
 
     def set_nodes(self, nodes: Iterable[NodeId], now: float, nodes_min: int | None = None) -> None:
-        """From now on ``nodes`` are to take part; those that are left out are gone."""
+        """Set the participants to ``nodes``; omitted nodes are removed."""
         nodes = frozenset(nodes)
         for node in self._nodes - nodes:
             self._leave(node, "it was removed")
@@ -182,18 +182,18 @@ class Coordinator:
         self._decide(now)
 
     def reconnected(self, peer: NodeId, now: float) -> None:
-        """There is a connection to ``peer``, who will speak soon unless it is another life."""
+        """Handle a reconnect: ``peer`` reports soon, unless it is a new incarnation."""
         if peer in self._absent:
             self._absent[peer] = now + self._config.reconnected_s
         self._decide(now)
 
     def lost(self, peer: NodeId, reason: str, now: float) -> None:
-        """``peer`` is gone for certain."""
+        """Handle the confirmed loss of ``peer``."""
         self._lose(peer, reason)
         self._decide(now)
 
     def reported(self, peer: NodeId, report: Report, now: float) -> None:
-        """``peer`` says how far it is."""
+        """Handle a status report from ``peer``."""
         self._absent.pop(peer, None)
         if report.follows != self.node:
             if peer in self._here:
@@ -210,7 +210,7 @@ class Coordinator:
         self._decide(now)
 
     def _examine(self, peer: NodeId, report: Report) -> None:
-        """End the job or the epoch if that is what ``report`` means."""
+        """End the job or the epoch if ``report`` shows a failure or a restart."""
         epoch, failure = self._epoch, report.failure
         if failure is not None and failure.fatal:
             self.fail(f"{peer}: {failure.reason}")
@@ -236,19 +236,19 @@ class Coordinator:
         self._decide(now)
 
     def go_back(self, history: History, now: float) -> None:
-        """Go on from the checkpoint of ``history``, which is older."""
+        """Roll back to the older checkpoint of ``history``."""
         self.damaged = None
         self.restores, self.checkpoint = history.restores, history.checkpoint
         self._kept = [each for each in self._kept if each <= (history.restores or 0)]
         self._decide(now)
 
     def fail(self, reason: str) -> None:
-        """The job cannot go on."""
+        """End the job with ``reason``, unless it has already ended."""
         if self.over is None:
             self.over = reason
 
     def tick(self, now: float) -> None:
-        """Time has passed."""
+        """Handle expired timers."""
         self._decide(now)
 
     def _lose(self, peer: NodeId, reason: str) -> None:
@@ -268,7 +268,7 @@ class Coordinator:
     # -- decisions -----------------------------------------------------------------------------
 
     def _decide(self, now: float) -> None:
-        """Find what is to be written or begun next."""
+        """Determine the next record to write or checkpoint to trigger."""
         for peer in [peer for peer, until in self._absent.items() if until <= now]:
             self._lose(peer, "its connection broke, and it did not reconnect")
         self.wake_at = min(self._absent.values(), default=inf)
@@ -282,7 +282,7 @@ class Coordinator:
         if not all(report.ready and report.epoch == epoch.number for report in reports):
             return
         saved = [id_ for id_ in epoch.begun if all(id_ in report.saved for report in reports)]
-        if saved:  # each part says all that was not committed before: the newest is enough
+        if saved:  # the newest checkpoint subsumes the earlier uncommitted ones
             self._write(self._decision(epoch, max(saved), now))
         elif all(report.done for report in reports):
             self._write(
@@ -300,7 +300,7 @@ class Coordinator:
             self._go_on(epoch, reports, now)
 
     def _go_on(self, epoch: _Running, reports: Sequence[Report], now: float) -> None:
-        """Begin a checkpoint if it is time, or a new epoch if others are here."""
+        """Trigger a checkpoint if one is due, or start a new epoch if nodes have joined."""
         self._hurry(epoch, now)
         joined = self._nodes & self._here.keys() - self._absent.keys() - epoch.lives.keys()
         if joined and epoch.switch_after is None and not epoch.last:
@@ -327,10 +327,10 @@ class Coordinator:
         )
 
     def _hurry(self, epoch: _Running, now: float) -> None:
-        """Have the barriers of the oldest checkpoint overtake rows if it takes long."""
+        """Switch the oldest pending checkpoint to unaligned after ``unaligned_after_s``."""
         oldest = min(epoch.begun, default=None)
         if oldest is None or (epoch.last and oldest == max(epoch.begun)):
-            return  # nothing may follow the last one, as nothing commits it
+            return  # overtaken rows would need a later checkpoint to commit them
         due = epoch.begun[oldest] + self._config.unaligned_after_s
         if now >= due:
             epoch.overtakes = oldest
@@ -347,7 +347,7 @@ class Coordinator:
         return id_
 
     def _begin_epoch(self, now: float) -> None:
-        """Begin the next epoch when all are here who may come."""
+        """Start the next epoch once all expected nodes are present."""
         here = self._nodes & self._here.keys() - self._absent.keys()
         reason = self._epoch.broken if self._epoch is not None else ""
         if self._in_vain >= self._config.epochs_in_vain_max:
@@ -379,7 +379,7 @@ class Coordinator:
             )
 
     def _used(self) -> CheckpointId:
-        """The newest checkpoint that was ever begun."""
+        """The highest checkpoint id that may have been used."""
         begun = self._epoch.next_id - 1 if self._epoch is not None else 0
         return CheckpointId(max(self._ids_after, begun))
 
@@ -389,21 +389,21 @@ class Coordinator:
     def _write(self, record: Record) -> None:
         self.append = self.newest + 1, record
 
-    # -- what was decided ----------------------------------------------------------------------
+    # -- applying records ----------------------------------------------------------------------
 
     def _begin(self, record: Generation, now: float) -> None:
         """The epoch of ``record`` has begun."""
         self.epochs += 1
         self._in_vain += 1
-        # At once the first time; then more and more slowly.
+        # No delay after the first attempt, then exponential backoff.
         self._not_before = now + min(5.0, 0.05 * 2.0**self._in_vain) * (self._in_vain > 1)
         lives = {node: self._here[node].life for node in record.nodes if node in self._here}
         first = CheckpointId(record.ids_after + 1)
         self._epoch = _Running(Epoch(self.newest), lives, first)
-        # Output is only seen at a checkpoint, and after a recovery people wait for it.
+        # Output becomes visible only at a checkpoint, so trigger one early after a recovery.
         self._next_trigger = now + self._config.checkpoint_every_s / 4
         for node in record.nodes:
-            if node not in lives or node not in self._nodes:  # meanwhile
+            if node not in lives or node not in self._nodes:  # lost during the write
                 self._break(f"{node} is gone")
 
     def _decision(self, epoch: _Running, id_: CheckpointId, now: float) -> Checkpoint:
@@ -432,7 +432,7 @@ class Coordinator:
         )
 
     def _commit(self, record: Checkpoint) -> None:
-        """The checkpoint of ``record`` counts."""
+        """Apply the committed checkpoint ``record``."""
         older = () if self.checkpoint is None else self.checkpoint.chunks()
         self._new_bytes = sum(chunk.bytes for chunk in set(record.chunks()).difference(older))
         self.checkpoint, self.restores = record, self.newest
@@ -449,7 +449,7 @@ class Coordinator:
 def _by_name(
     state: Mapping[NodeId, Mapping[str, Sequence[ChunkRef]]],
 ) -> dict[str, dict[NodeId, Sequence[ChunkRef]]]:
-    """What is by node and operator, by operator and node."""
+    """Regroup ``state`` from node, then operator, to operator, then node."""
     by_name: dict[str, dict[NodeId, Sequence[ChunkRef]]] = {}
     for node, operators in state.items():
         for operator, chunks in operators.items():

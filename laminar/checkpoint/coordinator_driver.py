@@ -1,4 +1,4 @@
-"""Driver of the coordinator: writes its records, sends its orders, deletes what is old."""
+"""Coordinator driver: appends records, sends orders and deletes obsolete checkpoints."""
 
 from __future__ import annotations
 
@@ -23,16 +23,16 @@ from laminar.model import NodeId
 _log = logging.getLogger(__name__)
 
 SHUTDOWN_TIMEOUT_S = 5.0
-"""How long, at most, a job that is over waits until all of its nodes have heard of it."""
+"""Maximum time to wait for all nodes to acknowledge the end of the job."""
 
 RECORDS_PER_CLEANING = 10
 
 LOOK_INTERVAL_S = 5.0
-"""How often who waits for others looks whether these have gone on, or finished, without it."""
+"""How often a waiting coordinator checks whether the job continued or finished without it."""
 
 
 class CoordinatorDriver:
-    """One coordinator, until the job is over or somebody else coordinates."""
+    """Runs one coordinator until the job ends or another coordinator takes over."""
 
     def __init__(
         self,
@@ -43,7 +43,7 @@ class CoordinatorDriver:
         clean: Callable[[], None],
         tasks: TaskGroup,
     ) -> None:
-        """``clean`` deletes what no checkpoint needs any more, in a thread beside."""
+        """``clean`` deletes obsolete records and chunks; it runs in a background thread."""
         self.core = core
         self._log = log
         self._config = config
@@ -57,17 +57,17 @@ class CoordinatorDriver:
         self._woken = anyio.Event()
 
     def wake(self) -> None:
-        """The coordinator was told something."""
+        """Wake the driver after an input to the coordinator."""
         self._woken.set()
 
     async def run(self) -> None:
-        """Coordinate until the job is over, and everybody knows.
+        """Coordinate until the job has ended and all nodes are notified.
 
-        Raises :class:`~laminar.errors.AlreadyExistsError` when somebody else has taken over, and
-        other :class:`~laminar.errors.StoreError` when a record cannot be written.
+        Raises :class:`~laminar.errors.AlreadyExistsError` if another coordinator has taken over,
+        and another :class:`~laminar.errors.StoreError` if a record cannot be written.
         """
         core, until = self.core, inf
-        # Nodes may wait to hear of an end that was written by another life of the coordinator.
+        # Nodes may still await a job end that an earlier coordinator incarnation recorded.
         since = anyio.current_time() + 2 * self._config.repeat_s * (core.over is not None)
         look_at = anyio.current_time() + LOOK_INTERVAL_S
         while (
@@ -95,10 +95,10 @@ class CoordinatorDriver:
                 await self._woken.wait()
 
     async def _look(self) -> None:
-        """Raise when somebody else has written: there may be nobody left who would say so."""
+        """Raise if another coordinator has appended: no node may be left to report that."""
         try:
             numbers = await anyio.to_thread.run_sync(self._log.numbers)
-        except StoreError as error:  # waiting needs no store
+        except StoreError as error:  # waiting does not require the store
             _log.warning("cannot list the job's records, retrying: %s", error)
             return
         if numbers and numbers[-1] > self.core.newest:
@@ -108,7 +108,7 @@ class CoordinatorDriver:
             )
 
     async def _append(self, number: int, record: Record) -> None:
-        """Write what the coordinator has decided on."""
+        """Append the coordinator's pending record to the log."""
         record = msgspec.structs.replace(record, created_at=time.time())
         self.core.append = number, record
         await anyio.to_thread.run_sync(self._log.append, number, record)
@@ -117,7 +117,7 @@ class CoordinatorDriver:
             self._tasks.start_soon(self._clean_up)
 
     async def _go_back(self, damaged: int, reason: str) -> None:
-        """Find an older checkpoint than that of the record ``damaged``."""
+        """Roll back to a checkpoint older than the record ``damaged``."""
         try:
             history = await anyio.to_thread.run_sync(read_history, self._log, damaged, reason)
         except CorruptObjectError as error:
@@ -126,7 +126,7 @@ class CoordinatorDriver:
             self.core.go_back(history, anyio.current_time())
 
     def _announce(self, now: float) -> None:
-        """Tell the nodes what is new, and now and then all of it again."""
+        """Send the orders on each change, and retransmit them periodically."""
         orders = self.core.orders
         if orders == self._orders and now < self._repeat_at:
             return
@@ -142,7 +142,7 @@ class CoordinatorDriver:
         self._cleaning = True
         try:
             await anyio.to_thread.run_sync(self._clean, abandon_on_cancel=True)
-        except LaminarError as error:  # the job does not need it
+        except LaminarError as error:  # the job does not depend on cleanup
             _log.warning("cannot delete old checkpoints yet: %s", error)
         finally:
             self._cleaning = False

@@ -1,8 +1,8 @@
-"""Election: whom a node takes for the coordinator of a job.
+"""Coordinator election: determines which node this node treats as a job's coordinator.
 
-Pure. It is a hint: only the job's log says who owns the job. Without a fixed coordinator it is
-whoever began the newest epoch, and while that node is gone the live one with the lowest id. Nodes
-tell each other what they know of the newest epoch, so all come to follow the same one.
+Pure. The result is a hint: only the job log determines ownership. Without a fixed coordinator, the
+leader is the node that started the newest epoch or, while that node is down, the live node with the
+lowest id. Nodes exchange their newest known epoch, so they converge on one leader.
 """
 
 from __future__ import annotations
@@ -15,25 +15,25 @@ from laminar.model import Epoch, NodeId
 
 
 class Election:
-    """Whom ``node`` follows, with ``fixed`` as the only one who may coordinate, if given."""
+    """The leader in the view of ``node``. If ``fixed`` is given, only that node may coordinate."""
 
     def __init__(self, node: NodeId, fixed: NodeId | None, config: JobConfig) -> None:
         self.epoch = Epoch(0)
-        """The newest epoch that this node has heard of."""
+        """The newest epoch known to this node."""
         self._node = node
         self._fixed = fixed
         self._config = config
         self.owner: NodeId | None = None
-        """Who began it."""
+        """The coordinator that started it."""
         self._peers: dict[NodeId, float] = {}
-        """Who has the job too, and when each counts as lost whose connection broke."""
+        """The peers that run the job, each with its reconnect deadline (``inf`` if connected)."""
 
     def heard(self, peer: NodeId) -> None:
-        """``peer`` has spoken about the job."""
+        """Record a message from ``peer`` about the job."""
         self._peers[peer] = inf
 
     def ordered(self, peer: NodeId, epoch: Epoch) -> None:
-        """``peer`` has begun ``epoch``."""
+        """Record that ``peer`` started ``epoch``."""
         if epoch > self.epoch:
             self.epoch, self.owner = epoch, peer
 
@@ -43,20 +43,20 @@ class Election:
             self._peers[peer] = now + self._config.absence_s
 
     def reconnected(self, peer: NodeId, now: float) -> None:
-        """There is a connection to ``peer``, who will speak soon unless it is another life."""
+        """Handle a reconnect: ``peer`` reports soon, unless it is a new incarnation."""
         if self._peers.get(peer, inf) < inf:
             self._peers[peer] = now + self._config.reconnected_s
 
     def lost(self, peer: NodeId, reason: str, now: float) -> None:
-        """``peer`` is gone for certain."""
+        """Record that ``peer`` is confirmed lost."""
         self._peers.pop(peer, None)
 
     def gone(self, nodes: Iterable[NodeId]) -> set[NodeId]:
-        """Those of ``nodes`` who are away for certain; none before the first epoch."""
+        """The subset of ``nodes`` known to be down; empty before the first epoch."""
         return {node for node in nodes if self.epoch and node not in self._peers} - {self._node}
 
     def leader(self, now: float) -> NodeId:
-        """Whom to follow, which may be this node itself."""
+        """The current leader, which may be this node."""
         for peer in [peer for peer, until in self._peers.items() if until <= now]:
             del self._peers[peer]
         if self._fixed is not None:
@@ -67,5 +67,5 @@ class Election:
 
     @property
     def wake_at(self) -> float:
-        """When :meth:`leader` may change by itself."""
+        """The next time at which a timeout may change :meth:`leader`."""
         return min(self._peers.values(), default=inf)

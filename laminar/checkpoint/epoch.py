@@ -1,6 +1,6 @@
-"""Epoch of a job: what the engine author's function is given.
+"""Job epoch: the context that is passed to the engine author's function.
 
-Invariant: what happened in an epoch counts up to its last decided checkpoint, and nothing else.
+Invariant: exactly the effects up to an epoch's last committed checkpoint are retained.
 """
 
 from __future__ import annotations
@@ -98,7 +98,7 @@ class JobEpoch:
             if parts := self.state(in_flight):
                 restore = partial(read_rows, self.store, parts, by)
             if not aligned:
-                number = len(self._participant.overtakers)  # not every name can name an object
+                number = len(self._participant.overtakers)  # may be an invalid object name
                 save = partial(self._store, in_flight, in_flight_into(str(number)))
             self._participant.unclaimed.discard(name)
         else:

@@ -1,7 +1,7 @@
-"""Exchange of a job: an ``Exchange`` whose barriers belong to checkpoints.
+"""Job exchange: an ``Exchange`` whose barriers belong to checkpoints.
 
-Invariant: a barrier stands between two calls of ``send``, together with the positions that the
-source had told by then; so what is before it in the data is before it in the source.
+Invariant: a barrier is injected between two calls of ``send``, with the source positions reported
+so far. The rows before the barrier are therefore the rows before those positions.
 """
 
 from __future__ import annotations
@@ -52,15 +52,15 @@ class JobExchange:
         self._exchange = exchange
         self._forwards = forwards
         self._in_flight: deque[pa.RecordBatch] = deque()
-        """Rows that a barrier had overtaken in the checkpoint that this epoch goes on from."""
+        """The in-flight rows of the restored checkpoint."""
         self._next_barrier = CheckpointId(0)
-        """The newest one that is to come out before them."""
+        """The newest barrier that must be delivered before those rows."""
         self._stored: list[Run] = []
         self._sent, self._handled = f"sent on {self.name}", f"handled from {self.name}"
         self._passing: CheckpointId | None = None
         """The barrier that the operator is handling."""
         self._next: Aligned | None = None
-        """What has come out already, behind the rows of :meth:`more_rows`."""
+        """The message that :meth:`more_rows` has read ahead."""
         if sends:
             participant.expect(self._sent)
         if receives:
@@ -126,7 +126,7 @@ class JobExchange:
             self._participant.mark(self._handled, self._passing)
             self._passing = None
         if self._in_flight and not self._next_barrier:
-            await checkpoint()  # others are to run meanwhile
+            await checkpoint()  # yield to other tasks
             return self._participant.node, Data(self._in_flight.popleft(), self._exchange.channel)
         came, self._next = self._next, None
         peer, message = await anext(self._exchange) if came is None else came
@@ -154,7 +154,7 @@ class JobExchange:
         return rows if len(batches) == 1 else concat(batches)
 
     async def _overtake(self, checkpoint: CheckpointId) -> None:
-        """Have the barrier of ``checkpoint`` come out next, and store what it overtakes."""
+        """Deliver the barrier of ``checkpoint`` next, and store the rows that it overtakes."""
         overtaken = await self._exchange.overtake(checkpoint)
         if overtaken is None or self._save is None:
             return
@@ -180,9 +180,9 @@ class Source:
         self._exchange = exchange
         self._positions: dict[str, Json] = {}
         self._turn = anyio.Lock(fast_acquire=True)
-        """Who sends: rows are not to be split by a barrier."""
+        """Serializes sends, so that a barrier never splits a batch."""
         self._torn = False
-        """Whether some nodes have got their part of a batch, and others have not."""
+        """Whether a batch has been sent to only some of its nodes."""
         self._ended = anyio.Event()
 
     async def __aenter__(self) -> Self:
@@ -239,7 +239,7 @@ class Source:
             )
 
     async def _inject(self) -> None:
-        """Send the barrier of each checkpoint that is begun."""
+        """Inject the barrier of each triggered checkpoint."""
         newest, last = CheckpointId(0), False
         while not last:
             newest, last = await self._participant.next_checkpoint(newest)

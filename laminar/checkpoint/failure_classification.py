@@ -1,4 +1,4 @@
-"""Failures: whether an exception in an epoch is only the loss of others, or a reason to give up."""
+"""Failure classification: whether an exception in an epoch is recoverable or fatal."""
 
 from __future__ import annotations
 
@@ -14,13 +14,13 @@ from laminar.errors import (
 )
 
 ABSENT: Final = (RemoteError, UnknownPeerError)
-"""Who has left has no address any more, and one that has just come has none everywhere yet."""
+"""Errors of absent peers: a departed node has no address, and a new one may not be known yet."""
 
 
 def cause_of(error: Exception) -> Exception:
-    """The first exception in ``error``, possibly a group, that is no consequence of another.
+    """The first exception in ``error``, possibly a group, that is not caused by another.
 
-    Whoever loses a peer in one task often finds its exchange closed in another.
+    A lost peer in one task often surfaces as a closed exchange in another.
     """
     if isinstance(error, ExceptionGroup):
         lost = error.subgroup(ABSENT)
@@ -36,9 +36,9 @@ def _first(error: Exception) -> Exception:
 
 
 def failure_of(cause: Exception, *, restoring: bool) -> Failure:
-    """What ``cause`` means for the job: without the others there is no point in going on here.
+    """Classify ``cause``: the loss of a peer ends only the epoch, not the job.
 
-    What cannot be read while a node is ``restoring`` its state is a damaged checkpoint.
+    Corrupt or missing data while a node is ``restoring`` its state indicates a damaged checkpoint.
     """
     damaged = restoring and isinstance(cause, (CorruptObjectError, NotFoundError))
     fatal = not damaged and not isinstance(cause, ABSENT)

@@ -1,6 +1,6 @@
-"""Reading a job's log: where a coordinator that takes over goes on.
+"""Recovery from a job's log: finds the point from which a new coordinator resumes.
 
-Invariant: nobody goes back behind a checkpoint whose output may have been committed.
+Invariant: recovery never rolls back past a checkpoint whose output may have been committed.
 """
 
 from __future__ import annotations
@@ -20,12 +20,12 @@ _log = logging.getLogger(__name__)
 
 @dataclass(frozen=True, slots=True)
 class History:
-    """What a log says."""
+    """The recovery state read from a job's log."""
 
     newest: int = 0
     """The number of the newest record; 0 when there is none."""
     restores: int | None = None
-    """The number of the record with the checkpoint to go on from."""
+    """The record number of the checkpoint to restore."""
     checkpoint: Checkpoint | None = None
     """That checkpoint."""
     ids_after: int = 0
@@ -36,11 +36,11 @@ class History:
 
 
 def read_history(log: JobLog, before: int | None = None, reason: str = "") -> History:
-    """Where to go on; for a ``reason``, from the newest checkpoint recorded ``before`` a number.
+    """Find the recovery point; with ``before``, use the newest checkpoint before that record.
 
-    What is damaged is named in the log of this process, and what is older is taken. Raises
-    :class:`~laminar.errors.CorruptObjectError` when there is nothing older, or output may
-    depend on what is damaged.
+    ``reason`` explains that rollback. Corrupt records are logged and skipped in favor of older
+    ones. Raises :class:`~laminar.errors.CorruptObjectError` if there is no older checkpoint, or if
+    output may depend on the corrupt one.
     """
     numbers = log.numbers()
     if not numbers:
@@ -68,15 +68,15 @@ def read_history(log: JobLog, before: int | None = None, reason: str = "") -> Hi
 
 
 def is_finished(log: JobLog) -> bool:
-    """Whether there is nothing left to do."""
+    """Whether the job has finished."""
     numbers = log.numbers()
-    with suppress(CorruptObjectError, NotFoundError):  # whoever coordinates says what to do
+    with suppress(CorruptObjectError, NotFoundError):  # the coordinator handles these
         return bool(numbers) and isinstance(log.read(numbers[-1]), Finished)
     return False
 
 
 def owner_of(log: JobLog) -> tuple[NodeId, Epoch]:
-    """Who has written the newest record, and in which epoch."""
+    """The coordinator that wrote the newest record, and its epoch."""
     number = log.numbers()[-1]
     record = log.read(number)
     epoch = Epoch(number) if isinstance(record, Generation) else record.epoch
@@ -84,7 +84,7 @@ def owner_of(log: JobLog) -> tuple[NodeId, Epoch]:
 
 
 class _Reader:
-    """Reads records downwards, and remembers what was damaged."""
+    """Reads records from newest to oldest, and remembers the first corruption."""
 
     def __init__(self, log: JobLog, numbers: list[int]) -> None:
         self.damage = ""
@@ -117,7 +117,7 @@ class _Reader:
         raise self.hopeless()
 
     def hopeless(self) -> CorruptObjectError:
-        """There is nothing to go on from."""
+        """The error for a log with no checkpoint left to restore."""
         return CorruptObjectError(
             f"{self.damage or 'no checkpoint'}: there is no earlier checkpoint"
         )

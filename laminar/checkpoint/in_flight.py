@@ -1,7 +1,7 @@
-"""Rows in flight: what the barrier of a checkpoint has overtaken on its way into an operator.
+"""In-flight rows of unaligned checkpoints: operator input that a barrier has overtaken.
 
-They are stored like the state of an operator: by the node that they are for, and restored by vnode.
-Not compressed, as that takes longer than to write them, and they are soon deleted.
+They are stored like operator state: written by the receiving node, and restored by vnode. They are
+not compressed, because compression takes longer than the write and they are short-lived.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ RUN_BYTES: Final = 1 << 20
 
 
 def in_flight_into(exchange: str) -> str:
-    """What stands for ``exchange`` where checkpoints have the names of operators."""
+    """The operator name under which checkpoints store the in-flight rows of ``exchange``."""
     return _PREFIX + exchange
 
 
@@ -33,10 +33,10 @@ def exchanges_in(operators: Iterable[str]) -> set[str]:
 
 
 class RowsInFlight:
-    """Rows that came out of an exchange behind the barrier which they were sent before.
+    """Rows that were sent before a barrier, but that the exchange delivers after it.
 
-    ``stored`` is where those are that the barrier before it had overtaken as well. They are not
-    stored again, so a checkpoint costs the less the slower the operator is.
+    ``stored`` holds the runs of the previous checkpoint. Rows that both barriers overtook are not
+    written again, so the slower the operator, the cheaper the checkpoint.
     """
 
     def __init__(self, batches: Iterable[pa.RecordBatch], stored: list[Run]) -> None:
@@ -44,7 +44,7 @@ class RowsInFlight:
         self._stored = stored
 
     def write(self, store: Store, prefix: str) -> Sequence[ChunkRef]:
-        """See :class:`~laminar.state.snapshot.Captured`; one call after the other."""
+        """See :class:`~laminar.state.snapshot.Captured`; calls must not overlap."""
         runs = self._runs()
         new = [run for run in runs if run.chunk is None]
         chunks = write_blocks(store, prefix, (Block(run.rows(), 0, HIGHEST) for run in new))
@@ -54,7 +54,7 @@ class RowsInFlight:
         return [run.chunk for run in runs if run.chunk is not None]
 
     def _runs(self) -> list[Run]:
-        """All batches in order, in those runs that are stored as far as nothing of them is gone."""
+        """Group the batches into runs, in order, reusing stored runs that are fully unconsumed."""
         waiting = {id(batch) for batch in self._batches}
         known: dict[int, Run | None] = {}
         for run in self._stored:
@@ -66,7 +66,7 @@ class RowsInFlight:
         growing = False
         for batch in self._batches:
             if id(batch) in known:
-                growing = False  # whatever joins a run stood right behind it: so order is kept
+                growing = False  # a run holds only adjacent batches, which preserves order
                 begins = known[id(batch)]
                 if begins is not None:
                     runs.append(begins)
@@ -77,13 +77,13 @@ class RowsInFlight:
 
 
 class Run:
-    """Batches that are stored together, as many small ones would make a checkpoint slow."""
+    """Batches that are stored as one chunk, because many small chunks slow a checkpoint down."""
 
     def __init__(self, batch: pa.RecordBatch) -> None:
         self.batches = [ref(batch)]
-        """Whoever stores them has them still."""
+        """Weak references: the writer keeps the batches alive."""
         self.chunk: ChunkRef | None = None
-        """Where they are stored."""
+        """The chunk, once it is stored."""
         self._schema = batch.schema
         self._bytes = RUN_BYTES if has_dictionaries(batch.schema) else size_of(batch)
 
@@ -103,9 +103,9 @@ class Run:
 
 
 def read_rows(store: Store, parts: StateParts, by: Sequence[str]) -> list[pa.RecordBatch]:
-    """The rows of these vnodes, placed by the columns ``by``, in order.
+    """Read the rows of these vnodes, partitioned by the columns ``by``, in order.
 
-    Raises :class:`~laminar.errors.CorruptObjectError` when they are not what was written.
+    Raises :class:`~laminar.errors.CorruptObjectError` if a chunk is corrupt.
     """
     return [
         batch

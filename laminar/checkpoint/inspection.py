@@ -1,4 +1,4 @@
-"""Inspection of a store: which checkpoints it has, and whether all that they refer to is whole."""
+"""Store inspection: lists the checkpoints, and verifies the records and chunks."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ def jobs(store: Store) -> list[str]:
 
 
 def records(log: StoreLog) -> Iterator[tuple[int, Record | str]]:
-    """Every record by its number, the oldest first, or why it cannot be read."""
+    """Yield each record's number with the record or its read error, oldest first."""
     for number in log.numbers():
         try:
             yield number, log.read(number)
@@ -26,7 +26,7 @@ def records(log: StoreLog) -> Iterator[tuple[int, Record | str]]:
 
 
 def damages(store: Store, log: StoreLog) -> list[str]:
-    """What is wrong with the log and with each chunk that a checkpoint refers to."""
+    """Describe all corruption in the log and in the chunks that its checkpoints reference."""
     found = list(_damages(store, log))
     kept = set(log.numbers())  # a running job deletes old records, and after them their chunks
     return [damage for number, damage in found if number in kept]

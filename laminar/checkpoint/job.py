@@ -1,7 +1,7 @@
-"""``Job``: a function on many nodes whose effects count exactly once, whatever process dies.
+"""``Job``: runs a function on many nodes, with exactly-once effects despite process failures.
 
-Invariant: on each node the function runs in one epoch at a time, and has been stopped there before
-it is called in the next.
+Invariant: on each node the function runs in one epoch at a time, and is stopped before it is called
+in the next.
 """
 
 from __future__ import annotations
@@ -45,10 +45,10 @@ _log = logging.getLogger(__name__)
 _stalls = _log.getChild("stalls")
 
 _LOOKS = 30
-"""How often a job looks for a stall within ``stall_warning_s``."""
+"""The number of stall checks per ``stall_warning_s``."""
 
 Work = Callable[[JobEpoch], Awaitable[None]]
-"""What a node does in an epoch."""
+"""The function that a node runs in each epoch."""
 
 
 class Job:
@@ -99,10 +99,10 @@ class Job:
             clean=partial(clean, store, self._log, name),
         )
         self._epoch = Epoch(0)
-        """In which this node is, or was last."""
+        """This node's current or most recent epoch."""
         self._participant: ParticipantDriver | None = None
         self._scope: anyio.CancelScope | None = None
-        """That of the function in this epoch."""
+        """The cancel scope of the function in this epoch."""
         self._failure: Failure | None = None
         self._run = False
         self.vnodes: Sequence[int] = ()
@@ -110,7 +110,7 @@ class Job:
         self._states: WeakValueDictionary[int, KeyedState] = WeakValueDictionary()
         self._custom_state = False
 
-    # -- what users want -----------------------------------------------------------------------
+    # -- public API ----------------------------------------------------------------------------
 
     def set_nodes(self, nodes: Iterable[str]) -> None:
         """Rescale to ``nodes``: removals take effect at once, additions after a checkpoint.
@@ -212,7 +212,7 @@ class Job:
             self._custom_state = True
 
     def _release(self) -> None:
-        """Other nodes own this one's keys now: its copies would be counted twice."""
+        """Clear the local state: other nodes own its keys now, so it would be counted twice."""
         if self._custom_state:
             _log.warning(
                 "job %s continues without %s: discard that node's state, which other nodes now own",
@@ -248,7 +248,7 @@ class Job:
         )
 
     async def _take_part(self, epoch: Epoch, work: Work) -> Exception | None:
-        """Call ``work`` in ``epoch``; the exception that ends the job, if there is one."""
+        """Call ``work`` in ``epoch``; return the exception that fails the job, if any."""
         self._epoch, self._failure = epoch, None
         self._report()
         try:
@@ -270,7 +270,7 @@ class Job:
                 )
                 await participant.finish()
                 await anyio.sleep_forever()  # until the epoch ends
-        except Exception as error:  # noqa: BLE001 - whatever it is, the others have to know
+        except Exception as error:  # noqa: BLE001 - any failure must be reported to the others
             cause = cause_of(error)
             restoring = self._participant is None or not self._participant.ready
             self._failure = failure_of(cause, restoring=restoring)
@@ -284,7 +284,7 @@ class Job:
         return None
 
     async def _find(self, nodes: Iterable[NodeId]) -> None:
-        """Wait for the addresses of ``nodes``: gossip may tell of them later than the bus."""
+        """Wait for the addresses of ``nodes``: gossip may lag behind the bus."""
         missing = set(nodes) - {self._node.id}
         with anyio.move_on_after(self._config.start_timeout_s):
             async with self._node.kv.watch(SHUFFLE_ADDR_KEY) as addresses:
@@ -294,7 +294,7 @@ class Job:
                         missing.discard(found.node)
 
     def _read(self, epoch: Epoch) -> tuple[Generation, Checkpoint | None]:
-        """What the log says of ``epoch``."""
+        """Read the record of ``epoch`` and the checkpoint that it restores."""
         try:
             generation = self._log.read(epoch)
         except NotFoundError as error:
@@ -318,7 +318,7 @@ class Job:
     # -- orders and reports --------------------------------------------------------------------
 
     async def _obey(self) -> None:
-        """Hand new orders to the epoch that they are for; end it when it is over."""
+        """Pass new orders to the running epoch, and cancel it when it has ended."""
         stuck_at = inf
         while True:
             orders, participant, scope = self._channel.orders, self._participant, self._scope
@@ -342,7 +342,7 @@ class Job:
             await self._channel.wait(stuck_at - anyio.current_time())
 
     def _report(self) -> None:
-        """Have the coordinator know how far this node is."""
+        """Report this node's progress to the coordinator."""
         report = Report(epoch=self._epoch, failure=self._failure)
         participant = self._participant
         if participant is not None:

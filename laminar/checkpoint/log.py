@@ -1,11 +1,10 @@
-"""The job's log: numbered records, each created once; the one truth about a job.
+"""The job log: numbered, write-once records that are the source of truth for a job.
 
-Invariant: whoever creates record N + 1 owns the job. A coordinator that was replaced fails at the
-next record it wants to write, however long it slept.
+Invariant: the writer of record N + 1 owns the job. A replaced coordinator is fenced at its next
+append, however long it was paused.
 
-Records that are no longer needed are deleted, the oldest first. So that nobody creates one of them
-again, each record says which the oldest is, and whoever has written one looks whether it is the
-newest.
+Obsolete records are trimmed, oldest first. To guard against a trimmed record being recreated, each
+record names the oldest retained one, and a writer verifies that its record is the newest.
 """
 
 from __future__ import annotations
@@ -20,23 +19,23 @@ _DIGITS: Final = 12
 
 
 class JobLog(Protocol):
-    """What a coordinator needs of a log. Calls block."""
+    """The log interface that a coordinator requires. Calls block."""
 
     def append(self, number: int, record: Record) -> None:
         """Create record ``number``, durable on return.
 
-        Raises :class:`~laminar.errors.AlreadyExistsError` when somebody else has written one of
-        this or a higher number.
+        Raises :class:`~laminar.errors.AlreadyExistsError` if another writer has created a record
+        with this or a higher number.
         """
 
     def numbers(self) -> list[int]:
-        """The numbers of all records that are there, ascending."""
+        """The numbers of all existing records, ascending."""
 
     def read(self, number: int) -> Record:
-        """Record ``number``.
+        """Read record ``number``.
 
-        Raises :class:`~laminar.errors.NotFoundError`, and
-        :class:`~laminar.errors.CorruptObjectError` when it is not what was written.
+        Raises :class:`~laminar.errors.NotFoundError`, or
+        :class:`~laminar.errors.CorruptObjectError` if it is corrupt.
         """
 
     def trim(self, oldest: int) -> None:
@@ -60,7 +59,7 @@ class StoreLog:
         self._store.create(self.name(number), encode_record(record))
         newest = self.numbers()[-1]
         if newest != number:
-            # It had been there, and was deleted. Nobody reads it: it is older than the oldest.
+            # This recreated a trimmed record. It precedes the oldest, so it is never read.
             raise AlreadyExistsError(
                 f"{self.name(number)} was already written and trimmed: the newest record is "
                 f"{newest}"
@@ -83,7 +82,7 @@ class StoreLog:
         return decode_record(name, self._store.read(name).to_pybytes(), self._job)
 
     def trim(self, oldest: int) -> None:
-        """Delete what is older; see :class:`JobLog`."""
+        """Delete older records; see :class:`JobLog`."""
         for number in self.numbers():
             if number >= oldest:
                 break

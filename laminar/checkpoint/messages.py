@@ -1,7 +1,7 @@
 """Messages between the coordinator of a job and its nodes, and their codec.
 
-Invariant: each message says all that its sender has to say, so the newest one is enough. Whatever
-is lost, repeated or late does no harm: both sides send again until they hear what they wait for.
+Invariant: each message carries its sender's full state, so only the newest one matters. Lost,
+duplicated and delayed messages are harmless: both sides retransmit until they get a response.
 """
 
 from __future__ import annotations
@@ -18,78 +18,78 @@ from laminar.state.snapshot import NodeSnapshot
 
 
 class Failure(msgspec.Struct, frozen=True):
-    """Why a node has left an epoch before its end."""
+    """Why a node aborted an epoch."""
 
     reason: str
     fatal: bool
-    """Whether trying again is of no use: the user's function or the store has failed."""
+    """Whether a retry is pointless, because the user's function or the store failed."""
     damaged: bool = False
-    """Whether the checkpoint that it was to go on from cannot be read."""
+    """Whether the checkpoint to restore is unreadable."""
 
 
 class Report(msgspec.Struct, frozen=True, tag="report", kw_only=True):
-    """What a node has done. It goes to the coordinator, and in short to all others."""
+    """A node's status. It is sent to the coordinator, and abridged to all other nodes."""
 
     life: str = ""
-    """One life of the job on this node."""
+    """The incarnation of the job on this node."""
     number: int = 0
-    """Grows with each change."""
+    """A sequence number, incremented on each change."""
     follows: NodeId | None = None
-    """Who coordinates, as this node sees it; ``None`` when this node leaves the job."""
+    """The coordinator in this node's view; ``None`` when this node leaves the job."""
     newest: Epoch = Epoch(0)
-    """The newest epoch that it has heard of,"""
+    """The newest epoch known to this node."""
     owner: NodeId | None = None
-    """and who began it."""
+    """The coordinator that started that epoch."""
     epoch: Epoch = Epoch(0)
-    """The epoch that it is in, or was in last; 0 for none."""
+    """The node's current or most recent epoch; 0 for none."""
     ready: bool = False
     """Whether it can take part in checkpoints."""
     sinks: tuple[str, ...] = ()
-    """Those that commit with the checkpoints, sorted; the same on all nodes."""
+    """The transactional sinks, sorted; the same on all nodes."""
     drained: bool = False
-    """Whether its sources were read to their end."""
+    """Whether its sources are exhausted."""
     saved: Mapping[CheckpointId, NodeSnapshot] = {}
-    """Its part of checkpoints that it does not know to be decided."""
+    """Its snapshots for the checkpoints that it does not know to be committed."""
     done: bool = False
-    """Whether it has taken part until the end."""
+    """Whether it has completed its part of the job."""
     failure: Failure | None = None
     joins: bool = False
     """Whether its own node list includes it, which is a request to take part."""
 
 
 class Orders(msgspec.Struct, frozen=True, tag="orders", kw_only=True):
-    """What the coordinator wants of the nodes of an epoch."""
+    """The coordinator's instructions to the nodes of an epoch."""
 
     number: int = 0
-    """Grows with each change."""
+    """A sequence number, incremented on each change."""
     epoch: Epoch
     nodes: tuple[NodeId, ...] = ()
-    """Who takes part in it; others who hear this wait for the next one."""
+    """The epoch's participants; other recipients wait for the next epoch."""
     begun: tuple[CheckpointId, ...] = ()
-    """Checkpoints that are under way, ascending."""
+    """The pending checkpoints, ascending."""
     last: bool = False
-    """Whether the newest of them is the last one of the job."""
+    """Whether the newest pending checkpoint is the job's final one."""
     overtakes: CheckpointId = CheckpointId(0)
-    """The newest checkpoint whose barriers are to overtake the rows before them."""
+    """The newest unaligned checkpoint: its barriers overtake queued rows."""
     committed: CheckpointId = CheckpointId(0)
-    """The newest checkpoint that is decided."""
+    """The newest committed checkpoint."""
     over: bool = False
-    """Whether the job is over;"""
+    """Whether the job has ended."""
     failure: str = ""
-    """and why, if not because it is finished."""
+    """Why the job failed; empty if it did not."""
 
 
 Message: TypeAlias = Report | Orders
 
 _HEADER: Final = struct.Struct("!BHH")
-"""Version, number of the part, number of parts."""
+"""Version, fragment index, fragment count."""
 _VERSION: Final = 1
 _PART_BYTES: Final = 128 * 1024
-"""The bus has a limit for a message; a job with many splits has more to say."""
+"""Fragment size: a job with many splits can exceed the bus's message size limit."""
 
 
 def encode(message: Message) -> list[bytes]:
-    """JSON, in as many parts as it takes."""
+    """Encode ``message`` as JSON, split into fragments."""
     body = msgspec.json.encode(message)
     starts = range(0, len(body), _PART_BYTES)
     return [
@@ -99,16 +99,16 @@ def encode(message: Message) -> list[bytes]:
 
 
 class Decoder:
-    """The inverse of :func:`encode` for the messages of all peers.
+    """Reassembles and decodes the output of :func:`encode`, for all peers.
 
-    Parts of one message come in order, or some are lost, and the message with them.
+    The fragments of a message arrive in order. If one is lost, the message is dropped.
     """
 
     def __init__(self) -> None:
         self._parts: dict[NodeId, list[bytes]] = {}
 
     def decode(self, peer: NodeId, payload: bytes) -> Message | None:
-        """The message that ``payload`` of ``peer`` completes, if it does.
+        """Add a fragment from ``peer``; return the message if it is now complete.
 
         Raises :class:`~laminar.errors.ProtocolError`.
         """

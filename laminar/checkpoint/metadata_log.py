@@ -1,7 +1,7 @@
 """``MetadataLog``: the log of a job in the metadata store of its cluster.
 
-Invariant: a record is created together with the number of the newest one, so nobody creates one
-that was deleted. While there is no leader, decisions wait, and rows go on.
+Invariant: one transaction creates a record and updates the newest record number, so a trimmed
+record is never recreated. Without a leader, appends block while rows keep flowing.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ from laminar.metadata.store import ABSENT, MetadataStore
 from laminar.storage.store import Store, check_name
 
 RECORD_BYTES_MAX: Final = 32 * 1024
-"""What is larger is an object in the store, and the log has its name."""
+"""A larger record is stored as an object, and the log holds the object's name."""
 
 _T = TypeVar("_T")
 
@@ -52,7 +52,7 @@ class MetadataLog:
         self._wait_for(partial(self._append, number, value))
 
     def _wait_for(self, call: Callable[[], Coroutine[Any, Any, _T]]) -> _T:
-        """What ``call`` comes to, once the metadata store answers."""
+        """Return the result of ``call``, retrying while the metadata store is unavailable."""
         while True:
             try:
                 return from_thread.run(call)

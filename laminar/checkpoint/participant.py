@@ -1,8 +1,8 @@
 """Participant: a node's part of the checkpoints of one epoch.
 
-Pure. Invariant: a part is whole when the barrier was sent on every exchange that this node sends
-on, has come out of every one that it receives from, and all that was to be saved at it is stored;
-and when that is so of all checkpoints before.
+Pure. Invariant: a node's part of a checkpoint is complete when the barrier has been sent on every
+outgoing exchange and received from every incoming one, all snapshots taken at the barrier are
+stored, and the same holds for all earlier checkpoints.
 
 Commit order: a part is withheld while this node has an uncommitted transaction of an earlier
 checkpoint. A decision needs every part, so all commits of checkpoint N precede the decision of
@@ -24,38 +24,38 @@ NONE: Final = CheckpointId(0)
 
 @dataclass(frozen=True, slots=True, eq=False)
 class Transaction:
-    """What a sink is to commit once ``checkpoint`` is decided."""
+    """A prepared sink transaction, to commit once ``checkpoint`` is committed."""
 
     sink: str
     data: Json
     checkpoint: CheckpointId
-    """0 when it was decided in an epoch before."""
+    """0 if the checkpoint was committed in an earlier epoch."""
 
 
 class Participant:
-    """What was done for each checkpoint."""
+    """Tracks this node's progress on each checkpoint."""
 
     def __init__(self, transactions: Mapping[str, Sequence[Json]]) -> None:
-        """``transactions`` are those that may not have been committed in the epoch before."""
+        """``transactions`` are the possibly uncommitted ones of the previous epoch."""
         self._marks: dict[str, CheckpointId] = {}
-        """The newest checkpoint of each thing to do: those up to it are done."""
+        """The newest checkpoint for which each required step is complete."""
         self._positions: dict[CheckpointId, dict[str, Json]] = defaultdict(dict)
         self._state: dict[CheckpointId, dict[str, Sequence[ChunkRef]]] = defaultdict(dict)
         self._unfinished: Counter[CheckpointId] = Counter()
-        """How much is being stored for each."""
+        """The number of writes in progress for each checkpoint."""
         self._transactions = [
             Transaction(sink, data, NONE) for sink, left in transactions.items() for data in left
         ]
-        """All that are not known to be committed, in order."""
+        """The transactions not known to be committed, in order."""
 
-    # -- what is to be done --------------------------------------------------------------------
+    # -- progress ------------------------------------------------------------------------------
 
     def expect(self, what: str) -> None:
-        """No part is whole before ``what`` is done, as :meth:`mark` tells."""
+        """Require the step ``what`` for every checkpoint; :meth:`mark` completes it."""
         self._marks[what] = NONE
 
     def mark(self, what: str, checkpoint: CheckpointId) -> None:
-        """``what`` is done for ``checkpoint`` and all before."""
+        """Mark ``what`` as done for ``checkpoint`` and all earlier ones."""
         self._marks[what] = max(self._marks[what], checkpoint)
 
     def read(self, checkpoint: CheckpointId, positions: Mapping[str, Json]) -> None:
@@ -63,11 +63,11 @@ class Participant:
         self._positions[checkpoint] |= positions
 
     def begin(self, checkpoint: CheckpointId) -> None:
-        """Something is being stored for ``checkpoint``, until :meth:`end`."""
+        """Register a write for ``checkpoint``, which is pending until :meth:`end`."""
         self._unfinished[checkpoint] += 1
 
     def end(self, checkpoint: CheckpointId) -> None:
-        """It is stored."""
+        """Complete a write for ``checkpoint``."""
         self._unfinished[checkpoint] -= 1
 
     def save(self, checkpoint: CheckpointId, operator: str, chunks: Sequence[ChunkRef]) -> None:
@@ -78,10 +78,10 @@ class Participant:
         """``transaction`` is ready to be committed."""
         self._transactions.append(transaction)
 
-    # -- what comes of it ----------------------------------------------------------------------
+    # -- results -------------------------------------------------------------------------------
 
     def whole(self, begun: Iterable[CheckpointId]) -> dict[CheckpointId, NodeSnapshot]:
-        """This node's part of those checkpoints for which it has done everything."""
+        """This node's snapshot for each checkpoint in ``begun`` that it has completed."""
         done = min(self._marks.values(), default=NONE)
         parts = {}
         for checkpoint in sorted(begun):
@@ -98,7 +98,7 @@ class Participant:
         return parts
 
     def due(self, committed: CheckpointId) -> list[Transaction]:
-        """Those that can be committed when ``committed`` is decided."""
+        """The transactions to commit once checkpoint ``committed`` is committed."""
         return [each for each in self._transactions if each.checkpoint <= committed]
 
     def committed(self, transactions: Collection[Transaction]) -> None:
@@ -106,12 +106,12 @@ class Participant:
         self._transactions = [each for each in self._transactions if each not in transactions]
 
     def forget(self, committed: CheckpointId) -> None:
-        """Nobody asks for checkpoints up to ``committed`` any more."""
+        """Discard the tracking state of the checkpoints up to ``committed``."""
         for kept in (self._positions, self._state, self._unfinished):
             for checkpoint in [each for each in kept if each <= committed]:
                 del kept[checkpoint]
 
     @property
     def settled(self) -> bool:
-        """Whether nothing is being stored, and nothing waits to be committed."""
+        """Whether no write or commit is pending."""
         return not self._transactions and not any(self._unfinished.values())

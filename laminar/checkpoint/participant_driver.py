@@ -1,7 +1,7 @@
-"""ParticipantDriver of an epoch: does one node's part of the checkpoints, and reports it.
+"""Participant driver: performs and reports one node's part of an epoch's checkpoints.
 
-Drives :class:`~laminar.checkpoint.participant.Participant`: stores what was captured, has sinks
-prepare and commit, tells sources which barriers to send.
+Drives :class:`~laminar.checkpoint.participant.Participant`: stores snapshots, prepares and commits
+sink transactions, and tells sources which barriers to inject.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ Overtake = Callable[[CheckpointId], Coroutine[Any, Any, None]]
 
 
 class ParticipantDriver:
-    """What this node does in ``epoch``, from the first exchange to the last commit."""
+    """This node's checkpointing in ``epoch``, from the first exchange to the last commit."""
 
     def __init__(
         self,
@@ -41,7 +41,7 @@ class ParticipantDriver:
         self.epoch = epoch
         self.sinks: dict[str, Commit] = {}
         self.overtakers: list[Overtake] = []
-        """Of the exchanges whose barriers may overtake rows."""
+        """One callback for each exchange that allows unaligned checkpoints."""
         self.unclaimed: set[str] = set()
         """Exchanges with rows in flight in the last checkpoint, which are yet to be opened."""
         self.done = False
@@ -50,7 +50,7 @@ class ParticipantDriver:
         self._part = Participant(transactions)
         self._tell = changed
         self._used = False
-        """Whether rows may flow."""
+        """Whether processing has started."""
         self._unopened: set[str] = set()
         """Exchanges whose source is yet to be opened."""
         self._unread: set[str] = set()
@@ -68,7 +68,7 @@ class ParticipantDriver:
 
     @property
     def ready(self) -> bool:
-        """Whether everything is open that takes part in checkpoints."""
+        """Whether all exchanges, sources and sinks are open."""
         return self.done or (self._used and not self._unopened)
 
     @property
@@ -78,7 +78,7 @@ class ParticipantDriver:
 
     @property
     def saved(self) -> dict[CheckpointId, NodeSnapshot]:
-        """This node's part of the checkpoints under way, as far as it is whole."""
+        """This node's completed snapshots for the pending checkpoints."""
         return self._part.whole(self._orders.begun)
 
     # -- exchanges and sources -----------------------------------------------------------------
@@ -92,7 +92,7 @@ class ParticipantDriver:
             )
 
     def expect(self, what: str) -> None:
-        """No checkpoint is whole without ``what``, as :meth:`mark` tells."""
+        """Require the step ``what`` for every checkpoint; :meth:`mark` completes it."""
         self._part.expect(what)
 
     def expect_source(self, exchange: str) -> None:
@@ -101,7 +101,7 @@ class ParticipantDriver:
         self._unread.add(exchange)
 
     def use(self) -> None:
-        """Rows flow from now on."""
+        """Record that processing has started."""
         if not self._used:
             self._used = True
             self._changed()
@@ -128,7 +128,7 @@ class ParticipantDriver:
         self._changed()
 
     async def next_checkpoint(self, after: CheckpointId) -> tuple[CheckpointId, bool]:
-        """Wait for the next checkpoint after ``after``; whether it is the last one of the job."""
+        """Wait for the checkpoint after ``after``; return it and whether it is the final one."""
         while True:
             begun = self._orders.begun
             for checkpoint in begun:
@@ -137,13 +137,13 @@ class ParticipantDriver:
             await self._news.wait()
 
     def read(self, checkpoint: CheckpointId, positions: Mapping[str, Json]) -> None:
-        """The barrier of ``checkpoint`` is being sent behind the rows up to ``positions``."""
+        """Record the source ``positions`` at the barrier of ``checkpoint``."""
         self._part.read(checkpoint, positions)
 
     # -- state and output ----------------------------------------------------------------------
 
     def save(self, checkpoint: CheckpointId, operator: str, captured: Captured, to: str) -> None:
-        """Store what was ``captured`` of ``operator``, with the prefix ``to``."""
+        """Store the snapshot ``captured`` of ``operator`` under the prefix ``to``."""
 
         async def store() -> None:
             chunks = await anyio.to_thread.run_sync(
@@ -165,12 +165,12 @@ class ParticipantDriver:
     def _start(
         self, checkpoint: CheckpointId, what: str, function: Callable[[], Awaitable[None]]
     ) -> None:
-        """Run ``function`` beside; the part of ``checkpoint`` is not whole before it returns."""
+        """Run ``function`` in the background; ``checkpoint`` is incomplete until it returns."""
         self._part.begin(checkpoint)
         turn = self._turns.setdefault(what, anyio.Lock())
 
         async def run() -> None:
-            async with turn:  # one checkpoint after the other
+            async with turn:  # in checkpoint order
                 await function()
             self._part.end(checkpoint)
             self._changed()
@@ -180,7 +180,7 @@ class ParticipantDriver:
     # -- orders --------------------------------------------------------------------------------
 
     def follow(self, orders: Orders) -> None:
-        """``orders`` are the newest ones for this epoch."""
+        """Apply the newest ``orders`` for this epoch."""
         if orders != self._orders:
             if orders.overtakes > self._orders.overtakes:
                 for overtake in self.overtakers:
@@ -189,7 +189,7 @@ class ParticipantDriver:
             self._changed()
 
     async def commit(self) -> None:
-        """Have the sinks commit what is decided, for as long as the epoch lasts."""
+        """Commit the sink transactions of committed checkpoints until the epoch ends."""
         while True:
             committed = self._orders.committed
             self._part.forget(committed)
@@ -215,7 +215,7 @@ class ParticipantDriver:
             self._changed()
 
     async def finish(self) -> None:
-        """Wait until all is stored and committed: then this node is done."""
+        """Wait for all pending writes and commits, then mark this node as done."""
         self._used = True
         while not self._part.settled:
             await self._news.wait()

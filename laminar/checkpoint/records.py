@@ -1,7 +1,7 @@
-"""Records of a job's log, and their codec.
+"""Job log records and their codec.
 
-Invariant: a record is complete by itself. Where to go on is found from the last one and, at most,
-the checkpoint that it names.
+Invariant: each record is self-contained. Recovery needs only the last record and, at most, the
+checkpoint that it references.
 """
 
 from __future__ import annotations
@@ -23,26 +23,26 @@ _MAGIC: Final = b"laminar job log"
 
 
 class Generation(msgspec.Struct, frozen=True, tag="generation", kw_only=True):
-    """The beginning of an epoch; its number in the log is the epoch."""
+    """The start of an epoch. Its record number is the epoch number."""
 
     job: str
     coordinator: NodeId
     life: str
-    """Which life of the coordinator, so that no two write the same record."""
+    """The coordinator's incarnation, so that no two coordinators write identical records."""
     nodes: tuple[NodeId, ...]
-    """Who takes part: sends barriers, is waited for, and owns the vnodes."""
+    """The participants: they send barriers, acknowledge checkpoints and own the vnodes."""
     vnodes: int
     restores: int | None = None
-    """The record with the checkpoint to go on from; ``None`` at the very beginning."""
+    """The record number of the checkpoint to restore; ``None`` on the first start."""
     ids_after: CheckpointId = CheckpointId(0)
-    """No checkpoint up to this one is to be begun any more."""
+    """Checkpoint ids up to this one must not be used again."""
     oldest: int = 1
     """Records before this one are deleted, or will be."""
     placement_version: int = PLACEMENT_VERSION
     created_at: float = 0.0
     """Seconds since 1970."""
     reason: str = ""
-    """Why the epoch before it ended."""
+    """Why the previous epoch ended."""
 
     def vnodes_of(self, node: NodeId) -> tuple[int, ...]:
         """The vnodes that ``node`` owns."""
@@ -50,7 +50,7 @@ class Generation(msgspec.Struct, frozen=True, tag="generation", kw_only=True):
 
 
 class Checkpoint(msgspec.Struct, frozen=True, tag="checkpoint", kw_only=True):
-    """The decision for a checkpoint, and all that it consists of."""
+    """The commit record of a checkpoint, with all its metadata."""
 
     job: str
     id: CheckpointId
@@ -58,26 +58,26 @@ class Checkpoint(msgspec.Struct, frozen=True, tag="checkpoint", kw_only=True):
     coordinator: NodeId
     life: str
     nodes: tuple[NodeId, ...]
-    """Who took part, which also says whose vnodes each list of chunks holds."""
+    """The participants, which determine the vnodes that each chunk list covers."""
     vnodes: int
     positions: Mapping[str, Json]
-    """How far each split was read."""
+    """The read position of each split."""
     state: Mapping[str, Mapping[NodeId, Sequence[ChunkRef]]]
-    """By operator and node."""
+    """The state chunks, by operator and node."""
     transactions: Mapping[str, Sequence[Json]]
-    """By sink: to be committed now."""
+    """The prepared transactions to commit, by sink."""
     transactional: bool
-    """Whether any sink commits with the checkpoints: then nobody goes back behind this one."""
+    """Whether any sink is transactional, which forbids rolling back past this checkpoint."""
     last: bool = False
-    """Whether nothing follows: all sources were read to their end."""
+    """Whether this is the final checkpoint: all sources are exhausted."""
     oldest: int = 1
     placement_version: int = PLACEMENT_VERSION
     created_at: float = 0.0
     duration_s: float = 0.0
-    """From the announcement to this decision."""
+    """Time from the trigger to this commit decision."""
 
     def parts_of(self, operator: str, vnodes: Sequence[int]) -> StateParts:
-        """The chunks of ``operator`` that hold ``vnodes``, and for which of them they count."""
+        """The chunks of ``operator`` that hold ``vnodes``, with the vnodes to restore from each."""
         wanted, parts = set(vnodes), []
         for node, chunks in self.state.get(operator, {}).items():
             held = wanted.intersection(vnodes_of(node, self.nodes, self.vnodes))
@@ -86,26 +86,26 @@ class Checkpoint(msgspec.Struct, frozen=True, tag="checkpoint", kw_only=True):
         return parts
 
     def chunks(self) -> Iterator[ChunkRef]:
-        """All that it refers to; one that several nodes refer to comes several times."""
+        """All referenced chunks; a chunk that several nodes reference is repeated."""
         for by_node in self.state.values():
             for chunks in by_node.values():
                 yield from chunks
 
     @property
     def bytes(self) -> int:
-        """The size of all that it refers to."""
+        """The total size of the referenced chunks."""
         return sum(chunk.bytes for chunk in set(self.chunks()))
 
 
 class Finished(msgspec.Struct, frozen=True, tag="finished", kw_only=True):
-    """The end of a bounded job: all is committed."""
+    """The end of a bounded job: all output is committed."""
 
     job: str
     epoch: Epoch
     coordinator: NodeId
     life: str
     restores: int | None = None
-    """The number of the record with its last checkpoint."""
+    """The record number of the final checkpoint."""
     ids_after: CheckpointId = CheckpointId(0)
     oldest: int = 1
     created_at: float = 0.0
@@ -123,16 +123,16 @@ def vnodes_of(node: NodeId, nodes: Sequence[NodeId], vnodes: int) -> tuple[int, 
 
 
 def encode_record(record: Record) -> bytes:
-    """One line with format and checksum, then JSON."""
+    """Encode a header line with the format version and checksum, followed by JSON."""
     body = msgspec.json.encode(record)
     return b"%s %d %08x\n%s\n" % (_MAGIC, FORMAT, zlib.crc32(body), body)
 
 
 def decode_record(name: str, data: bytes, job: str) -> Record:
-    """The inverse of :func:`encode_record`; ``name`` is that of the stored object.
+    """The inverse of :func:`encode_record`; ``name`` is the stored object's name.
 
-    Raises :class:`~laminar.errors.CorruptObjectError` when the record is not what was written, and
-    :class:`~laminar.errors.ConfigError` when it is of another format or job.
+    Raises :class:`~laminar.errors.CorruptObjectError` if the record is corrupt, and
+    :class:`~laminar.errors.ConfigError` if it belongs to another format or job.
     """
     check_header("job log", name, data, FORMAT)
     head, _, rest = data.partition(b"\n")

@@ -1,8 +1,8 @@
-"""Retention: deletes the records and chunks that no kept checkpoint needs.
+"""Retention: deletes the records and chunks that no retained checkpoint needs.
 
-Invariant: a chunk is deleted only when it is older than the newest checkpoint, and no checkpoint
-from the oldest kept one on refers to it. Newer checkpoints refer to what that one refers to and to
-chunks of their own, so nobody misses it, also when somebody else coordinates by now.
+Invariant: a chunk is deleted only if it is older than the newest checkpoint and no retained
+checkpoint references it. Later checkpoints reference only the newest one's chunks and their own, so
+deletion is safe even if another coordinator has taken over.
 """
 
 from __future__ import annotations
@@ -13,9 +13,10 @@ from laminar.storage.store import Store
 
 
 def chunk_prefix(job: str, checkpoint: int) -> str:
-    """How the names of chunks begin that were written for ``checkpoint``.
+    """The name prefix of the chunks written for ``checkpoint``.
 
-    All are in one folder: a store keeps its folders, and takes an fsync to make one.
+    All chunks share one folder, because a store never deletes folders and needs an fsync to create
+    one.
     """
     return f"{job}/state/{checkpoint:012}-"
 
