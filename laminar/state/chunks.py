@@ -1,8 +1,8 @@
-"""Chunks of keyed state: rows as stored objects, large ones sorted by what places them on a node.
+"""Chunks of keyed state: rows stored as objects, with large ones sorted by partitioning hash.
 
-An object consists of blocks, each an Arrow IPC stream with a checksum of its own in the
-:class:`~.snapshot.ChunkRef` that refers to it. So a node reads those that have rows for it, and
-nothing is taken for right that is not what was written.
+An object consists of blocks. Each is an Arrow IPC stream whose checksum is in the
+:class:`~.snapshot.ChunkRef` that references it. A node therefore reads only the blocks with rows
+for its vnodes, and detects any corruption in them.
 """
 
 from __future__ import annotations
@@ -29,25 +29,25 @@ READ_BYTES: Final = 32 << 20
 _COMPRESSION: Final[Compression] = "lz4"
 _BYTES_MAX: Final = 1 << 62
 HIGHEST: Final = 0xFFFF
-"""The greatest place."""
+"""The maximum 16-bit hash prefix."""
 
 
 class Block(NamedTuple):
-    """Rows that are read at once."""
+    """A batch of rows that is read as a unit."""
 
     rows: pa.RecordBatch
     lowest: int
-    """The first 16 bits of the hashes that place them are from here"""
+    """The minimum of the top 16 bits of the rows' partitioning hashes."""
     highest: int
-    """to here."""
+    """The maximum of those bits."""
     removed: bool = False
-    """Whether they are the keys of rows that are there no more."""
+    """Whether the rows are tombstones: the keys of deleted rows."""
 
 
 def write_blocks(
     store: Store, name: str, blocks: Iterable[Block], compression: Compression | None = None
 ) -> list[ChunkRef]:
-    """Store ``blocks`` in an object called ``name``, and more if they are large."""
+    """Store ``blocks`` in the object ``name``, continuing in further objects if they are large."""
     refs: list[ChunkRef] = []
     data: list[Data] = []
     start, current = 0, name
@@ -69,7 +69,7 @@ def write_blocks(
 
 
 class Delta:
-    """The rows that changed up to a capture, or all; stored once, by the first that needs it."""
+    """An incremental or full snapshot. It is stored once, by the first checkpoint that needs it."""
 
     def __init__(
         self,
@@ -80,7 +80,7 @@ class Delta:
         count: int,
         removed: Sequence[Sequence[Frozen]],
     ) -> None:
-        """``schema`` begins with the columns of the key, which is all that ``removed`` has."""
+        """``schema`` begins with the key columns, the only ones that ``removed`` has."""
         self.count = count
         self._name = f"{number:012}"
         self._schema = schema
@@ -91,11 +91,11 @@ class Delta:
         self._writing = threading.Lock()
 
     def store(self, store: Store, prefix: str) -> Sequence[ChunkRef]:
-        """The chunks, which are stored with ``prefix`` unless they are already."""
+        """Store the chunks under ``prefix`` unless they are already stored, and return them."""
         with self._writing:
             if self._refs is None:
                 batches = [each for each in self._batches() if each[0].num_rows]
-                # What fits one block is read whole: order would not help, and packing takes longer.
+                # One block is read whole: sorting cannot help, and compression costs more time.
                 small = sum(batch.nbytes for batch, _ in batches) <= BLOCK_BYTES
                 blocks = self._blocks(batches, small=small)
                 compression = None if small else _COMPRESSION
@@ -119,7 +119,7 @@ class Delta:
                 yield Block(self._typed(rows), lowest, highest, removed)
 
     def _batches(self) -> Iterator[tuple[pa.RecordBatch, bool]]:
-        """What was removed, in front of what is there: a key may have come back."""
+        """Yield the tombstones before the live rows: a deleted key may have been reinserted."""
         names = self._schema.names
         for keys in self._removed:
             columns = [frozen() for frozen in keys]
@@ -128,7 +128,7 @@ class Delta:
         yield pa.RecordBatch.from_arrays(columns, names), False
 
     def _typed(self, block: pa.RecordBatch) -> pa.RecordBatch:
-        """``block`` with the types of the state, where it has views of text."""
+        """Cast the view columns of ``block`` to the types of the state."""
         schema = pa.schema(list(self._schema)[: block.num_columns])
         columns = [
             column if column.type == kind else column.cast(kind)
@@ -141,9 +141,9 @@ class Delta:
 def _cut(
     batch: pa.RecordBatch, placed_by: Sequence[str]
 ) -> Iterator[tuple[pa.RecordBatch, int, int]]:
-    """The rows in order of the first 16 bits of their hashes, cut, with the least and greatest."""
+    """Sort the rows by 16-bit hash prefix; yield blocks with their minimum and maximum prefix."""
     places = (hash_columns([batch[name] for name in placed_by]) >> np.uint64(48)).astype(np.uint16)
-    order = np.argsort(places, kind="stable")  # of 16 bits: a radix sort
+    order = np.argsort(places, kind="stable")  # a radix sort for 16-bit values
     batch, places = gather_rows(batch, order), places[order]
     rows = max(1, batch.num_rows * BLOCK_BYTES // max(1, batch.nbytes))
     for start in range(0, batch.num_rows, rows):
@@ -158,9 +158,9 @@ def read_chunks(
     vnodes: Sequence[int],
     vnode_count: int,
 ) -> Iterator[tuple[pa.RecordBatch, bool]]:
-    """The rows of these vnodes, in order, and whether they are the keys of removed ones.
+    """Yield the rows of these vnodes, in order, and whether they are tombstones.
 
-    Raises :class:`~laminar.errors.CorruptObjectError` when a chunk is not what was written.
+    Raises :class:`~laminar.errors.CorruptObjectError` if a chunk is corrupt.
     """
     for chunk in chunks:
         chunk.check_version()
@@ -186,7 +186,7 @@ def _span(chunk: ChunkRef, vnode_count: int) -> slice:
 
 
 def _runs(chunks: Sequence[ChunkRef]) -> Iterator[list[ChunkRef]]:
-    """Chunks that lie one behind the other, to be read at once."""
+    """Group contiguous chunks, so that each group takes one read."""
     run: list[ChunkRef] = []
     for chunk in chunks:
         if run:

@@ -1,8 +1,8 @@
-"""Columns of keyed state: a value for each slot, changed in place.
+"""Columns of keyed state: one value per slot, updated in place.
 
-A column is one array with a cell of fixed width for each slot. Values of fixed width are in the
-cells themselves. Text and bytes are there as Arrow's views: whole when they are short, and by where
-they are otherwise. Of any other value the cell is a position in a :class:`~.state_heap.Heap`.
+A column is an array with one fixed-width cell per slot. Fixed-width values are stored in the cell.
+Strings and binaries are stored as Arrow views: inline if short, otherwise as a reference to a
+block. For any other type, the cell holds a position in a :class:`~.state_heap.Heap`.
 """
 
 from __future__ import annotations
@@ -30,38 +30,38 @@ from laminar.state.index import Slots
 
 Flags: TypeAlias = npt.NDArray[np.bool_]
 _BLOCKS_MAX: Final = 1024
-_SHORT_BYTES_MAX: Final = 12  # a view has the whole value, where others have the block and place
+_SHORT_BYTES_MAX: Final = 12  # a view inlines up to this; longer ones hold a block and offset
 
 Frozen: TypeAlias = Callable[[], "pa.Array[Any]"]
-"""Makes an array that is settled already, whenever it is called, and in any thread."""
+"""Returns an array whose content is already fixed; callable at any time, from any thread."""
 
 
 class Column(Protocol):
     """The values of one column by slot."""
 
     def resize(self, capacity: int) -> None:
-        """Have cells for so many slots."""
+        """Resize to ``capacity`` slots."""
 
     def set(self, slots: Slots, values: pa.Array[Any]) -> None:
-        """Put ``values`` into ``slots``; of those that come twice, the last counts."""
+        """Put ``values`` into ``slots``. If a slot is repeated, its last value wins."""
 
     def get(self, slots: Slots) -> pa.Array[Any]:
         """The values in ``slots``; null for -1."""
 
     def first(self, count: int) -> pa.Array[Any]:
-        """The values of the first ``count`` slots, free ones included; until the next change."""
+        """The values of the first ``count`` slots, even free ones; valid until the next change."""
 
     def frozen(self, slots: Slots) -> Frozen:
-        """What :meth:`get` returns now."""
+        """A snapshot of what :meth:`get` returns now."""
 
     def same(self, slots: Slots, values: pa.Array[Any]) -> Flags:
-        """Which of ``slots`` hold a value equal to that at the same place."""
+        """Compare the values in ``slots`` with ``values``, element-wise."""
 
     def is_loose(self, used: int) -> bool:
-        """Whether it holds much more than the values of so many slots."""
+        """Whether the column needs compaction, given ``used`` live slots."""
 
     def compact(self, slots: Slots) -> None:
-        """Hold nothing but the values of ``slots``."""
+        """Discard everything except the values of ``slots``."""
 
 
 def column_of(kind: pa.DataType) -> Column:
@@ -82,7 +82,7 @@ def _view_type(kind: Any) -> pa.DataType | None:
 
 
 def _cell_type(kind: Any) -> np.dtype[Any] | None:
-    """How a value of ``kind`` lies in memory; ``None`` unless it has a fixed width."""
+    """The NumPy type of a ``kind`` cell; ``None`` unless ``kind`` has a fixed width."""
     if pat.is_boolean(kind):
         return np.dtype(np.uint8)
     if pat.is_floating(kind):
@@ -100,7 +100,7 @@ class FixedColumn:
         self._kind = kind
         self._boolean = pat.is_boolean(kind)
         self._cells = np.zeros(0, dtype)
-        self._valid: Flags | None = None  # until there is a null
+        self._valid: Flags | None = None  # allocated on the first null
 
     def resize(self, capacity: int) -> None:
         """See :class:`Column`."""
@@ -160,7 +160,7 @@ class FixedColumn:
         if self._boolean:
             values = values.cast(pa.uint8())
         data, dtype = values.buffers()[1], self._cells.dtype
-        if data is None:  # Arrow may leave the buffer out when there is nothing in it
+        if data is None:  # Arrow may omit an empty buffer
             return np.zeros(len(values), dtype)
         raw: npt.NDArray[Any] = np.frombuffer(
             data, dtype, len(values), values.offset * dtype.itemsize
@@ -175,13 +175,13 @@ class FixedColumn:
 
 
 class TextColumn(FixedColumn):
-    """A :class:`Column` of text or bytes of any length; the long ones are in blocks."""
+    """A :class:`Column` of variable-length strings or binaries; long values are kept in blocks."""
 
     def __init__(self, kind: pa.DataType, view: pa.DataType) -> None:
         super().__init__(view, np.dtype("V16"))
         self._told = kind
         self._blocks: list[pa.Buffer] = []
-        self._long = 0  # values that were put into the blocks
+        self._long = 0  # number of values written to the blocks
 
     def set(self, slots: Slots, values: pa.Array[Any]) -> None:
         """See :class:`Column`."""
@@ -209,7 +209,7 @@ class TextColumn(FixedColumn):
         return super().first(count).cast(self._told)
 
     def frozen(self, slots: Slots) -> Frozen:
-        """See :class:`Column`; these are views, of which there can be more than of text."""
+        """See :class:`Column`; returns views, which can hold more data than a string array."""
         values = super().get(slots)
         return lambda: values
 
@@ -284,7 +284,7 @@ class HeapColumn:
 
 
 def resized(array: npt.NDArray[Any], capacity: int) -> npt.NDArray[Any]:
-    """``array`` with zeros behind it, or cut."""
+    """A copy of ``array``, zero-padded or truncated to ``capacity``."""
     larger = np.zeros(capacity, array.dtype)
     kept = min(capacity, len(array))
     larger[:kept] = array[:kept]

@@ -1,8 +1,8 @@
-"""Append-only heap for values of any Arrow type, by position.
+"""Append-only heap for values of any Arrow type, addressed by position.
 
-It consists of chunks that never change, so that a snapshot is a reference to them. Behind a chunk
-there are only clearly smaller ones: there are few, and a value is copied a logarithmic number of
-times. Position 0 is null.
+It consists of immutable chunks, so a snapshot only references them. Chunk sizes decrease
+geometrically, so there are few chunks and a value is copied a logarithmic number of times. Position
+0 is null.
 """
 
 from __future__ import annotations
@@ -20,17 +20,17 @@ from laminar.partition.gather import gather, null_row
 Positions = npt.NDArray[np.int64]
 
 SLACK_BYTES: Final = 16 << 20
-"""Garbage up to this is not worth looking for."""
+"""A heap of up to this size is not worth compacting."""
 
 
 @dataclass(frozen=True, slots=True)
 class HeapSnapshot:
-    """The values of a heap at some time."""
+    """An immutable snapshot of a heap."""
 
     chunks: Sequence[pa.Array[Any]]
 
     def gather(self, positions: Positions) -> pa.Array[Any]:
-        """The values at ``positions``, in that order, in memory of their own."""
+        """Copy the values at ``positions``, in that order, into a new array."""
         starts = np.cumsum([0, *map(len, self.chunks)])
         chunk_of = np.searchsorted(starts, positions, "right") - 1
         order, parts = [], []
@@ -54,10 +54,10 @@ class Heap:
         self._count = 1
 
     def append(self, values: pa.Array[Any]) -> Positions:
-        """Keep ``values``; returns their positions."""
+        """Append ``values``, and return their positions."""
         first = self._count
         self._count += len(values)
-        # A copy: ``values`` may be a small part of something large.
+        # Copy, because ``values`` may be a small slice of a large buffer.
         self._chunks.append(gather(values, np.arange(len(values))))
         while len(self._chunks) > 2 and len(self._chunks[-2]) < 2 * len(self._chunks[-1]):
             last = self._chunks.pop()
@@ -65,17 +65,17 @@ class Heap:
         return np.arange(first, self._count)
 
     def snapshot(self) -> HeapSnapshot:
-        """The values as they are now."""
+        """Take a snapshot of the current values."""
         return HeapSnapshot(tuple(self._chunks))
 
     def is_loose(self, used: int) -> bool:
-        """Whether more than half of it, and not little, is garbage when so many are in use."""
+        """Whether the heap is large and more than half garbage, given ``used`` live values."""
         if self._count <= 2 * used + 1:
             return False
         return sum(chunk.nbytes for chunk in self._chunks) > SLACK_BYTES
 
     def compact(self, positions: Positions) -> Positions:
-        """Keep only the values at these positions; returns where they are now."""
+        """Keep only the values at ``positions``, and return their new positions."""
         kept = self.snapshot().gather(positions)
         self._chunks = [self._chunks[0].slice(0, 1), kept]
         self._count = 1 + len(kept)

@@ -1,10 +1,10 @@
-"""Hash index of keyed state: from the 64-bit hash of a key to its slot, for whole batches at once.
+"""Vectorized hash index of keyed state: maps the 64-bit hash of a key to its slot.
 
 Open addressing with triangular probing, at most half full. An entry is a ``uint64``: the upper half
-of the hash, and the slot plus one; 0 is free. All keys of a batch are looked up in step, and each
-round goes on with those that are not settled, of which there are soon few.
+of the hash, and the slot plus one; 0 is free. All keys of a batch are probed in lockstep, and each
+round continues with the unresolved keys, whose number drops quickly.
 
-A hash is no identity: the caller says whether the key in a slot is really the one looked for.
+Hashes can collide, so the caller supplies the key comparison.
 """
 
 from __future__ import annotations
@@ -19,14 +19,14 @@ import numpy.typing as npt
 Hashes: TypeAlias = npt.NDArray[np.uint64]
 Slots: TypeAlias = npt.NDArray[np.int64]
 Same: TypeAlias = Callable[[Slots, Slots], npt.NDArray[np.bool_]]
-"""Whether the keys at these rows of the batch are those in these slots."""
+"""Whether the keys at these rows of the batch equal the keys in these slots."""
 
 _HEAD: Final = np.uint64(0xFFFFFFFF_00000000)
 _REMOVED: Final = np.uint64(0x00000000_FFFFFFFF)
 _ONE: Final = np.uint64(1)
 _LAST_SLOT: Final = _REMOVED - _ONE
 _CAPACITY_MIN: Final = 1024
-_BLOCK_KEYS: Final = 65_536  # what is computed for so many stays in the cache
+_BLOCK_KEYS: Final = 65_536  # small enough for the intermediate arrays to stay in the CPU cache
 
 
 class HashIndex:
@@ -34,26 +34,26 @@ class HashIndex:
 
     def __init__(self) -> None:
         self._table: Hashes = np.zeros(_CAPACITY_MIN, np.uint64)
-        self._used = 0  # entries that are not free, removed ones included
+        self._used = 0  # occupied entries, including tombstones
 
     def find(self, hashes: Hashes, same: Same) -> Slots:
         """The slot of each key, or -1: ``int64[n]``."""
         slots = self._probe(hashes, None)
         found = np.flatnonzero(slots >= 0)
         wrong = found[~same(found, slots[found])]
-        if len(wrong):  # half a hash in common: look closer at each entry on the way
+        if len(wrong):  # the upper halves collide: probe again, comparing keys at each entry
             slots[wrong] = self._probe(
                 hashes[wrong], lambda rows, candidates: same(wrong[rows], candidates)
             )
         return slots
 
     def _probe(self, hashes: Hashes, same: Same | None) -> Slots:
-        """The first slot of each with the same upper half of the hash, and that is ``same``."""
+        """Find each key's first slot that matches the upper half of its hash and ``same``."""
         slots = np.full(len(hashes), -1, np.int64)
         rows, heads, places = np.arange(len(hashes)), hashes & _HEAD, self._places(hashes)
         for step in count(1):
             entries = self._table.take(places)
-            candidates = (entries ^ heads) - _ONE  # of a free entry or another hash: too large
+            candidates = (entries ^ heads) - _ONE  # out of range for a free entry or another hash
             hits = candidates < _LAST_SLOT
             if same is not None:
                 hit = np.flatnonzero(hits)
@@ -67,9 +67,9 @@ class HashIndex:
         return slots
 
     def insert(self, hashes: Hashes, slots: Slots, same: Same) -> Slots:
-        """Enter keys that are not there with the slots given; returns the slot that each has.
+        """Insert missing keys with the given slots, and return the slot of each key.
 
-        That is another one where the same key comes more than once. There must be room, see
+        Duplicate keys all resolve to one of their slots. Capacity must be available; see
         :meth:`reserve`.
         """
         settled = slots.copy()
@@ -80,7 +80,7 @@ class HashIndex:
             found = self._table.take(places)
             free = found == 0
             self._table[places[free]] = entries[free]
-            # Of several that wrote to one place, the last has it. The others see it in a moment.
+            # Of several writes to one entry, the last wins. The others see it in the next round.
             done = free & (self._table.take(places) == entries)
             self._used += int(np.count_nonzero(done))
             candidates = (found ^ (entries & _HEAD)) - _ONE
@@ -98,7 +98,7 @@ class HashIndex:
         return settled
 
     def remove(self, hashes: Hashes, slots: Slots) -> None:
-        """Take out the keys with these hashes and slots; all are there, and each comes once."""
+        """Remove the keys with these hashes and slots, which must be present and distinct."""
         entries, places = (hashes & _HEAD) | (slots.view(np.uint64) + _ONE), self._places(hashes)
         for step in count(1):
             here = self._table.take(places) == entries
@@ -110,14 +110,14 @@ class HashIndex:
             places = (places + step) & (len(self._table) - 1)
 
     def reserve(self, more: int, live: Callable[[], tuple[Hashes, Slots]]) -> None:
-        """Have room for so many more keys; ``live`` tells those that are there."""
+        """Reserve capacity for ``more`` additional keys; ``live`` returns the existing ones."""
         if 2 * (self._used + more) <= len(self._table):
             return
         hashes, slots = live()
         self.rebuild(hashes, slots, more)
 
     def rebuild(self, hashes: Hashes, slots: Slots, more: int = 0) -> None:
-        """Hold these distinct keys and nothing else, with room for ``more``."""
+        """Rebuild the index from these distinct keys, with capacity for ``more``."""
         capacity = _CAPACITY_MIN
         while capacity < 2 * (len(slots) + more):
             capacity *= 2
@@ -128,7 +128,7 @@ class HashIndex:
             self.insert(hashes[block], slots[block], _never_same)
 
     def _places(self, hashes: Hashes) -> Slots:
-        # The upper half of a hash says to which node the key belongs: here it tells little.
+        # Use the low bits: the upper half selects the node, so it has little entropy here.
         return (hashes & np.uint64(len(self._table) - 1)).view(np.int64)
 
 

@@ -1,7 +1,7 @@
 """Keyed state: rows that are updated in place by key and checkpointed incrementally.
 
-Invariant: after :meth:`KeyedState.restore` the state is what it was when the checkpoint's barrier
-came, for the vnodes asked for and no others.
+Invariant: after :meth:`KeyedState.restore`, the state equals the state at the checkpoint's barrier,
+restricted to the requested vnodes.
 """
 
 from __future__ import annotations
@@ -60,7 +60,7 @@ class CapturedState:
 
 
 class _Found(NamedTuple):
-    """What was looked up last: often the same keys are put next."""
+    """The cached result of the last lookup: a put of the same keys often follows."""
 
     keys: Sequence[pa.Array[Any]]
     hashes: Hashes
@@ -251,7 +251,7 @@ class KeyedState:
             )
 
     def _find(self, keys: Sequence[pa.Array[Any]]) -> tuple[Hashes, Slots]:
-        """The hashes and slots of these keys; a slot is -1 where there is none."""
+        """The hashes and slots of these keys; the slot of a missing key is -1."""
         found = self._found
         if found is None or not all(map(pa.Array.equals, keys, found.keys)):
             hashes = hash_columns(keys)
@@ -268,7 +268,7 @@ class KeyedState:
         return same
 
     def _add(self, hashes: Hashes, keys: Sequence[pa.Array[Any]]) -> Slots:
-        """Slots for keys that are not there; where one comes twice, it has one slot."""
+        """Insert missing keys and return their slots; duplicate keys share one slot."""
         self._found = None
         self._index.reserve(len(hashes), self._table.live)
         slots = self._table.add(hashes, keys)
@@ -288,7 +288,7 @@ class KeyedState:
         return pa.table([column.get(slots) for column in self._table], schema=self.schema)
 
     def _forget(self) -> None:
-        """Give up going back to old captures, and to any where that takes as much as the rows."""
+        """Drop the oldest undo logs while there are too many, or they outgrow the state."""
         undos = self._table.undos
         while len(undos) > 1 and (
             len(undos) > CAPTURES_KEPT or sum(undo.rows for undo in undos) > len(self)
@@ -302,7 +302,7 @@ class KeyedState:
         self._captured = []
 
     def _go_back(self, chunks: Sequence[ChunkRef], vnodes: Sequence[int], vnode_count: int) -> bool:
-        """Be as at the capture that has these chunks, if it is kept, with only these vnodes."""
+        """Roll back to the retained snapshot with these chunks, if any, keeping only ``vnodes``."""
         refs = [captured.refs for captured in self._captured]
         if list(chunks) not in refs:
             return False
@@ -338,5 +338,5 @@ def _is_encoded(kind: pa.DataType) -> bool:
 
 
 def _picked(array: pa.Array[Any], rows: Slots) -> pa.Array[Any]:
-    """The values at ``rows``, which are in order, or all."""
+    """The values at ``rows``, which must be ascending and distinct."""
     return array if len(rows) == len(array) else gather(array, rows)

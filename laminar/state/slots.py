@@ -1,7 +1,8 @@
-"""Slots of keyed state: rows that change in place, and can go back to how they were captured.
+"""Slot table of keyed state: rows that are updated in place and can roll back to a snapshot.
 
-What a slot held is kept when it is changed for the first time after a capture. So a capture costs
-what has changed since the one before, and going back to one costs what has changed since then.
+A slot's old value goes to an undo log on its first change after a snapshot. The cost of a snapshot
+is thus proportional to the changes since the previous one, and that of a rollback to the changes
+undone.
 """
 
 from __future__ import annotations
@@ -21,7 +22,7 @@ from laminar.state.index import Hashes, Slots
 
 _UNCHANGED: Final = 0
 _CHANGED: Final = 1
-_NEW: Final = 2  # its key came after the last capture
+_NEW: Final = 2  # its key was inserted after the last snapshot
 _CAPACITY_MIN: Final = 1024
 
 Removed = tuple[Slots, Hashes, Sequence[Frozen]]
@@ -30,32 +31,32 @@ Changed = tuple[Slots, Sequence[Frozen]]
 
 @dataclass(slots=True)
 class Undo:
-    """What takes back the changes between one capture and the next."""
+    """The undo log of the changes between two consecutive snapshots."""
 
     new: Slots = field(default_factory=lambda: np.zeros(0, np.int64))
     removed: list[Removed] = field(default_factory=list)
     """Slots, and the hashes and keys that they had."""
     changed: list[Changed] = field(default_factory=list)
-    """Slots, and the values that they had; each slot once, or several times the same."""
+    """Slots and their previous values; a repeated slot has the same value each time."""
 
     @property
     def rows(self) -> int:
-        """How many rows it keeps."""
+        """The number of rows retained."""
         return sum(len(slots) for slots, *_ in (*self.removed, *self.changed))
 
 
 class SlotTable:
-    """Rows of ``keys`` columns that make up the key, and others, by slot."""
+    """Rows addressed by slot. The first ``keys`` columns form the key."""
 
     def __init__(self, kinds: Sequence[pa.DataType], keys: int) -> None:
         columns = [column_of(kind) for kind in kinds]
         self.keys, self.values = columns[:keys], columns[keys:]
         self.undos: list[Undo] = []
-        """One for each capture since which it can tell what has changed."""
+        """One undo log for each snapshot that the table can roll back to."""
         self._live: Flags = np.zeros(0, np.bool_)
         self._hashes: Hashes = np.zeros(0, np.uint64)
         self._marks: npt.NDArray[np.uint8] = np.zeros(0, np.uint8)
-        self._count = 0  # of slots that were ever used
+        self._count = 0  # number of slots ever used
         self._free: list[Slots] = []
         self._free_count = 0
 
@@ -79,15 +80,15 @@ class SlotTable:
         return self._hashes.take(slots), slots
 
     def select(self, names: Sequence[str], predicate: pc.Expression) -> Slots:
-        """The slots of rows for which ``predicate`` is true; ``names`` are those of the columns.
+        """The slots of the rows that match ``predicate``; ``names`` are the column names.
 
-        It looks at whole columns, and only at those that it names.
+        It scans whole columns, but only those that the predicate references.
         """
-        # Half of what importing all of this takes; only some operators need it.
+        # Imported lazily: it doubles the import time, and only some operators need it.
         from pyarrow.acero import Declaration, ProjectNodeOptions, TableSourceNodeOptions
 
         text, named = str(predicate), [*zip(names, self, strict=True)]
-        if "FieldPath(" not in text:  # that names a column by its place
+        if "FieldPath(" not in text:  # a FieldPath references a column by position
             named = [(name, column) for name, column in named if name in text] or named[:1]
         columns = [column.first(self._count) for _, column in named]
         table = pa.table(columns, names=[name for name, _ in named])
@@ -100,7 +101,7 @@ class SlotTable:
         return np.flatnonzero(flags & self._live[: self._count])
 
     def add(self, hashes: Hashes, keys: Sequence[pa.Array[Any]]) -> Slots:
-        """Slots with these keys, and any values."""
+        """Allocate slots for these keys; their values are undefined."""
         slots = self._take(len(hashes))
         self._live[slots] = True
         self._hashes[slots] = hashes
@@ -111,14 +112,14 @@ class SlotTable:
         return slots
 
     def set(self, slots: Slots, values: Sequence[pa.Array[Any]]) -> None:
-        """Change the values of rows; of a slot that comes twice, the last ones count."""
+        """Update the values in ``slots``. If a slot is repeated, its last values win."""
         self._keep(slots)
         for column, array in zip(self.values, values, strict=True):
             column.set(slots, array)
         self._compact()
 
     def remove(self, slots: Slots) -> None:
-        """Free these slots; each comes once."""
+        """Free these slots, which must be distinct."""
         self._keep(slots)
         if self.undos:
             known = slots[self._marks.take(slots) == _CHANGED]
@@ -130,16 +131,16 @@ class SlotTable:
         self._compact()
 
     def begin(self) -> tuple[Slots, list[Removed]]:
-        """Begin to keep what changes; returns what has changed since the last call.
+        """Start a new undo log, and return the changes since the last call.
 
-        That is the slots of changed rows, and what was removed; some of these keys may have been
-        there in between only, or are there again.
+        These are the slots of changed rows and the removed keys. A removed key may have existed
+        only in between, or may have been inserted again.
         """
         if not self.undos:
             self.undos = [Undo()]
             self._marks[:] = _UNCHANGED
             return self.slots(), []
-        touched = np.flatnonzero(self._marks[: self._count] != _UNCHANGED)  # of flags: fast
+        touched = np.flatnonzero(self._marks[: self._count] != _UNCHANGED)  # fastest on booleans
         undo = self.undos[-1]
         undo.new = touched[self._marks.take(touched) == _NEW]
         self._marks[touched] = _UNCHANGED
@@ -147,7 +148,7 @@ class SlotTable:
         return touched[self._live.take(touched)], undo.removed
 
     def go_back(self, captures: int) -> None:
-        """Be as at the ``captures``-last call of :meth:`begin`, and keep what changes since."""
+        """Roll back the last ``captures`` undo logs (see :meth:`begin`), and start a new one."""
         self.undos[-1].new = np.flatnonzero(self._marks[: self._count] == _NEW)
         for _ in range(captures):
             undo = self.undos.pop()
@@ -167,7 +168,7 @@ class SlotTable:
         self._compact()
 
     def _keep(self, slots: Slots) -> None:
-        """Keep the values in ``slots``, where they are about to change for the first time."""
+        """Save the values in ``slots`` to the undo log before their first change."""
         if not self.undos:
             return
         unchanged = slots[self._marks.take(slots) == _UNCHANGED]
@@ -177,7 +178,7 @@ class SlotTable:
             self.undos[-1].changed.append((unchanged, values))
 
     def _take(self, count: int) -> Slots:
-        """Slots to use, freed ones first."""
+        """Allocate ``count`` slots, reusing freed ones first."""
         taken = [np.zeros(0, np.int64)]
         while count and self._free:
             slots = self._free.pop()
@@ -193,7 +194,7 @@ class SlotTable:
         return np.concatenate(taken)
 
     def _reserve(self, more: int) -> None:
-        """Have room for so many more slots."""
+        """Reserve capacity for ``more`` additional slots."""
         if self._count + more <= len(self._live):
             return
         capacity = max(_CAPACITY_MIN, 2 * len(self._live), self._count + more)
