@@ -1,10 +1,10 @@
-"""The interface of an object store: objects are created once, whole, and never change.
+"""The object store interface: objects are created once, atomically, and are immutable.
 
-Whoever creates an object owns its name: of two that try, one gets
-:class:`~laminar.errors.AlreadyExistsError`. That is all a log of decisions needs, so there are no
-locks and no leases here. :func:`laminar.testing.storage.check_store` holds an implementation to it.
+The first writer of a name wins: of two concurrent writers, one gets
+:class:`~laminar.errors.AlreadyExistsError`. A decision log needs nothing more, so there are no
+locks or leases. :func:`laminar.testing.storage.check_store` tests this contract.
 
-Calls block; whoever has an event loop makes them in a thread.
+Calls block; async code must run them in a thread.
 """
 
 from __future__ import annotations
@@ -56,10 +56,10 @@ class Store(Protocol):
 
 
 def check_name(name: str) -> str:
-    """Raise :class:`~laminar.errors.ConfigError` unless ``name`` is one that every store takes.
+    """Raise :class:`~laminar.errors.ConfigError` unless ``name`` is valid in every store.
 
-    That is one or more parts joined by ``/``, of letters and digits of ASCII and ``_=+@,.-``,
-    none of which starts with a dot. Returns ``name``.
+    A valid name is one or more ``/``-separated parts of ASCII letters, digits and ``_=+@,.-``, none
+    of which starts with a dot. Returns ``name``.
     """
     parts = name.split("/")
     if len(name) > NAME_LENGTH_MAX or max(map(len, parts)) > PART_LENGTH_MAX:
@@ -76,7 +76,7 @@ def check_name(name: str) -> str:
 
 
 def is_name(name: str) -> bool:
-    """Whether :func:`check_name` lets ``name`` pass, its length aside."""
+    """Whether :func:`check_name` accepts ``name``, ignoring its length."""
     return all(map(_PART.fullmatch, name.split("/")))
 
 
@@ -92,7 +92,7 @@ def check_same(name: str, there: pa.Buffer, data: Data | Sequence[Data]) -> None
 
 
 def checksum(data: Data | Sequence[Data]) -> int:
-    """CRC-32 of ``data``, end to end."""
+    """The CRC-32 of the concatenated buffers of ``data``."""
     value = 0
     for part in parts_of(data):
         value = zlib.crc32(part, value)

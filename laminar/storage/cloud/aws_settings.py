@@ -16,7 +16,7 @@ CREDENTIALS: Final = ("aws_access_key_id", "aws_secret_access_key", "aws_session
 
 
 def aws_settings(uri: str) -> dict[str, str]:
-    """Those of ``uri``, named as ``obstore`` and ``deltalake`` do; none unless it is in S3.
+    """The settings for ``uri``, named as in ``obstore`` and ``deltalake``; empty if not S3.
 
     Raises :class:`~laminar.errors.ConfigError` when the profile cannot be read.
     """
@@ -51,7 +51,7 @@ def _has_identity(uri: SplitResult) -> bool:
 
 
 def endpoint_of(uri: SplitResult) -> dict[str, str]:
-    """Where the service is, if the URI says so; named as ``botocore`` does."""
+    """The endpoint and region in the URI, if any, as ``botocore`` options."""
     given = dict(parse_qsl(uri.query))
     options = {}
     if "region" in given:
@@ -62,7 +62,7 @@ def endpoint_of(uri: SplitResult) -> dict[str, str]:
 
 
 def _configured_endpoint(profile: dict[str, str]) -> str:
-    # The second one is of obstore and deltalake alone, and the profile is not to beat it.
+    # Only obstore and deltalake read AWS_ENDPOINT, and the profile must not override it.
     if _variable("AWS_IGNORE_CONFIGURED_ENDPOINT_URLS") == "true" or _variable("AWS_ENDPOINT"):
         return ""
     return _variable("AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL") or profile.get("endpoint_url", "")
@@ -81,7 +81,7 @@ def _profile(*, needed: bool) -> dict[str, str]:
     parser = configparser.RawConfigParser(strict=False)
     try:
         parser.read(map(os.path.expanduser, files))
-    except (configparser.Error, UnicodeDecodeError):  # whose text would show secrets
+    except (configparser.Error, UnicodeDecodeError):  # the message could leak secrets
         raise ConfigError(
             f"{' or '.join(files)} is not a valid AWS profile file: correct it"
         ) from None

@@ -1,4 +1,4 @@
-"""Accounts of Azure's storage: names and credentials as Azure's own tools find them."""
+"""Azure storage accounts: resolves names and credentials as Azure's own tools do."""
 
 from __future__ import annotations
 
@@ -21,18 +21,18 @@ class AzurePlace:
     container: str
     path: str
     endpoint: str = ""
-    """Of the service, outside the public cloud: ``http://127.0.0.1:10000/account``."""
+    """The service endpoint, if not in the public cloud: ``http://127.0.0.1:10000/account``."""
     key: str | None = field(default=None, repr=False)
     token: str | None = field(default=None, repr=False)
-    """A shared access signature. With neither, whoever runs this is asked to prove it."""
+    """A shared access signature. Without it or a key, the default credential chain is used."""
 
 
 def azure_place(uri: str) -> AzurePlace:
-    """What ``az://container/path`` names, or ``abfss://container@account.dfs.core.windows.net/``.
+    """Parse ``az://container/path`` or ``abfss://container@account.dfs.core.windows.net/``.
 
-    The rest is in ``AZURE_STORAGE_CONNECTION_STRING``, or in ``AZURE_STORAGE_ACCOUNT`` and
-    ``AZURE_STORAGE_KEY`` or ``AZURE_STORAGE_SAS_TOKEN``. Raises
-    :class:`~laminar.errors.ConfigError` when nothing names an account.
+    Other settings come from ``AZURE_STORAGE_CONNECTION_STRING``, or from ``AZURE_STORAGE_ACCOUNT``
+    and ``AZURE_STORAGE_KEY`` or ``AZURE_STORAGE_SAS_TOKEN``. Raises
+    :class:`~laminar.errors.ConfigError` if no account is specified.
     """
     parts = urlsplit(uri)
     connection = _connection(os.environ.get("AZURE_STORAGE_CONNECTION_STRING", ""))

@@ -1,4 +1,4 @@
-"""A container of Azure's storage. What is uploaded there shows when its blocks are committed."""
+"""An Azure Blob Storage container. An upload becomes visible when its blocks are committed."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ TIMEOUT_S: Final = 60
 DELETIONS_AT_ONCE: Final = 32
 
 ONLY_ONE: Final = "-"
-"""Azure has one upload for a name, without an id."""
+"""A placeholder upload id: Azure has one upload per name, without an id."""
 
 
 class AzureBucket:
@@ -87,7 +87,7 @@ class AzureBucket:
             self._blob(upload.name).commit_block_list([BlobBlock(part) for part in parts])
 
     def abort(self, upload: Upload) -> None:
-        """Nothing to do: Azure deletes blocks that nobody commits within a week."""
+        """Do nothing: Azure deletes uncommitted blocks after a week."""
 
     def missing(self, uploads: Iterable[Upload]) -> Iterator[Upload]:
         """See :meth:`.Bucket.missing`."""

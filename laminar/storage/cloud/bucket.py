@@ -1,9 +1,9 @@
-"""The interface of a bucket in which large objects are made by one process and shown by another.
+"""The bucket interface: multipart uploads that one process writes and another completes.
 
-Every service takes a large object in parts, and makes an object of them only when it is told to, by
-whoever knows the upload. So those who upload need not be the one who decides.
+Every service accepts a large object in parts, and publishes it only when a client that knows the
+upload completes it. The uploaders therefore need not be the committer.
 
-Calls block, and may be made by several threads at a time.
+Calls block, and are thread-safe.
 """
 
 from __future__ import annotations
@@ -20,10 +20,10 @@ from laminar.storage.cloud.aws_settings import ENDPOINT, aws_settings
 from laminar.storage.cloud.azure_account import SCHEMES as AZURE_SCHEMES
 
 PART_BYTES: Final = 8 << 20
-"""Services want 5 MiB at least of every part but the last, and have 10,000 parts at most."""
+"""Services require at least 5 MiB for every part but the last, and allow at most 10,000 parts."""
 
 PARTS_ALIKE: Final = 1_000
-"""After so many, parts are larger: an object has up to 430 GiB."""
+"""The part size grows after each run of this many parts, which allows objects of 430 GiB."""
 
 
 R2_PART_BYTES: Final = 44 << 20
@@ -40,48 +40,48 @@ def part_sizes(uri: str) -> Iterator[int]:
 
 @dataclass(frozen=True, slots=True)
 class Upload:
-    """An object that is not one yet."""
+    """A multipart upload in progress."""
 
     name: str
     id: str
 
 
 class Bucket(Protocol):
-    """Objects and uploads below a prefix; names are what follows it.
+    """Objects and uploads under a prefix; names are relative to it.
 
-    Every method raises :class:`~laminar.errors.StoreError` when the service fails, once
-    repetitions do not help either.
+    Every method raises :class:`~laminar.errors.StoreError` if the service still fails after
+    retries.
     """
 
     def names(self) -> Iterator[str]:
-        """Of all objects, in order."""
+        """List the names of all objects, sorted."""
 
     def read(self, name: str) -> bytes:
         """The content of a small object."""
 
     def write(self, name: str, data: bytes) -> None:
-        """Have a small object, whatever was there before."""
+        """Write a small object, replacing any existing one."""
 
     def delete(self, names: Iterable[str]) -> None:
-        """Delete objects, those that are there."""
+        """Delete objects, ignoring missing ones."""
 
     def begin(self, name: str) -> Upload:
-        """Begin an upload; nobody sees it."""
+        """Begin an upload, which is invisible until it is completed."""
 
     def send(self, upload: Upload, number: int, data: IO[bytes]) -> str:
-        """Upload a part; they count from 1. Returns what :meth:`complete` wants to know of it."""
+        """Upload a part, numbered from 1. Returns the part's token for :meth:`complete`."""
 
     def complete(self, upload: Upload, parts: Sequence[str]) -> None:
-        """Make an object of all parts. Doing so again changes nothing."""
+        """Assemble the parts into an object. Idempotent."""
 
     def abort(self, upload: Upload) -> None:
-        """Delete the parts of an upload, if it is there."""
+        """Delete the parts of an upload, if it exists."""
 
     def missing(self, uploads: Iterable[Upload]) -> Iterator[Upload]:
         """Those of ``uploads`` that are no longer in progress."""
 
     def uploads(self) -> Iterator[Upload]:
-        """All that have begun and were neither completed nor aborted."""
+        """List the uploads that were neither completed nor aborted."""
 
 
 def without_password(text: str) -> str:
@@ -90,11 +90,11 @@ def without_password(text: str) -> str:
 
 
 def open_bucket(uri: str, *, known: bool = False) -> Bucket:
-    """The bucket of ``s3://bucket/prefix``, or one of ``gs://`` or ``az://``.
+    """Open the bucket of an ``s3://bucket/prefix``, ``gs://`` or ``az://`` URI.
 
-    It is asked whether it is there, unless that is ``known``. Raises
-    :class:`~laminar.errors.ConfigError` for another scheme or a package that is missing, and
-    :class:`~laminar.errors.StoreError`, within seconds, when there is no such bucket or no access.
+    Checks that the bucket exists, unless ``known`` is set. Raises
+    :class:`~laminar.errors.ConfigError` for another scheme or a missing package, and
+    :class:`~laminar.errors.StoreError`, within seconds, if the bucket is missing or inaccessible.
     """
     scheme = uri.partition("://")[0].lower()
     extra = "azure" if scheme in AZURE_SCHEMES else "objects"

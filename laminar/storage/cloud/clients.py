@@ -49,7 +49,7 @@ _ICEBERG_NAMES: Final = {
 def arrow_filesystem(uri: str) -> tuple[pafs.FileSystem, str]:
     """Arrow's file system for ``uri``, and the path on it.
 
-    Temporary credentials are those of this moment: call it for each file, not once per job.
+    Temporary credentials are not refreshed: call it for each file, not once per job.
     """
     import pyarrow.fs as pafs
 
@@ -102,7 +102,7 @@ def open_obstore(uri: str) -> Any:
 def delta_options(location: str) -> dict[str, Any]:
     """``table_uri`` and ``storage_options`` of ``deltalake`` for a table in object storage.
 
-    Temporary credentials are those of this moment: open the table again before a late commit.
+    Temporary credentials are not refreshed: open the table again before a late commit.
     """
     options = _settings(location) | _temporary_credentials(location)
     return {"table_uri": _plain(location), "storage_options": options or None}

@@ -1,4 +1,4 @@
-"""A bucket of Google Cloud Storage, which takes the requests of S3 with a token of its own."""
+"""A Google Cloud Storage bucket, accessed through the S3-compatible API with an OAuth token."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ from laminar.storage.cloud.s3_bucket import S3Bucket
 ENDPOINT: Final = "https://storage.googleapis.com"
 SCOPE: Final = "https://www.googleapis.com/auth/devstorage.read_write"
 ANONYMOUS: Final = "anonymous"
-"""In place of a user in the URI, as where Arrow reads."""
+"""The URI user name that selects anonymous access, as in Arrow."""
 
 
 class GcsBucket(S3Bucket):
@@ -28,7 +28,7 @@ class GcsBucket(S3Bucket):
 
     def _connect(self, uri: SplitResult, config: Config) -> Any:
         options = {"region_name": "auto", "endpoint_url": ENDPOINT, **endpoint_of(uri)}
-        theirs = Config(  # the service knows neither S3's signatures nor its newer checksums
+        theirs = Config(  # GCS supports neither S3's signatures nor its newer checksums
             signature_version=UNSIGNED,
             request_checksum_calculation="when_required",
             response_checksum_validation="when_required",
@@ -39,7 +39,7 @@ class GcsBucket(S3Bucket):
         return client
 
     def _authorization(self) -> Any:
-        """What gives every request its token, a new one when the last has expired."""
+        """Return a hook that adds the token to each request, refreshing it when it expires."""
         try:
             credentials: Any = google.auth.default(scopes=[SCOPE])[0]
         except GoogleAuthError as error:

@@ -1,7 +1,7 @@
-"""An object store in a bucket: S3 and what speaks like it, Google Cloud Storage, Azure.
+"""An object store in a bucket: S3 or a compatible service, Google Cloud Storage or Azure.
 
-Objects are put on the condition that their name is free, which the service checks. ``obstore``
-makes the requests, and repeats those that were throttled or got no answer.
+Objects are created with a conditional put (if absent), which the service enforces. ``obstore``
+makes the requests, and retries those that were throttled or got no response.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from laminar.storage.cloud.clients import open_obstore
 from laminar.storage.store import Data, check_name, check_same, parts_of
 
 CONFLICT_PAUSES_S: Final = (0.0, 0.05, 0.1, 0.2, 0.4, 0.8, 1.6, 3.2)
-"""Before each attempt of a conditional put."""
+"""The delay before each attempt of a conditional put."""
 
 
 class ObjectStore:
@@ -110,7 +110,7 @@ class ObjectStore:
             try:
                 self._api.delete(self._bucket, name)
             except FileNotFoundError:
-                return  # some services say so
+                return  # some services report a missing object as an error
 
     @contextmanager
     def _failing_as(self, action: str, name: str) -> Iterator[None]:
@@ -123,5 +123,5 @@ class ObjectStore:
 
 
 def _first_line(error: Exception) -> str:
-    """Without the debugging output that ``obstore`` appends."""
+    """The error message, without the debugging output that ``obstore`` appends."""
     return str(error).partition("\n")[0]

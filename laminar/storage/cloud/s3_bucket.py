@@ -1,7 +1,7 @@
-"""A bucket of S3, or of a service that speaks like it.
+"""A bucket of S3 or an S3-compatible service.
 
-``botocore`` finds credentials, endpoint and region as every tool for S3 does, signs requests,
-and repeats those that were throttled or got no answer.
+``botocore`` resolves the credentials, endpoint and region in the standard way, signs requests, and
+retries those that were throttled or got no response.
 """
 
 from __future__ import annotations
@@ -23,11 +23,11 @@ from laminar.storage.cloud.bucket import Upload
 CONNECTIONS: Final = 32
 FIRST_ATTEMPTS: Final = 2
 FIRST_TIMEOUT_S: Final = 4
-"""Whether there is an answer at all shows soon,"""
+"""The first request fails fast if the service is unreachable."""
 
 ATTEMPTS: Final = 10
 TIMEOUT_S: Final = 60
-"""and once there was one, a throttled request is repeated for about a minute."""
+"""Once the service has responded, a throttled request is retried for about a minute."""
 
 DELETED_AT_ONCE: Final = 1000
 
@@ -49,7 +49,7 @@ REASONS: Final = {
 class S3Bucket:
     """See :class:`~laminar.storage.cloud.bucket.Bucket`.
 
-    ``uri`` may say ``?endpoint_override=HOST:PORT&scheme=http&region=…``, as where Arrow reads.
+    ``uri`` accepts Arrow's parameters: ``?endpoint_override=HOST:PORT&scheme=http&region=…``.
     """
 
     def __init__(self, uri: str, *, known: bool) -> None:
@@ -127,7 +127,7 @@ class S3Bucket:
         except StoreError as error:
             if not _is_gone(error.__cause__):
                 raise
-            try:  # the answer may have been lost, and the repetition came too late
+            try:  # an earlier attempt may have completed the upload, and its response was lost
                 self._call(self._client.head_object, upload.name)
             except StoreError:
                 raise error from None
@@ -180,7 +180,7 @@ class S3Bucket:
             yield page
 
     def _call(self, call: Callable[..., Any], name: str | None = None, **options: Any) -> Any:
-        """Make a request about the object of that name, if one is named."""
+        """Make a request, for the object ``name`` if one is given."""
         if name is not None:
             options["Key"] = self._prefix + name
         try:
@@ -191,9 +191,9 @@ class S3Bucket:
 
 
 class _LargeReads:
-    """A file that gives more than it is asked for.
+    """A file wrapper that returns more bytes per read than requested.
 
-    The standard library sends 16 KiB at a time, and waits for the interpreter before each.
+    The standard library sends 16 KiB at a time, and waits for the GIL before each send.
     """
 
     def __init__(self, file: IO[bytes]) -> None:
@@ -201,7 +201,7 @@ class _LargeReads:
         self.seek, self.tell = file.seek, file.tell
 
     def read(self, size: int = -1) -> bytes:
-        """The next bytes; all that are left without a size."""
+        """Read the next bytes; without ``size``, all remaining ones."""
         return self._file.read(size if size < 0 else max(size, READ_BYTES))
 
 
@@ -226,7 +226,7 @@ def _is_gone(error: BaseException | None) -> bool:
 
 
 def _reason(error: Exception) -> str:
-    """What went wrong, in a line."""
+    """A one-line description of ``error``."""
     if isinstance(error, ClientError):
         told = error.response["Error"]
         return REASONS.get(told["Code"]) or f"{told.get('Message') or told['Code']}"

@@ -1,17 +1,16 @@
-"""Append log: records in a file, each with a hash that includes the one before it.
+"""Append log: a file of hash-chained records.
 
-Invariant: a record that was synchronised is read back as it was, or the log is refused. Only what
-may never have been synchronised is cut off, and that is at the end.
+Invariant: a synced record is read back unchanged, or the log is rejected. Only a tail that may
+never have been synced is truncated.
 
 ::
 
-    page 0    header: magic, format, a random salt with which the chain of hashes begins
-    page 1, 2 marks, written in turn: how far the file was synchronised, and a checksum
+    page 0    header: magic, format, a random salt that seeds the hash chain
+    page 1, 2 marks, written alternately: the synced length of the file, and a checksum
     page 3 …  records: length, hash of (previous hash, length, content), content
 
-A mark is written when the records before it are synchronised, and reaches the disk with the next
-ones at the latest. So a record that cannot be read and lies before a mark was damaged; behind it,
-its writing was not finished.
+A mark is written after the records before it are synced, and becomes durable with the next sync at
+the latest. An unreadable record before a mark is therefore corrupt; one after it is a torn write.
 """
 
 from __future__ import annotations
@@ -30,7 +29,7 @@ from laminar.storage.local.disk import Disk
 
 PAGE: Final = 4096
 START: Final = 3 * PAGE
-"""Where the first record is."""
+"""The offset of the first record."""
 
 _MAGIC: Final = b"laminar append log 1\n"
 _MARK: Final = struct.Struct("<QI")
@@ -41,7 +40,7 @@ _PREFIX_BYTES: Final = _LENGTH.size + _HASH_BYTES
 
 
 class AppendLog:
-    """The log in the file ``name`` of ``disk``. Errors of the disk are passed on."""
+    """The log in the file ``name`` of ``disk``. Disk errors propagate."""
 
     def __init__(self, disk: Disk, name: str) -> None:
         self.bytes = 0
@@ -49,7 +48,7 @@ class AppendLog:
         self._disk, self._name = disk, name
         self._hash = b""
         self._slot = 1
-        """Of the newest mark."""
+        """The page of the newest mark."""
 
     def read(self) -> list[bytes]:
         """Return all complete records without modifying the file; raises as :meth:`open` does."""
@@ -93,7 +92,7 @@ class AppendLog:
         return records, data, end
 
     def create(self, records: Iterable[bytes]) -> None:
-        """Begin anew with ``records``, in place of all that is there; durable on return."""
+        """Replace the log with a new one that holds ``records``; durable on return."""
         header = _MAGIC + secrets.token_bytes(_HASH_BYTES)
         content, last = _encode_records(_first_hash(header), records)
         end = START + len(content)
@@ -104,8 +103,8 @@ class AppendLog:
     def append(self, records: Iterable[bytes]) -> None:
         """Append ``records``, durable on return.
 
-        When it raises :class:`~laminar.errors.StoreError` but not
-        :class:`~laminar.errors.NotDurableError`, the same call can be repeated.
+        The call can be retried after any :class:`~laminar.errors.StoreError` except
+        :class:`~laminar.errors.NotDurableError`.
         """
         content, last = _encode_records(self._hash, records)
         self._disk.write(self._name, self.bytes, content)
@@ -115,8 +114,8 @@ class AppendLog:
         self._mark()
 
     def _mark(self) -> None:
-        """Note that all is synchronised. It is in no hurry to be so itself."""
-        self._slot = 3 - self._slot  # a crash may spoil the one that is being written
+        """Record the synced length. The mark itself need not be synced yet."""
+        self._slot = 3 - self._slot  # alternate, because a crash may tear the mark being written
         self._disk.write(self._name, PAGE * self._slot, _encode_mark(self.bytes))
 
     @property
@@ -129,7 +128,7 @@ def _first_hash(header: bytes) -> bytes:
 
 
 def _encode_records(previous: bytes, records: Iterable[bytes]) -> tuple[bytes, bytes]:
-    """The records as they are in the file behind one with the hash ``previous``; the last hash."""
+    """Encode ``records``, chained to the hash ``previous``; return the bytes and the last hash."""
     parts = []
     for record in records:
         length = _LENGTH.pack(len(record))
@@ -145,7 +144,7 @@ def _next_hash(previous: bytes, length: bytes, record: bytes | memoryview) -> by
 
 
 def _read_records(data: bytes) -> tuple[list[bytes], bytes, int]:
-    """All records up to the first that is not whole; the last hash, and where they end."""
+    """Return the records before the first invalid one, the last hash, and their end offset."""
     last, at = _first_hash(data[: len(_MAGIC) + _HASH_BYTES]), START
     records = []
     while at + _PREFIX_BYTES <= len(data):
@@ -168,6 +167,6 @@ def _encode_mark(offset: int) -> bytes:
 
 
 def _decode_mark(data: bytes, slot: int) -> int:
-    """0 when it cannot be read."""
+    """The synced length in a mark; 0 if the mark is invalid."""
     offset, checksum = _MARK.unpack_from(data, slot * PAGE)
     return offset if checksum == zlib.crc32(offset.to_bytes(8, "little")) else 0

@@ -1,7 +1,7 @@
-"""``Disk``: small files that are written in place, with control of what is durable.
+"""``Disk``: small files that are written in place, with explicit syncs.
 
-The log and the superblock are written through this seam, so that a simulation can put a disk under
-them that loses, tears and misplaces what it is given. Calls block.
+The log and the superblock write through this interface, so that a simulation can inject lost, torn
+and misdirected writes. Calls block.
 """
 
 from __future__ import annotations
@@ -20,37 +20,37 @@ from laminar.durable import replace_file
 from laminar.errors import ConfigError, NotDurableError, StoreError
 
 _FS_IOC_GETVERSION: Final = 0x80087601
-"""Linux: the generation of an inode, which tells two files apart that had its number in turn."""
+"""Linux: gets an inode's generation, which distinguishes files that reuse an inode number."""
 _FULL: Final = (errno.ENOSPC, errno.EDQUOT)
 _synchronise: Final = getattr(os, "fdatasync", os.fsync)  # macOS has no fdatasync
 
 
 class Disk(Protocol):
-    """Files by name, in one place.
+    """A flat namespace of files.
 
-    Every method raises :class:`~laminar.errors.StoreError`, naming the file, when the disk fails,
-    and :class:`~laminar.errors.NotDurableError` when it may have lost what it took before: then
-    the process has to end, since nobody can tell what is still there.
+    Every method raises :class:`~laminar.errors.StoreError`, naming the file, if the disk fails, and
+    :class:`~laminar.errors.NotDurableError` if earlier writes may be lost. The process must then
+    exit, because the state on disk is unknown.
     """
 
     def read(self, name: str) -> bytes | None:
-        """All of ``name``, or ``None`` when there is no such file."""
+        """The content of ``name``, or ``None`` if the file does not exist."""
 
     def write(self, name: str, offset: int, data: bytes) -> None:
         """Write into an existing file. A crash before :meth:`sync` may lose any part of it."""
 
     def sync(self, name: str) -> None:
-        """Have all that was written to ``name`` on disk."""
+        """Make all writes to ``name`` durable."""
 
     def replace(self, name: str, content: bytes) -> None:
-        """Have ``content`` in ``name``, durable on return; a crash leaves it or what was there."""
+        """Atomically replace the content of ``name``, durable on return."""
 
     def fingerprint(self, name: str) -> str:
-        """Tells the file ``name`` from every copy of it."""
+        """An identifier that distinguishes the file ``name`` from any copy of it."""
 
 
 class FolderDisk:
-    """The files of a folder, which is made if need be, and which no other process may use."""
+    """The files of a folder, which is created if needed and locked against other processes."""
 
     def __init__(self, path: str | Path) -> None:
         """Raises :class:`~laminar.errors.ConfigError` when another process uses the folder."""
@@ -71,7 +71,7 @@ class FolderDisk:
         return str(self._path)
 
     def close(self) -> None:
-        """Let another process use the folder."""
+        """Close the files and release the folder's lock."""
         for name in list(self._files):
             self._forget(name)
         os.close(self._lock)
@@ -116,7 +116,7 @@ class FolderDisk:
             file = self._open(name)
             inode = os.fstat(file).st_ino
         if sys.platform == "linux":
-            with suppress(OSError):  # not every file system has them
+            with suppress(OSError):  # not every file system has inode generations
                 answer = fcntl.ioctl(file, _FS_IOC_GETVERSION, bytes(8))
                 return f"{inode}.{struct.unpack('=q', answer)[0]}"
         return str(inode)

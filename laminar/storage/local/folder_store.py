@@ -1,8 +1,8 @@
-"""An object store in a folder, of this machine or shared by several.
+"""An object store in a local or shared folder.
 
-An object is written to a temporary file, which is then linked to the object's name: a hard link
-never replaces anything, where a rename would. First the file is synchronised, then the folder: a
-name, once told, stands for the whole content, also after a loss of power.
+An object is written to a temporary file, which is then hard-linked to the object's name: unlike a
+rename, a link never overwrites. The file is synced before the folder, so an acknowledged name
+refers to the complete content, even after a power loss.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ from laminar.errors import CorruptObjectError, NotDurableError, NotFoundError, S
 from laminar.storage.store import Data, check_name, check_same, is_name, parts_of
 
 _UNFINISHED: Final = ".unfinished"  # no part of a name starts with a dot
-_ABANDONED_AFTER_S: Final = 3600.0  # a file that nobody wrote to for so long has no writer
+_ABANDONED_AFTER_S: Final = 3600.0  # a temporary file unmodified for this long has no writer
 _NO_LINKS: Final = (errno.EPERM, errno.ENOTSUP, errno.ENOSYS)
 
 
@@ -46,7 +46,7 @@ class FolderStore:
     def create(self, name: str, data: Data | Sequence[Data]) -> None:
         """See :meth:`laminar.storage.store.Store.create`.
 
-        Raises :class:`~laminar.errors.NotDurableError` when the disk fails to keep what it took.
+        Raises :class:`~laminar.errors.NotDurableError` if syncing to disk fails.
         """
         path = self._path_of(name)
         with _failing_as("write", path):
@@ -70,7 +70,7 @@ class FolderStore:
                 content = _read(path, start, size)
             except FileNotFoundError as error:
                 raise NotFoundError(f"{path} does not exist") from error
-            # Whoever creates it may not have come to this yet.
+            # The writer may not have synced the folder yet.
             _sync(path.parent)
         return content
 
@@ -95,7 +95,7 @@ class FolderStore:
         return self._path.joinpath(*check_name(name).split("/"))
 
     def _make_folder(self, folder: Path) -> None:
-        """Have ``folder`` on disk, with all above it that are missing or belong to the store."""
+        """Durably create ``folder`` and its ancestors that are missing or inside the store."""
         if folder in self._made:
             return
         if self._path in folder.parents or not folder.exists():
@@ -105,7 +105,7 @@ class FolderStore:
         self._made.add(folder)
 
     def _delete_abandoned(self) -> None:
-        """What cannot be deleted now is left to the next one that opens the store."""
+        """Delete abandoned temporary files; after an error, the next open retries."""
         oldest = time.time() - _ABANDONED_AFTER_S
         with suppress(OSError):
             for entry in os.scandir(self._unfinished):

@@ -1,11 +1,11 @@
-"""Superblock: a few values that are replaced as one, in two copies.
+"""Superblock: a small record that is replaced atomically and stored in two copies.
 
-Invariant: what was written is read back, also when one copy is lost. A write goes to both copies,
-one after the other, the older one first; so one of them is whole at any time, and when it is the
-only one, the other was being written and nobody has been told.
+Invariant: a completed write is read back, even if one copy is lost. A write updates both copies in
+sequence, the older one first, so one is always intact. If a crash leaves only one intact, the other
+was being written, and that write was never acknowledged.
 
-A file that was copied, or came back from a backup, is refused: two of the same identity could each
-promise something else.
+A file that was copied or restored from a backup is rejected: two nodes with the same identity could
+make conflicting promises.
 """
 
 from __future__ import annotations
@@ -35,12 +35,12 @@ class _Copy(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Superblock:
-    """The superblock ``name`` on ``disk``. Errors of the disk are passed on."""
+    """The superblock ``name`` on ``disk``. Disk errors propagate."""
 
     def __init__(self, disk: Disk, name: str = "superblock") -> None:
         self._disk = disk
         self._versions = {f"{name}-0": 0, f"{name}-1": 0}
-        """That of each copy; 0 for one that cannot be relied on."""
+        """The version of each copy; 0 if it is missing or invalid."""
 
     def read(self) -> bytes | None:
         """Return the last content without repairing anything, even if the files were copied."""
@@ -85,7 +85,7 @@ class Superblock:
         return sorted(copies, key=lambda copy: copy.version)
 
     def write(self, content: bytes) -> None:
-        """Replace what is there, durable on return."""
+        """Replace the content, durable on return."""
         version = 1 + max(self._versions.values())
         for name in sorted(self._versions, key=lambda name: self._versions[name]):
             if self._disk.read(name) is None:
@@ -113,7 +113,7 @@ def _encode(copy: _Copy) -> bytes:
 
 
 def _decode(data: bytes) -> _Copy | None:
-    """``None`` when it is not whole."""
+    """Decode a copy; ``None`` if it is torn or corrupt."""
     if len(data) < _HEADER_BYTES or not data.startswith(_MAGIC):
         return None
     length = int.from_bytes(data[_HEADER_BYTES - 2 : _HEADER_BYTES], "little")
