@@ -177,7 +177,7 @@ async def a_waiting_reader_is_woken(stores: Stores) -> None:
             await anext(echo)
             revision = await b.commit({"k": b""})
             expect((await anext(echo)).items, {"k": Item(b"", revision)})
-            while not told or told[-1].revision < revision:  # noqa: ASYNC110 - it is on its way
+            while not told or told[-1].revision < revision:  # noqa: ASYNC110 - arrives shortly
                 await anyio.sleep(0.001)
         await closed.wait()
 
