@@ -152,7 +152,7 @@ class BlockingIterator(Generic[_T]):
                     size += _size_of(taken)
         except StopAsyncIteration:
             ahead.append(StopIteration())
-        except Exception as error:  # noqa: BLE001 - raised behind what came before it
+        except Exception as error:  # noqa: BLE001 - re-raised after earlier items
             ahead.append(error)
 
 
@@ -246,7 +246,7 @@ class BlockingExchange(BlockingIterator[Aligned]):
 
     @contextmanager
     def _failing(self) -> Iterator[None]:
-        """No task group links the sending thread to the consumer, so the exchange has to."""
+        """Fail the exchange on an error: no task group links the sender to the consumer."""
         try:
             yield
         except ChannelEndedError:
