@@ -1,10 +1,10 @@
-"""Folders named ``day=3``: their keys are columns, as Hive and many after it lay data out.
+"""Hive-style partitioning: folders named ``day=3``, whose keys are columns.
 
-Like in ``pyarrow.dataset`` the columns follow those of the files, values that are integers in
-all files make an integer column and others text, names and values may be percent-encoded, and
-one name stands for null. Unlike there, a column that the files have themselves is left to them,
-and days (``2026-01-31``) are dates, as for Spark and DuckDB.
-What is written, for ``--partition-by``, is what Spark, DuckDB and :func:`keys_of` read.
+As in ``pyarrow.dataset``, partition columns follow the files' columns, a column is an integer if
+all its values are and text otherwise, names and values may be percent-encoded, and one reserved
+name means null. Unlike there, a column stored in the files takes precedence, and values like
+``2026-01-31`` are dates, as in Spark and DuckDB.
+Spark, DuckDB and :func:`keys_of` can read the folders that ``--partition-by`` writes.
 """
 
 from __future__ import annotations
@@ -34,8 +34,8 @@ TABLE_YEARS: Final = range(YEARS.start, 10_000)
 """Delta readers cannot parse a partition value with a five-digit year."""
 
 _ESCAPED = re.compile(r"^[._]|[\x00-\x1f\x7f\"#%'*/:=?\\{}\[\]^]")
-"""What Hive escapes, and what would hide a folder, or make text look like null, at the beginning.
-Letters beyond ASCII stay: not everybody reads escaped ones as UTF-8."""
+"""The characters that Hive escapes, and a leading one that would hide a folder or mimic the null
+name. Non-ASCII letters are kept: not every reader decodes their escapes as UTF-8."""
 
 _FOLDER = re.compile(r"([^=]+)=(.*)", re.DOTALL)
 _INTEGER = re.compile(r"0[0-9]?|-?[1-9][0-9]{0,17}")
@@ -45,7 +45,7 @@ _LEGACY_INTEGER = re.compile(r"-?[0-9]{1,18}")
 
 
 def keys_of(name: str) -> Keys:
-    """The keys in the name of a file, a path or URI as its user gave it."""
+    """The partition keys in a file's path or URI, as the user gave it."""
     path = unquote(name.partition("?")[0]) if "://" in name else name
     found: dict[str, str | None] = {}
     for folder in path.split("/")[:-1]:
@@ -65,9 +65,9 @@ def outer_keys(name: str, *, is_file: bool) -> Keys:
 
 
 def columns_of(files: Sequence[tuple[str, Keys]], *, legacy: bool = False) -> pa.Schema:
-    """The columns that folders make, given as (file name, keys).
+    """Infer the partition columns from (file name, keys) pairs.
 
-    Raises :class:`~laminar.errors.InputError` when two files have different ones.
+    Raises :class:`~laminar.errors.InputError` if two files have different partition columns.
     """
     first_name, first = files[0]
     wanted = [name for name, _ in first]
@@ -86,7 +86,7 @@ def columns_of(files: Sequence[tuple[str, Keys]], *, legacy: bool = False) -> pa
 
 
 def check_folders(schema: pa.Schema, names: Sequence[str]) -> None:
-    """Raise :class:`~laminar.errors.InputError` for columns that make no names of folders."""
+    """Raise :class:`~laminar.errors.InputError` for columns that cannot be partition columns."""
     for name in names:
         kind: Any = schema.field(name).type
         if pa.types.is_dictionary(kind):

@@ -1,6 +1,6 @@
-"""What to read of the input, and how: options as users give them, checked without a look at files.
+"""Input options as users give them, validated without accessing any file.
 
-Light to import, like all that the job's process needs.
+Cheap to import, like every module that the driver needs.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Names of files and folders as users give them: paths of this machine, and URIs."""
+"""File and folder names as users give them: local paths and URIs."""
 
 from __future__ import annotations
 
@@ -40,5 +40,5 @@ def below(folder: str, path: str) -> str:
 
 
 def location(name: str) -> Path | str:
-    """A local path as one; a URI stays text."""
+    """A ``Path`` for a local path; a URI stays a string."""
     return name if is_uri(name) else Path(name)

@@ -2,10 +2,10 @@
 
 The limit covers the rows a worker holds, wherever they are::
 
-    reading     batches on the way from the file to the fabric,     1/4
-                and what is fetched of a file that is elsewhere
-    fabric      frames sent and not yet consumed, or the reverse    1/8
-    holding     rows that wait for their row group, and the row     1/2
+    reading     batches in transit from the file to the fabric,     1/4
+                and data prefetched from remote files
+    fabric      frames sent or received, and not yet consumed       1/8
+    holding     rows buffered for their row group, and the row      1/2
                 groups that are being encoded
     pages       of the Parquet columns that are read together       1/8
 
@@ -23,24 +23,24 @@ MIB: Final = 1 << 20
 OUT_OF_MEMORY: Final = "out of memory (add memory, or lower --memory-limit or --workers)"
 
 FIXED_PART_BYTES: Final = 256 * MIB
-"""What a worker process may take beyond its memory limit, whatever the input's size."""
+"""The memory that a worker process may use beyond its limit, regardless of input size."""
 
 READING_BATCHES: Final = 5
-"""Copies of a batch alive at once: decoded, cast, queued, in hand, and ordered by partition."""
+"""Live copies of a batch: decoded, cast, queued, being processed, and ordered by partition."""
 
 BATCH_BYTES_MAX: Final = 16 * MIB
 COLUMN_BYTES: Final = 64 << 10
-"""Batches of many columns are larger, if they may be, so that each column has as much: handling
-one costs as much as copying some kilobytes."""
+"""Batches of wide tables grow, budget permitting, until each column has this many bytes: the
+per-column overhead equals that of copying several kilobytes."""
 
 MANY_PARTITIONS: Final = 32
 """From this count on, batches are larger: each partition has a fixed cost per batch."""
 
 PAGES_BYTES_MIN: Final = 64 * MIB
-"""Part of the fixed part when the limit is small: a page can hardly be smaller than 1 MiB."""
+"""Counted in the fixed part when the limit is small: pages are rarely below 1 MiB."""
 
 FOOTERS_BYTES_MIN: Final = 8 * MIB
-"""Part of the fixed part as well."""
+"""Also counted in the fixed part."""
 
 RECORD_BYTES_MIN: Final = 8 * MIB
 RECORD_BYTES_MAX: Final = 1024 * MIB
@@ -58,19 +58,19 @@ class Budget:
     """Limits of one worker, in bytes unless the name says otherwise."""
 
     batch_bytes: int
-    """Size that batches from a file aim for."""
+    """Target size of the batches read from a file."""
     pages_bytes: int
-    """Of all Parquet pages that are decompressed at the same time."""
+    """Total size of the Parquet pages that are decompressed at the same time."""
     window_bytes: int
-    """Of every channel to or from another worker."""
+    """Flow-control window of each channel to or from another worker."""
     frame_bytes: int
-    """Size that data frames aim for."""
+    """Target size of data frames."""
     holding_bytes: int
-    """Rows waiting for their row group; the row groups being encoded may hold as much again."""
+    """Rows buffered for row groups; the row groups being encoded may use as much again."""
     footers_bytes: int
-    """Of all Parquet files that are being written, which keep theirs until they are closed."""
+    """Total footer metadata that open Parquet writers keep in memory until they close."""
     ahead_bytes: int = 0
-    """So much of a file that is elsewhere may be fetched before it is decoded."""
+    """How much of a remote file may be prefetched before it is decoded."""
     record_bytes: int = RECORD_BYTES_MIN
     """The longest CSV or JSON record."""
 
@@ -81,7 +81,7 @@ class Budget:
 
 
 def beyond_pages(unit_bytes: int) -> int:
-    """What a unit of the input takes of the limit, because it does not fit where pages do."""
+    """The part of an input unit that exceeds the page allowance and counts against the limit."""
     return max(0, unit_bytes - PAGES_BYTES_MIN)
 
 
@@ -92,11 +92,11 @@ def divide(
     columns: int = 1,
     partitions: int = 1,
 ) -> Budget:
-    """Divide one worker's limit; ``workers`` is the number of all workers of the job.
+    """Divide one worker's limit; ``workers`` is the job's total number of workers.
 
-    ``unit_bytes`` is the largest thing of the input that has to be in memory at once: a page
-    of a Parquet column, or a compressed record batch. Rows have so many ``columns``, and are
-    split into ``partitions``.
+    ``unit_bytes`` is the largest input unit that must fit in memory at once: a Parquet page, or a
+    compressed record batch. ``columns`` and ``partitions`` are the numbers of columns and of output
+    partitions.
     """
     record = max(RECORD_BYTES_MIN, min(RECORD_BYTES_MAX, memory_limit_bytes // RECORD_COPIES))
     memory_limit_bytes -= beyond_pages(unit_bytes)

@@ -1,4 +1,4 @@
-"""What the files of an output are called, and which names are surely ours."""
+"""Names of output files and staging folders, and recognition of those that Laminar wrote."""
 
 from __future__ import annotations
 
@@ -11,21 +11,21 @@ from laminar.partition.hash_names import HashName
 EXTENSION: Final[dict[str, str]] = {"parquet": "parquet", "arrow": "arrow"}
 
 UNFINISHED: Final = "part-unfinished"
-"""Stem of the file that is in an output while its parts move in. Being neither Parquet nor
-Arrow, it makes whoever reads ``*.parquet`` or ``part-*`` fail instead of reading half."""
+"""Stem of the marker file that exists while an output is being published. It is neither Parquet nor
+Arrow, so readers of ``*.parquet`` or ``part-*`` fail instead of reading partial data."""
 
 MANIFEST: Final = ".laminar-manifest"
-"""In a staging folder: what is finished there. It may stay in an output when a run is killed in the
-moment it publishes."""
+"""Lists the finished files of a staging folder. It may remain in an output if the run is killed
+while publishing."""
 
 SUCCESS: Final = "_SUCCESS"
-"""An empty object that is the last of an output in a bucket."""
+"""An empty object, written last, that marks an output in a bucket as complete."""
 
 IN_A_TABLE: Final = "_IN_A_TABLE"
-"""An empty file in an output that is a part of a table: nothing that :mod:`.outputs` replaces."""
+"""An empty file that marks an output as part of a table; :mod:`.outputs` never replaces it."""
 
 DELTA_LOG: Final = "_delta_log"
-"""The folder in a Delta table that says which of its files count."""
+"""The transaction log folder of a Delta table."""
 
 _PART = re.compile(
     r"(?:part-(?P<partition>\d{5})-[0-9a-f]+(?:-\d{5,})?"
@@ -55,12 +55,12 @@ def hash_of(name: str) -> HashName:
 
 
 def numbered(name: str, number: int) -> str:
-    """One of several files that have the rows of ``name``: in order, also of their names."""
+    """``name`` with a sequence number, so that rolled files sort by name in row order."""
     return re.sub(r"(?=[_.])", f"-{number:05d}", name, count=1)
 
 
 def partition_of(name: str) -> int | None:
-    """The partition whose rows a file of this name has; None when it is no such file.
+    """The partition number in an output file's name; None for any other file.
 
     The name may be a path.
     """
@@ -75,21 +75,21 @@ def is_part(name: str) -> bool:
 
 
 def is_values(name: str) -> bool:
-    """Whether a folder of this name holds the rows of some value, as ``--partition-by`` has it."""
+    """Whether ``name`` is a Hive-style partition folder, as ``--partition-by`` writes them."""
     return "=" in name[1:]
 
 
 def hidden_name(out: str | None, role: str, pid: int, run_id: str) -> str:
-    """A folder of a run: inside the output, or beside the output named ``out``.
+    """The name of a run's hidden folder: inside the output, or beside the output named ``out``.
 
-    Named after the process, so that a later run can tell whose leftovers it finds.
+    It includes the pid, so that a later run can tell whether the owner is still alive.
     """
     stem = "" if out is None else f".{out}"
     return f"{stem}.laminar-{role}-{pid}-{run_id}"
 
 
 def hidden_pid(name: str, out: str | None, role: str) -> int | None:
-    """The process of a name that :func:`hidden_name` made for ``out`` and ``role``."""
+    """The pid in a name that :func:`hidden_name` made for ``out`` and ``role``; else None."""
     match = _HIDDEN.fullmatch(name)
     if match is None or match["role"] != role:
         return None

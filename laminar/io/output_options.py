@@ -1,4 +1,4 @@
-"""How the rows of a partition are laid out in files: in which order, which folders, how large."""
+"""Output options: the sort order, partition folders and sizes of a partition's files."""
 
 from __future__ import annotations
 
@@ -112,5 +112,5 @@ class OutputOptions:
 
     @property
     def arranges(self) -> bool:
-        """Whether rows have to wait for others before they can be written."""
+        """Whether all rows of a partition must be collected before any can be written."""
         return bool(self.sort_by or self.partition_by or self.row_group_rows or self.file_bytes)

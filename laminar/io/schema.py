@@ -1,18 +1,17 @@
-"""Two schemas of one job: the logical one of the files, the physical one between them.
+"""The two schemas of a job: the logical one of its files, and the physical one in workers.
 
-The *logical* schema is what the inputs have and the outputs must have again, to the last
-piece of field metadata. It is not always what is fast, or possible, to move around:
+The *logical* schema is that of the inputs, which the outputs must preserve, including all field
+metadata. It is not always fast, or possible, to shuffle:
 
-* view types have no ``take`` kernel, and a slice of one drags all its buffers along;
+* view types have no ``take`` kernel, and a slice of one retains all its buffers;
 * a text column with a few distinct values is decoded, moved and encoded several times faster
   as dictionary indices;
 * a decimal of up to 18 digits takes half the memory as ``decimal64``;
 * dictionaries with small indices overflow when the dictionaries of two files are merged.
 
-So workers hold rows in the *physical* schema. A Parquet file does not care: both schemas have
-the same Parquet types, and the logical one is stored beside the data in the file's
-``ARROW:schema`` entry, which is what readers of Arrow restore types from. An Arrow file gets
-its columns cast back.
+So workers hold rows in the *physical* schema. Parquet output needs no cast: both schemas have the
+same Parquet types, and the logical one is stored in the file's ``ARROW:schema`` entry, from which
+Arrow readers restore the types. Columns of Arrow output are cast back.
 """
 
 from __future__ import annotations
@@ -52,7 +51,7 @@ def physical_schema(
 
 
 def physical_type(logical: Any) -> Any:
-    """The Arrow type that can be taken from, sliced and merged, for an Arrow type.
+    """The equivalent of an Arrow type that supports ``take``, slicing and concatenation.
 
     List views stay as they are: Arrow's cast of a list view to a list loses values.
     """
@@ -88,13 +87,13 @@ def _physical_dictionary(logical: Any) -> Any:
 
 
 def stored_metadata(logical: pa.Schema) -> dict[bytes, bytes]:
-    """What a Parquet file says besides, for readers to restore the logical schema."""
+    """The Parquet key-value metadata from which readers restore the logical schema."""
     stored = base64.b64encode(logical.serialize().to_pybytes())
     return {**(logical.metadata or {}), STORED_SCHEMA_KEY: stored}
 
 
 def without(schema: pa.Schema, names: Collection[str]) -> pa.Schema:
-    """The schema but for some columns."""
+    """``schema`` without the columns ``names``."""
     kept = pa.schema([field for field in schema if field.name not in names])
     return kept.with_metadata(schema.metadata)
 
@@ -172,7 +171,7 @@ def unpack_schema(text: str) -> pa.Schema:
 
 
 def as_decimal128(kind: Any) -> Any:
-    """``kind``, but a decimal in the one width that all libraries know, if its digits fit."""
+    """``kind``, with a decimal as the widely supported ``decimal128`` if its precision fits."""
     if pa.types.is_decimal(kind) and kind.precision <= 38:
         return pa.decimal128(kind.precision, kind.scale)
     return kind

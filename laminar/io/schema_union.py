@@ -1,8 +1,8 @@
-"""The one schema of files that differ.
+"""Schema unification: the common schema of files whose schemas differ.
 
-Invariant: it holds every value of every file unchanged, or it is refused. Columns go by name. What
-differs only in how values are stored is united by itself; that some files lack a column may as well
-be a mistake, so users have to say that they want it. What objects lack is null, as in JSON.
+Invariant: it holds every value of every file unchanged, or the inputs are rejected. Columns are
+matched by name. Types that differ only in representation are unified automatically. A missing
+column may be a mistake, so it requires an opt-in. Missing struct fields are null, as in JSON.
 """
 
 from __future__ import annotations
@@ -28,17 +28,17 @@ _FAMILIES: Final[dict[str, tuple[Callable[[Any], bool], ...]]] = {
     "map": (pa.types.is_map,),
     "struct": (pa.types.is_struct,),
 }
-"""Types of one family have a common one."""
+"""Only types of the same family can be promoted to a common type."""
 
 Named: TypeAlias = tuple[str, pa.Schema]
-"""A file and what it has."""
+"""A file's name and schema."""
 
 
 def common_schema(schemas: Sequence[Named], *, union_by_name: bool = False) -> pa.Schema:
-    """The schema of all files together, in the first one's order, with its metadata.
+    """The common schema of all files, with the first file's column order and metadata.
 
-    Files must have the same columns, but for ``union_by_name``. Raises
-    :class:`~laminar.errors.InputError` naming two files that do not fit together, and where.
+    Files must have the same columns, unless ``union_by_name`` is set. Raises
+    :class:`~laminar.errors.InputError` naming two incompatible files and the column.
     """
     distinct = _distinct(schemas)
     first_name, first = distinct[0]
@@ -66,7 +66,7 @@ def common_schema(schemas: Sequence[Named], *, union_by_name: bool = False) -> p
 
 
 def differences(schemas: Sequence[Named], common: pa.Schema) -> tuple[str, ...]:
-    """What users may not expect of the common schema: columns filled up, and other types."""
+    """Notes for the user on columns that are filled with nulls or change their type."""
     distinct = _distinct(schemas)
     if len(distinct) == 1:
         return ()
@@ -132,8 +132,8 @@ def _merged(
 def wider(one: Any, other: Any) -> Any | None:
     """The type that holds the values of both unchanged; None if there is none.
 
-    Integers of 64 bits become floats, since pandas writes them so when some are null. Whoever reads
-    checks that none is too large for that.
+    64-bit integers are promoted to floats, since pandas writes nullable integers as floats. The
+    reader checks that no value is too large for that.
     """
     if one == other or pa.types.is_null(other):
         return one
@@ -153,7 +153,7 @@ def wider(one: Any, other: Any) -> Any | None:
     pair = [pa.schema([("", one)]), pa.schema([("", other)])]
     try:
         return pa.unify_schemas(pair, promote_options="permissive").field(0).type
-    except pa.ArrowException:  # as of two time zones
+    except pa.ArrowException:  # for example, two different time zones
         return None
 
 
@@ -169,7 +169,7 @@ def _wider_container(one: Any, other: Any) -> Any | None:
 
 
 def _wider_struct(one: Any, other: Any) -> Any | None:
-    """With the fields of both; what only one has is null in the other, as JSON omits it."""
+    """The union of two structs' fields; a field that only one has is nullable, as in JSON."""
     if any(len({field.name for field in it}) < it.num_fields for it in (one, other)):
         return None
     fields = []

@@ -1,4 +1,4 @@
-"""What ``--sort-by`` says: columns, each with a direction and a place for nulls, as in SQL."""
+"""Sort keys of ``--sort-by``: columns, each with a direction and a null order, as in SQL."""
 
 from __future__ import annotations
 
@@ -14,13 +14,13 @@ _KEY: Final = re.compile(
 
 
 class SortKey(NamedTuple):
-    """A column to sort by. Nulls are last, whatever the direction, unless it says otherwise."""
+    """A column to sort by. By default, nulls sort last in both directions."""
 
     column: str
     descending: bool = False
     nulls_first: bool = False
     categories: tuple[str, ...] = ()
-    """All values as text, first to last, if they have an order of their own."""
+    """The categories as text, in sort order, if the column defines its own order."""
 
     @classmethod
     def parse(cls, text: str, *, nulls_low: bool = False) -> SortKey:

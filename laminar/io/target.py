@@ -35,11 +35,11 @@ class File:
     rows: int
     size_bytes: int
     receipt: str
-    """In a folder, what shows that it is as it was written; in a bucket, what completes it."""
+    """In a folder, the file's fingerprint; in a bucket, the data that completes its upload."""
 
 
 def receipt_of(upload: Upload, parts: Sequence[str]) -> str:
-    """What completes an upload: its id and the tags of its parts."""
+    """The receipt needed to complete an upload: its id and the tags of its parts."""
     return " ".join([upload.id, *parts])
 
 

@@ -1,7 +1,7 @@
-"""The seam between a job and the place of its output: a folder, or a prefix in a bucket.
+"""The interface between a job and its output location: a folder, or a prefix in a bucket.
 
-The job's process begins, publishes and cleans up, which is here; workers write files, which is in
-:mod:`.part_files`. (Light to import, like all that the job's process needs.)
+The driver opens, publishes and cleans up the output through this module; workers write files
+through :mod:`.part_files`. Cheap to import, like every module that the driver needs.
 """
 
 from __future__ import annotations
@@ -17,24 +17,24 @@ from laminar.io.target import File, Target
 
 
 class Output(Protocol):
-    """What is written shows when it is published; leaving the block before removes it.
+    """An output whose files become visible on publish; leaving the block earlier deletes them.
 
-    But what a manifest names stays, for another run to resume. All methods raise
+    Files listed in a manifest are kept, so that another run can resume. All methods raise
     :class:`~laminar.errors.OutputError`.
     """
 
     resumed: bool
-    """Whether it goes on with what an earlier run has left."""
+    """Whether this run resumes the staged output of an earlier run."""
 
     @property
     def place(self) -> Path | str:
         """Where workers write their files: a folder, or the URI of a bucket."""
 
     def check(self) -> None:
-        """Whether an output may be made there, as far as that can be told without writing."""
+        """Check that the output can be created, as far as possible without writing."""
 
     def __enter__(self) -> Self:
-        """Check that the output may be written, and remove what killed runs have left."""
+        """Check that the output may be written, and remove the leftovers of killed runs."""
 
     def __exit__(
         self,
@@ -45,20 +45,20 @@ class Output(Protocol):
         """Clean up."""
 
     def save(self, manifest: bytes) -> None:
-        """Have this manifest instead of the last one."""
+        """Replace the saved manifest."""
 
     def saved(self) -> bytes:
         """The manifest of the run that is resumed."""
 
     def delete_begun(self, partitions: Container[int], finished: Container[str]) -> None:
-        """Delete files of ``partitions`` that are not ``finished``: nobody goes on with them."""
+        """Delete the files of ``partitions`` that are not ``finished``; they cannot be resumed."""
 
     def publish(self, files: Iterable[File]) -> tuple[str, ...]:
-        """Show these files in place of an earlier output; returns notes on what stays of that."""
+        """Publish these files, replacing any earlier output; returns notes on its leftovers."""
 
 
 def open_output(target: Target, run_id: str) -> Output:
-    """The output that a job asks for."""
+    """Open the output that ``target`` describes."""
     if isinstance(target.out, Path):
         options = {
             "overwrite": target.overwrite,

@@ -1,10 +1,10 @@
-"""An output in a bucket: uploaded while the job runs, and shown at its end.
+"""An output in a bucket: uploaded while the job runs, and published at its end.
 
-Workers begin an upload for each file and send its parts, which nobody sees. When all rows are
-accounted for, the job's process completes the uploads, and each is an object at once. It does so as
-a folder that cannot be renamed is filled: meanwhile, an object that nobody can read marks the
-output as unfinished, see :mod:`.naming`; an earlier output goes when the new one is complete.
-``_SUCCESS`` is the last to appear, as after jobs of Hadoop and Spark.
+Workers start a multipart upload for each file, which is invisible until it is completed. When all
+rows are accounted for, the driver completes the uploads, each atomically. As for a folder that
+cannot be renamed, an unreadable marker object flags the output as unfinished meanwhile; see
+:mod:`.naming`. An earlier output is deleted once the new one is complete. ``_SUCCESS`` is written
+last, as in Hadoop and Spark.
 """
 
 from __future__ import annotations
@@ -63,7 +63,7 @@ class BucketOutput:
     ) -> None:
         if self._published or (self._saved and not isinstance(error, ColumnTypeError)):
             return
-        with suppress(StoreError):  # then the next run does it
+        with suppress(StoreError):  # the next run cleans up instead
             self._clear()
 
     def save(self, manifest: bytes) -> None:
@@ -95,7 +95,7 @@ class BucketOutput:
             try:
                 _all(lambda one: self._bucket.complete(*one), done)
             except StoreError:
-                with suppress(StoreError):  # the marker is there as long as any of them
+                with suppress(StoreError):  # the marker must outlive the new objects
                     self._bucket.delete(names)
                     self._bucket.delete([marker])
                     if SUCCESS in earlier:
@@ -109,14 +109,14 @@ class BucketOutput:
         return ()
 
     def _earlier(self) -> list[str]:
-        """The objects that are there, all of earlier runs.
+        """List the existing objects, which must all be from earlier runs.
 
-        Raises :class:`~laminar.errors.OutputError` when they are not to be replaced.
+        Raises :class:`~laminar.errors.OutputError` if they may not be replaced.
         """
         names = []
         foreign = None
         for name in self._bucket.names():
-            if not name or name.endswith("/"):  # some tools make them for folders
+            if not name or name.endswith("/"):  # folder placeholders, which some tools create
                 continue
             if not (is_part(name) or name == SUCCESS):
                 foreign = name
@@ -133,7 +133,7 @@ class BucketOutput:
         return names
 
     def _clear(self) -> None:
-        """Remove what runs have left that did not get to their end."""
+        """Remove the pending uploads and the manifest of unfinished runs."""
         self._abort(lambda name: partition_of(name) is not None)
         self._bucket.delete([MANIFEST])
 
@@ -149,7 +149,7 @@ class BucketOutput:
 
 
 def _all(call: Callable[[T], None], subjects: Sequence[T]) -> None:
-    """Make many requests, several at a time."""
+    """Apply ``call`` to all ``subjects`` concurrently."""
     with ThreadPoolExecutor(REQUESTS_AT_ONCE) as threads:
         for _ in threads.map(call, subjects):
             pass

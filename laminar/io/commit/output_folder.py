@@ -1,14 +1,14 @@
-"""The output folder: written aside, published at the end, whole or not at all.
+"""An output folder: staged while the job runs, and published atomically at its end.
 
 The files are written into a hidden folder on the file system of the output. Usually that is
 beside the output, and publishing is a rename: an existing output moves aside first, comes back
 when publishing fails, and is deleted only after the new one is in its place.
 
-A folder that cannot be renamed (a mount point, or one in a folder we may not write to) stays
-where it is. The files are then written into a hidden folder inside it, and move up one by one,
-while a file that nobody can read marks the output as unfinished; see :mod:`.naming`.
+A folder that cannot be renamed (a mount point, or one whose parent is not writable) stays in place.
+The files are then staged in a hidden folder inside it, and moved up one by one, while an unreadable
+marker file flags the output as unfinished; see :mod:`.naming`.
 
-A hidden folder with a manifest stays when its run does not get to its end: another may resume it.
+A staging folder with a manifest is kept if its run does not finish, so that it can be resumed.
 """
 
 from __future__ import annotations
@@ -53,7 +53,7 @@ class Staging:
         self._resume = resume
         self._append = append
         self.resumed = False
-        """Whether the folder is that of an earlier run."""
+        """Whether the staging folder was taken over from an earlier run."""
         self._inside = False
         self._created: list[Path] = []
         self._published = False
@@ -76,7 +76,7 @@ class Staging:
         return self
 
     def check(self) -> None:
-        """Whether an output may be made there, as far as that can be told without writing."""
+        """Check that the output can be created, as far as possible without writing."""
         self._check_place()
         self._check_output()
 
@@ -114,7 +114,7 @@ class Staging:
         outputs.delete_begun(self.place, partitions, finished)
 
     def publish(self, files: Iterable[File] = ()) -> tuple[str, ...]:
-        """Put the staged files in the output's place; returns notes on what stays of the old."""
+        """Replace the output with the staged files; returns notes on leftovers of the old one."""
         self._check_output()
         try:
             if self._append and self._out.exists():
@@ -138,7 +138,7 @@ class Staging:
         if replaced:
             os.rename(self._out, old)
         try:
-            if replaced and self._append:  # what another run has added meanwhile
+            if replaced and self._append:  # a concurrent run may have added files
                 self._keep_files(old)
             os.rename(self.place, self._out)
         except OSError:
@@ -151,7 +151,7 @@ class Staging:
         return old if replaced else None
 
     def _keep_files(self, old: Path) -> None:
-        """Have the files of the old output in the staged folder, too, under a second name."""
+        """Hard-link the files of the old output into the staging folder."""
         folders = set()
         for name in outputs.files_in(old):
             kept = self.place / name
@@ -165,7 +165,7 @@ class Staging:
     def _move_up(self) -> Path:
         """Rename the staged files into the output; returns where the old ones are.
 
-        All of them are back in their places when this fails.
+        On failure, all moves are rolled back.
         """
         old = self._hidden("old")
         names = sorted(name for name in os.listdir(self.place) if name != MANIFEST)
@@ -186,7 +186,7 @@ class Staging:
         except OSError:
             for source, target in reversed(done):
                 os.rename(target, source)
-            with suppress(OSError):  # where it failed, it may not be there
+            with suppress(OSError):  # it may not have been created
                 old.rmdir()
             marker.unlink()
             raise
@@ -203,10 +203,10 @@ class Staging:
         return self._out.with_name(hidden_name(self._out.name, role, os.getpid(), self._run_id))
 
     def _check_place(self) -> None:
-        """The folder this process is in, and those above it, are nobody's to replace."""
+        """Refuse to replace the working directory or one of its ancestors."""
         try:
             here = Path(os.path.realpath(Path.cwd()))
-        except OSError:  # it was deleted: nothing can be above it
+        except OSError:  # it was deleted, so the output cannot contain it
             return
         if self._out == here or self._out in here.parents:
             raise OutputError(f"{self._shown} is or contains the current folder: change --out")
@@ -255,11 +255,11 @@ class Staging:
         for folder in reversed(self._created):
             try:
                 folder.rmdir()
-            except OSError:  # somebody else uses it by now
+            except OSError:  # another process is using it now
                 return
 
     def _make_folder(self) -> None:
-        """Make it, or take over what can be resumed; remove what else killed runs have left."""
+        """Create the staging folder or take over a resumable one; remove other leftovers."""
         place = (self._out, None) if self._inside else (self._out.parent, self._out.name)
         left = outputs.resumable(*place)
         self.resumed = left is not None and self._resume

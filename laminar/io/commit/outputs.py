@@ -1,7 +1,7 @@
-"""Folders of earlier outputs: recognised, refused when anything else is in them, deleted.
+"""Recognises, validates and deletes the folders of earlier outputs.
 
-Only files that a run of this command can have written are ever deleted. What else is in a
-folder is foreign, and a folder with something foreign in it is nobody's to replace.
+Only files that a run of this command can have written are ever deleted. Any other entry is foreign,
+and a folder that contains one is never replaced.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ from laminar.io.naming import (
 )
 
 LOST_AND_FOUND: Final = "lost+found"
-"""Belongs to the file system of a mount point, not to anybody's data."""
+"""Belongs to the file system of a mount point; it is not user data."""
 
 UNFINISHED_TEXT: Final = b"""\
 laminar shuffle was killed while it put its files in this place: some are missing, and some of
@@ -43,9 +43,9 @@ def check_replaceable(
     resume: bool,
     append: bool = False,
 ) -> None:
-    """Raise :class:`~laminar.errors.OutputError` unless what is there may be replaced, or added to.
+    """Raise :class:`~laminar.errors.OutputError` unless the output may be replaced or added to.
 
-    ``foreign`` is something in it that no run of this command wrote.
+    ``foreign`` names an entry that no run of this command wrote.
     """
     if foreign is not None and (overwrite or append):
         what = "added to" if append else "replaced"
@@ -62,14 +62,14 @@ def check_replaceable(
 
 
 def stopped_run(shown: object, anew: str = "--overwrite starts over") -> OutputError:
-    """What to say when nobody has said what to do with a run that was stopped."""
+    """The error for a stopped run when neither ``--resume`` nor ``--overwrite`` is given."""
     return OutputError(
         f"a run into {shown} was stopped after a checkpoint: --resume continues from there, {anew}"
     )
 
 
 def entries(out: Path) -> Iterator[os.DirEntry[str]]:
-    """What is in a folder, but for what runs stage there and what belongs to its file system.
+    """The entries of a folder, except staging folders and a mount point's ``lost+found``.
 
     All functions here raise ``OSError``.
     """
@@ -82,7 +82,7 @@ def entries(out: Path) -> Iterator[os.DirEntry[str]]:
 
 
 def foreign(out: Path) -> str | None:
-    """The name of something in a folder that no run of this command wrote, if there is any."""
+    """The name of an entry that no run of this command wrote, if any."""
     return min(_foreign(out), default=None)
 
 
@@ -100,7 +100,7 @@ def is_unfinished(out: Path) -> bool:
 
 
 def delete_output(out: Path) -> None:
-    """Delete an earlier output and its folder. What is foreign stays, as does the folder then."""
+    """Delete an earlier output and its folder. Foreign entries, and their folders, are kept."""
     for entry in list(entries(out)):
         if _holds_values(entry):
             delete_output(Path(entry.path))
@@ -123,7 +123,7 @@ def files_in(folder: Path) -> Iterator[str]:
 
 
 def delete_begun(folder: Path, partitions: Container[int], finished: Container[str]) -> None:
-    """Delete the files of ``partitions`` that are not ``finished``: nobody goes on with them.
+    """Delete the files of ``partitions`` that are not ``finished``; they cannot be resumed.
 
     Raises :class:`~laminar.errors.OutputError`.
     """
@@ -136,7 +136,7 @@ def delete_begun(folder: Path, partitions: Container[int], finished: Container[s
 
 
 def resumable(folder: Path, out: str | None) -> Path | None:
-    """What a killed run has staged in a folder, if it says what is finished there; the newest."""
+    """The newest staging folder of a killed run that has a manifest, if any."""
     found = [
         folder / name
         for name in os.listdir(folder)
@@ -148,7 +148,7 @@ def resumable(folder: Path, out: str | None) -> Path | None:
 
 
 def remove_leftovers(folder: Path, out: str | None, *, but: Path | None = None) -> None:
-    """Remove what killed runs have staged in a folder; never an old output, perhaps the last."""
+    """Remove the staging folders of killed runs. An old output is kept: it may be the only copy."""
     for name in os.listdir(folder):
         pid = hidden_pid(name, out, "staging")
         if pid is not None and not _is_alive(pid) and folder / name != but:
@@ -156,7 +156,7 @@ def remove_leftovers(folder: Path, out: str | None, *, but: Path | None = None) 
 
 
 def is_fixed(folder: Path) -> bool:
-    """Whether an existing folder has to stay where it is: nobody, or not we, may rename it."""
+    """Whether this process cannot rename an existing folder."""
     parent = folder.parent
     if _is_mount_point(folder) or not os.access(parent, os.W_OK | os.X_OK):
         return True
@@ -166,7 +166,7 @@ def is_fixed(folder: Path) -> bool:
 
 
 def _is_mount_point(folder: Path) -> bool:
-    """Unlike ``os.path.ismount`` this knows folders of one file system mounted in another place."""
+    """Unlike ``os.path.ismount``, this detects bind mounts within one file system."""
     if sys.platform != "linux":
         return os.path.ismount(folder)
     escaped = re.sub(rb"[\s\\]", lambda match: b"\\%03o" % ord(match[0]), os.fsencode(folder))
@@ -186,7 +186,7 @@ def _is_ours(entry: os.DirEntry[str]) -> bool:
 
 
 def _is_alive(pid: int) -> bool:
-    if pid == os.getpid():  # of a run before this one: containers count from 1 again and again
+    if pid == os.getpid():  # an earlier run had this pid: containers reuse the same pids
         return False
     try:
         os.kill(pid, 0)

@@ -101,7 +101,7 @@ def add_output(table: Table, target: Target, files: Iterable[File], schema: str)
     try:
         _mark(target.out)
         table.add(str(target.out), [file for file in files if file.rows], columns)
-    except Exception as error:  # of many libraries
+    except Exception as error:  # the table libraries have no common base class
         name = without_password(str(target.writing.table))
         raise OutputError(
             f"{shown(target.out)} is complete, but adding it to {name} failed: "

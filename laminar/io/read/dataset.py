@@ -57,7 +57,7 @@ def split_of(fact: FileFacts, pieces: Sequence[Piece]) -> Split:
 def _settle_csv(facts: Sequence[FileFacts], stored: pa.Schema) -> list[FileFacts]:
     """Give the columns of CSV files the first file's order, and types that fit in all files."""
     columns: list[tuple[str, Types | None]] = []
-    for fact in sorted(facts, key=lambda fact: fact.source.format == "csv"):  # others know better
+    for fact in sorted(facts, key=lambda fact: fact.source.format == "csv"):  # typed formats first
         types = fact.fitting or [counterparts(kind) for kind in fact.schema.types]
         columns += zip(fact.schema.names, types, strict=True)
     kinds = settle(columns)

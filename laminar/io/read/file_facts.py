@@ -1,4 +1,4 @@
-"""What planning knows of a file, whatever its format."""
+"""Format-independent file metadata for planning."""
 
 from __future__ import annotations
 
@@ -30,12 +30,12 @@ class Piece:
     size_bytes: int
     """Its share of the file."""
     ranges: Ranges = field(default_factory=dict)
-    """Of columns that rows are filtered by, if the file tells."""
+    """Statistics of the filter columns, if the file has them."""
 
 
 @dataclass(frozen=True, slots=True)
 class Unit:
-    """The largest thing of a file that has to be in memory at once."""
+    """The largest part of a file that must fit in memory at once."""
 
     what: str = "nothing"
     size_bytes: int = 0
@@ -54,17 +54,17 @@ class FileFacts:
     """Text columns that are small dictionaries in the file."""
     unit: Unit = Unit()
     fingerprint: str = ""
-    """Of the file that was looked at; see :func:`~laminar.io.read.sources.fingerprint`."""
+    """The fingerprint at inspection; see :func:`~laminar.io.read.sources.fingerprint`."""
     constants: Keys = ()
-    """The last columns of the schema, which the file's folders say and not the file."""
+    """The schema's trailing columns, whose values come from partition folders."""
     fitting: tuple[Types | None, ...] = ()
     """The types that each column of a CSV file may have."""
     numbers: tuple[str, ...] = ()
-    """Those of its columns that other files have as floats."""
+    """The CSV columns that are floats in other files."""
     options: Mapping[str, Hint] = field(default_factory=dict)
-    """Which option would give a type to a column of text, by name."""
+    """By column name, the option that would convert a text column to another type."""
     categories: Categories = field(default_factory=dict)
-    """Of the dictionary columns whose common type depends on their values."""
+    """The values of the dictionary columns whose common type depends on them."""
     date_orders: tuple[tuple[str, str], ...] = ()
     scan: TableScan | None = None
     notes: tuple[str, ...] = ()
@@ -73,11 +73,11 @@ class FileFacts:
 
 
 READ_ERRORS: Final = (pa.ArrowException, OSError, EOFError, ValueError, OverflowError)
-"""What Arrow raises for a file that is missing, corrupt or of another kind."""
+"""The errors that Arrow raises for a file that is missing, corrupt or in another format."""
 
 
 def unreadable(source_name: str, kind: str, error: BaseException) -> InputError:
-    """The one line a user gets for a file that cannot be read."""
+    """The one-line error for a file that cannot be read."""
     if isinstance(error, FileNotFoundError | PermissionError | IsADirectoryError):
         return InputError(f"{source_name}: {reason(error)}")
     if "Integers with more than 64 bits" in str(error):
@@ -96,13 +96,13 @@ def unreadable(source_name: str, kind: str, error: BaseException) -> InputError:
 
 
 def row_bytes_of(schema: pa.Schema) -> float:
-    """A guess at the size of a row in memory from the types alone."""
+    """Estimate the in-memory size of a row from the types alone."""
     widths = (fixed_bytes(field.type) for field in schema)
     return float(sum(UNKNOWN_VALUE_BYTES if width is None else width for width in widths))
 
 
 def fixed_bytes(kind: pa.DataType) -> int | None:
-    """The size of each value; None when they differ."""
+    """The size of each value; None for variable-width types."""
     try:
         return (kind.bit_width + 7) // 8
     except ValueError:

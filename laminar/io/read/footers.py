@@ -1,4 +1,4 @@
-"""What a file tells about itself without being read: its schema, pieces and encodings."""
+"""File inspection: the schema, pieces and encodings of a file, without a full read."""
 
 from __future__ import annotations
 
@@ -49,10 +49,10 @@ DICTIONARY_SHARE_MAX: Final = 0.25
 """Nor is one whose dictionary is more than this share of its data."""
 
 INDEX_BYTES_MAX: Final = 4
-"""More than the place of a value in a dictionary takes."""
+"""Upper bound on the size of a dictionary index."""
 
 PAGE_HEADER_BYTES_MAX: Final = 16 << 10
-"""Headers of pages hold the smallest and the largest value."""
+"""Page headers can be this large because they hold minimum and maximum values."""
 
 SAMPLE_BYTES: Final = 1 << 20
 """The types of a text file are inferred from a block of this size."""
@@ -61,7 +61,7 @@ INSPECTION_BUFFER_BYTES: Final = 1 << 20
 
 ARROW_FILE_MAGIC: Final = b"ARROW1"
 ARROW_FILE_START_BYTES: Final = 8
-"""Behind the magic, a file goes on like a stream."""
+"""After the padded magic, an Arrow file has the streaming format."""
 
 FEATHER_V1_MAGIC: Final = b"FEA1"
 
@@ -77,11 +77,11 @@ def inspect(
     record_bytes_max: int = RECORD_BYTES_MIN,
     bad_rows: BadRows | None = None,
 ) -> FileFacts:
-    """Look at one file; at all of it with ``whole_csv``, if it is CSV or JSON.
+    """Inspect one file; with ``whole_csv``, scan a CSV or JSON file completely.
 
-    Sizes are of the columns ``wanted``, if not all are; the schema has the others, too. Rows will
-    be filtered by those ``compared``. Raises :class:`~laminar.errors.InputError` when it cannot be
-    read.
+    Size estimates cover only the ``wanted`` columns, if given; the schema has the others too.
+    ``compared`` are the filter columns. Raises :class:`~laminar.errors.InputError` if the file
+    cannot be read.
 
     With ``sample_int96`` the first rows decide the unit of INT96 columns, and reading may raise
     :class:`~laminar.errors.ColumnTypeError`. With ``bad_rows``, text files are scanned completely
@@ -102,7 +102,7 @@ def inspect(
         "json": partial(inspect_json, file=text, whole=whole_csv, wanted=wanted),
     }
     try:
-        seen = fingerprint(source.name)  # before anything is read: what changes then is noticed
+        seen = fingerprint(source.name)  # taken first, so that changes while reading are detected
         facts = dataclasses.replace(look[source.format](source), fingerprint=seen)
         if source.schema is None:
             return facts
@@ -155,7 +155,7 @@ def _inspect_parquet(
 
 
 def _largest_page(name: str, metadata: Any, read: Collection[str]) -> Unit:
-    """Only pages that may exceed the room for pages are looked at."""
+    """The largest page of the columns ``read``, among chunks that may exceed the page budget."""
     largest = Unit()
     filesystem, path = locate(name)
     with filesystem.open_input_file(path) as file:
@@ -173,7 +173,7 @@ def _largest_page(name: str, metadata: Any, read: Collection[str]) -> Unit:
 
 
 def selectable(names: Sequence[str]) -> bool:
-    """Whether columns of a Parquet file can be asked for one by one: a dot is taken for a path."""
+    """Whether Parquet columns can be selected by name: Arrow treats a dot as a nested path."""
     return len(set(names)) == len(names) and not any("." in name for name in names)
 
 
@@ -202,8 +202,8 @@ def _parquet_pieces(
 def _low_cardinality(schema: pa.Schema, groups: list[Any]) -> frozenset[str]:
     """Flat text columns whose every (sampled) chunk is a small dictionary and indices.
 
-    Writers give a dictionary up when it grows beyond about a megabyte, so a small dictionary
-    page means that the whole chunk is indices.
+    Writers fall back to plain encoding when a dictionary exceeds about a megabyte, so a small
+    dictionary page means that the whole chunk is dictionary-encoded.
     """
     text = {
         field.name
@@ -249,10 +249,10 @@ def _parquet_row_bytes(schema: pa.Schema, groups: list[Any]) -> float:
 
 
 def _repeated_bytes(name: str, groups: list[Any], read: Collection[str]) -> float:
-    """What text takes in a row when a file has every value only once.
+    """Estimate the decoded bytes per row of dictionary-encoded text columns.
 
-    Of a few long values in a dictionary, rows are a few bits in the file and as long as the
-    values in memory. The first row group's dictionaries tell how long they are.
+    A long dictionary value takes a few bits per row in the file, but its full length in memory. The
+    lengths are taken from the first row group's dictionaries.
     """
     chunks = [groups[0].column(i) for i in range(groups[0].num_columns)] if groups else []
     repeated = [chunk for chunk in chunks if _is_all_indices(chunk) and _is_of(chunk, read)]
@@ -267,7 +267,7 @@ def _repeated_bytes(name: str, groups: list[Any], read: Collection[str]) -> floa
 
 
 def _is_all_indices(chunk: Any) -> bool:
-    """Whether a chunk of text is a dictionary, and hardly more than indices into it."""
+    """Whether a text chunk consists of a dictionary and little more than its indices."""
     if chunk.physical_type != "BYTE_ARRAY" or not chunk.has_dictionary_page:
         return False
     dictionary_bytes = chunk.data_page_offset - chunk.dictionary_page_offset
@@ -319,9 +319,9 @@ def arrow_columns(file: pa.NativeFile, positions: list[int]) -> Iterator[pa.Reco
 
 
 def _largest_batch(source: SourceFile, start: int, remote_bytes: int) -> Unit:
-    """Batches of local files are mapped and take nothing, unless they are compressed.
+    """The largest batch that needs memory. Uncompressed local batches are mapped and need none.
 
-    Of others, ``remote_bytes`` is what is known. The first message is at ``start``.
+    ``remote_bytes`` is the estimate for a remote file. The first message is at ``start``.
     """
     local = local_path(source.name)
     if local is None:
@@ -330,7 +330,7 @@ def _largest_batch(source: SourceFile, start: int, remote_bytes: int) -> Unit:
         body = memoryview(MappedFile(file).buffer)
     try:
         size = max(inflated_sizes(body, start), default=0)
-    except ProtocolError:  # not as the fabric sends it: whether it can be read, reading shows
+    except ProtocolError:  # not in the fabric's format; the reader will report real corruption
         size = 0
     return Unit("a compressed record batch", size)
 

@@ -1,8 +1,8 @@
-"""How much memory the pages of a Parquet column take, known before they are read.
+"""Estimates the memory for the pages of a Parquet column before they are read.
 
-A page is the smallest thing that can be decompressed, and a reader of rows holds one of every
-column, with the column's dictionary. Footers do not say how large pages are; the headers in
-front of them do (``PageHeader`` of parquet.thrift, in Thrift's compact protocol).
+A page is the unit of decompression, and a row reader holds one page of every column, plus the
+column's dictionary. Page sizes are not in the footer, only in the page headers (``PageHeader`` of
+parquet.thrift, in Thrift's compact protocol).
 """
 
 from __future__ import annotations
@@ -12,13 +12,13 @@ from typing import Any, Final, NamedTuple
 import pyarrow as pa
 
 SMALL_CHUNK_BYTES: Final = 1 << 20
-"""Column chunks up to this size are taken for one page: they hardly ever have more."""
+"""Column chunks up to this size are assumed to be one page: they rarely have more."""
 
 HEADER_BYTES: Final = 64
-"""What is needed of a header is within so many bytes: up to four numbers, and one of the next."""
+"""Enough for the header fields needed: up to four integers, and one of the nested header."""
 
 _I32_FIELD: Final = b"\x15"
-"""The next field, which is of 32 bits: the type, sizes and checksum of a page, its values."""
+"""Thrift's tag for a next field of type i32: a page's type, sizes, checksum or value count."""
 
 
 class Pages(NamedTuple):
@@ -29,19 +29,19 @@ class Pages(NamedTuple):
 
     @property
     def held_bytes(self) -> int:
-        """What stays while the chunk is read: the decoded dictionary, and a buffer for pages."""
+        """Memory held while the chunk is read: the decoded dictionary, and a page buffer."""
         return self.dictionary_bytes + max(self)
 
     @property
     def peak_bytes(self) -> int:
-        """The same with the page that is being decompressed."""
+        """``held_bytes`` plus the page that is being decompressed."""
         return self.held_bytes + max(self)
 
 
 def pages_of(file: pa.NativeFile, chunk: Any) -> Pages:
-    """Look at the first pages of ``chunk``, a ``pyarrow.parquet.ColumnChunkMetaData``.
+    """Read the first page headers of ``chunk``, a ``pyarrow.parquet.ColumnChunkMetaData``.
 
-    They speak for all. Raises ``ValueError`` when there is no page.
+    They are taken as representative. Raises ``ValueError`` if there is no page.
     """
     size = int(chunk.total_uncompressed_size)
     if size <= SMALL_CHUNK_BYTES:
@@ -55,10 +55,10 @@ def pages_of(file: pa.NativeFile, chunk: Any) -> Pages:
 
 
 class PageHeader(NamedTuple):
-    """What stands in front of a page."""
+    """The fields of a Parquet page header that size estimates need."""
 
     size_bytes: int
-    """Of the page when it is decompressed."""
+    """The uncompressed size of the page."""
     values: int
 
 

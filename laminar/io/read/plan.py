@@ -1,4 +1,4 @@
-"""What planning decides, as plain values that travel between processes."""
+"""The results of planning, as plain values that can be sent between processes."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ FORMATS: Final[dict[SourceFormat, str]] = {
     "csv": "CSV",
     "json": "JSON lines",
 }
-"""What people call them."""
+"""Display names of the formats."""
 
 Division: TypeAlias = tuple[tuple[str, tuple[int, ...], int], ...]
 """The source, pieces and size of each split."""
@@ -23,7 +23,7 @@ SPLITS_PER_WORKER: Final = 12
 """Small enough pieces that workers finish together, large enough that a split costs little."""
 
 PACKED_MAX: Final = 256
-"""So many splits of small files are handed out together at most."""
+"""The maximum number of small splits that are assigned together."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -48,9 +48,9 @@ class Split:
     rows: int | None
     size_bytes: int
     fingerprint: str
-    """Of the file when it was planned; see :func:`~laminar.io.read.sources.fingerprint`."""
+    """The file's fingerprint at planning; see :func:`~laminar.io.read.sources.fingerprint`."""
     constants: tuple[tuple[str, str | None], ...] = ()
-    """The last columns, which folders say and not the file; see ``hive``."""
+    """The trailing columns, whose values come from partition folders; see ``hive``."""
     numbers: tuple[str, ...] = ()
     """Columns of a CSV file that other files have as floats: see ``csv_types.ANY_NUMBER``."""
     date_orders: tuple[tuple[str, str], ...] = ()
@@ -62,23 +62,23 @@ class Split:
 
 @dataclass(frozen=True, slots=True)
 class Layout:
-    """What the rows are like, and how workers hold and write them."""
+    """The schema and size of the rows, and how workers hold and write them."""
 
     schema: str
     """The logical schema of all columns that are read; see ``schema.pack_schema``.
 
-    The outputs have those of ``--select``.
+    The outputs have only the columns of ``--select``.
     """
     dictionary_columns: tuple[str, ...]
     """Text columns that are held as dictionary indices."""
     row_bytes: float
     """Estimated size of a row in memory."""
     unit_bytes: int = 0
-    """The largest thing of the input that has to be in memory at once; see ``memory_budget``."""
+    """The largest input unit that must fit in memory at once; see ``memory_budget``."""
     categories: Mapping[str, Sequence[str]] = field(default_factory=dict)
-    """Of columns to sort by, those that have an order of their own: see ``category_order``."""
+    """The categories of sort columns that define their own order; see ``category_order``."""
     spread: tuple[int, ...] = ()
-    """Partitions that are so large that all workers write them; see ``placement.owners``."""
+    """Skewed partitions that all workers write; see ``placement.owners``."""
     decimal_columns: tuple[str, ...] = ()
     """Decimals that are held in 64 bits."""
 
@@ -91,16 +91,16 @@ class Plan:
     splits: tuple[Split, ...]
     files: int
     rows: int | None
-    """Known when every file says how many it has, and all are wanted."""
+    """The total row count, if every file states its own and there is no filter."""
     size_bytes: int
     notes: tuple[str, ...]
-    """In words: what the output format cannot keep, and columns that no file has."""
+    """Notes for the user: what the output format cannot keep, and columns that no file has."""
     create_table: str | None = None
     """The statement that registers the output in Spark."""
 
 
 def pack(splits: Sequence[Split], workers: int) -> Iterator[tuple[Split, ...]]:
-    """What is handed out and read at one go: a split, or several neighbours that are small."""
+    """Group splits into units of assignment: one split, or several small adjacent ones."""
     target = sum(split.size_bytes for split in splits) // (workers * SPLITS_PER_WORKER)
     held: list[Split] = []
     size = 0

@@ -1,4 +1,4 @@
-"""From a split to batches of rows in the physical schema, a bounded piece at a time."""
+"""Reads splits as batches of bounded size, in the physical schema."""
 
 from __future__ import annotations
 
@@ -39,14 +39,14 @@ READ_BUFFER_BYTES_MIN, READ_BUFFER_BYTES_MAX = 16 << 10, 256 << 10
 """Column chunks are read through a buffer instead of whole; all columns share the largest."""
 
 REMOTE_BUFFER_BYTES_MAX = 4 << 20
-"""Each read of a file that is elsewhere waits for an answer: so row groups are fetched whole if
-there is room for that, and otherwise in larger pieces."""
+"""Each read of a remote file is a round trip, so row groups are prefetched whole if the budget
+allows, and otherwise read through a larger buffer."""
 
 TEXT_BLOCK_BYTES_MAX = 4 << 20
 
 
 class Reader:
-    """Reads splits for one worker; remembers the last file, and how large rows really are.
+    """Reads splits for one worker; keeps the last file open, and tracks the actual row size.
 
     Not thread-safe, but may be used from one thread after another.
     """
@@ -61,9 +61,9 @@ class Reader:
         columns: Sequence[str] | None = None,
         options: InputOptions = InputOptions(),  # noqa: B008 - a value that never changes
     ) -> None:
-        """Prepare to read. ``columns`` are those wanted; of Parquet files no others are read.
+        """``columns`` are the columns to return; Parquet files are read with column projection.
 
-        With ``options.where`` the schemas have no others but those that it looks at.
+        With ``options.where``, the schemas hold only these and the filter's columns.
         """
         self._logical = logical
         self._columns = columns
@@ -87,13 +87,13 @@ class Reader:
     def batches(self, split: Split) -> Iterator[pa.RecordBatch]:
         """The rows of a split, in order, in batches of about ``budget.batch_bytes``.
 
-        Raises :class:`~laminar.errors.InputError` when the file cannot be read, and at last when
-        it is not the file any more that was planned: do not use the rows before the end.
+        Raises :class:`~laminar.errors.InputError` if the file cannot be read or, after the last
+        batch, if it has changed since planning: do not use the rows before the end.
         """
         try:
             yield from self._rows(split)
         except InputError:
-            _check_unchanged(split)  # explains more
+            _check_unchanged(split)  # a changed file is the more informative error
             raise
         _check_unchanged(split)
 
@@ -120,10 +120,10 @@ class Reader:
             )
 
     def _wanted(self, batch: pa.RecordBatch, split: Split) -> pa.RecordBatch:
-        """The rows and columns that are wanted, as they are held."""
+        """Cast a batch to the physical schema, and apply the filter and the projection."""
         try:
             held = conform(arranged(batch, self._held), self._held)
-        except pa.ArrowInvalid as error:  # the file is sound, and does not fit the others
+        except pa.ArrowInvalid as error:  # the file is valid, but incompatible with the others
             raise InputError(f"{split.source}: {reason(error)}") from error
         if self._options.where is not None:
             if self._filter is None:  # loads DuckDB, which must not block the event loop
@@ -148,7 +148,7 @@ class Reader:
         return batch
 
     def _sized(self, batch: pa.RecordBatch) -> Iterator[pa.RecordBatch]:
-        """Cut a batch that came larger than planned, and plan better from then on."""
+        """Slice an oversized batch, and raise the row size estimate for later batches."""
         if not batch.num_rows:
             return
         size = size_of(batch)
@@ -172,7 +172,7 @@ class Reader:
             columns = [stored[name] for name in stored if name in wanted]
         for group in split.pieces:  # one at a time: dictionaries differ between row groups
             if file.metadata.row_group(group).total_byte_size > PAGES_BYTES_MIN:
-                pa.default_memory_pool().release_unused()  # the last one's pages may be as large
+                pa.default_memory_pool().release_unused()  # free the previous group's pages
             bundles = self._bundles(file, group, split.source, columns)
             if len(bundles) > 1:
                 batches = self._by_bundle(file, group, bundles, target)
@@ -214,7 +214,7 @@ class Reader:
     ) -> Iterator[pa.RecordBatch]:
         """The rows of a group whose pages do not fit into memory together.
 
-        One bundle of columns after the other is decoded into a file, which is then read by rows.
+        Each bundle of columns is decoded into a spill file in turn, which is then read by rows.
         """
         share = self._row_bytes / len(bundles)
         spill = Spill(self._folder)
@@ -306,7 +306,7 @@ class Reader:
             yield self._typed(text, schema, split)
 
     def _typed(self, text: pa.RecordBatch, schema: pa.Schema, split: Split) -> pa.RecordBatch:
-        """Columns of text as what they are; null for those that the file has not."""
+        """Convert text columns to their types; columns that the file lacks are null."""
         alike = text.schema.names == schema.names  # also when two columns have one name
         kinds = {name: DATE_ORDERS[order] for name, order in split.date_orders}
         kinds |= dict.fromkeys(split.numbers, ANY_NUMBER)
@@ -328,7 +328,7 @@ class Reader:
 
 
 def _check_unchanged(split: Split) -> None:
-    """Raise :class:`~laminar.errors.InputError` unless the file is the one that was planned."""
+    """Raise :class:`~laminar.errors.InputError` if the file has changed since planning."""
     try:
         found = fingerprint(split.source)
     except OSError as error:
@@ -353,7 +353,7 @@ def _arrow_batches(file: pa.NativeFile, pieces: Sequence[int]) -> Iterator[pa.Re
 
 
 def _largest_group(metadata: Any) -> int:
-    """What the largest row group takes in the file."""
+    """The compressed size of the largest row group."""
     groups = [metadata.row_group(i) for i in range(metadata.num_row_groups)]
     largest = max(groups, key=lambda group: group.total_byte_size, default=None)
     if largest is None:

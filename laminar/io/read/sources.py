@@ -43,10 +43,10 @@ S3_REASONS: Final = {
     "UNKNOWN (HTTP status 400)": "refused: is the bucket in another region? set AWS_REGION",
     "UNKNOWN (HTTP status 301)": "refused: is the bucket in another region? set AWS_REGION",
 }
-"""What users can do about errors of S3, by what Arrow calls them."""
+"""Remedies for S3 errors, by Arrow's name for the error."""
 
 TAIL_BYTES: Final = 64 << 10
-"""So much of a file's end is in its fingerprint."""
+"""The number of trailing bytes of a file that its fingerprint covers."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -69,9 +69,9 @@ class SourceFile:
     format: SourceFormat
     size_bytes: int
     keys: Keys | None = None
-    """The columns that a table says of all its rows, and not the file; None if its folders do."""
+    """Partition values from the table's metadata; None if they come from the file's folders."""
     schema: pa.Schema | None = None
-    """Of the table that it is of, if that says so. A column that the file lacks is null."""
+    """The schema of the file's table, if any. A column that the file lacks is null."""
     fields: tuple[FieldIdentity, ...] = ()
     """The table's columns, unless they are matched by name."""
     deleted: bytes = b""
@@ -116,7 +116,7 @@ def plain_name(location: str) -> str:
 
 
 def local_path(name: str) -> str | None:
-    """The path of a file or folder on this machine; None for a URI of somewhere else."""
+    """The path of a local file or folder; None for a remote URI."""
     if not is_uri(name):
         return name
     if not name.lower().startswith("file:"):
@@ -125,10 +125,10 @@ def local_path(name: str) -> str | None:
 
 
 def fingerprint(name: str) -> str:
-    """Changes when a file is replaced or written to: its size, time, place, and last bytes.
+    """A token that changes when a file is replaced or modified: size, mtime, inode and tail hash.
 
-    The last ones are the footer of Parquet and Arrow files, and count because the clock of a
-    file system is coarse. Raises ``OSError`` when the file cannot be read.
+    The tail is the footer of Parquet and Arrow files. It is included because file system timestamps
+    are coarse. Raises ``OSError`` if the file cannot be read.
     """
     filesystem, path = locate(name)
     info = filesystem.get_file_info(path)
@@ -141,11 +141,11 @@ def fingerprint(name: str) -> str:
 
 
 class Kinds:
-    """Tells the formats of files by their names, and remembers those of unknown kinds."""
+    """Detects file formats by name, and counts the files of unknown format."""
 
     def __init__(self, otherwise: SourceFormat | None = None) -> None:
         self._otherwise = otherwise
-        """The format of files whose names do not tell."""
+        """The fallback format for files without a known extension."""
         self._unknown: Counter[str] = Counter()
         self.formerly_hidden: set[str] = set()
         """Names that are skipped only because release 0.1 started the job."""
@@ -164,7 +164,7 @@ class Kinds:
 
     @property
     def notes(self) -> tuple[str, ...]:
-        """What users may not expect."""
+        """Notes for the user on skipped files and unread commit logs."""
         notes = [
             f"{name} is a commit log that Laminar does not read: uncommitted or replaced files "
             "beside it are input too"
@@ -191,7 +191,7 @@ class Kinds:
 
 
 def format_of(name: str) -> SourceFormat | None:
-    """The format of a file of that name; None when it is of no known one."""
+    """The format that a file's extension indicates; None if it is unknown."""
     root, last = os.path.splitext(name.lower())
     if last not in COMPRESSED:
         return EXTENSIONS.get(last)

@@ -1,7 +1,7 @@
-"""External merge sort: batches become sorted runs, and runs that are on disk one sequence.
+"""External merge sort: sorts batches into runs, and merges the runs from disk.
 
-Invariant: merging holds about ``memory_bytes`` of rows, however many there are. Nothing here
-compares two rows by hand: :func:`positions` is the only order there is.
+Invariant: merging holds about ``memory_bytes`` of rows, regardless of their number. Rows are never
+compared directly: :func:`positions` alone defines the order.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ def check_sortable(schema: pa.Schema, keys: Sequence[SortKey]) -> None:
 
 
 def positions(rows: pa.RecordBatch, keys: Sequence[SortKey]) -> Positions:
-    """Where the rows are in their order; equal ones stay as they are.
+    """The indices that sort ``rows``; the sort is stable.
 
     Text is ordered by its UTF-8 bytes, and NaN is greater than all numbers, as in DuckDB and Spark.
     """
@@ -44,10 +44,10 @@ def positions(rows: pa.RecordBatch, keys: Sequence[SortKey]) -> Positions:
             column = column.dictionary_decode()
         if key.categories:
             column = pc.index_in(column, pa.array(key.categories).cast(column.type))
-        if key.nulls_first:  # Arrow has them last
+        if key.nulls_first:  # Arrow sorts nulls last
             columns.append(column.is_valid())
             descending.append(False)
-        if key.descending and pa.types.is_floating(column.type):  # Arrow has NaN behind numbers
+        if key.descending and pa.types.is_floating(column.type):  # Arrow always sorts NaN last
             columns.append(pc.is_nan(column))
             descending.append(True)
         columns.append(column)
@@ -64,7 +64,7 @@ def positions(rows: pa.RecordBatch, keys: Sequence[SortKey]) -> Positions:
 def in_order(
     batch: pa.RecordBatch, keys: Sequence[SortKey], rows_max: int
 ) -> Iterator[pa.RecordBatch]:
-    """The rows of one batch, sorted, so many at a time."""
+    """Sort one batch, and yield its rows in batches of at most ``rows_max``."""
     if not keys:
         yield from (batch.slice(at, rows_max) for at in range(0, batch.num_rows, rows_max))
         return
@@ -79,12 +79,12 @@ def merged(
     memory_bytes: int,
     release: Callable[[], None],
 ) -> Iterator[pa.RecordBatch]:
-    """All rows of runs that are sorted, in order, in memory of their own.
+    """Merge sorted runs into sorted batches that share no memory with the runs.
 
-    Runs are read in blocks, in order of their first rows. What comes before the first row of the
-    next block can go: no other block has anything before it. Of each run at most one block stays,
-    and blocks are so small that those are half of the memory. (Knuth calls it forecasting.)
-    ``release`` is called when what was read of the runs is not needed any more.
+    Runs are read in blocks, in order of their first rows (Knuth's forecasting). Rows before the
+    first row of the next block can be emitted, since no unread block has a smaller one. At most one
+    block per run stays buffered, and blocks are sized so that these fill half of the memory.
+    ``release`` is called whenever the data read from the runs is no longer needed.
     """
     rows = sum(run.num_rows for run in runs)
     row_bytes = max(1.0, sum(run.get_total_buffer_size() for run in runs) / rows)
@@ -103,7 +103,7 @@ def merged(
             yield from in_order(concat(held), keys, held_rows)
         elif held_rows >= 2 * len(runs) * block_rows:
             run, start = blocks[order[place]]
-            # The bound last: rows that equal it come before it.
+            # The bound goes last, so that the stable sort puts equal rows before it.
             pool = concat([*held, *run.slice(start, 1).to_batches()])
             found = positions(pool, keys)
             end = int(np.flatnonzero(found == held_rows)[0])
@@ -114,7 +114,7 @@ def merged(
 
 
 def _copied(rows: pa.Table) -> pa.RecordBatch:
-    """The rows in one piece of memory of their own."""
+    """Copy the rows into one contiguous batch."""
     batches = rows.to_batches()
     return concat([*batches, batches[0].slice(0, 0)])  # one alone would not be copied
 

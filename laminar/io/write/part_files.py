@@ -1,6 +1,6 @@
-"""Where a worker writes its files: into the staging folder, or as uploads to a bucket.
+"""Sinks for a worker's files: the staging folder, or uploads to a bucket.
 
-Invariant: nobody sees a file there before the job's process publishes it.
+Invariant: no file is visible to readers before the driver publishes it.
 """
 
 from __future__ import annotations
@@ -25,42 +25,42 @@ from laminar.storage.cloud.bucket import Bucket, Upload, open_bucket, part_sizes
 T = TypeVar("T")
 
 SYNC_THREADS: Final = 8
-"""The disk orders by itself what it is to keep; one file after the other, it would wait for us."""
+"""Concurrent syncs let the disk schedule its writes; serial ones would leave it idle."""
 
 UPLOAD_THREADS: Final = 8
-"""One connection hardly gets beyond 100 MB/s, and with small files it mostly waits."""
+"""One connection rarely exceeds 100 MB/s, and is latency-bound for small files."""
 
 WAITING_MAX: Final = 2 * UPLOAD_THREADS
-"""When so many requests are under way or wait for a thread, the writer waits, too."""
+"""The writer blocks once this many requests are in flight or queued."""
 
 
 class PartFile(Protocol):
-    """A file that is being written. As text, it is what messages call it."""
+    """A file that is being written. ``str()`` gives its name for messages."""
 
     def open(self) -> Any:
-        """What Arrow can write to; whoever opens it closes it."""
+        """Open a sink that Arrow can write to; the caller closes it."""
 
     def finish(self) -> int:
-        """All is written and closed: its size in bytes. It is safe once there is a receipt."""
+        """Finish the closed file; returns its size in bytes. Durable once it has a receipt."""
 
 
 class PartFiles(Protocol):
     """All files that a worker writes."""
 
     scratch: Path | None
-    """Where to keep rows that wait; None is where the system keeps temporary files."""
+    """The folder for spill files; None for the system's temporary directory."""
 
     def create(self, name: str) -> PartFile:
-        """Begin a file."""
+        """Create a file."""
 
     def receipts(self, names: Iterable[str]) -> Mapping[str, str]:
-        """Wait until finished files are safe; see :class:`~laminar.repartition.protocol.File`.
+        """Wait until finished files are durable; see :class:`~laminar.repartition.protocol.File`.
 
         Raises :class:`~laminar.errors.OutputError`.
         """
 
     def check(self, files: Sequence[File]) -> None:
-        """Raise :class:`~laminar.errors.ResumeError` unless an earlier run's files are there."""
+        """Raise :class:`~laminar.errors.ResumeError` unless an earlier run's files are intact."""
 
 
 def part_files(place: Path | str) -> PartFiles:
@@ -69,7 +69,7 @@ def part_files(place: Path | str) -> PartFiles:
 
 
 class FolderFiles:
-    """Files in a folder of this machine."""
+    """Files in a local folder."""
 
     def __init__(self, folder: Path) -> None:
         self._folder = folder
@@ -87,7 +87,7 @@ class FolderFiles:
         return FolderFile(path, partial(self._sync, name))
 
     def _sync(self, name: str) -> None:
-        """Let the disk work while other files are being written."""
+        """Sync a file in the background, while other files are being written."""
         self._synced[name] = self._threads.submit(sync_file, self._folder / name)
 
     def receipts(self, names: Iterable[str]) -> Mapping[str, str]:
@@ -140,7 +140,7 @@ class FolderFile:
 
 
 class BucketFiles:
-    """Uploads to a bucket, which several threads make beside those that write."""
+    """Uploads to a bucket, made by a thread pool separate from the writer threads."""
 
     def __init__(self, place: str) -> None:
         self.scratch: Path | None = None
@@ -148,7 +148,7 @@ class BucketFiles:
         self._place = shown(place)
         self._files: dict[str, BucketFile] = {}
         self._threads = ThreadPoolExecutor(UPLOAD_THREADS)
-        # Loading a service's library takes half a second: time to read the first rows.
+        # Importing the store's library takes half a second: overlap it with the first reads.
         self._bucket = self._threads.submit(open_bucket, place, known=True)
         self._room = BoundedSemaphore(WAITING_MAX)
         self._error: BaseException | None = None
@@ -158,7 +158,7 @@ class BucketFiles:
 
     @property
     def bucket(self) -> Bucket:
-        """Where they go."""
+        """The destination bucket; blocks until it is open."""
         return self._bucket.result()
 
     def create(self, name: str) -> PartFile:
@@ -185,7 +185,7 @@ class BucketFiles:
             )
 
     def submit(self, call: Callable[..., T], *arguments: Any) -> Future[T]:
-        """Make a request in a thread, after those before; waits while there are too many.
+        """Queue a request for the thread pool; blocks while too many are pending.
 
         Raises :class:`~laminar.errors.OutputError` when an earlier one has failed.
         """
@@ -205,8 +205,8 @@ class BucketFiles:
 class BucketFile:
     """An upload, and the file that Arrow writes to.
 
-    A part waits in a temporary file until it is large enough: it has megabytes, and a worker may
-    write a thousand files at a time.
+    Each part is buffered in a temporary file until it is full: parts take megabytes, and a worker
+    may write a thousand files at a time.
     """
 
     closed = False
@@ -219,7 +219,7 @@ class BucketFile:
         self._parts: list[Future[str]] = []
         self._part: IO[bytes] | None = None
         self._room = 0
-        """Left in the part."""
+        """Bytes left in the current part."""
         self._size = 0
 
     def __str__(self) -> str:
@@ -231,7 +231,7 @@ class BucketFile:
         return open_file(self, "w")
 
     def write(self, data: bytes) -> int:
-        """Take the next bytes of the file."""
+        """Append bytes, uploading each part when it is full."""
         left = memoryview(data)
         while left:
             if self._part is None:
@@ -254,7 +254,7 @@ class BucketFile:
         """Nothing to do."""
 
     def close(self) -> None:
-        """Nothing to do: Arrow closes what it drops, too."""
+        """Do nothing: Arrow also closes files that are abandoned."""
 
     def finish(self) -> int:
         """Send the last part."""
@@ -262,7 +262,7 @@ class BucketFile:
         return self._size
 
     def receipt(self) -> str:
-        """Wait until all parts are there; see :func:`~laminar.io.target.receipt_of`."""
+        """Wait until all parts are uploaded; see :func:`~laminar.io.target.receipt_of`."""
         if self._upload is None:
             raise StoreError(f"{self}: nothing was written")
         return receipt_of(self._upload.result(), [part.result() for part in self._parts])

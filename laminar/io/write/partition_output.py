@@ -1,8 +1,8 @@
-"""The files of one partition: one, or as many as folders and sizes make, sorted or not.
+"""Writes one partition's files, optionally sorted and split by folder and size.
 
-Without :class:`OutputOptions` rows go to the partition's file as they come. With them, all have to
-be there first: until then they are on disk, in runs that are sorted by folder and by key. So one
-file is written after the other, however many there are.
+Without :class:`OutputOptions`, rows are appended to the partition's file as they arrive. With them,
+rows are spilled in runs sorted by folder and key until all have arrived. Files are then written one
+at a time, however many there are.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ from laminar.io.write.writers import Encoding, PartitionFile, Room, cannot_write
 from laminar.shuffle.buffer.spill import Spill
 
 FILES_MAX: Final = 100_000
-"""Of one partition. More are a mistake: a column to partition by that has a value for each row."""
+"""The limit per partition. More indicate a mistake, such as partitioning by a unique column."""
 
 
 class Written(NamedTuple):
@@ -37,7 +37,7 @@ class Written(NamedTuple):
 
 
 class PartitionOutput:
-    """What one worker writes of a partition until its files are finished.
+    """One worker's output for a partition, until its files are finished.
 
     Not thread-safe, but may be used from one thread after another. All methods raise
     :class:`~laminar.errors.OutputError`.
@@ -46,7 +46,7 @@ class PartitionOutput:
     def __init__(
         self, files: PartFiles, name: str, encoding: Encoding, room: Room, options: OutputOptions
     ) -> None:
-        """Write ``name``, and files named after it, also in folders."""
+        """``name`` is the base name of the files, which may be numbered or in folders."""
         self._files = files
         self._name = name
         self._encoding = encoding
@@ -57,17 +57,17 @@ class PartitionOutput:
         self._written: list[Written] = []
         self._file: PartitionFile | None = None
         self._place = ""
-        """The path of that file in the output."""
+        """The path of the open file in the output."""
         self._rows = 0
-        """In that file."""
+        """The number of rows in the open file."""
         self._within = ""
-        """The folder whose rows are written."""
+        """The current partition folder."""
         self._group: list[pa.RecordBatch] = []
         """The row group that is being collected."""
         self._group_rows = 0
 
     def write(self, rows: pa.Table, *, last: bool = False) -> None:
-        """Append ``rows``, the ``last`` ones or not."""
+        """Append ``rows``; ``last`` means that no more follow."""
         if not self._options.arranges:
             self._append(rows, last=last)
             return
@@ -83,7 +83,7 @@ class PartitionOutput:
             raise cannot_write(f"{self._files}/{self._name}", error) from error
 
     def close(self) -> tuple[Written, ...]:
-        """Write what is not yet in files, and finish them; later calls only return them."""
+        """Write the remaining rows and finish the files; later calls only return them."""
         try:
             if self._spill is not None:
                 spill, self._spill = self._spill, None
@@ -99,7 +99,7 @@ class PartitionOutput:
         return in_order(batch, self._keys, self._rows_max(batch))
 
     def _merged(self, spill: Spill) -> Iterator[pa.RecordBatch]:
-        """All that was spilled, in order."""
+        """Read back all spilled rows, in order."""
         mapped, tables = spill.read()
         spill.close()
         if self._keys:
@@ -111,7 +111,7 @@ class PartitionOutput:
             mapped.release()
 
     def _arrange(self, batches: Iterable[pa.RecordBatch]) -> None:
-        """Write rows that are in their order; there are no others."""
+        """Write all rows of the partition, which must already be sorted."""
         for batch in batches:
             kept = [
                 place
@@ -139,7 +139,7 @@ class PartitionOutput:
                 self._write_group()
 
     def _rows_max(self, batch: pa.RecordBatch) -> int:
-        """How many rows like these make a row group."""
+        """The number of rows per row group, estimated from this batch."""
         size_max = min(self._room.row_group_bytes // 2, self._options.file_bytes or math.inf)
         rows = max(1, int(size_max * batch.num_rows / max(1, batch.nbytes)))
         return min(rows, self._options.row_group_rows or rows)
@@ -172,7 +172,7 @@ class PartitionOutput:
         return self._file
 
     def _finish(self) -> None:
-        """Finish the file that is being written; the next rows are for another one."""
+        """Finish the open file; later rows go to a new one."""
         self._write_group()
         if self._file is None:
             return

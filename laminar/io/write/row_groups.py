@@ -68,7 +68,7 @@ class _Span:
     start: int
     stop: int
     shift: int = 0
-    """From a position in the batch to that in the concatenation of all spans."""
+    """The offset from a position in the batch to that in the concatenation of all spans."""
 
 
 def _gathered(bundle: Bundle) -> Iterator[tuple[int, pa.Table]]:

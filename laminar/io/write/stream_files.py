@@ -1,4 +1,4 @@
-"""An Arrow stream as files, for workers to read in parallel, and again if one is lost."""
+"""Buffers an Arrow stream in files, for parallel reads and for replay after a lost worker."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ FILE_BYTES_MIN: Final = 16 << 20
 """Small enough that all workers have something to read, even of a small stream."""
 
 FILES_MAX: Final = 256
-"""About so many, however long the stream is: files grow with it."""
+"""Keeps the file count low: files grow to ``1 / FILES_MAX`` of the data written so far."""
 
 
 def open_stream(data: Any) -> pa.RecordBatchReader:
@@ -36,10 +36,10 @@ def open_stream(data: Any) -> pa.RecordBatchReader:
 
 @contextmanager
 def stream_files(reader: pa.RecordBatchReader) -> Iterator[Path]:
-    """A folder with all rows of a stream, while the block lasts.
+    """Write a stream to a temporary folder, which is deleted on exit.
 
-    It is in ``TMPDIR`` or ``/var/tmp``. No more than a few megabytes are in memory at a time, but
-    for what the stream itself holds. Text that is a view becomes plain text.
+    The folder is in ``TMPDIR`` or ``/var/tmp``. Only a few megabytes are in memory at a time, apart
+    from the stream's own buffers. String views become plain strings.
     """
     place = temporary_place()
     with ExitStack() as stack:

@@ -30,7 +30,7 @@ def temporary_place() -> str:
 
 @contextmanager
 def temporary_folder() -> Iterator[Path]:
-    """An empty folder in :func:`temporary_place`, while the block lasts."""
+    """An empty folder in :func:`temporary_place`, deleted on exit."""
     place = temporary_place()
     for lock in Path(place).glob(f"{PREFIX}*/{glob.escape(LOCK)}"):
         _delete_if_abandoned(lock)

@@ -1,4 +1,4 @@
-"""Writes row groups in threads, beside the loop that collects the next ones."""
+"""Writes row groups in threads, while the event loop collects the next ones."""
 
 from __future__ import annotations
 
@@ -23,14 +23,14 @@ Generation: TypeAlias = tuple[dict[int, list[Run]], bool, bool]
 """Row groups by partition, whether they are the last, and whether to finish files at once."""
 
 Outputs: TypeAlias = dict[int, PartitionOutput]
-"""What is being written, by partition."""
+"""The open outputs, by partition."""
 
 
 class Flusher:
-    """Takes one generation of row groups at a time; a second one has to wait.
+    """Writes one generation of row groups at a time; the next one blocks until then.
 
-    That bounds what is being encoded to one generation. The row groups of a generation are
-    written by up to ``threads`` threads, those of one partition in the order they came.
+    This bounds the data being encoded to one generation. The row groups of a generation are written
+    by up to ``threads`` threads, those of one partition in arrival order.
     """
 
     def __init__(
@@ -47,31 +47,31 @@ class Flusher:
         self.busy = False
 
     def start(self, tasks: TaskGroup) -> None:
-        """Write in ``tasks``, until they are cancelled; an error ends them."""
+        """Run the writer in ``tasks`` until they are cancelled; a write error fails the group."""
         tasks.start_soon(self._run, self._receive)
 
     async def write(
         self, row_groups: dict[int, list[Run]], *, last: bool = False, close: bool = False
     ) -> None:
-        """Hand over row groups by partition; waits until the ones before are written.
+        """Submit row groups by partition; waits until the previous generation is written.
 
-        After the ``last`` ones, nothing may follow. With ``close`` their files are finished behind
-        them, so that the disk works while others are encoded; others wait for that, too.
+        Nothing may follow the ``last`` ones. With ``close``, each file is finished right after its
+        row group, so that disk I/O overlaps with encoding; the next generation waits for that too.
         """
         await self._send.send((row_groups, last, close))
 
     async def wait_idle(self) -> None:
         """Wait until all row groups are written."""
-        await self.write({})  # when that is taken, all before it are written
+        await self.write({})  # accepted only once all earlier generations are written
 
     async def take_outputs(self) -> Outputs:
-        """Wait until all is written; what comes next is for other files."""
+        """Wait until idle, and detach the open outputs; later rows go to new files."""
         await self.wait_idle()
         taken, self._outputs = self._outputs, {}
         return taken
 
     async def close(self, outputs: Outputs) -> dict[int, tuple[Written, ...]]:
-        """Finish the files of ``outputs``, which are on the disk then; returns them."""
+        """Finish the files of ``outputs``, and return them by partition."""
         files: dict[int, tuple[Written, ...]] = {}
 
         def close(partition: int) -> None:
@@ -93,7 +93,7 @@ class Flusher:
         for partition, rows in assemble(bundle, slices=self._slices):
             output, count = self._outputs[partition], rows.num_rows
             output.write(rows, last=last)
-            del rows  # closing may merge others
+            del rows  # free the memory: closing may merge spilled rows
             if close:
                 output.close()
             with self._counting:

@@ -1,4 +1,4 @@
-"""Writing one partition's file, a row group at a time."""
+"""Parquet and Arrow writers for one partition's file, a row group at a time."""
 
 from __future__ import annotations
 
@@ -28,37 +28,37 @@ from laminar.io.write.part_files import PartFile
 from laminar.shuffle.buffer.spill import Spill
 
 SAMPLE_ROWS: Final = 32_768
-"""At most so many of the first rows decide which columns get a dictionary."""
+"""The maximum number of leading rows sampled to choose the dictionary-encoded columns."""
 
 DISTINCT_SHARE_MAX: Final = 1 / 8
 """A column with more distinct values than this share of the sample is written plainly: its
 dictionary would overflow, which costs two to four times the time and saves nothing."""
 
 PLACE_BITS_SHARE_MAX: Final = 3 / 4
-"""Other whole numbers are written as differences (``DELTA_BINARY_PACKED``), in half the time. A
-dictionary is for those whose places in it take at most this share of the bits of a difference."""
+"""Other integers are delta-encoded (``DELTA_BINARY_PACKED``), which takes half the time. A
+dictionary is used only if its indices take at most this share of the bits of a delta."""
 
 INT64_DIGITS: Final = 18
-"""Decimals of so many digits fit 64 bits."""
+"""Decimals of up to this precision fit in 64 bits."""
 
 FOOTER_BYTES_PER_COLUMN: Final = 1024
-"""What a writer remembers of each column of a row group until its file is closed."""
+"""The metadata that a writer keeps per column chunk until its file is closed."""
 
 COLUMN_CHUNK_BYTES_MIN: Final = 32 << 10
-"""With less of every column, a row group costs more time and space than its rows."""
+"""With smaller column chunks, a row group's overhead in time and space exceeds its data."""
 
 
 @dataclass(slots=True)
 class Room:
-    """What all Parquet files of a worker may take together while they are written."""
+    """The memory budget shared by all open Parquet files of a worker."""
 
     footers_bytes: int
-    """Left for what writers remember of row groups."""
+    """The remaining budget for row group metadata."""
     row_group_bytes: int
-    """Of rows that were spilled, so many make a row group."""
+    """The target size of row groups built from spilled rows."""
 
     def admits(self, rows: pa.Table) -> bool:
-        """Whether to make a row group of ``rows`` now, which takes some of the room."""
+        """Whether to write ``rows`` as a row group now; charges its metadata to the budget."""
         if rows.get_total_buffer_size() < COLUMN_CHUNK_BYTES_MIN * rows.num_columns:
             return False
         self.footers_bytes -= FOOTER_BYTES_PER_COLUMN * rows.num_columns
@@ -76,7 +76,7 @@ class Encoding:
     dictionaries: tuple[str, ...] | None = None
     """Columns that get a Parquet dictionary; None before the first rows were seen."""
     order: tuple[SortKey, ...] = ()
-    """What the rows that are written are sorted by."""
+    """The sort order of the written rows."""
     for_table: bool = False
     """Write statistics and NaN counts for all columns; a table copies them into its log."""
 
@@ -94,16 +94,16 @@ class PartitionFile(Protocol):
 
     @property
     def size_bytes(self) -> int:
-        """What was written so far."""
+        """The number of bytes written so far."""
 
     def write(self, rows: pa.Table, *, last: bool = False) -> None:
-        """Append rows (physical schema), the ``last`` ones or not."""
+        """Append rows in the physical schema; ``last`` means that no more follow."""
 
     def close(self) -> int:
         """Finish the file, make it durable, and return its size in bytes."""
 
     def abandon(self) -> None:
-        """Let go of the file; it is of no use."""
+        """Abandon the file without finishing it."""
 
 
 def open_partition(
@@ -111,7 +111,7 @@ def open_partition(
 ) -> PartitionFile:
     """Create the file of a partition. Nothing is written before the first row group.
 
-    Rows that wait for more are kept in the folder ``scratch``.
+    Rows that are too few for a row group are spilled to the folder ``scratch``.
     """
     if encoding.output_format == "arrow":
         return ArrowFile(file, encoding)
@@ -119,7 +119,7 @@ def open_partition(
 
 
 def cannot_write(file: object, error: BaseException) -> OutputError:
-    """The one line a user gets for it."""
+    """The one-line error for a file that cannot be written."""
     if isinstance(error, MemoryError):
         return OutputError(f"cannot write {file}: {OUT_OF_MEMORY}: {reason(error)}")
     return OutputError(f"cannot write {file}: {reason(error)}")
@@ -128,8 +128,8 @@ def cannot_write(file: object, error: BaseException) -> OutputError:
 class ParquetFile:
     """A Parquet file.
 
-    Rows become a row group at once if that is worth it and there is :class:`Room`; otherwise
-    they, and all that follow, are spilled, and make large row groups in the end.
+    Rows are written as a row group immediately if they are large enough and :class:`Room` admits
+    them. Otherwise they and all later rows are spilled, and written as large row groups on close.
     """
 
     def __init__(
@@ -156,7 +156,7 @@ class ParquetFile:
 
     @property
     def size_bytes(self) -> int:
-        """Of all row groups that are finished."""
+        """The size of all finished row groups."""
         return 0 if self._sink is None else int(self._sink.tell())
 
     def _append(self, rows: pa.Table) -> None:
@@ -178,14 +178,14 @@ class ParquetFile:
             self._append(pa.concat_tables(held))
 
     def close(self) -> int:
-        """Write what was spilled and the footer, and wait for the disk."""
+        """Write the spilled rows and the footer, and finish the file."""
         try:
             if self._spill is not None:
                 self._append_spilled(self._spill)
             if self._writer is None:
                 self._writer = self._open()
             self._writer.close()
-            self._writer = None  # with what it remembers
+            self._writer = None  # frees its row group metadata
             self._sink.close()
             return self._file.finish()
         except (pa.ArrowException, OSError) as error:
@@ -223,7 +223,7 @@ def _parquet_setup(encoding: Encoding) -> WriterSetup:
 
 
 def _sorting_columns(encoding: Encoding) -> list[pq.SortingColumn] | None:
-    """The order of the rows, in terms of the columns that Parquet has: those without parts."""
+    """The sort order, in terms of Parquet's leaf columns."""
     first: dict[str, int] = {}
     position = 0
     for field in encoding.physical:
@@ -236,9 +236,9 @@ def _sorting_columns(encoding: Encoding) -> list[pq.SortingColumn] | None:
 
 
 def _with_differences(encoding: Encoding) -> list[str]:
-    """Flat columns of whole numbers, as Parquet stores them, that have no dictionary.
+    """The columns to delta-encode: flat, stored as integers, and without a dictionary.
 
-    Parquet is told by name, which must not be that of another column or, with a dot, of a part.
+    The writer selects columns by name, so a name must be unique and not look like a nested path.
     """
     times = Counter(encoding.physical.names)
     return [
@@ -260,10 +260,10 @@ def _is_short(kind: Any) -> bool:
 
 
 def _with_statistics(encoding: Encoding) -> list[str]:
-    """All columns but text with a few distinct values.
+    """The columns that get statistics: all except low-cardinality text.
 
-    After a repartition every row group has all of those, so their smallest and largest say
-    nothing, and finding them takes as long as writing the column.
+    After a repartition every row group has all values of such a column, so its minimum and maximum
+    prune nothing, and computing them takes as long as writing the column.
     """
     if encoding.for_table:
         columns = (column for field in encoding.logical for column in column_paths(field))
@@ -298,7 +298,7 @@ class ArrowFile:
             raise cannot_write(self._file, error) from error
 
     def close(self) -> int:
-        """Write the footer and wait for the disk."""
+        """Write the footer and finish the file."""
         try:
             (self._writer or self._open()).close()
             if self._sink is not None:
@@ -312,7 +312,7 @@ class ArrowFile:
 
     @property
     def size_bytes(self) -> int:
-        """Of all record batches."""
+        """The size of all record batches written."""
         return 0 if self._sink is None else int(self._sink.tell())
 
     def _open(self) -> pa.RecordBatchFileWriter:
@@ -364,7 +364,7 @@ def unified(rows: pa.Table) -> pa.Table:
 
 
 def dictionary_columns(rows: pa.Table) -> tuple[str, ...]:
-    """The flat columns that repeat themselves enough for a dictionary to pay off."""
+    """The flat columns whose cardinality is low enough for a dictionary to pay off."""
     chosen = []
     for field, column in zip(rows.schema, rows.columns, strict=True):
         if pa.types.is_dictionary(field.type) or _repeats(column):
@@ -379,7 +379,7 @@ def _repeats(sample: pa.ChunkedArray[Any]) -> bool:
         sample = pa.chunked_array([chunk.view(pa.binary(8)) for chunk in sample.chunks])
     most = int(len(sample) * DISTINCT_SHARE_MAX)
     try:
-        if len(sample[: 2 * most].unique()) > most:  # as most columns that do not
+        if len(sample[: 2 * most].unique()) > most:  # early exit for high-cardinality columns
             return False
         distinct = sample.unique()
     except pa.ArrowNotImplementedError:  # a type Arrow cannot compare: extensions, small decimals
@@ -390,7 +390,7 @@ def _repeats(sample: pa.ChunkedArray[Any]) -> bool:
 
 
 def _saves_bits(distinct: Any) -> bool:
-    """Whether places among ``distinct`` whole numbers are clearly smaller than differences."""
+    """Whether dictionary indices for the ``distinct`` integers are clearly smaller than deltas."""
     if pa.types.is_temporal(distinct.type):
         distinct = distinct.cast(pa.int32() if distinct.type.bit_width == 32 else pa.int64())
     least, most = (number.as_py() or 0 for number in pc.min_max(distinct).values())

@@ -1,4 +1,4 @@
-"""Which option would give a type to a CSV column that stays text."""
+"""Hints on which option would convert a CSV column that is inferred as text."""
 
 from __future__ import annotations
 
@@ -16,10 +16,10 @@ from laminar.io.read.text.csv_types import ANY_NUMBER, DATE_ORDERS, Types, fitti
 
 SAMPLE_ROWS: Final = 1_000
 COLUMNS_MAX: Final = 8
-"""A note names so many."""
+"""The maximum number of columns that a note lists."""
 
 NULLS: Final = ("NA", "N/A", "n/a", "NULL", "null", "None", "NaN", "nan", "-", "?", "#N/A", "\\N")
-"""What tools write for null, or people."""
+"""Common null markers."""
 
 _WITH_COMMA: Final = r"^-?(\d+|[1-9]\d{0,2}(\.\d{3})+)(,\d+)?$"
 _GROUPED: Final = r"^-?(\d+|[1-9]\d{0,2}(%s\d{3})+)(\.\d+)?$"
@@ -46,7 +46,7 @@ class Hint(NamedTuple):
 def options_for(
     batch: pa.RecordBatch, types: Sequence[Types | None], file: str, lines: Iterable[int]
 ) -> dict[str, Hint]:
-    """By name, the options for columns of text that would then have a type."""
+    """By column name, the options that would convert text columns to another type."""
     columns = zip(batch.schema.names, batch.columns, types, strict=True)
     found = [
         (name, option, text, _example_row(text))

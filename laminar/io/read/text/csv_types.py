@@ -1,15 +1,15 @@
 """Type inference for CSV columns.
 
-Invariant: a column gets a type only when every one of its values converts back to the very text
-that is in the file. Whatever else looks like a number or a date (``00123``, ``1E5``, ``+1``, an id
-of 20 digits) stays text. What a value converts back to is what most tools print for it: a float
-that is whole is ``7.0``. Prices like ``12.50`` are no floats but decimals with two places. Where
-there is another form that cannot be mistaken, a column may be in that: see :data:`OTHER_FORMS`.
+Invariant: a column gets a type only if every value round-trips to the exact text in the file.
+Anything else that looks like a number or a date (``00123``, ``1E5``, ``+1``, an id of 20 digits)
+stays text. Values are formatted as most tools print them: a whole float is ``7.0``. Prices like
+``12.50`` are decimals with a scale of two, not floats. A column may also use an unambiguous
+alternative format: see :data:`OTHER_FORMS`.
 Unambiguous spreadsheet spellings (``TRUE``, ``1,234.50``, ``2026/01/05``, ``1.5E+03``) are accepted
 value by value: see :func:`_respelled`.
 
-An empty field is null in a typed column, and an empty text in a column of text. Users may say more:
-see :class:`ColumnTypes`.
+An empty field is null in a typed column, and an empty string in a text column. Options can override
+these rules: see :class:`ColumnTypes`.
 """
 
 from __future__ import annotations
@@ -41,10 +41,10 @@ INFERRED: Final[Types] = (
 )
 
 ANY_NUMBER: Final = pa.list_(pa.float64())
-"""Stands for numbers that a float holds, however they are written: ``7`` beside ``1.50``.
+"""Placeholder for numbers that a float holds, in any notation: ``7`` beside ``1.50``.
 
-No column has this type. It comes after text, so that only a file of another format, which says that
-a column is of floats, makes one of it; see :func:`counterparts`.
+No column has this type. It ranks after text, so it is chosen only if a file of another format
+declares the column as float; see :func:`counterparts`.
 """
 
 DATE_ORDERS: Final[dict[str, pa.DataType]] = {
@@ -62,14 +62,14 @@ OTHER_FORMS: Final[dict[pa.DataType, tuple[str, str]]] = {
         if pa.types.is_timestamp(kind)
     },
 }
-"""Days like ``14.01.2026``, ``True`` as Python prints it, and times like ``2026-01-14T10:00:00Z``:
-what they look like, and how that becomes the usual form."""
+"""Alternative formats (``14.01.2026``, Python's ``True``, ``2026-01-14T10:00:00Z``): the pattern of
+each, and the replacement that gives the standard format."""
 
 TYPED_BYTES_MAX: Final = 32
-"""What is longer is text. Arrow takes seconds to refuse a number of many megabytes."""
+"""Longer values are text. Arrow takes seconds to reject a number of many megabytes."""
 
 DECIMAL_DIGITS: Final = 18
-"""Decimals of up to so many digits are integers of 64 bits in a Parquet file."""
+"""Parquet stores decimals of up to this precision as 64-bit integers."""
 
 PLAIN_MIN: Final = 1e-4
 PLAIN_MAX: Final = 1e15
@@ -92,13 +92,13 @@ TYPE_NAMES: Final[dict[str, pa.DataType]] = {
     "timestamp": pa.timestamp("us"),
     "timestamptz": pa.timestamp("us", "UTC"),
 }
-"""As SQL has them; Arrow's own names are known as well."""
+"""SQL type names; Arrow's own names are accepted as well."""
 
 THOUSANDS: Final = r"^-?[1-9]\d{0,2}(\.\d{3})+(,\d+)?$"
-"""A number with marks between thousands, and a comma."""
+"""A number with points as thousands separators, and an optional decimal comma."""
 
 TIME_WITH_POINTS: Final = r"^\d\d\.\d\d\.\d{4}$|:\d\d\.\d+"
-"""A German day, or fractions of seconds."""
+"""A German date, or fractional seconds."""
 
 _SCIENTIFIC: Final = r"^-?\d(\.\d{1,16})?[eE][-+][012]?\d?\d$"
 _GROUPED: Final = r"^-?[1-9]\d{0,2}(,\d{3})+\.\d+$"
@@ -108,17 +108,17 @@ _YEAR_FIRST: Final = r"^(\d{4})/(\d\d?)/(\d\d?)( |$)"
 _YEAR_LAST: Final = r"^(\d\d?)[-/.](\d\d?)[-/.](\d{4})( |$)"
 _NUMBER: Final = r"^-?(0|[1-9]\d*)(\.\d+)?$"
 _ZEROS: Final = r"(\.\d*?)0+$"
-"""At the end of a number with a point."""
+"""Trailing zeros after a decimal point."""
 
 _WITH_POINT: Final = re.compile(r"'[^']*\0[^']*'")
 _AS_IN_THE_FILE: Final = str.maketrans("\0.", ".,")
-"""A value with a point and a comma, which :class:`ColumnTypes` had changed, in Arrow's message."""
+"""Restores the points and commas that :class:`ColumnTypes` replaced, in Arrow's message."""
 
 _DECIMAL: Final = re.compile(r"(?:decimal|numeric)\((\d+),\s*(\d+)\)")
 
 
 def type_named(name: str, option: str = "--csv-types") -> pa.DataType:
-    """The type that a user means. Raises :class:`~laminar.errors.ConfigError` if there is none."""
+    """Parse a type name. Raises :class:`~laminar.errors.ConfigError` if it is unknown."""
     name = name.strip().lower()
     decimal = _DECIMAL.fullmatch(name)
     try:
@@ -176,7 +176,7 @@ class ColumnTypes:
             raise pa.ArrowInvalid(f"cannot convert column {name!r} to {kind}: {said}") from error
 
     def _plain(self, text: Any) -> Any:
-        """Null where a field is empty, and numbers as all tools print them."""
+        """Normalise a column according to the options: empty fields, dates and number formats."""
         compute: Any = pc
         if self._keeps_nulls:
             text = compute.if_else(compute.equal(text, ""), None, text)
@@ -188,7 +188,7 @@ class ColumnTypes:
         if self._options.decimal_comma:
             marked = compute.match_substring_regex(text, THOUSANDS)
             number = compute.if_else(marked, compute.replace_substring(text, ".", ""), text)
-            number = compute.replace_substring(number, ".", "\0")  # with a point it is none
+            number = compute.replace_substring(number, ".", "\0")  # a stray point must not parse
             number = compute.replace_substring(number, ",", ".")
             is_time = compute.match_substring_regex(text, TIME_WITH_POINTS)
             text = compute.if_else(is_time, text, number)
@@ -196,9 +196,9 @@ class ColumnTypes:
 
 
 def fitting(text: Any, among: Types | None = None, *, respell: bool = False) -> Types | None:
-    """The types that fit a column's values; of ``among``, if there were values before.
+    """The types that fit a column's values, limited to ``among`` if earlier values were seen.
 
-    An empty field is null in ``text``. None as long as there is no value.
+    An empty field is null in ``text``. Returns None until a value is seen.
     """
     if text.null_count == len(text) or among == (pa.string(),):
         return among
@@ -284,7 +284,7 @@ def _scientific(text: Any) -> Any | None:
 
 
 def _kept(text: Any, kind: pa.DataType) -> Any | None:
-    """The values, if all are printed as ``text`` has them."""
+    """``text`` cast to ``kind`` if every value round-trips; else None."""
     try:
         values: Any = text.cast(kind)
     except pa.ArrowInvalid:
@@ -304,9 +304,9 @@ def _float(text: Any) -> Any | None:
 
 
 def settle(columns: Iterable[tuple[str, Types | None]]) -> dict[str, pa.DataType]:
-    """One type for all columns of a name, given what fits each; text where there is no value.
+    """The common type for each column name, given the candidates; text if there is no value.
 
-    Of several, it is the one that the first column would rather have.
+    If several types fit, the first column's preference decides.
     """
     common: dict[str, Types | None] = {}
     for name, types in columns:
@@ -324,9 +324,9 @@ def _best(types: Types) -> pa.DataType:
 
 
 def counterparts(kind: Any) -> Types | None:
-    """What a CSV column may be beside one of this type in a file of another format.
+    """The types allowed for a CSV column that has type ``kind`` in a file of another format.
 
-    Sizes and units differ without harm: the common schema has the larger ones.
+    Widths and units may differ: the common schema uses the wider ones.
     """
     if pa.types.is_null(kind):
         return None
@@ -350,7 +350,7 @@ def _decimals(text: Any) -> Types:
 
 
 def _printed(values: Any) -> Iterator[Any]:
-    """All values as most tools print them, in one way or another; null where even they differ."""
+    """Yield each common text format of the values; null where tools disagree on the format."""
     compute: Any = pc
     if pa.types.is_temporal(values.type):
         first = pa.scalar(FIRST_DAY).cast(values.type)
