@@ -1,1 +1,1 @@
-"""Hosts: who starts the worker processes of a job, on this machine or on a cluster's."""
+"""Hosts that start a job's worker processes, on this machine or on a cluster."""

@@ -1,7 +1,7 @@
-"""Acknowledged messages: over a bus that may drop some, each arrives once and in order. Pure.
+"""Exactly-once, in-order message delivery over a bus that may drop packets. Pure.
 
-Invariant: what is not acknowledged is kept, and sent again until it is. A packet carries its number
-and how many have arrived from the other side, so that every packet acknowledges.
+Invariant: a message is buffered and retransmitted until it is acknowledged. Every packet carries
+its sequence number and a cumulative acknowledgement: the count of messages received.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ from laminar.errors import ProtocolError
 
 _HEADER: Final = struct.Struct("!QQ")
 _NONE: Final = 2**64 - 1
-"""The number of a packet that only acknowledges."""
+"""The sequence number of an acknowledgement-only packet."""
 
 
 class AcknowledgedMessages:
@@ -23,11 +23,11 @@ class AcknowledgedMessages:
     def __init__(self, bytes_max: int) -> None:
         self._bytes_max = bytes_max
         self._sent = 0
-        """How many have been sent,"""
+        """The number of messages sent."""
         self._received = 0
-        """and received."""
+        """The number of messages received."""
         self._kept: deque[bytes] = deque()
-        """Those that were sent last and are not acknowledged."""
+        """The unacknowledged messages, oldest first."""
         self._kept_bytes = 0
 
     @property
@@ -37,18 +37,18 @@ class AcknowledgedMessages:
 
     @property
     def oldest(self) -> int | None:
-        """The number of the first message that is not acknowledged, if there is one."""
+        """The sequence number of the oldest unacknowledged message, if any."""
         return self._sent - len(self._kept) if self._kept else None
 
     def send(self, message: bytes) -> bytes:
-        """Keep a message, and return its packet."""
+        """Buffer a message for retransmission, and return its packet."""
         self._kept.append(message)
         self._kept_bytes += len(message)
         self._sent += 1
         return self._packet(self._sent - 1, message)
 
     def again(self) -> list[bytes]:
-        """The packets of all that is not acknowledged."""
+        """The packets of all unacknowledged messages, for retransmission."""
         first = self._sent - len(self._kept)
         return [self._packet(first + at, message) for at, message in enumerate(self._kept)]
 
@@ -57,7 +57,7 @@ class AcknowledgedMessages:
         return self._packet(_NONE, b"")
 
     def receive(self, packet: bytes) -> tuple[bytes | None, bool]:
-        """The message of a packet, if it is the next one; and whether to acknowledge.
+        """Return the packet's message if it is next in sequence, and whether to acknowledge.
 
         Raises :class:`~laminar.errors.ProtocolError`.
         """

@@ -1,6 +1,6 @@
-"""Agent: runs worker processes on a machine of a cluster, for a job's process elsewhere.
+"""Agent: runs worker processes on a cluster machine on behalf of a remote driver.
 
-Invariant: what it has started ends with it, and before the job's process gives it up for lost.
+Invariant: its worker exits with it, and before the driver declares the agent lost.
 """
 
 from __future__ import annotations
@@ -44,39 +44,39 @@ from laminar.wire.dialler import Dialled, Dialler
 from laminar.wire.messages import Purpose
 
 REACH_S: Final = 10.0
-"""The job's process has to answer a new agent within this time."""
+"""Timeout for a new agent to connect to the driver."""
 
 ALONE_MAX_S: Final = 4.0
-"""An agent that has no connection to the job's process for so long ends its worker, and itself."""
+"""An agent that is disconnected from the driver for this long kills its worker and exits."""
 
 
 @dataclass(frozen=True, slots=True)
 class Ticket:
-    """What a new agent has to know."""
+    """The startup parameters of an agent."""
 
     agent: str
-    """Its id; no two have the same."""
+    """The agent's unique id."""
     address: str
-    """Where the job's process is."""
+    """The driver's address."""
     key: str = field(repr=False)
-    """Clusters log and show the arguments of what they run."""
+    """Omitted from the repr, because clusters log and display task arguments."""
 
 
 def new_agent() -> str:
-    """An id."""
+    """Generate an agent id."""
     return f"agent-{secrets.token_hex(8)}"
 
 
 def run(ticket: Ticket) -> None:
-    """Be an agent until the job's process lets go; see :func:`serve`."""
+    """Run an agent until the driver releases it; see :func:`serve`."""
     anyio.run(serve, ticket)
 
 
 async def serve(ticket: Ticket) -> None:
-    """Be an agent until the job's process lets go.
+    """Run an agent until the driver releases it.
 
-    Raises :class:`~laminar.errors.PeerUnreachableError` when there is no way to that, and
-    :class:`~laminar.errors.PeerLostError` when it is gone without a word.
+    Raises :class:`~laminar.errors.PeerUnreachableError` if the driver is unreachable, and
+    :class:`~laminar.errors.PeerLostError` if it disconnects without a goodbye.
     """
     local, config = NodeId(ticket.agent), bus_config(ticket.key)
     life = Incarnation(time.time_ns())
@@ -98,9 +98,9 @@ async def serve(ticket: Ticket) -> None:
 
 
 def _to_one_process(dial: Dial) -> Dial:
-    """Connect only to the process that answers first.
+    """Wrap ``dial`` to accept only the first incarnation of the driver that answers.
 
-    One that replaces it at its address knows nothing of the conversation, or of the worker.
+    A restarted driver at the same address has no state for the conversation or the worker.
     """
     first: dict[NodeId, Incarnation] = {}
 
@@ -126,7 +126,7 @@ async def _reach(bus: Bus, address: str) -> None:
 
 
 async def _stay(bus: Bus) -> bool:
-    """Wait until the job's process is gone; whether it has said goodbye."""
+    """Wait until the driver is gone; returns whether it sent a goodbye."""
     alone_since = inf
     async with bus.watch_peers() as events:
         while True:
@@ -145,7 +145,7 @@ async def _stay(bus: Bus) -> bool:
 async def _listen(
     packets: Subscription, conversation: Conversation, network: WorkerNetwork, tasks: TaskGroup
 ) -> None:
-    """Do what the job's process says, one worker at a time."""
+    """Execute the driver's orders, running one worker at a time."""
     worker: _Worker | None = None
     async for _, packet in packets:
         if (message := conversation.receive(packet)) is None:
@@ -159,7 +159,7 @@ async def _listen(
 
 
 class _Worker:
-    """A worker process, as the job's process has it at its pipes."""
+    """A worker process whose standard streams are relayed to and from the driver."""
 
     def __init__(self, conversation: Conversation) -> None:
         self._tell = conversation.send
@@ -168,9 +168,9 @@ class _Worker:
         self._send, self._input = anyio.create_memory_object_stream[bytes](inf)
 
     def obey(self, order: Order) -> None:
-        """Pass on what is for the process."""
+        """Apply an input, end-of-input or kill order to the process."""
         if isinstance(order, Input):
-            with suppress(anyio.ClosedResourceError, anyio.BrokenResourceError):  # it has ended
+            with suppress(anyio.ClosedResourceError, anyio.BrokenResourceError):  # it has exited
                 self._send.send_nowait(order.data)
         elif isinstance(order, EndOfInput):
             self._send.close()
@@ -180,7 +180,7 @@ class _Worker:
                 kill(self._process)
 
     async def run(self, order: Start, network: WorkerNetwork) -> None:
-        """Start the process, and tell all that it writes, and its end."""
+        """Start the process, and forward its output and exit code to the driver."""
         try:
             self._process = process = await start(
                 order.module, order.arguments, network, order.folder

@@ -1,7 +1,7 @@
-"""Agent pool: which agent runs which worker process, and which agent is lost. Pure.
+"""Agent pool: assigns worker processes to agents, and detects lost agents. Pure.
 
-A process waits until an agent is free. One that has lost its agent has ended; whoever needs
-another asks for it.
+A process is queued until an agent is idle. A process whose agent is lost counts as exited; the
+caller must request any replacement.
 """
 
 from __future__ import annotations
@@ -12,8 +12,8 @@ from math import inf
 from typing import Final, Generic, TypeVar
 
 LOST_S: Final = 11.0
-"""An agent without a connection for so long is given up. By then it has ended its worker, even if
-it noticed six seconds later than this side that the connection is broken."""
+"""An agent that is disconnected for this long is declared lost. By then it has killed its worker,
+even if it detected the broken connection six seconds later than the driver."""
 
 P = TypeVar("P")
 
@@ -25,36 +25,36 @@ class _Agent(Generic[P]):
 
 
 class AgentPool(Generic[P]):
-    """All agents that have come, and the processes that they run, or are to run."""
+    """The registered agents, their processes, and the queue of unassigned processes."""
 
     def __init__(self) -> None:
         self._agents: dict[str, _Agent[P]] = {}
         self._waiting: deque[P] = deque()
         self._launched: set[str] = set()
-        """Agents that have yet to come."""
+        """Agents that were launched but have not registered yet."""
 
     @property
     def missing(self) -> int:
-        """How many more agents are to be launched."""
+        """The number of additional agents to launch."""
         return max(0, len(self._waiting) - len(self._launched))
 
     def launched(self, agent: str) -> None:
-        """``agent`` is about to come."""
+        """Record that ``agent`` was launched and is expected to register."""
         self._launched.add(agent)
 
     def ask(self, process: P) -> None:
-        """Have a process run as soon as there is an agent for it."""
+        """Queue a process until an agent is idle."""
         self._waiting.append(process)
 
     def drop(self, process: P) -> bool:
-        """Do without a process that waits; whether it did."""
+        """Remove a process from the queue; returns whether it was queued."""
         if process in self._waiting:
             self._waiting.remove(process)
             return True
         return False
 
     def assign(self) -> list[tuple[str, P]]:
-        """Give processes that wait to agents that are free."""
+        """Assign queued processes to idle, connected agents."""
         assigned = []
         for name, agent in self._agents.items():
             if self._waiting and agent.process is None and agent.alone_since == inf:
@@ -63,43 +63,43 @@ class AgentPool(Generic[P]):
         return assigned
 
     def came(self, name: str) -> None:
-        """An agent has introduced itself, be it one that the cluster has started by itself."""
+        """Register an agent, which may be one that the cluster started on its own."""
         self._launched.discard(name if name in self._launched else next(iter(self._launched), ""))
         self._agents[name] = _Agent()
 
     def process_of(self, name: str) -> P | None:
-        """What an agent runs."""
+        """The process that an agent runs, if any."""
         return self._agents[name].process if name in self._agents else None
 
     def agent_of(self, process: P) -> str | None:
-        """Who runs a process."""
+        """The agent that runs a process, if any."""
         return next((name for name, at in self._agents.items() if at.process == process), None)
 
     def processes(self) -> list[P]:
-        """All that run or wait."""
+        """All running and queued processes."""
         running = [agent.process for agent in self._agents.values() if agent.process is not None]
         return [*running, *self._waiting]
 
     def finished(self, name: str) -> None:
-        """The process of an agent has ended: it can have another one."""
+        """Mark an agent as idle after its process has exited."""
         self._agents[name].process = None
 
     def connected(self, name: str) -> None:
-        """There is a connection to an agent, again."""
+        """Record that an agent has connected or reconnected."""
         if name in self._agents:
             self._agents[name].alone_since = inf
 
     def disconnected(self, name: str, now: float) -> None:
-        """The connection to an agent has ended."""
+        """Record that the connection to an agent was lost."""
         if name in self._agents:
             self._agents[name].alone_since = min(now, self._agents[name].alone_since)
 
     def lost(self, now: float) -> list[str]:
-        """Who has had no connection for too long."""
+        """The agents that have been disconnected for at least ``LOST_S``."""
         return [name for name, agent in self._agents.items() if now >= agent.alone_since + LOST_S]
 
     def remove(self, name: str) -> P | None:
-        """An agent is gone; returns the process that has gone with it."""
+        """Remove an agent; returns the process that it was running, if any."""
         self._launched.discard(name)
         agent = self._agents.pop(name, None)
         return None if agent is None else agent.process

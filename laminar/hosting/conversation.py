@@ -1,6 +1,6 @@
-"""Conversation of a job's process with one agent: messages over the control bus, until one is gone.
+"""Conversation: a reliable channel between the driver and one agent, over the control bus.
 
-A connection that breaks is made again, and nothing is lost with it.
+A broken connection is re-established without message loss.
 """
 
 from __future__ import annotations
@@ -19,23 +19,23 @@ from laminar.model import NodeId
 
 TOPIC: Final = "workers"
 JOB: Final = NodeId("job")
-"""The job's process. Agents have lower ids, so it is they who dial: it need not reach them."""
+"""The driver's node id. Agents have lower ids, so they dial: the driver need not reach them."""
 
 UNACKNOWLEDGED_BYTES_MAX: Final = 1 * MIB
 REPEAT_S: Final = 0.5
 
 BUSY_TIMEOUT_S: Final = 20.0
-"""Neither end computes anything: one that does not answer for so long stands still."""
+"""Neither end does CPU-bound work, so a peer that is unresponsive for this long is hung."""
 
 
 def bus_config(key: str) -> ShuffleConfig:
-    """The settings of both ends; ``key`` keeps everybody else out."""
+    """The bus configuration of both ends; ``key`` authenticates them."""
     keys = (bytes.fromhex(key),)
     return ShuffleConfig(cluster="laminar-workers", keys=keys, busy_timeout_s=BUSY_TIMEOUT_S)
 
 
 class Conversation:
-    """One end, which speaks to ``peer``."""
+    """One end of the channel to ``peer``."""
 
     def __init__(self, bus: Bus, peer: NodeId) -> None:
         self._bus = bus
@@ -45,18 +45,18 @@ class Conversation:
         self._closed = False
 
     def close(self) -> None:
-        """The peer is gone."""
+        """Mark the peer as gone, and wake blocked senders."""
         self._closed = True
         self._acknowledged.set()
 
     async def send(self, message: Order | Event) -> None:
-        """Send a message, once there is room for it; it is lost when the peer is gone."""
+        """Send a message, waiting for buffer space; the message is lost if the peer is gone."""
         while not (self._messages.has_room or self._closed):
             await self._acknowledged.wait()
         self._post(self._messages.send(encode(message)))
 
     def receive(self, packet: bytes) -> bytes | None:
-        """What the peer says, if this is new.
+        """Process a packet; returns its message if that is next in sequence.
 
         Raises :class:`~laminar.errors.ProtocolError`.
         """
@@ -68,7 +68,7 @@ class Conversation:
         return message
 
     async def repeat(self) -> None:
-        """Say again what was not heard, until the peer is gone."""
+        """Retransmit unacknowledged messages until the conversation is closed."""
         while not self._closed:
             oldest = self._messages.oldest
             await anyio.sleep(REPEAT_S)
@@ -77,5 +77,5 @@ class Conversation:
                     self._post(packet)
 
     def _post(self, packet: bytes) -> None:
-        with suppress(Backpressure, PeerUnreachableError):  # it is sent again
+        with suppress(Backpressure, PeerUnreachableError):  # it will be retransmitted
             self._bus.try_send(self._peer, TOPIC, packet)

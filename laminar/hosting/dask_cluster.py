@@ -20,7 +20,7 @@ RETURN_S: Final = 30.0
 
 
 def _run(ticket: Ticket) -> None:
-    """Be an agent, beside the threads of the Dask worker: another one may have to come here."""
+    """Run an agent outside the Dask worker's thread pool, leaving the slot to other agents."""
     secede()
     agent.run(ticket)
 
@@ -60,15 +60,15 @@ class DaskCluster:
     start_max_s = 20.0
 
     def __init__(self, address: str | None, workers: int | None) -> None:
-        """Without a number of ``workers``, there is one for each thread.
+        """``workers`` defaults to the number of free threads.
 
-        Raises :class:`~laminar.errors.ConfigError` where there is no scheduler, and
-        :class:`~laminar.errors.WorkerError` when there is no room.
+        Raises :class:`~laminar.errors.ConfigError` if there is no scheduler, and
+        :class:`~laminar.errors.WorkerError` if the cluster lacks capacity.
         """
         self._client = _connect(address)
         self.address: str = self._client.scheduler.address.rpartition("://")[2]
         self._tasks: dict[str, tuple[str, Future]] = {}
-        """Where each agent runs, and what it will return."""
+        """The Dask worker and the future of each agent."""
         free = sum(max(0, free) for free in self._free_threads().values())
         self.workers = workers or min(WORKERS_MAX, free)
         if not free >= self.workers > 0:
@@ -79,9 +79,9 @@ class DaskCluster:
             )
 
     def _free_threads(self) -> Mapping[str, int]:
-        """By Dask worker; less than none where tasks wait."""
+        """The number of free threads of each Dask worker; negative if tasks are queued."""
         tasks = {name: set(keys) for name, keys in self._client.processing().items()}
-        for place, task in self._tasks.values():  # of which the scheduler may not know yet
+        for place, task in self._tasks.values():  # the scheduler may not know them yet
             tasks.setdefault(place, set()).add(task.key)
         return {
             name: worker["nthreads"] - len(tasks.get(name, ()))

@@ -1,7 +1,7 @@
-"""Host: starts the worker processes of a job, here or on other machines, and speaks to them.
+"""Host interface: starts a job's worker processes, locally or remotely, and talks to them.
 
-A worker is the same program everywhere: it hears on its standard input, and answers on its standard
-output. The end of its input means that nobody needs it any more.
+A worker is the same program on every host: it reads messages from standard input and replies on
+standard output. EOF on its input tells it to exit.
 """
 
 from __future__ import annotations
@@ -35,15 +35,15 @@ LIKELY_CAUSES: Final[dict[int, str]] = {
 
 @dataclass(frozen=True, slots=True)
 class WorkerNetwork:
-    """How the workers of one job connect with each other: the first line that each of them reads.
+    """The settings with which a job's workers connect to each other; a worker's first input line.
 
     It is written on the machine of the worker, so that the key never crosses the network.
     """
 
     key: str = field(repr=False)
-    """What only they know, in hexadecimal. On no command line, and in no environment."""
+    """The shared secret, in hexadecimal. Never passed on a command line or in the environment."""
     listen: str = "127.0.0.1:0"
-    """``host:port`` where the others reach this one; port 0 lets the system choose."""
+    """The ``host:port`` that the worker listens on; port 0 lets the system choose."""
 
     def encode(self) -> bytes:
         """One line, newline included."""
@@ -51,7 +51,7 @@ class WorkerNetwork:
 
     @classmethod
     def read(cls, source: BinaryIO) -> WorkerNetwork | None:
-        """The next line of ``source``; ``None`` when that has ended.
+        """Parse the next line of ``source``; ``None`` at EOF.
 
         Exits when the parent process speaks another protocol version, as it does after an upgrade
         in place.
@@ -80,58 +80,58 @@ def take_stdin() -> BinaryIO:
 
 
 def raise_file_limit() -> None:
-    """Let this process have as many files and connections open as it may; often 1024 are usual."""
+    """Raise the soft limit on open files, which is often 1024, to the hard limit."""
     _, most = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (most, most))
 
 
 def new_key() -> str:
-    """For the workers of one job."""
+    """Generate the shared secret for the workers of one job."""
     return secrets.token_hex(KEY_BYTES)
 
 
 class WorkerProcess(ABC):
-    """One worker process, and the last that it has said."""
+    """A worker process, and the tail of its standard error."""
 
     def __init__(self, name: str) -> None:
         self.name = name
-        """How messages call it."""
+        """The name used in messages."""
         self.pid = 0
-        """Of the process, once there is one."""
+        """The process id; 0 until the process has started."""
         self._why = ""
         self._stderr: deque[str] = deque(maxlen=STDERR_LINES_KEPT)
 
     @abstractmethod
     async def write(self, data: bytes) -> None:
-        """Write to its standard input; it is lost when the process is gone."""
+        """Write to its standard input; the data is discarded if the process has exited."""
 
     @abstractmethod
     async def close_input(self) -> None:
-        """End its standard input: it is to leave."""
+        """Close its standard input, which tells it to exit."""
 
     @abstractmethod
     async def follow(
         self, said: Callable[[bytes], None], complained: Callable[[str], None] | None = None
     ) -> int:
-        """Pass on lines of its standard output, and error, until it ends; returns its exit code.
+        """Forward its lines of standard output and error until it exits; returns the exit code.
 
-        A message that it was writing when it was killed is none.
+        A partial message, left when the process is killed mid-write, is discarded.
         """
 
     @abstractmethod
     async def wait(self) -> None:
-        """Wait until it has ended."""
+        """Wait until it has exited."""
 
     @abstractmethod
     def kill(self, why: str = "") -> None:
-        """End the process at once; ``why`` explains its end."""
+        """Kill the process; ``why`` is the reason to report."""
 
     @abstractmethod
     async def aclose(self) -> None:
-        """Kill it if it still runs, and let go of it."""
+        """Kill it if it still runs, and release its resources."""
 
     def obituary(self, code: int) -> str:
-        """What is known about the end of the process with this exit code."""
+        """Describe why the process exited with this code."""
         if self._why:
             return f"{self.name} {self._why}"
         if code < 0:
@@ -139,7 +139,7 @@ class WorkerProcess(ABC):
         else:
             how = f"exited with code {code}"
         said = [line.strip() for line in self._stderr if line.strip()]
-        # A fatal error of the interpreter is followed by where it happened, which tells users less.
+        # A fatal interpreter error is followed by a traceback, which is less useful to users.
         last = next((line for line in said if line.startswith(FATAL)), said[-1] if said else "")
         return f"{self.name} {how}" + (f"; last output: {last}" if last else "")
 
@@ -154,11 +154,11 @@ class Host(Protocol):
     """Starts workers within its ``async with`` block."""
 
     workers: int
-    """How many it is to have, or has room for."""
+    """The number of workers requested, or else the number that the host has capacity for."""
 
     @property
     def network(self) -> WorkerNetwork:
-        """For a node in this process that is to be one of theirs."""
+        """The settings with which a node in this process joins the workers' network."""
 
     async def __aenter__(self) -> Self: ...
 
@@ -170,22 +170,22 @@ class Host(Protocol):
     ) -> bool | None: ...
 
     async def start(self, name: str, module: str, arguments: Sequence[str] = ()) -> WorkerProcess:
-        """Have ``python -m module`` run somewhere; it may yet have to wait for a machine.
+        """Start ``python -m module``; the process may be queued until a machine is available.
 
         Raises :class:`~laminar.errors.WorkerError`.
         """
 
 
 class LineSplitter:
-    """Passes on whole lines of what comes in pieces."""
+    """Splits a stream of chunks into lines, and calls a function with each complete line."""
 
     def __init__(self, function: Callable[[bytes], None]) -> None:
         self._function = function
         self.held = b""
-        """What follows the last whole line."""
+        """The incomplete last line."""
 
     async def feed(self, piece: bytes) -> None:
-        """Take the next piece; never waits."""
+        """Process the next chunk; never blocks."""
         *whole, self.held = (self.held + piece).split(b"\n")
         for line in whole:
             self._function(line)

@@ -1,6 +1,6 @@
 """Kubernetes: all pods of an Indexed Job run the command that ``laminar manifest`` gives them.
 
-That of pod 0 is the job's process, and has a worker, too; those of the others are agents.
+Pod 0 runs the driver and one worker; the other pods run agents.
 """
 
 from __future__ import annotations
@@ -20,12 +20,12 @@ from laminar.security import keyring_file
 INDEX: Final = "JOB_COMPLETION_INDEX"
 KEYS_FILE: Final = "LAMINAR_KEYS_FILE"
 API_HOST: Final = "KUBERNETES_SERVICE_HOST"
-"""Kubernetes tells every pod the address of its API; nothing is asked of that."""
+"""Set in every pod to the API server's address. No requests are sent to that server."""
 
 RETRY_S: Final = 1.0
 
 REPLACE_S: Final = 60.0
-"""When no pod has come for so long in the place of a lost one, pod 0 takes its worker, too."""
+"""If a lost pod is not replaced within this time, pod 0 runs its worker as well."""
 
 
 class KubernetesCluster:
@@ -43,7 +43,7 @@ class KubernetesCluster:
         self._launched = 0
 
     def launch(self, ticket: Ticket) -> None:
-        """Start one in this pod, if it is up to that; the others come by themselves."""
+        """Start the first agent, and any replacement, in this pod; other pods start their own."""
         self._launched += 1
         if 1 < self._launched <= self.workers:
             return
@@ -63,7 +63,7 @@ def is_first() -> bool:
 
 
 def serve(address: str) -> None:
-    """Be an agent of the job's process at ``address``, whenever there is one, until it is done."""
+    """Run an agent for the driver at ``address``, reconnecting until the driver releases it."""
     key = _key()
     while True:
         try:

@@ -1,7 +1,7 @@
 """Local host: workers are children of this process, which never leaves one behind.
 
-They are sessions of their own, so that a Ctrl-C in the terminal reaches only the parent, which
-decides. Should the parent itself be killed, they notice the end of their standard input and exit.
+Each runs in its own session, so that Ctrl-C in the terminal reaches only the parent, which handles
+it. If the parent is killed, the workers see EOF on standard input and exit.
 """
 
 from __future__ import annotations
@@ -24,19 +24,19 @@ from laminar.errors import WorkerError
 from laminar.hosting.host import LineSplitter, WorkerNetwork, WorkerProcess, new_key
 
 LAST_WORDS_S: Final = 0.5
-"""What a process said before it ended is read for so long."""
+"""How long to keep draining a process's pipes after it has exited."""
 
 ENVIRONMENT: Final = {
-    # Of Arrow's allocators the one that takes fresh pages least often for this work.
+    # Of Arrow's allocators, jemalloc requests the fewest fresh pages for this workload.
     "ARROW_DEFAULT_MEMORY_POOL": "jemalloc",
-    # What one thread frees, the others use again: rows go from one to the next.
+    # Rows move between threads; with one arena, each reuses the memory that the others free.
     "JE_ARROW_MALLOC_CONF": "narenas:1",
     # numpy's linear algebra is not used, but starts a thread per core that spins for work.
     "OPENBLAS_NUM_THREADS": "1",
 }
 
 Piecewise: TypeAlias = Callable[[bytes], Awaitable[None]]
-"""Takes what comes, in pieces; while it waits, so does whoever writes."""
+"""Consumes a stream in chunks; while it waits, the writer is under backpressure."""
 
 
 class LocalHost:
@@ -119,36 +119,36 @@ async def start(
     except OSError as error:
         raise WorkerError(f"cannot start a worker process: {error.strerror}") from error
     if process.stdin is not None:
-        # One that has ended already is told of as any other.
+        # A child that has already exited is reported like any other exit.
         with anyio.CancelScope(shield=True), suppress(anyio.BrokenResourceError):
             await process.stdin.send(network.encode())
     return process
 
 
 async def follow(process: Process, said: Piecewise, complained: Piecewise) -> int:
-    """Pass on what a child writes, until it ends; returns its exit code."""
+    """Forward a child's output until it exits; returns its exit code."""
     async with anyio.create_task_group() as tasks:
         tasks.start_soon(_each_piece, process.stdout, said)
         tasks.start_soon(_each_piece, process.stderr, complained)
         code = await process.wait()
-        # Processes that it has started may have its pipes, and live on.
+        # Its own children may have inherited the pipes, and outlive it.
         tasks.cancel_scope.deadline = anyio.current_time() + LAST_WORDS_S
     return code
 
 
 def kill(process: Process) -> None:
-    """End a child at once, if it still runs."""
+    """Kill a child if it still runs."""
     if process.returncode is None:
-        with suppress(ProcessLookupError):  # it ended by itself just now
+        with suppress(ProcessLookupError):  # it has just exited
             # Not process.kill(): it may collect the exit code that asyncio waits for.
             os.kill(process.pid, signal.SIGKILL)
 
 
 def environment() -> dict[str, str]:
-    """The environment of children: this very package, and libraries that do not get in the way."""
+    """The environment for children: this copy of the package, and settings for native libraries."""
     package = str(Path(laminar.__file__).parent.parent)
     path = os.pathsep.join(filter(None, [package, os.environ.get("PYTHONPATH")]))
-    # File names are UTF-8 for Arrow, so they are for the rest of a child, whatever the locale.
+    # Arrow treats file names as UTF-8, so the child's Python must too, whatever the locale.
     return {**ENVIRONMENT, **os.environ, "PYTHONPATH": path, "PYTHONUTF8": "1"}
 
 

@@ -1,4 +1,4 @@
-"""Manifest of a job on Kubernetes: an Indexed Job, a Service that names its pods, and their key."""
+"""Kubernetes manifest of a job: an Indexed Job, a headless Service, and the key's Secret."""
 
 from __future__ import annotations
 
@@ -126,11 +126,11 @@ def manifest(
     account: str = "default",
     user: tuple[int, int] = (USER, USER),
 ) -> str:
-    """YAML for ``kubectl apply``: ``pods`` pods run ``command``, and know ``key``.
+    """YAML for ``kubectl apply``: ``pods`` pods that run ``command`` and share ``key``.
 
-    Each asks for a CPU, and for ``memory_bytes`` if that is known. It runs as the service
-    ``account``, with the keys of ``secrets`` as environment variables, and as ``user``, a UID and
-    a GID. A ``key`` that is text names an existing Secret.
+    Each pod requests one CPU, and ``memory_bytes`` if given. It runs under the service ``account``,
+    with the keys of ``secrets`` as environment variables, and as ``user``, a UID and a GID. A
+    ``key`` that is a string names an existing Secret.
     """
     requests = {"cpu": "1", **({"memory": str(memory_bytes)} if memory_bytes else {})}
     where = ["--on", "kubernetes", "--advertise", f"{name}-0.{name}:{PORT}"]
@@ -162,7 +162,7 @@ def manifest(
 
 
 def _security_contexts(uid: int, gid: int) -> tuple[dict[str, object], dict[str, object]]:
-    """Of pod and container, for the "restricted" Pod Security level; root cannot meet it."""
+    """Pod and container contexts for the "restricted" Pod Security level; root cannot meet it."""
     if uid == 0:
         return {"runAsUser": 0, "runAsGroup": gid}, {}
     pod = {

@@ -1,4 +1,4 @@
-"""What a job's process and the agents of its workers tell each other over the control bus. Pure.
+"""Messages between the driver and its agents, sent over the control bus. Pure.
 
 ::
 
@@ -17,17 +17,17 @@ import laminar
 from laminar.errors import ProtocolError
 
 PIECE_BYTES: Final = 64 * 1024
-"""Of what a process reads and writes, so much travels at a time."""
+"""The maximum size of a chunk of a process's input or output in one message."""
 
 
 class Greeting(msgspec.Struct, frozen=True, tag=True):
-    """An agent has come, and can start a process."""
+    """Registers an agent that is ready to start a process."""
 
     host: str
     """The name of its machine."""
     version: str = laminar.__version__
     python: str = ".".join(platform.python_version_tuple()[:2])
-    """Functions are sent as code of one version."""
+    """Must match the driver's: functions are sent as version-specific bytecode."""
     protocol: int = 1
     """See ``WORKER_PROTOCOL``. Agents of release 0.1.0 do not send it."""
 
@@ -38,47 +38,47 @@ class Start(msgspec.Struct, frozen=True, tag=True):
     module: str
     arguments: tuple[str, ...]
     folder: str
-    """Where relative paths begin, if that machine has it."""
+    """The working directory, if it exists on the agent's machine."""
 
 
 class Input(msgspec.Struct, frozen=True, tag=True):
-    """For the standard input of the process."""
+    """Data for the process's standard input."""
 
     data: bytes
 
 
 class EndOfInput(msgspec.Struct, frozen=True, tag=True):
-    """Nothing more follows there."""
+    """Close the process's standard input."""
 
 
 class Kill(msgspec.Struct, frozen=True, tag=True):
-    """End the process at once."""
+    """Kill the process."""
 
 
 class Started(msgspec.Struct, frozen=True, tag=True):
-    """The process runs."""
+    """The process has started."""
 
     pid: int
 
 
 class Output(msgspec.Struct, frozen=True, tag=True):
-    """From its standard output."""
+    """Data from the process's standard output."""
 
     data: bytes
 
 
 class Complaint(msgspec.Struct, frozen=True, tag=True):
-    """From its standard error."""
+    """Data from the process's standard error."""
 
     data: bytes
 
 
 class Exit(msgspec.Struct, frozen=True, tag=True):
-    """It has ended, and all that it wrote was told before."""
+    """The process has exited; all its output precedes this message."""
 
     code: int
     why: str = ""
-    """If it could not even start."""
+    """The reason, if the process failed to start."""
 
 
 Order: TypeAlias = Start | Input | EndOfInput | Kill
@@ -89,18 +89,18 @@ _EVENTS: Final = msgspec.msgpack.Decoder(Event)
 
 
 def encode(message: Order | Event) -> bytes:
-    """As it travels."""
+    """Serialize a message as MessagePack."""
     return msgspec.msgpack.encode(message)
 
 
 def decode_order(payload: bytes) -> Order:
-    """What the job's process says. Raises :class:`~laminar.errors.ProtocolError`."""
+    """Decode a message from the driver. Raises :class:`~laminar.errors.ProtocolError`."""
     order: Order = _decode(_ORDERS, payload)
     return order
 
 
 def decode_event(payload: bytes) -> Event:
-    """What an agent says. Raises :class:`~laminar.errors.ProtocolError`."""
+    """Decode a message from an agent. Raises :class:`~laminar.errors.ProtocolError`."""
     event: Event = _decode(_EVENTS, payload)
     return event
 

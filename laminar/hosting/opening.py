@@ -1,4 +1,4 @@
-"""Opens the host on the cluster that a setting names."""
+"""Opens the host for the cluster that ``--on`` selects."""
 
 from __future__ import annotations
 
@@ -13,10 +13,10 @@ KINDS: Final = ("ray", "dask", "kubernetes")
 
 
 def serve_elsewhere(on: str | None, advertise: str | None, scheduler: str | None = None) -> None:
-    """Do nothing, but for where a cluster runs this very program in several places.
+    """Run as an agent and exit if this is a Kubernetes pod other than the first; else return.
 
-    In all but the first that is to be a worker of the first one, and to exit. Raises
-    :class:`~laminar.errors.ConfigError` for what is said of a cluster when there is none.
+    Every pod runs the same program, and the first is the driver. Raises
+    :class:`~laminar.errors.ConfigError` if cluster options are given without a cluster.
     """
     if on is None and (scheduler or advertise):
         option = "--scheduler" if scheduler else "--advertise"
@@ -42,12 +42,12 @@ def cluster_host(
 ) -> RemoteHost:
     """Run workers on a cluster of ``ray``, ``dask`` or ``kubernetes``.
 
-    As many as there is room for, unless ``workers`` says so. ``memory_bytes`` is what each of them
-    needs, if that is known. ``scheduler`` is that of the cluster, and ``advertise`` is where its
-    machines reach this process, ``host:port``; both are found out where they can be.
+    ``workers`` defaults to the cluster's free capacity. ``memory_bytes`` is the memory per worker,
+    if known. ``scheduler`` is the cluster's address, and ``advertise`` is the ``host:port`` at
+    which its machines reach this process; both are detected where possible.
 
-    Raises :class:`~laminar.errors.ConfigError` where there is no such cluster, and
-    :class:`~laminar.errors.WorkerError` when it has no room.
+    Raises :class:`~laminar.errors.ConfigError` if there is no such cluster, and
+    :class:`~laminar.errors.WorkerError` if it lacks capacity.
     """
     from laminar.hosting.remote import RemoteHost
 

@@ -73,7 +73,7 @@ class WorkerPool:
         timeout_s: Callable[[PooledWorker], float | None],
         on_check: Callable[[Sequence[PooledWorker]], None],
     ) -> None:
-        """Kill each worker that is silent for its ``timeout_s``; None suspends the timeout.
+        """Kill each worker that sends nothing for its ``timeout_s``; None suspends the timeout.
 
         ``on_check`` gets the watched workers after every interval. Time is counted in checks, so
         a job that was itself suspended does not blame its workers.

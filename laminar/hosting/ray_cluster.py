@@ -20,14 +20,14 @@ from laminar.net.tcp import check_answers
 
 CONNECT_S: Final = 5.0
 ROOM_S: Final = 10.0
-"""Room for all workers has to be found within this time."""
+"""Timeout for reserving resources for all workers."""
 
 
 class Agent:
     """The actor."""
 
     def run(self, ticket: Ticket) -> None:
-        """Be an agent until the job's process lets go."""
+        """Run an agent until the driver releases it."""
         agent.run(ticket)
 
 
@@ -37,10 +37,10 @@ class RayCluster:
     start_max_s = 60.0
 
     def __init__(self, address: str | None, workers: int | None, memory_bytes: int) -> None:
-        """Reserve a CPU and ``memory_bytes`` for each worker; without a number, for each free CPU.
+        """Reserve a CPU and ``memory_bytes`` per worker; by default, one worker per free CPU.
 
-        Raises :class:`~laminar.errors.ConfigError` where there is no cluster, and
-        :class:`~laminar.errors.WorkerError` when there is no room in it.
+        Raises :class:`~laminar.errors.ConfigError` if there is no cluster, and
+        :class:`~laminar.errors.WorkerError` if it lacks capacity.
         """
         self._connected_here = not ray.is_initialized()
         if self._connected_here:
@@ -56,13 +56,13 @@ class RayCluster:
                 ) from error
         self.address: str = ray.get_runtime_context().gcs_address
         self._actors: dict[str, tuple[Any, Any]] = {}
-        """And what each will return, by agent."""
+        """The actor and the result reference of each agent."""
         free = ray.available_resources().get("CPU", 0)
         self.workers = workers or min(WORKERS_MAX, max(1, int(free)))
         bundle = {"CPU": 1.0, **({"memory": float(memory_bytes)} if memory_bytes else {})}
         self._group = placement_group([bundle] * self.workers, strategy="SPREAD")
         self._places = list(range(self.workers))
-        """Those reserved that are free."""
+        """The indices of the unused placement group bundles."""
         if not self._group.wait(ROOM_S):
             free = ray.available_resources()
             self.close()
@@ -77,7 +77,7 @@ class RayCluster:
         if self._places:
             place = PlacementGroupSchedulingStrategy(self._group, self._places.pop(0))
             options: dict[str, Any] = {"num_cpus": 1, "scheduling_strategy": place}
-        else:  # in the place of a lost one: a full machine is better than none
+        else:  # replaces a lost agent: oversubscribe a machine rather than wait
             options = {"num_cpus": 0, "scheduling_strategy": "SPREAD"}
         actor = ray.remote(Agent).options(max_restarts=0, **options).remote()
         self._actors[ticket.agent] = actor, actor.run.remote(ticket)
@@ -101,7 +101,7 @@ class RayCluster:
 
 
 def _reason(result: Any) -> str:
-    """Why an actor has ended, in a line."""
+    """A one-line reason why an actor exited."""
     try:
         ray.get(result)
     except RayTaskError as error:

@@ -1,6 +1,6 @@
-"""Remote host: workers run on the machines of a cluster, each with an agent that speaks for it.
+"""Remote host: runs workers on the machines of a cluster, each supervised by an agent.
 
-The cluster starts the agents, and they connect to this process. What they start is lost with them.
+The cluster starts the agents, which connect to this process. A worker is lost with its agent.
 """
 
 from __future__ import annotations
@@ -60,35 +60,35 @@ from laminar.wire.messages import Purpose
 LOOK_INTERVAL_S: Final = 0.5
 
 KILL_MAX_S: Final = 10.0
-"""An agent that has not ended its worker within this time is given up."""
+"""An agent that has not killed its worker within this time is declared lost."""
 
 STILLBORN_MAX: Final = 3
-"""So many agents in a row that ended before they had come: others would, too."""
+"""The job fails once this many consecutive agents exit before registering."""
 
 T = TypeVar("T")
 
 
 class Cluster(Protocol):
-    """Machines that somebody manages. Methods may block, and are called one at a time."""
+    """A cluster manager that launches agents. Methods may block, and are called one at a time."""
 
     workers: int
-    """How many the job is to have, or the cluster has room for."""
+    """The number of workers requested, or else the number that the cluster has capacity for."""
     address: str
-    """``host:port`` of its scheduler, or whatever else is on its network."""
+    """``host:port`` of its scheduler, or of any other host on its network."""
     start_max_s: float
-    """The first agent has come within this time, or none will."""
+    """Timeout for the first agent to register."""
 
     def launch(self, ticket: Ticket) -> None:
-        """Have :func:`laminar.hosting.agent.run` called somewhere.
+        """Schedule a call of :func:`laminar.hosting.agent.run` on the cluster.
 
         Raises :class:`~laminar.errors.WorkerError`.
         """
 
     def ended(self) -> Mapping[str, str]:
-        """The agents that have ended since the last call, and why."""
+        """The agents that have exited since the last call, each with the reason."""
 
     def close(self) -> None:
-        """Let go of all that was launched."""
+        """Release all launched agents and reserved resources."""
 
 
 class RemoteProcess(WorkerProcess):
@@ -145,15 +145,15 @@ class RemoteProcess(WorkerProcess):
         if not self._ended.is_set():
             self._order.send_nowait(order)
 
-    # -- what the host asks and tells --------------------------------------------------------
+    # -- called by the host ------------------------------------------------------------------
 
     @property
     def ended(self) -> bool:
-        """Whether it has."""
+        """Whether the process has exited or was lost."""
         return self._ended.is_set()
 
     def happened(self, event: Event, host: str) -> None:
-        """Its agent says so."""
+        """Handle an event from the process's agent."""
         if self._ended.is_set():
             return
         if isinstance(event, Started):
@@ -164,7 +164,7 @@ class RemoteProcess(WorkerProcess):
         self._happened.send_nowait(event)
 
     def lost(self, why: str) -> None:
-        """There is no way to it any more."""
+        """Mark the process as lost; it is reported as killed."""
         self._why = self._why or why
         self.happened(Exit(-signal.SIGKILL), "")
 
@@ -172,13 +172,13 @@ class RemoteProcess(WorkerProcess):
 class RemoteHost:
     """Starts workers on the machines of ``cluster``; see :class:`~laminar.hosting.host.Host`.
 
-    Leaving its block, or trouble with the cluster, raises an exception group.
+    Errors from its block or from the cluster are raised as an exception group.
     """
 
     def __init__(self, cluster: Cluster, advertise: str | None = None, key: str = "") -> None:
-        """``advertise`` is where agents find this process, ``host:port``, if that is not evident.
+        """``advertise`` overrides the detected ``host:port`` at which agents reach this process.
 
-        ``key`` is what they know already, where the cluster starts them by itself.
+        ``key`` is the pre-shared key, for clusters that start the agents on their own.
         """
         self.workers = cluster.workers
         self.network = WorkerNetwork(key or new_key())
@@ -189,13 +189,13 @@ class RemoteHost:
         self._machines: dict[str, str] = {}
         """The names of the agents' machines."""
         self._gone: set[str] = set()
-        """Agents that were given up, and are not let in any more."""
+        """Agents that were declared lost, and may not reconnect."""
         self._stillborn = 0
         self._closed = False
         self._one_at_a_time = anyio.CapacityLimiter(1)
 
     async def __aenter__(self) -> Self:
-        """Listen, and let agents in: each has a connection."""
+        """Start accepting agents; each connection needs a file descriptor."""
         raise_file_limit()
         self._context = self._open()
         await self._context.__aenter__()
@@ -219,7 +219,7 @@ class RemoteHost:
                 self._tasks.cancel_scope.cancel()
 
     async def _serve(self, *, task_status: TaskStatus[None]) -> None:
-        """Be there for as long as the block, also while that is cancelled and ends its workers."""
+        """Serve until the block exits; shielded, so a cancelled block can still kill workers."""
         config = bus_config(self.network.key)
         ring, life = Keyring(config.keys), Incarnation(time.time_ns())
         dial = Dialler(JOB, life, config, ring, None).dial
@@ -266,7 +266,7 @@ class RemoteHost:
         return process
 
     def _assign(self) -> None:
-        """Have processes run that wait, and agents launched for the others."""
+        """Assign queued processes to idle agents, and launch agents for the rest."""
         for agent, process in self._pool.assign():
             self._tasks.start_soon(self._pass_on, process, self._conversations[agent])
         for _ in range(self._pool.missing):
@@ -275,13 +275,13 @@ class RemoteHost:
             self._tasks.start_soon(self._ask, partial(self._cluster.launch, ticket))
 
     async def _ask(self, question: Callable[[], T]) -> T:
-        """Speak with the cluster, in a thread."""
+        """Call the cluster in a thread, one call at a time."""
         return await anyio.to_thread.run_sync(question, limiter=self._one_at_a_time)
 
     async def _pass_on(self, process: RemoteProcess, conversation: Conversation) -> None:
-        with suppress(anyio.ClosedResourceError):  # whoever had it started has let go of it
+        with suppress(anyio.ClosedResourceError):  # the process's owner has closed it
             async for order in process.orders:
-                if process.ended:  # its agent may have another one by now
+                if process.ended:  # its agent may be running another process by now
                     break
                 await conversation.send(order)
 
@@ -306,7 +306,7 @@ class RemoteHost:
         self._bus.take(accepted)
 
     async def _listen(self) -> None:
-        """Take what agents say."""
+        """Receive and dispatch messages from agents."""
         async for agent, packet in self._bus.subscribe(TOPIC):
             if agent in self._gone:
                 continue
@@ -352,7 +352,7 @@ class RemoteHost:
                     self._pool.disconnected(event.peer, anyio.current_time())
 
     async def _watch_agents(self) -> None:
-        """Give up agents that are gone, or never come."""
+        """Remove agents that have exited or are lost; fail if none registers in time."""
         too_late = anyio.current_time() + self._cluster.start_max_s
         while True:
             ended = await self._ask(self._cluster.ended)
@@ -368,7 +368,7 @@ class RemoteHost:
             await anyio.sleep(LOOK_INTERVAL_S)
 
     def _remove(self, agent: str, why: str) -> None:
-        """Do without an agent; its worker has ended."""
+        """Declare an agent and its worker lost."""
         if agent in self._gone:
             return
         self._gone.add(agent)
