@@ -1,4 +1,4 @@
-"""The program of a worker process: ``python -m laminar.repartition NUMBER …``."""
+"""The entry point of a worker process: ``python -m laminar.repartition NUMBER …``."""
 
 import gc
 from collections.abc import Callable

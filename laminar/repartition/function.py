@@ -1,4 +1,4 @@
-"""The function of ``map_partitions``: its way to the workers, and SQL queries as functions."""
+"""The function of ``map_partitions``: its serialization, and SQL queries as functions."""
 
 from __future__ import annotations
 

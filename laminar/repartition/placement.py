@@ -6,10 +6,10 @@ from collections.abc import Sequence
 
 
 def owners(partitions: int, workers: int, spread: Sequence[int] = ()) -> list[int]:
-    """The worker of each partition: dealt out in turn, so that all own about as many.
+    """The owner of each partition, assigned round-robin.
 
-    Of the partitions in ``spread`` each worker has a share, and the shares follow the partitions:
-    for whoever counts rows, they are partitions, too.
+    Each worker also owns one share of every partition in ``spread``. Shares are numbered after the
+    partitions, and rows are counted per share as they are per partition.
     """
     dealt = [partition % workers for partition in range(partitions)]
     return dealt + list(range(workers)) * len(spread)

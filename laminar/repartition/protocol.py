@@ -2,30 +2,30 @@
 
 ::
 
-    job     → worker   Membership; PlanRequest, to the first that is Ready; Assignment, to all;
-                       Work, again and again; Finish
-    worker  → job      Ready; Planned; Progress, now and then; Done and Received, for each
-                       Work; Finished; Failure, which is its last word
+    coordinator → worker       Membership; PlanRequest, to the first that is Ready;
+                               Assignment, to all; Work, repeatedly; Finish
+    worker      → coordinator  Ready; Planned; Progress, periodically; Done and Received, for
+                               each Work; Finished; Failure, after which it exits
 
 with a function, between Finish and Finished::
 
-    worker  → job      Computing and Computed, for each partition
+    worker      → coordinator  Computing and Computed, for each partition
 
-in a long run, now and then::
+periodically in a long run::
 
-    job     → worker   Save
-    worker  → job      Saving; Saved
+    coordinator → worker       Save
+    worker      → coordinator  Saving; Saved
 
 and when a worker was lost::
 
-    job     → others   Forget; Readmit, once the next process in that place is Ready
-    job     → all      Recall, when one reads far too slowly
-    others  → job      Forgot; Readmitted
+    coordinator → others       Forget; Readmit, once the replacement is Ready
+    coordinator → all          Recall, when a worker straggles
+    others      → coordinator  Forgot; Readmitted
 
-The job's process only ever handles names and numbers: planning, too, is a worker's task.
+The coordinator handles only metadata; even planning runs on a worker.
 
-The end of a worker's standard input means that the job's process is gone: the worker exits.
-(Light to import, like all that the job's process needs.)
+EOF on a worker's standard input means that the coordinator is gone, and the worker exits.
+Like every module that the coordinator needs, this one is cheap to import.
 """
 
 from __future__ import annotations
@@ -82,7 +82,7 @@ class Membership:
     """The first message."""
 
     life: int = 1
-    """Of this process: 1 for the first one in its place, and more for each after it."""
+    """The incarnation of this process: 1 for the first in its slot, higher for each replacement."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -95,7 +95,7 @@ class PlanRequest:
     place: Location = Path()
     """Where workers write, see :mod:`.part_files`."""
     files: tuple[File, ...] = ()
-    """What an earlier run has left there, which has to be there still."""
+    """The finished files of the resumed run, which must still exist."""
     schema: str = ""
     """The ``Layout.schema`` of that run, which the plan must keep."""
     division: Division = ()
@@ -148,7 +148,7 @@ class Planned:
 
 @dataclass(frozen=True, slots=True)
 class Assignment:
-    """All a worker needs to know before the first row."""
+    """Everything a worker needs before it processes rows."""
 
     spec: JobSpec
     layout: Layout
@@ -157,11 +157,11 @@ class Assignment:
     addresses: tuple[str, ...]
     """Where each worker listens; empty if it is being replaced."""
     lives: tuple[int, ...]
-    """Which process of its place each one is."""
+    """The incarnation of each worker."""
     since: int = 0
-    """Reads before this one were for the process that was in this place before."""
+    """Reads with lower numbers were addressed to the previous incarnation in this slot."""
     begun: Counts = dataclasses.field(default_factory=dict)
-    """Of the worker's partitions, those that have a file already, and their rows there."""
+    """Rows in finished files, for each of the worker's partitions that has any."""
     compute: ComputePlan | None = None
 
 
@@ -204,7 +204,7 @@ class Progress:
 
 @dataclass(frozen=True, slots=True)
 class Failure:
-    """The worker cannot go on."""
+    """The worker has failed."""
 
     kind: FailureKind
     message: str
@@ -219,15 +219,15 @@ class Done:
 
 @dataclass(frozen=True, slots=True)
 class Received:
-    """All rows of these reads that are for the worker have come."""
+    """The worker has received all of its rows from these reads."""
 
     whole: Mapping[int, int]
-    """By number of the read: the rows of its split, for all workers together."""
+    """By read number: the row count of its split, over all receivers."""
 
 
 @dataclass(frozen=True, slots=True)
 class Forgot:
-    """The answer to ``Forget`` and ``Recall``: what came of the read under way, if one was."""
+    """The answer to ``Forget`` and ``Recall``: the rows received of the read in flight, if any."""
 
     lost: int
     read: int | None
@@ -244,7 +244,7 @@ class Readmitted:
 
 @dataclass(frozen=True, slots=True)
 class Unreachable:
-    """Rows to or from another worker were lost, though its process may live."""
+    """Rows to or from another worker were lost, although its process may still be alive."""
 
     worker: int
     life: int
@@ -253,14 +253,14 @@ class Unreachable:
 
 @dataclass(frozen=True, slots=True)
 class Saving:
-    """The answer to ``Save``: the files are about to be finished, with so much of some reads."""
+    """The answer to ``Save``: the files are being finished, with these rows of reads in flight."""
 
     partly: tuple[tuple[int, Counts], ...]
 
 
 @dataclass(frozen=True, slots=True)
 class Saved:
-    """They are finished and on disk."""
+    """The files of a save are finished and durable."""
 
     files: tuple[File, ...]
 
@@ -294,9 +294,9 @@ class Finished:
 
     files: tuple[File, ...]
     sampled_rows: int = 0
-    """In a sample of the rows that it has read,"""
+    """The size of the worker's sample of the rows that it read."""
     sampled_keys: Mapping[str, int] = dataclasses.field(default_factory=dict)
-    """and the most frequent keys there, as text."""
+    """The most frequent keys in that sample, as text, with their counts."""
 
 
 ToWorker: TypeAlias = (
@@ -323,7 +323,7 @@ AnyMessage: TypeAlias = ToWorker | FromWorker
 _KINDS: Final[dict[str, type[Any]]] = {kind.__name__: kind for kind in get_args(AnyMessage)}
 
 _FAILURES: Final[list[tuple[type[LaminarError], FailureKind]]] = [
-    (ColumnTypeError, "column type"),  # before what it is a kind of
+    (ColumnTypeError, "column type"),  # before its base class
     (PartitioningError, "partitioning"),
     (InputError, "input"),
     (ResumeError, "resume"),  # likewise
@@ -367,17 +367,17 @@ def prepare_decoding() -> None:
 
 
 def packed(numbers: Mapping[int, float]) -> str:
-    """Numbers by number, as text that costs little to pass on; see :func:`unpacked`."""
+    """Encode a mapping of numbers as text that is cheap to forward; see :func:`unpacked`."""
     return json.dumps((list(numbers), list(numbers.values())), separators=(",", ":"))
 
 
 def unpacked(text: str) -> dict[int, Any]:
-    """What was :func:`packed`; an empty text is none."""
+    """The inverse of :func:`packed`; empty text gives an empty mapping."""
     return dict(zip(*json.loads(text), strict=True)) if text else {}
 
 
 def failure_of(error: LaminarError | MemoryError) -> Failure:
-    """An error as it is told to the job's process."""
+    """Convert an error into a message for the coordinator."""
     if isinstance(error, MemoryError):
         return Failure("other", f"{OUT_OF_MEMORY}: {str(error) or 'allocation failed'}")
     for kind, name in _FAILURES:
@@ -387,7 +387,7 @@ def failure_of(error: LaminarError | MemoryError) -> Failure:
 
 
 def error_of(failure: Failure, worker: str) -> LaminarError:
-    """The error that a worker's failure means for the job."""
+    """Convert a worker's failure into the error that the job raises."""
     for kind, name in _FAILURES:
         if name == failure.kind and not issubclass(kind, RemoteError):
             return kind(failure.message)

@@ -39,7 +39,7 @@ if TYPE_CHECKING:
     from laminar.repartition.planner.preview import Preview
 
 STREAM: Final = "the data"
-"""What messages call a stream, which has no name."""
+"""The name of an in-memory stream in messages."""
 
 
 @runtime_checkable
@@ -218,7 +218,7 @@ def open_cluster(
     scheduler: str | None,
     advertise: str | None,
 ) -> RemoteHost | None:
-    """The cluster that is to run the workers, with room for them; None is this machine.
+    """Reserve capacity for the workers on a cluster; None means this machine.
 
     See :func:`~laminar.hosting.opening.cluster_host`.
     """
@@ -248,7 +248,7 @@ def _preview(spec: JobSpec) -> Preview:
 
 
 def staged(stream: ArrowStream, spec: JobSpec) -> AbstractContextManager[Path]:
-    """The folder with a stream's rows, if it has the columns for ``spec``."""
+    """Check that a stream has the columns of ``spec``, and stage it in a temporary folder."""
     from laminar.io.read.where.row_filter import RowFilter
     from laminar.io.schema import check_columns
     from laminar.io.write.stream_files import open_stream, stream_files

@@ -1,13 +1,13 @@
-"""Scheduler: who reads which split for whom, until every row is with the worker of its partition.
+"""Scheduler: assigns splits to readers until every row has reached the owner of its partition.
 
-Invariant: of every split, each worker has all rows, or is being sent them by one read, or is owed
-them. What a lost worker had, but for what it had saved, is owed to it again; and what it was
-sending is owed to the others, but for the rows that had arrived. Nothing is kept for that while
-all goes well: the input is read again.
+Invariant: for every split, each worker either has all its rows, is receiving them from exactly one
+read, or is owed them. A lost worker is owed again everything that it had not saved, and the other
+workers are owed the rows of its reads that had not arrived. No rows are retained for recovery: the
+input is read again.
 
-A worker is a place with partitions of its own. A process that is lost is replaced by another one
-in the same place, so that the others go on with what they have. Pure: the caller tells what
-happened, and carries out the orders that come back, those for one worker in their order.
+A worker is a slot with a fixed set of partitions. A lost process is replaced in the same slot, so
+the other workers keep their rows. Pure: the caller reports events and executes the returned orders,
+in order for each worker.
 """
 
 from __future__ import annotations
@@ -20,11 +20,11 @@ from types import MappingProxyType
 from typing import Final, TypeAlias
 
 OUTSTANDING_READS: Final = 2
-"""Reads that a worker knows of: one to do, one to go on with when that is done."""
+"""Reads assigned to a worker at a time: one in progress and one queued."""
 
 LOSSES_MAX: Final = 3
-"""The run ends with this loss of a worker that reads the same split, or in the same place without
-having saved anything since."""
+"""The run fails after this many losses while reading the same split, or in the same slot without a
+save in between."""
 
 Counts: TypeAlias = Mapping[int, int]
 """Rows by partition."""
@@ -35,24 +35,24 @@ class Read:
     """Send the rows of a split to the workers in ``to``."""
 
     number: int
-    """Of this read; they grow."""
+    """Identifies the read; increases monotonically."""
     split: int
     to: tuple[int, ...]
     skip: Counts = field(default_factory=dict)
-    """So many of each partition, the first ones in the split, are there already."""
+    """By partition: the number of leading rows of the split that were already delivered."""
 
 
 @dataclass(frozen=True, slots=True)
 class Replace:
-    """Start another process in this place."""
+    """Start a replacement process in this slot."""
 
     again: int
-    """How many splits are read again for its loss."""
+    """The number of splits that are read again because of the loss."""
 
 
 @dataclass(frozen=True, slots=True)
 class Forget:
-    """Do without ``lost``, and tell how far its last read got: :meth:`Scheduler.forgot`."""
+    """Drop ``lost`` and report the rows received of its last read: :meth:`Scheduler.forgot`."""
 
     lost: int
     reads: int
@@ -61,7 +61,7 @@ class Forget:
 
 @dataclass(frozen=True, slots=True)
 class Recall:
-    """Take no more rows of ``reader``, who stops reading; answer as to :class:`Forget`."""
+    """Reject further rows from ``reader``, which stops reading; reply as to :class:`Forget`."""
 
     reader: int
     reads: int
@@ -70,7 +70,7 @@ class Recall:
 
 @dataclass(frozen=True, slots=True)
 class Readmit:
-    """Take part with the new process of ``back``, and tell: :meth:`Scheduler.readmitted`."""
+    """Connect to the new incarnation of ``back``, and confirm: :meth:`Scheduler.readmitted`."""
 
     back: int
     life: int
@@ -80,41 +80,41 @@ class Readmit:
 
 @dataclass(frozen=True, slots=True)
 class Save:
-    """Finish the files of what is there, and go on with others."""
+    """Finish the current files, and write later rows to new ones."""
 
 
 @dataclass(frozen=True, slots=True)
 class Finish:
-    """All rows are there: finish the files."""
+    """All rows have arrived: finish the files."""
 
 
 @dataclass(frozen=True, slots=True)
 class GiveUp:
-    """This worker was lost once too often."""
+    """Fail the run: the limit on losses is reached."""
 
     split: int | None
-    """What others were reading, too, when they were lost."""
+    """The split that each of the lost workers was reading, if that is the cause."""
 
 
 Order: TypeAlias = tuple[int, Read | Replace | Forget | Recall | Readmit | Save | Finish | GiveUp]
-"""For which worker, and what."""
+"""The target worker and the command."""
 
 
 @dataclass(slots=True)
 class Received:
-    """What a worker has."""
+    """The rows that a worker has received."""
 
     whole: bytearray
-    """For each split, whether it is all that."""
+    """For each split, whether the worker has all its rows."""
     partly: dict[int, dict[int, int]] = field(default_factory=dict)
-    """Of other splits, the rows by partition: the first ones in the split."""
+    """For incomplete splits: the number of leading rows received, by partition."""
 
     def copy(self) -> Received:
-        """Another one that does not change with this."""
+        """A deep copy."""
         return Received(self.whole[:], {split: dict(of) for split, of in self.partly.items()})
 
     def add(self, split: int, counts: Counts) -> None:
-        """More rows of a split have arrived."""
+        """Record more rows of an incomplete split."""
         of = self.partly.setdefault(split, {})
         for partition, rows in counts.items():
             of[partition] = of.get(partition, 0) + rows
@@ -123,7 +123,7 @@ class Received:
 class _State(Enum):
     ABSENT = auto()
     JOINING = auto()
-    """Not all others have readmitted it."""
+    """Waiting for the other workers to readmit it."""
     PRESENT = auto()
 
 
@@ -134,29 +134,29 @@ class _Worker:
     """The part that is in finished files."""
     saving: Received | None = None
     asked: bool = False
-    """Whether it has been told to save, and has not."""
+    """Whether a save was requested and has not completed."""
     state: _State = _State.PRESENT
     reading: deque[Read] = field(default_factory=deque)
-    """What it has been told to read and has not yet."""
+    """Its assigned reads that have not completed."""
     reads: int = 0
-    """How many it has read."""
+    """The number of completed reads."""
     straggles: bool = False
-    """Whether its reads were recalled: this process gets no others."""
+    """Whether its reads were recalled; this incarnation is assigned no more."""
     awaits: set[int] = field(default_factory=set)
-    """Who has to readmit it."""
+    """The workers that have yet to readmit it."""
     life: int = 0
-    """Of the last process that joined in this place."""
+    """The latest incarnation that joined in this slot."""
     losses: int = 0
-    """Since it last saved something."""
+    """Losses in this slot since its last save."""
     finishing: bool = False
     finished: bool = False
 
 
 class Scheduler:
-    """The state of ``splits`` and of ``workers``, who are all there at first but for ``absent``.
+    """Tracks ``splits`` and ``workers``; all workers but ``absent`` are initially present.
 
-    ``saved`` is what an earlier run has left of each worker's partitions, and ``rows`` what it
-    knew of the splits.
+    For a resumed run, ``saved`` has the rows in each worker's finished files, and ``rows`` the
+    known row counts of the splits.
     """
 
     def __init__(
@@ -179,19 +179,19 @@ class Scheduler:
             for split in range(splits)
             for owed in [everybody.difference(to for to in savers if saved[to].whole[split])]
         ]
-        """To whom, for each split. Most share one set: with a thousand workers it has 32 KiB."""
+        """The workers owed each split. Sets are shared: one takes 32 KiB for 1,000 workers."""
         self._queue = deque(split for split in range(splits) if self._owed[split])
-        """What is owed to somebody is in here once, or in the next one if none of them is there."""
+        """Each owed split is here once, or in ``_parked`` if no worker owed it is present."""
         self._parked: list[int] = []
         self._reads: dict[int, tuple[int, Read, set[int]]] = {}
-        """By number: who reads, what, and who does not have it yet."""
+        """By read number: the reader, the read, and the receivers that are still waiting."""
         self._recalled: set[int] = set()
-        """Those of them that were taken from their reader."""
+        """The reads in flight that were recalled from their reader."""
         self._next = 0
         self._blame = [0] * splits
-        """How many workers were lost while they read a split."""
+        """By split: the number of workers lost while reading it."""
         self.rows = dict(rows)
-        """Of each split that was read to its end."""
+        """The row count of each split that was read completely."""
 
     @property
     def done(self) -> bool:
@@ -200,11 +200,11 @@ class Scheduler:
 
     @property
     def reads(self) -> int:
-        """How many reads there were. What begins later has this number, or a higher one."""
+        """The number of reads issued so far, which is the number of the next one."""
         return self._next
 
     def owes(self, split: int) -> bool:
-        """Whether a split has yet to be read for anybody."""
+        """Whether any worker is still owed rows of ``split``."""
         return bool(self._owed[split])
 
     def begin(self) -> list[Order]:
@@ -215,14 +215,14 @@ class Scheduler:
     # -- rows -----------------------------------------------------------------------------
 
     def read(self, by: int, number: int) -> list[Order]:
-        """Worker ``by`` has read that split, and sent all of it."""
+        """Worker ``by`` has completed read ``number`` and sent all its rows."""
         worker = self._workers[by]
         worker.reading = deque(read for read in worker.reading if read.number != number)
         worker.reads += 1
         return list(self._assign())
 
     def received(self, by: int, whole: Mapping[int, int]) -> list[Order]:
-        """Worker ``by`` has all of these reads; by number, the rows of each for all workers."""
+        """Worker ``by`` has received these reads; ``whole`` has the total rows by read number."""
         received = self._workers[by].received
         for number, rows in whole.items():
             split = self._reads[number][1].split
@@ -235,11 +235,11 @@ class Scheduler:
     # -- stragglers -----------------------------------------------------------------------
 
     def reading(self, by: int) -> Read | None:
-        """What worker ``by`` is at."""
+        """The current read of worker ``by``."""
         return next(iter(self._workers[by].reading), None)
 
     def recall(self, slow: int) -> list[Order]:
-        """Give the reads of worker ``slow`` to others, if any of them has nothing to read."""
+        """Reassign the reads of worker ``slow``, if another reader is idle."""
         worker = self._workers[slow]
         if not worker.reading or all(self._workers[by].reading for by in self._readers()):
             return []
@@ -251,7 +251,7 @@ class Scheduler:
     # -- losses ---------------------------------------------------------------------------
 
     def lost(self, lost: int) -> list[Order]:
-        """The process in this place has ended."""
+        """The process in slot ``lost`` has exited."""
         worker = self._workers[lost]
         worker.state, worker.losses = _State.ABSENT, worker.losses + 1
         for number in list(self._reads):
@@ -281,7 +281,7 @@ class Scheduler:
         return [*orders, *self._let_in()]
 
     def forgot(self, by: int, lost: int, number: int | None, counts: Counts) -> list[Order]:
-        """Of the reads of ``lost``, ``by`` has ``counts`` of ``number``, and nothing of others."""
+        """Of the pending reads of ``lost``, ``by`` has received only ``counts`` of ``number``."""
         missing = [
             (other, read.split)
             for other, (reader, read, waiting) in self._reads.items()
@@ -295,9 +295,10 @@ class Scheduler:
         return list(self._assign())
 
     def joined(self, back: int, life: int, address: str) -> list[Order]:
-        """There is another process in this place, and it listens. ``life`` grows with each one.
+        """A new process listens in slot ``back``; ``life`` is its incarnation, which increases.
 
-        What it may get of the :attr:`reads` until now was for the process before.
+        Any rows that it receives from the :attr:`reads` issued so far were meant for its
+        predecessor.
         """
         worker = self._workers[back]
         worker.state, worker.life, worker.straggles = _State.JOINING, life, False
@@ -307,8 +308,8 @@ class Scheduler:
         return [*orders, *self._let_in()]
 
     def readmitted(self, by: int, back: int, life: int) -> list[Order]:
-        """Worker ``by`` sends to the new process of ``back`` again, and takes what that sends."""
-        if self._workers[back].life != life:  # and lost again
+        """Worker ``by`` exchanges rows with the new incarnation of ``back``."""
+        if self._workers[back].life != life:  # that incarnation was replaced too
             return []
         self._workers[back].awaits.discard(by)
         return list(self._let_in())
@@ -316,7 +317,7 @@ class Scheduler:
     # -- files ----------------------------------------------------------------------------
 
     def save(self) -> list[Order]:
-        """It is time to have something to resume from."""
+        """Start a resume checkpoint."""
         orders: list[Order] = []
         for by in self._present():
             worker = self._workers[by]
@@ -326,14 +327,14 @@ class Scheduler:
         return orders
 
     def saving(self, by: int, partly: Iterable[tuple[int, Counts]]) -> None:
-        """Worker ``by`` finishes the files of what it has now: also ``partly``, of some reads."""
+        """Worker ``by`` is saving all rows received so far, including ``partly`` received reads."""
         worker = self._workers[by]
         worker.saving = worker.received.copy()
         for number, counts in partly:
             worker.saving.add(self._reads[number][1].split, counts)
 
     def saved(self, by: int) -> None:
-        """Those files are finished."""
+        """Worker ``by`` has completed its save."""
         worker = self._workers[by]
         if worker.saving is not None:
             worker.saved, worker.saving, worker.losses = worker.saving, None, 0
@@ -347,12 +348,12 @@ class Scheduler:
 
     @property
     def all_saved(self) -> bool:
-        """Whether nobody has been told to save who has not."""
+        """Whether every requested save has completed."""
         return not any(worker.asked for worker in self._workers)
 
     @property
     def in_files(self) -> tuple[Received, ...]:
-        """What is in finished files, by worker."""
+        """The rows in finished files, by worker."""
         return tuple(worker.saved for worker in self._workers)
 
     # -- decisions ------------------------------------------------------------------------
@@ -369,7 +370,7 @@ class Scheduler:
         return [by for by in self._present() if not self._workers[by].straggles]
 
     def _settle(self, number: int, by: int) -> None:
-        """Nothing more of a read gets to worker ``by``."""
+        """Record that worker ``by`` receives no more rows of read ``number``."""
         waiting = self._reads[number][2]
         waiting.discard(by)
         if not waiting:
@@ -384,8 +385,8 @@ class Scheduler:
             self._owed[split] = owed | {to}
 
     def _assign(self) -> Iterator[Order]:
-        """Keep all who are present reading."""
-        if self._recalled:  # until all have answered: then one read does for all of them
+        """Assign reads to keep all present workers busy."""
+        if self._recalled:  # wait for all replies, so that one read serves every receiver
             return
         present = self._present()
         typical = sum(self._workers[by].reads for by in present) / max(1, len(present))
@@ -395,7 +396,7 @@ class Scheduler:
                 if worker.straggles or len(worker.reading) >= depth:
                     continue
                 if depth > 1 and worker.reads < typical / 2:
-                    continue  # in the end the others would wait for what it has not begun
+                    continue  # a read queued on a slow worker would delay the end of the job
                 read = self._take(present)
                 if read is None:
                     return
@@ -404,7 +405,7 @@ class Scheduler:
                 yield by, read
 
     def _take(self, present: Sequence[int]) -> Read | None:
-        """The next split for all who are present and owed it."""
+        """A read of the next queued split, for the present workers that are owed it."""
         while self._queue:
             split = self._queue.popleft()
             owed = self._owed[split]
@@ -421,7 +422,7 @@ class Scheduler:
         return None
 
     def _let_in(self) -> Iterator[Order]:
-        """Whoever joins, and waits for nobody to readmit it, is present."""
+        """Mark joining workers as present once all others have readmitted them."""
         for number, worker in enumerate(self._workers):
             if worker.state is _State.JOINING and not worker.awaits:
                 worker.state = _State.PRESENT

@@ -1,4 +1,4 @@
-"""Skew: when a key has so many rows that one partition takes much longer than the others."""
+"""Skew detection: keys with enough rows to make one partition much slower than the others."""
 
 from __future__ import annotations
 
@@ -9,21 +9,21 @@ from typing import Final
 from laminar.repartition.spec import JobSpec
 
 SHARE_MAX: Final = 1 / 4
-"""Of all rows: a key with more is always worth a word."""
+"""A key with a larger share of all rows is always reported."""
 
 SAMPLED_MIN: Final = 10
-"""A key that was met less often in a sample may be there by chance."""
+"""Minimum count in the sample; a rarer key may be sampling noise."""
 
 
 def hot_share(partitions: int) -> float:
-    """The share of a key that makes its partition twice as large as others are, or a quarter."""
+    """The share of all rows at which a key doubles its partition; at most a quarter."""
     return min(SHARE_MAX, 1 / max(1, partitions - 1))
 
 
 def skew_notes(samples: Iterable[tuple[int, Mapping[str, int]]], spec: JobSpec) -> Iterator[str]:
-    """Names keys with too large a share of all rows.
+    """Yield a note for each hot key.
 
-    ``samples`` are of all workers: how many rows, and the most frequent keys among them.
+    ``samples`` has each worker's sample size and the counts of its most frequent keys.
     """
     total = 0
     counts: Counter[str] = Counter()

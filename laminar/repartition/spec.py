@@ -30,7 +30,7 @@ else:
     Location.register(str)
 
 PARTITIONS_MAX: Final = 100_000
-"""The names of files have five digits for the partition."""
+"""File names have five digits for the partition."""
 
 SHUFFLE_WORKERS_MAX: Final = 1000
 """Each worker has a connection to and from every other one."""
@@ -39,15 +39,15 @@ MEMORY_LIMIT_BYTES_MIN: Final = 64 << 20
 """Below this a worker cannot hold a few Parquet pages of every column and still make progress."""
 
 PARTITION_BYTES_MIN: Final = 512 << 10
-"""What every partition of a worker adds to that: its file's writer, and rows worth a row group."""
+"""Additional memory per owned partition: its file writer, and enough rows for a row group."""
 
 PEER_BYTES_MIN: Final = 1 << 20
 """An eighth of the limit is for the windows to and from all other workers."""
 
 SAVED_COUNTS_MAX: Final = 4_000_000
-"""There are no saves when workers times partitions are more. A worker receives as many reads at a
-time as there are workers. How much of each is in its files takes a number for each partition that
-it has: for all workers gigabytes, which the job's process would hold."""
+"""Resume checkpoints are disabled when workers times partitions exceeds this. A worker receives one
+read from every worker at a time, and a save records a row count per read and owned partition. Over
+all workers, the coordinator would hold gigabytes of counts."""
 
 CODECS: Final[dict[str, tuple[str, ...]]] = {
     "parquet": ("snappy", "zstd", "lz4", "gzip", "brotli", "none"),
@@ -243,7 +243,7 @@ class JobSpec:
 
     @property
     def least_memory_bytes(self) -> int:
-        """The smallest limit for so many workers and partitions, if the input asks for no more."""
+        """The minimum memory limit for these workers and partitions; the input may need more."""
         # A function writes one partition at a time.
         owned = 1 if self.compute else -(-self.partitions // self.workers)
         return max(

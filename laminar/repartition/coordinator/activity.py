@@ -1,4 +1,4 @@
-"""What a run's snapshot says to its dashboard. Pure."""
+"""Converts a run's snapshot into the dashboard's model. Pure."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from laminar.repartition.summary import Snapshot
 
 
 def run_activity(spec: JobSpec, snapshot: Snapshot, outcome: str = "") -> Activity:
-    """What goes on in a run, or its ``outcome`` when it has ended."""
+    """The current activity of a run, or its ``outcome`` once it has ended."""
     rows = snapshot.partition_rows
     partitions = snapshot.computed[1] if snapshot.computed else spec.partitions
     return Activity(
@@ -44,7 +44,7 @@ def _headline(spec: JobSpec, snapshot: Snapshot, outcome: str) -> Headline:
         read = min(1.0, snapshot.bytes_read / snapshot.bytes_total)
     if snapshot.computed:
         read, written = 1.0 if read is None else read, snapshot.computed[0] / snapshot.computed[1]
-    # Rows are read, and written: either is half of the work.
+    # Reading and writing each count as half of the work.
     done = read if written is None or read is None else (read + written) / 2
     if done and not outcome:
         left_s = snapshot.seconds * (1 - done) / done

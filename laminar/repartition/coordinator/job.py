@@ -1,7 +1,7 @@
-"""A whole `laminar shuffle` run, as a function.
+"""The coordinator's main loop: one `laminar shuffle` run.
 
-The job's process touches no row and needs no Arrow: it has a worker plan, hands out
-splits, adds up what workers report, and publishes the output when every row is accounted for.
+The coordinator handles no rows and does not need Arrow: it delegates planning to a worker, assigns
+splits, aggregates worker reports, and publishes the output when every row is accounted for.
 """
 
 from __future__ import annotations
@@ -70,14 +70,14 @@ from laminar.repartition.summary import OnProgress, Snapshot, Summary
 
 SILENCE_CHECK_S: Final = 1.0
 SILENCE_SHOWN_S: Final = 5.0
-"""Workers report several times a second. One that does not for so long is shown to be silent,"""
+"""Workers report several times a second; one that is silent this long is shown as unresponsive."""
 
 SILENCE_MAX_S: Final = 40.0
-"""and one that does not for so long is ended, and replaced. Its peers complain of it after 30 s of
-trying to reach it, or after 42 s at least when they had."""
+"""A worker that is silent this long is killed and replaced. Its peers report it after 30 s of
+failed connection attempts, or after at least 42 s on an established connection."""
 
 START_MAX_S: Final = 120.0
-"""The process that takes its place may load for so long before it says anything."""
+"""Startup timeout: how long a replacement may take to send its first message."""
 
 
 async def run_job(
@@ -85,15 +85,15 @@ async def run_job(
 ) -> Summary:
     """Repartition; returns when the output is published. Workers run on this machine, or ``host``.
 
-    Raises a :class:`~laminar.errors.LaminarError` with a message of one line when that is
-    not possible; there is no output then, and no process left. The same after a cancellation.
+    Raises a :class:`~laminar.errors.LaminarError` with a one-line message on failure. A failure or
+    cancellation leaves no output and no running process.
     """
     started = time.perf_counter()
     try:
         async with host or LocalHost(spec.workers) as host:
             try:
                 return await _attempt(spec, on_progress, host, started, whole_csv=False)
-            except (ColumnTypeError, PartitioningError) as misled:  # by a sample
+            except (ColumnTypeError, PartitioningError) as misled:  # misled by a sample
                 summary = await _attempt(spec, on_progress, host, started, whole_csv=True)
                 return replace(summary, notes=(*summary.notes, f"read twice: {misled}"))
     except BaseExceptionGroup as group:
@@ -109,7 +109,7 @@ async def _attempt(
     with ExitStack() as stack:
         try:
             async with hire(host, spec.workers, spec.memory_limit_bytes, run_id) as crew:
-                # Opened while the workers load, and tidied when none of them writes any more.
+                # Opened while the workers load, and cleaned up after all have stopped writing.
                 output = stack.enter_context(open_output(spec.target, run_id))
                 request, before = _request(spec, output, whole_csv=whole_csv)
                 run = _Run(request, output, run_id, started, crew, on_progress, before)
@@ -118,7 +118,7 @@ async def _attempt(
                     try:
                         await run.through()
                     finally:
-                        run.show()  # how much is saved, should this be the end
+                        run.show()  # report the checkpointed rows even if the run fails
                     watching.cancel_scope.cancel()
                 await crew.dismiss()
         except BaseExceptionGroup as group:
@@ -135,7 +135,7 @@ async def _attempt(
 def _request(
     spec: JobSpec, output: Output, *, whole_csv: bool
 ) -> tuple[PlanRequest, Manifest | None]:
-    """What is to be planned, and the manifest of the run that is resumed."""
+    """The plan request, and the manifest of the resumed run, if any."""
     if not output.resumed:
         return PlanRequest(spec, whole_csv, output.place), None
     before = Manifest.decode(output.saved(), output.place)
@@ -144,7 +144,7 @@ def _request(
 
 
 class _Run:
-    """The state of a run while its crew works."""
+    """The coordinator's state during a run."""
 
     def __init__(
         self,
@@ -157,7 +157,7 @@ class _Run:
         before: Manifest | None,
     ) -> None:
         self.files = {file.name: file for file in request.files}
-        """All that are finished, by name."""
+        """The finished files, by name."""
         self._spec = request.spec
         self._request = request
         self._output = output
@@ -168,20 +168,20 @@ class _Run:
         self._crew = crew
         self._on_progress = on_progress
         self._plan: Plan | None = None
-        """As it is shown: what an earlier run has read does not count."""
+        """The plan for progress reports; excludes splits that an earlier run completed."""
         self._packs: list[tuple[int, tuple[Split, ...]]] = []
-        """What the scheduler calls a split, and the index of its input."""
+        """The scheduler's units of work, each with the index of its input."""
         self._compute: ComputePlan | None = None
         self._results = Results()
         self._stragglers = Stragglers(())
         self._progress: list[Progress | None] = [None] * request.spec.workers
         self._losses = Losses()
         self._samples: list[tuple[int, Mapping[str, int]]] = []
-        """Of all workers' rows; see ``skew``."""
+        """The key sample of each worker; see ``skew``."""
         self._phase = "starting"
 
     async def through(self) -> None:
-        """From the planning to the last worker's files."""
+        """Plan the job and run it until every worker has finished its files."""
         self.show("starting")
         planned = await self._prepare()
         self._plan = plan = planned.plan
@@ -225,7 +225,7 @@ class _Run:
         if self._compute:
             kept = [file for file in self.files.values() if self._results.keeps(file.partition)]
             self.files = {file.name: file for file in kept}
-        # After a loss, spread partitions are left, and a worker that was given up may have gone on.
+        # A lost worker leaves files of spread partitions, and may have kept writing.
         if self._losses.count or self._compute:
             await self._delete_begun(range(self._spec.partitions))
         self._check_counts(plan, scheduler)
@@ -255,7 +255,7 @@ class _Run:
     def _take(
         self, scheduler: Scheduler, member: Member, message: FromWorker | Ended | Overdue
     ) -> Iterable[Order]:
-        """What follows from what a worker says."""
+        """Handle a worker's message and return the resulting orders."""
         by = member.number
         match message:
             case Progress():
@@ -289,7 +289,7 @@ class _Run:
         return ()
 
     def _relieve(self, scheduler: Scheduler, member: Member, *, done: bool) -> list[Order]:
-        """Time the reads of a worker that was just heard, and recall them if it straggles."""
+        """Time the reads of the worker that just reported, and recall them if it straggles."""
         by, now = member.number, time.perf_counter()
         if done:
             self._stragglers.done(by, now)
@@ -324,7 +324,7 @@ class _Run:
         await anyio.to_thread.run_sync(self._output.delete_begun, partitions, frozenset(self.files))
 
     async def _prepare(self) -> Planned:
-        """Let a worker plan, while the others come; some may be late."""
+        """Have one worker plan the job while the others start; some may join late."""
         plan: Planned | None = None
         overdue = False
         planner: Member | None = None
@@ -367,7 +367,7 @@ class _Run:
         await self._crew.pool.watch(SILENCE_CHECK_S, timeout_s, show)
 
     def _check_counts(self, plan: Plan, scheduler: Scheduler) -> None:
-        """Every row once, or no output."""
+        """Fail the job unless the planned, read and written row counts match."""
         read = sum(scheduler.rows.values())
         written = sum(file.rows for file in self.files.values())
         if self._compute:
@@ -383,7 +383,7 @@ class _Run:
             )
 
     def show(self, phase: str = "") -> None:
-        """Tell whoever watches."""
+        """Pass a snapshot to the progress callback."""
         self._phase = phase or self._phase
         if self._on_progress is None:
             return
@@ -416,7 +416,7 @@ class _Run:
         )
 
     def summary(self, notes: tuple[str, ...]) -> Summary:
-        """The figures of a published job."""
+        """The summary of a published job."""
         rows = sum(file.rows for file in self.files.values())
         seconds = time.perf_counter() - self._started
         progress = [*self._losses.progress, *filter(None, self._progress)]
@@ -455,7 +455,7 @@ def _empty_folder_notes(names: Iterable[str]) -> list[str]:
 
 
 def _orders(scheduler: Scheduler, by: int, message: FromWorker | Overdue) -> Iterable[Order]:
-    """What follows from what worker ``by`` has done."""
+    """Pass a report of worker ``by`` to the scheduler and return the resulting orders."""
     match message:
         case Done(read):
             return scheduler.read(by, read)
@@ -471,13 +471,13 @@ def _orders(scheduler: Scheduler, by: int, message: FromWorker | Overdue) -> Ite
 
 
 def _notable_s(member: Member) -> float:
-    """For how long a worker has said nothing, if it should have."""
+    """Seconds since an unresponsive worker's last message; 0 for any other worker."""
     silent_s = member.worker.silent_s
     return silent_s if member.address and silent_s >= SILENCE_SHOWN_S else 0.0
 
 
 def _explanation(group: BaseExceptionGroup[BaseException]) -> BaseException:
-    """The one error of this package in a group; the group itself when something else failed."""
+    """The most relevant Laminar error in a group, or the group if it has any other error."""
     leaves = list(leaves_of(group))
     if all(isinstance(leaf, LaminarError) for leaf in leaves):
         return min(leaves, key=lambda leaf: isinstance(leaf, WorkerError))

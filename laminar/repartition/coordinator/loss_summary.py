@@ -1,4 +1,4 @@
-"""Losses: what became of workers that ended, and what it cost, in words and numbers."""
+"""Accounting of lost workers: the cause of each loss and the cost of recovery."""
 
 from __future__ import annotations
 
@@ -10,36 +10,36 @@ from laminar.repartition.protocol import Progress
 
 
 class Losses:
-    """Of one run."""
+    """The worker losses of one run."""
 
     def __init__(self) -> None:
         self.told: list[str] = []
-        """A line for each, and for each straggler."""
+        """One message per lost worker or straggler."""
         self.count = 0
         self.progress: list[Progress] = []
-        """The last reports of those workers."""
+        """The last reports of the lost workers."""
         self.rows_again = 0
-        """Rows in splits that were read more than once; 0 where files do not say how many."""
+        """Rows in splits that were read more than once; 0 for files without a row count."""
         self.bytes_again = 0
-        """Of the input files, likewise."""
+        """On-disk size of those splits."""
         self._read: set[int] = set()
         self._splits_again = 0
         self._how = ""
 
     def add(self, how: str, progress: Progress | None) -> None:
-        """A worker has ended."""
+        """Record the loss of a worker."""
         self.count += 1
         self._how = how
         if progress is not None:
             self.progress.append(progress)
 
     def replaced(self, again: int) -> None:
-        """Another process takes its place, and ``again`` splits are read again."""
+        """Record that a replacement starts and ``again`` splits are read again."""
         what = f"{again} {'split is' if again == 1 else 'splits are'} read again"
         self.told.append(f"{self._how}; starting a replacement, {what}")
 
     def reads(self, number: int, splits: Sequence[Split]) -> None:
-        """These are read, as ``number``, for the first time or not."""
+        """Record a read of ``splits``, the scheduler's unit ``number``, and count any reread."""
         if number in self._read:
             self._splits_again += len(splits)
             self.rows_again += sum(split.rows or 0 for split in splits)
@@ -47,7 +47,7 @@ class Losses:
         self._read.add(number)
 
     def last_straw(self, splits: Sequence[Split] = ()) -> WorkerError:
-        """Why the run is given up after the last loss: ``splits`` end everybody who reads them."""
+        """The error that ends the run after too many losses; ``splits`` crash every reader."""
         if not splits:
             return WorkerError(f"{self._how}; this worker has failed repeatedly")
         first, last = splits[0], splits[-1]
@@ -59,7 +59,7 @@ class Losses:
         )
 
     def notes(self) -> tuple[str, ...]:
-        """What the recovery cost, if there was any."""
+        """A note on the cost of recovery, if a worker was lost."""
         if not self.count:
             return ()
         workers = "a worker was" if self.count == 1 else f"{self.count} workers were"

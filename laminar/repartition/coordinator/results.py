@@ -31,7 +31,7 @@ class Results:
         return self._reference.notes
 
     def lost(self, worker: int, how: str) -> str:
-        """Add to the description of a worker's end the partition that it was computing."""
+        """Append the partition that a lost worker was computing to the reason ``how``."""
         partition = self.running.pop(worker, None)
         return how if partition is None else f"{how} (while computing partition {partition})"
 

@@ -1,6 +1,6 @@
-"""Saves: when the workers of a long run finish their files, for another run to resume from.
+"""Resume checkpoints (saves): the workers of a long run periodically finish their files.
 
-Invariant: a manifest names files that are on the disk, and all that is in them.
+Invariant: a manifest lists only durable files, and accounts for every row in them.
 """
 
 from __future__ import annotations
@@ -21,21 +21,24 @@ from laminar.repartition.protocol import PlanRequest
 from laminar.repartition.scheduler import Order, Scheduler
 
 SHARE: Final = 1 / 16
-"""Of the time that a run has taken, at least so much is between two saves: the longer it takes, the
-larger its files get, and it never loses more than about that share."""
+"""Minimum interval between saves, as a fraction of the elapsed time. Files grow as a run gets
+longer, and a failure loses at most about this fraction of the work."""
 
 
 def next_save_s(now_s: float, every_s: float) -> float:
-    """When to save after a save at ``now_s``; both since the start of the run."""
+    """The time of the save after one at ``now_s``, both in seconds since the run started."""
     return now_s + max(every_s, now_s * SHARE)
 
 
 class Saves:
-    """Of one run, begun at ``started`` by ``time.perf_counter``; ``save`` keeps a manifest."""
+    """Schedules the saves of a run.
+
+    ``started`` is its start time by ``time.perf_counter``; ``save`` stores a manifest.
+    """
 
     def __init__(self, request: PlanRequest, started: float, save: Callable[[bytes], None]) -> None:
         self.rows = sum(file.rows for file in request.files)
-        """How many are in the files of the manifest."""
+        """Rows in the files that the manifest lists."""
         self._request = request
         self._save = save
         self._started = started
@@ -45,9 +48,9 @@ class Saves:
     async def next(
         self, plan: Plan, scheduler: Scheduler, files: Mapping[str, File]
     ) -> list[Order]:
-        """What follows now: orders to save when it is time, and a manifest when all have.
+        """Return save orders when a save is due; write the manifest once all workers have saved.
 
-        Raises :class:`~laminar.errors.OutputError` when that cannot be written.
+        Raises :class:`~laminar.errors.OutputError` if the manifest cannot be written.
         """
         now_s = time.perf_counter() - self._started
         if self._due_s <= now_s:
@@ -61,7 +64,7 @@ class Saves:
                 before, self.rows = self.rows, sum(file.rows for file in files.values())
                 try:
                     await anyio.to_thread.run_sync(self._save, manifest.encode())
-                except OutputError:  # but not when this is cancelled: it is written all the same
+                except OutputError:  # not on cancellation: the write still completes
                     self.rows = before
                     raise
             now_s = time.perf_counter() - self._started

@@ -1,6 +1,6 @@
-"""Straggler detection: which worker takes far longer for a split than others would. Pure.
+"""Straggler detection: finds workers that read a split far more slowly than expected. Pure.
 
-Invariant: a split is taken from its reader once at most. It may be the split that is slow.
+Invariant: a split is recalled at most once, because the split itself may be slow.
 """
 
 from __future__ import annotations
@@ -13,10 +13,10 @@ from typing import Final
 from laminar.repartition.scheduler import Read
 
 SLOWDOWN_MAX: Final = 3.0
-"""A read is overdue when it has taken so many times as long as its size lets expect,"""
+"""A read is overdue after this multiple of the time expected for its size."""
 
 OVERDUE_MIN_S: Final = 10.0
-"""and so long at least: another reader has to begin at the first row."""
+"""Minimum duration of an overdue read, because another reader restarts from the first row."""
 
 SAMPLES_MAX: Final = 64
 
@@ -27,19 +27,19 @@ class Stragglers:
     def __init__(self, sizes_bytes: Sequence[int]) -> None:
         self._sizes = [max(1, size) for size in sizes_bytes]
         self._under_way: dict[int, tuple[Read, float]] = {}
-        """By worker: what it reads, and since when."""
+        """By worker: its current read and the start time."""
         self._s_per_byte: deque[float] = deque(maxlen=SAMPLES_MAX)
         self._recalled: set[int] = set()
 
     def observe(self, by: int, read: Read | None, now: float) -> None:
-        """Worker ``by`` is at ``read`` now, or idle."""
+        """Record the current read of worker ``by``; None if it is idle."""
         if read is None:
             self._under_way.pop(by, None)
         elif by not in self._under_way or self._under_way[by][0].number != read.number:
             self._under_way[by] = read, now
 
     def done(self, by: int, now: float) -> None:
-        """Worker ``by`` has come to the end of its read."""
+        """Record that worker ``by`` has completed its read."""
         if by in self._under_way:
             read, since = self._under_way.pop(by)
             self._s_per_byte.append((now - since) / self._sizes[read.split])
@@ -54,5 +54,5 @@ class Stragglers:
         return now - since > limit_s and read.split not in self._recalled
 
     def recalled(self, by: int) -> None:
-        """What worker ``by`` was reading goes to another one."""
+        """Record that the current read of worker ``by`` is reassigned."""
         self._recalled.add(self._under_way.pop(by)[0].split)

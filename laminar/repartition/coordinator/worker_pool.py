@@ -1,7 +1,7 @@
 """The workers of a batch job by slot, and the stream of their messages.
 
-Leaving the crew's block kills whatever still runs. Should the job's process itself be killed,
-workers notice the end of their standard input and exit.
+Leaving the crew's context kills all remaining workers. If the coordinator itself is killed,
+workers see EOF on their standard input and exit.
 """
 
 from __future__ import annotations
@@ -23,19 +23,19 @@ from laminar.repartition.protocol import FromWorker, Membership, ToWorker, decod
 LEAVE_TIMEOUT_S: Final = 2.0
 
 PATIENCE_S: Final = 15.0
-"""When one worker is there for so long, the run begins without those that are not."""
+"""How long the first ready worker waits for the others before the run starts without them."""
 
 
 @dataclass(frozen=True, slots=True)
 class Ended:
-    """The process of a worker has ended; nothing more comes of it."""
+    """A worker's process has exited; no more messages follow."""
 
     how: str
 
 
 @dataclass(frozen=True, slots=True)
 class Overdue:
-    """The first worker has waited for the others long enough."""
+    """The wait for the remaining workers has timed out."""
 
 
 News: TypeAlias = "tuple[Member, FromWorker | Ended | Overdue]"
@@ -49,21 +49,21 @@ class Member:
         self.worker = worker
         self.process = worker.process
         self.life = life
-        """Which process it is in its place; the first is 1."""
+        """Its incarnation: the processes of a slot are numbered from 1."""
         self.address = ""
-        """Where it listens, while it does."""
+        """Its listen address; empty before it is ready and after it exits."""
 
     @property
     def name(self) -> str:
-        """How messages call it."""
+        """Its name in user-facing messages."""
         return self.process.name
 
     async def tell(self, *messages: ToWorker) -> None:
-        """Send messages; they are lost when the worker is gone, which :meth:`listen` tells."""
+        """Send messages; they are dropped if the worker has exited, as :meth:`listen` reports."""
         await self.process.write(b"".join(encode(message) for message in messages))
 
     async def listen(self, news: MemoryObjectSendStream[News]) -> None:
-        """Pass on what the worker says, and at last that its process has ended."""
+        """Forward the worker's messages, followed by :class:`Ended` when its process exits."""
 
         def said(line: bytes) -> None:
             news.send_nowait((self, decode(line)))  # type: ignore[arg-type]
@@ -85,9 +85,9 @@ class Crew:
         tasks: TaskGroup,
     ) -> None:
         self.members: list[Member] = []
-        """The current process in each place."""
+        """The current process of each slot."""
         self.news = heard
-        """What workers say, as it comes: (who, what)."""
+        """``(member, message)`` pairs in arrival order."""
         self.everybody: list[Member] = []
         self.pool = pool
         self._arguments = arguments
@@ -95,7 +95,7 @@ class Crew:
         self._tasks = tasks
 
     async def start(self, number: int) -> None:
-        """Start a process in this place, which is a new one or that of a process that ended."""
+        """Start a process in slot ``number``, either its first or a replacement."""
         life = 1 + sum(member.number == number for member in self.everybody)
         arguments = [str(number), *self._arguments]
         worker = await self.pool.spawn(f"worker {number}", arguments)
@@ -106,7 +106,7 @@ class Crew:
         await member.tell(Membership(life))
 
     def introduce(self, member: Member, address: str) -> None:
-        """``member`` listens at ``address``. The first one waits for the others, with patience."""
+        """Record the address of ``member``. The first ready worker starts the startup timer."""
         if not any(other.address for other in self.members):
             self._tasks.start_soon(self._wait_for_others, member)
         member.address = address
@@ -116,7 +116,7 @@ class Crew:
         self._news.send_nowait((member, Overdue()))
 
     async def dismiss(self) -> None:
-        """Let finished workers go, and wait for the ends of their processes."""
+        """Shut down the finished workers and wait for their processes to exit."""
         for member in self.members:
             await member.process.close_input()
         with anyio.move_on_after(LEAVE_TIMEOUT_S):

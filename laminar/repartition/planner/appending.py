@@ -1,7 +1,7 @@
-"""Appending: whether new files fit beside those of an earlier output.
+"""Append checks: whether new files are compatible with an existing output.
 
-Files do not say how they were made, but their rows show it: the same key, columns and partitions
-bring a row into the partition that has it already.
+Files do not record the options they were written with, so their rows are sampled: with the same
+key, columns and partition count, each row hashes to the partition that already holds it.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ from laminar.repartition.spec import JobSpec
 
 SAMPLED_FILES: Final = 32
 SAMPLED_ROWS: Final = 256
-"""The first ones of each."""
+"""Rows read from the start of each sampled file."""
 
 
 def existing_schema(spec: JobSpec) -> pa.Schema | None:
@@ -50,7 +50,7 @@ def with_existing_indices(schema: pa.Schema, existing: pa.Schema) -> pa.Schema:
 def check_appendable(spec: JobSpec, schema: pa.Schema) -> None:
     """Raise :class:`~laminar.errors.OutputError` unless rows of ``schema`` can be added.
 
-    What is not there, or empty, takes anything.
+    A missing or empty output accepts any schema.
     """
     out = Path(spec.out)
     files = files_in(out) if out.exists() else ()
@@ -115,7 +115,7 @@ def _unlike(spec: JobSpec, name: str, how: str) -> OutputError:
 
 
 def _difference(there: pa.Schema, added: pa.Schema) -> str | None:
-    """In what a file is unlike what is to be added, if it is."""
+    """How a file's schema differs from that of the new rows; None if they match."""
     if there.names != added.names:
         return "has different columns"
     for one, other in zip(there, added, strict=True):

@@ -1,4 +1,4 @@
-"""The order of categories: of columns that have one of their own, as those of pandas may."""
+"""Sort order of ordered categorical columns, such as those of pandas."""
 
 from __future__ import annotations
 
@@ -16,10 +16,10 @@ from laminar.repartition.spec import JobSpec
 
 
 def category_order(spec: JobSpec, plan: Plan) -> Mapping[str, tuple[str, ...]]:
-    """The categories, first to last, of columns to sort by that are ordered.
+    """The categories, in order, of each sort column that is an ordered categorical.
 
-    The first rows of each file have all of the file's. Raises
-    :class:`~laminar.errors.InputError` when two files have others.
+    The first batch of a file has all of that file's categories. Raises
+    :class:`~laminar.errors.InputError` if they differ between files.
     """
     logical = unpack_schema(plan.layout.schema)
     found: dict[str, tuple[str, ...]] = {}

@@ -28,7 +28,7 @@ from laminar.repartition.protocol import ComputePlan, InputPlan, Planned
 from laminar.repartition.spec import PARTITIONS_MAX, Compute, JobSpec
 
 PARTITIONS_IN_MEMORY: Final = 8
-"""So many partitions fit the memory limit: an engine needs a multiple of its input."""
+"""This many partitions must fit the memory limit: an engine needs a multiple of its input."""
 
 PARTITION_BYTES_MAX: Final = 64 * MIB
 EXPANSION: Final = 4

@@ -1,8 +1,8 @@
-"""Hot partitions: those that have much more rows than others, because of a key that does.
+"""Hot partitions: those that a skewed key makes much larger than the others.
 
-One worker receives and writes all of a partition, and the others wait for it in the end. So a hot
-one is shared out to all workers. Each writes files of its own for it, with the partition's number
-in their names: whoever looks for a key still knows where.
+One worker receives and writes a whole partition, so a hot one delays the end of the job. It is
+therefore spread over all workers. Each writes its own files for it, with the partition number in
+their names, so readers can still locate a key.
 """
 
 from __future__ import annotations
@@ -19,13 +19,13 @@ from laminar.repartition.skew import hot_share
 from laminar.repartition.spec import PARTITIONS_MAX, JobSpec
 
 SAMPLED_SPLITS: Final = 32
-"""Of so many splits, all over the input, the first rows are looked at, and only their keys."""
+"""Splits to sample, evenly spaced over the input; only the keys of their first batch are read."""
 
 
 def with_spread(spec: JobSpec, plan: Plan) -> Plan:
     """Choose the partitions that all workers write.
 
-    The same input always gives the same ones. Raises :class:`~laminar.errors.InputError`.
+    The choice is deterministic for an input. Raises :class:`~laminar.errors.InputError`.
     """
     counts = _sampled_rows(spec, plan)
     fair = 1 / spec.partitions

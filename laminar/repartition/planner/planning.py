@@ -1,4 +1,4 @@
-"""How a job is divided: which pieces of which files make a unit of work."""
+"""Job planning: inspects the input files and divides them into splits."""
 
 from __future__ import annotations
 
@@ -54,7 +54,7 @@ from laminar.repartition.spec import JobSpec
 
 SPLIT_BYTES_MAX: Final = 64 << 20
 SPLITS_TOGETHER: Final = 8
-"""Or an eighth of what is handed out at a time, if that is more: the plan is to stay small."""
+"""A split may exceed that maximum, up to an eighth of a scheduling unit, to keep the plan small."""
 
 
 def make_plan(
@@ -69,7 +69,7 @@ def make_plan(
     The types of CSV columns are inferred from a sample, or from all rows with ``whole_csv``.
     A ``resumed`` run keeps its schema and splits. A ``dry_run`` writes no report of bad rows.
     Raises :class:`~laminar.errors.InputError`, :class:`~laminar.errors.OutputError`, or
-    :class:`~laminar.errors.UnsupportedKeyError` for a key whose equality is not settled.
+    :class:`~laminar.errors.UnsupportedKeyError` for a key type without defined equality.
     """
     request = resumed or PlanRequest(spec, whole_csv)
     try:
@@ -134,7 +134,7 @@ def _plan(request: PlanRequest, dry_run: bool) -> Plan:
 
 
 def columns_read(spec: JobSpec) -> tuple[str, ...] | None:
-    """The columns to keep, and others that the filter looks at; None is all."""
+    """The selected columns and those that the filter reads; None means all."""
     reading = spec.reading
     if reading.select is None:
         return None
@@ -148,7 +148,7 @@ def divide(
     existing: pa.Schema | None = None,
     request: PlanRequest | None = None,
 ) -> Plan:
-    """Check that the files fit together and divide them into splits. No I/O.
+    """Check that the files are compatible and divide them into splits. No I/O.
 
     ``existing`` is the schema of the output to append to. Raises what :func:`make_plan` raises.
     """
@@ -221,7 +221,7 @@ def _interprets_dates(spec: JobSpec, schema: pa.Schema) -> bool:
 
 
 def read_schema(spec: JobSpec, facts: Sequence[FileFacts]) -> tuple[pa.Schema, tuple[str, ...]]:
-    """The schema of all columns that are read, and what to say of files that differ in it."""
+    """The schema of all columns that are read, and notes on files whose schemas differ."""
     reading, first = spec.reading, facts[0]
     columns = columns_read(spec)
     sort_by = [key.column for key in spec.writing.order]
@@ -231,7 +231,7 @@ def read_schema(spec: JobSpec, facts: Sequence[FileFacts]) -> tuple[pa.Schema, t
         check_columns(first.schema, missing, first.source.name)
         check_columns(schema, columns, first.source.name)
         schema = selected(schema, columns)
-    elif reading.union_by_name:  # what folders say stays last, whatever files add
+    elif reading.union_by_name:  # partition columns stay last, even if files add columns
         folders = [name for name, _ in first.constants]
         fields = sorted(schema, key=lambda field: field.name in folders)
         schema = pa.schema(fields).with_metadata(schema.metadata)
@@ -261,7 +261,7 @@ def _row_filter(where: str, schema: pa.Schema, facts: Sequence[FileFacts]) -> Ro
 
 
 def _filtered(rows: RowFilter, facts: Sequence[FileFacts]) -> list[FileFacts]:
-    """The files without pieces in which no row is wanted, as far as they tell."""
+    """Prune the pieces whose statistics or partition values rule out a match."""
     possible = rows.possible(
         [(piece.ranges, fact.constants) for fact in facts for piece in fact.pieces]
     )
@@ -309,7 +309,7 @@ def _check_csv_types(spec: JobSpec, facts: Sequence[FileFacts]) -> None:
 
 
 def _check_memory(spec: JobSpec, facts: Sequence[FileFacts]) -> None:
-    """Refuse what the memory limit has no room for, before anything is read."""
+    """Fail before reading any rows if the memory limit is too small for the input."""
     largest = max(facts, key=lambda fact: fact.unit.size_bytes)
     unit = largest.unit
     least = spec.least_memory_bytes + beyond_pages(unit.size_bytes)
@@ -398,7 +398,7 @@ def check_apart(spec: JobSpec, names: Sequence[str]) -> None:
     replaced = _resolved(place) if kind == "delta" and spec.writing.replace_rows else None
     for given in spec.inputs:
         if _resolved(given) == replaced:
-            continue  # its log tells that only the output is of the next run's input
+            continue  # after the replacement, the table's log lists only the output
         local = local_path(given)
         is_folder = os.path.isdir(local) if local else format_of(given) is None
         if is_folder and _inside(out, _resolved(given)):
@@ -406,12 +406,12 @@ def check_apart(spec: JobSpec, names: Sequence[str]) -> None:
 
 
 def _resolved(name: str) -> str:
-    """The same for all names of a place, as far as can be known."""
+    """The canonical form of a path or URI, as far as it can be determined."""
     local = local_path(name)
     if local is not None:
         return os.path.realpath(local)
     scheme, _, path = shown(name).partition("://")
-    return f"{scheme.removesuffix('a')}://{path.rstrip('/')}"  # Hadoop says s3a
+    return f"{scheme.removesuffix('a')}://{path.rstrip('/')}"  # Hadoop uses s3a
 
 
 def _inside(path: str, folder: str) -> bool:

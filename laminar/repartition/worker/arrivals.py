@@ -1,8 +1,9 @@
-"""Arrivals: how much has come of every read that is under way, so that another one can go on.
+"""Counts the rows received from each read in flight, so that another reader can resume it.
 
-Invariant: a row counts here as soon as it is held, and as long as its read has not ended. Pure.
-Rows of a partition keep their order from the file on, so their number says which they are, however
-the reader cuts its batches.
+Invariant: a row is counted from the moment it is buffered until its read ends. Pure.
+
+The rows of a partition keep their file order, so a count identifies them regardless of batch
+boundaries.
 """
 
 from __future__ import annotations
@@ -14,32 +15,32 @@ from laminar.repartition.scheduler import Counts
 
 
 class Arrivals:
-    """What one worker is being sent, by sender.
+    """The reads that one worker is receiving, by sender.
 
-    Reads before ``since`` were for the process that was in this place before, of which there are
-    so many ``rows`` by partition.
+    Reads numbered below ``since`` were addressed to the previous incarnation in this slot. ``rows``
+    has the rows by partition that are already in finished files.
     """
 
     def __init__(self, since: int = 0, rows: Counts | None = None) -> None:
         self.rows = Counter(rows)
-        """All that have come, by partition."""
+        """All rows received, by partition."""
         self._since: defaultdict[int, int] = defaultdict(lambda: since)
-        """By sender: earlier reads are not taken."""
+        """By sender: the lowest read number that is accepted."""
         self._under_way: dict[int, tuple[int, dict[int, int]]] = {}
         """By sender: the read, and its rows by partition."""
         self._ended: dict[int, int] = {}
 
     def begin(self, sender: int, read: int) -> None:
-        """The rows behind this are of ``read``."""
+        """Attribute the following rows of ``sender`` to ``read``."""
         if read >= self._since[sender]:
             self._under_way[sender] = read, {}
 
     def expects(self, sender: int) -> bool:
-        """Whether a read of ``sender`` is under way."""
+        """Whether a read of ``sender`` is in flight."""
         return sender in self._under_way
 
     def add(self, sender: int, stretches: Iterable[tuple[int, int, int]]) -> bool:
-        """Count rows given as ``(partition, start, stop)``; False for those nobody wants."""
+        """Count rows given as ``(partition, start, stop)``; False if no read expects them."""
         if sender not in self._under_way:
             return False
         counts = self._under_way[sender][1]
@@ -49,7 +50,7 @@ class Arrivals:
         return True
 
     def end(self, sender: int, rows: int) -> bool:
-        """That was all, of ``rows`` for all workers together; whether nothing else is under way."""
+        """End the sender's read, of ``rows`` in total; returns whether no read is in flight."""
         if sender in self._under_way:
             read, _ = self._under_way.pop(sender)
             self._ended[read] = rows
@@ -61,13 +62,13 @@ class Arrivals:
         return ended
 
     def forget(self, sender: int, reads: int) -> tuple[int | None, Counts]:
-        """Take nothing more of ``sender`` but reads from number ``reads`` on.
+        """Reject further rows of ``sender`` from reads numbered below ``reads``.
 
-        Returns the read that was under way, if one was, and what has come of it.
+        Returns the read that was in flight, if any, and the rows received from it.
         """
         self._since[sender] = reads
         return self._under_way.pop(sender, (None, {}))
 
     def __iter__(self) -> Iterator[tuple[int, Counts]]:
-        """All reads that are under way, and what has come of them."""
+        """The reads in flight, each with the rows received from it."""
         return ((read, dict(counts)) for read, counts in self._under_way.values())

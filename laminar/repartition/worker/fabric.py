@@ -1,7 +1,7 @@
-"""The worker's side of the fabric: rows go in by key, rows of the own partitions come out.
+"""The worker's side of the exchange: sends rows by key, and receives those of its partitions.
 
-All that the job uses of :mod:`laminar.shuffle` while rows flow is in this module. Between the rows
-travel marks, batches without columns: they say of which read the rows behind them are.
+This module holds all of the job's use of :mod:`laminar.shuffle` on the data path. In-band markers,
+which are batches without columns, identify the read that the following rows belong to.
 """
 
 from __future__ import annotations
@@ -42,24 +42,24 @@ SOURCE: Final = b"source"
 """Follows ``BEGINS`` if the read is not of the first input."""
 
 TURN_ROWS: Final = 4096
-"""Of a partition that is shared out, so many rows go to one worker, and then to the next."""
+"""A spread partition is distributed round-robin in chunks of this many rows."""
 
 GATHER_ROWS: Final = 16_384
 GATHER_PARTS_MIN: Final = 8
 """Small parts are gathered together and then copied apart: a copy has a far lower fixed cost."""
 
 Arrival: TypeAlias = tuple[int, pa.RecordBatch]
-"""The worker it comes from, and rows or a mark."""
+"""The sending worker, and rows or a marker."""
 
 
 def mark(kind: bytes, number: int) -> pa.RecordBatch:
-    """What stands before the rows of read ``number``, or behind them: there are so many."""
+    """A marker; ``number`` is the read (``BEGINS``), input (``SOURCE``) or row count (``ENDS``)."""
     schema = pa.schema([], metadata={kind: str(number).encode()})
     return pa.RecordBatch.from_arrays([], schema=schema)
 
 
 def marked(batch: pa.RecordBatch) -> tuple[bytes, int] | None:
-    """The kind and the number of a mark; None for rows, which have columns."""
+    """The kind and number of a marker; None for rows, which have columns."""
     if batch.num_columns or not batch.schema.metadata:
         return None
     ((kind, number),) = batch.schema.metadata.items()
@@ -67,10 +67,10 @@ def marked(batch: pa.RecordBatch) -> tuple[bytes, int] | None:
 
 
 class Router:
-    """Splits batches by owner like its partitioner, but gives every part memory of its own.
+    """Splits batches by owner like its partitioner, but copies each part into its own buffers.
 
-    Workers hold on to what arrives; a part that is a slice of all the rows would hold on to
-    the rows of all other workers too.
+    Workers buffer the parts that they receive, and a slice would keep the rows of all other workers
+    alive too.
     """
 
     def __init__(self, partitioner: HashPartitioner, spread: Sequence[int] = ()) -> None:
@@ -80,19 +80,19 @@ class Router:
         everybody = np.tile(np.arange(workers), len(spread))
         self._owners = np.concatenate([partitioner.placement, everybody])
         self._shares = shares(0, partitioner.vnode_count, workers, spread)
-        """For each partition that all workers have a share of, the number of the first one."""
+        """For each spread partition, the number of its first share."""
         self._turns: dict[int, int] = {}
-        """Rows of each of those so far, which decide whose turn it is."""
+        """The row offset in each spread partition, which selects the next worker."""
         by_owner = np.argsort(self._owners, kind="stable")
         self._ranks = np.empty(len(self._owners), np.min_scalar_type(len(self._owners) - 1))
         self._ranks[by_owner] = np.arange(len(self._owners))
         self.to: set[int] = set()
-        """Who gets anything, marks included."""
+        """The current receivers of rows and markers."""
         self._skip: npt.NDArray[np.int64] | None = None
-        """How many rows of each partition are yet to be left out."""
+        """By partition: the rows that remain to be skipped."""
 
     def begin(self, split: int, counts: Counts) -> None:
-        """The next rows are of that split; leave out the first ones, so many of each partition."""
+        """Start ``split``, skipping the first ``counts`` rows of each partition."""
         self._turns = dict.fromkeys(self._shares, split * TURN_ROWS)
         self._skip = None
         if counts:
@@ -124,7 +124,7 @@ class Router:
         return list(zip(wanted, _gathered(batch, list(wanted.values())), strict=True))
 
     def _share_out(self, partition: int, partitions: VNodes) -> None:
-        """Deal the rows of a partition out to all workers, however batches are cut."""
+        """Distribute a partition's rows round-robin, independently of batch boundaries."""
         places = np.flatnonzero(partitions == partition)
         turns = (self._turns[partition] + np.arange(len(places))) // TURN_ROWS
         partitions[places] = self._shares[partition] + turns % len(self.nodes)
@@ -133,7 +133,7 @@ class Router:
     def _fresh(
         self, partitions: VNodes, order: Positions, skip: npt.NDArray[np.int64]
     ) -> Positions:
-        """``order``, by partition, without the rows that are left out."""
+        """``order``, which is grouped by partition, without the skipped rows."""
         counts = np.bincount(partitions, minlength=len(skip))
         by_rank = np.argsort(self._ranks)
         starts = np.empty(len(skip), np.int64)
@@ -145,7 +145,7 @@ class Router:
 
 
 def _gathered(batch: pa.RecordBatch, parts: Sequence[Positions]) -> Iterator[pa.RecordBatch]:
-    """The rows at each list of positions, in memory of their own."""
+    """The rows at each list of positions, copied into separate buffers."""
     together = GATHER_ROWS * len(parts) // max(1, sum(map(len, parts)))
     if min(together, len(parts)) < GATHER_PARTS_MIN or not is_flat(batch.schema):
         yield from (gather_rows(batch, positions) for positions in parts)
@@ -159,13 +159,12 @@ def _gathered(batch: pa.RecordBatch, parts: Sequence[Positions]) -> Iterator[pa.
 
 
 class Fabric:
-    """One exchange among all workers, of which this process is one.
+    """This worker's endpoint of the exchange among all workers.
 
-    ``peers`` has for each worker where it listens, or nothing if it is being replaced, and its
-    life: which process of its place it is. That is its incarnation, too, so nothing of one life is
-    taken for that of another. ``unreachable`` is told of a worker and its life when something sent
-    to it, or by it, is lost though nobody has said that its process ended. ``keys`` has the key
-    columns of each input, or none for an input that is broadcast.
+    ``peers`` has each worker's address (empty while it is being replaced) and incarnation, which
+    keeps the messages of successive processes in a slot apart. ``unreachable`` is called with a
+    worker and its incarnation when data to or from it is lost before its exit is reported. ``keys``
+    has the key columns of each input, or none for a broadcast input.
     """
 
     def __init__(
@@ -198,7 +197,7 @@ class Fabric:
         )
         self._read = -1
         self._forgotten: dict[int, int] = {}
-        """Workers that were lost, and the first read that may go to the next process there."""
+        """By lost worker: the first read that may be sent to its replacement."""
         for node, (address, _) in zip(self._nodes, peers, strict=True):
             if node == sender.local_id:
                 continue
@@ -208,9 +207,9 @@ class Fabric:
                 self._exchange.dismiss(node)
 
     def forget(self, worker: int, reads: int) -> None:
-        """Send nothing more to a worker, and take nothing more of it; it has ended.
+        """Stop sending to and receiving from a worker that has exited.
 
-        Reads with numbers below ``reads`` are not for the next process in its place.
+        Reads numbered below ``reads`` are not sent to its replacement.
         """
         self._forgotten[worker] = reads
         if self._read < reads:
@@ -218,13 +217,13 @@ class Fabric:
         self._exchange.dismiss(self._nodes[worker])
 
     def readmit(self, worker: int, life: int, address: str) -> None:
-        """There is a new process in that place: send to it, and take what it sends."""
+        """Resume the exchange with the new incarnation of ``worker``."""
         self._lives[worker] = life
         self._sender.register_peer(self._nodes[worker], address)
         self._exchange.readmit(self._nodes[worker], life)
 
     async def begin(self, read: Read, source: int = 0) -> None:
-        """What is sent from now on is of this read, and for those whom it names."""
+        """Start ``read``: the following rows belong to it and go only to its receivers."""
         self._read = read.number
         self._router.to = {to for to in read.to if read.number >= self._forgotten.get(to, 0)}
         self._router.begin(read.split, read.skip)
@@ -234,8 +233,8 @@ class Fabric:
             await self.send(mark(SOURCE, source))
 
     async def send(self, batch: pa.RecordBatch) -> None:
-        """Ship every row to the worker that owns its partition; waits for room."""
-        lives = list(self._lives)  # to which it goes, whoever is there when it has failed
+        """Send each row to the owner of its partition; blocks under backpressure."""
+        lives = list(self._lives)  # a peer may be replaced before the send fails
         try:
             await self._exchange.send(batch)
         except FanOutError as error:
@@ -246,11 +245,11 @@ class Fabric:
                 self._lose(node, error, lives)
 
     async def end(self, rows: int) -> None:
-        """That was all of the read: ``rows``, for all workers together."""
+        """End the current read; ``rows`` is its row count over all receivers."""
         await self.send(mark(ENDS, rows))
 
     def _lose(self, node: str, error: Exception, lives: Sequence[int]) -> None:
-        """Some rows did not get to ``node``: it must not take the others for all of the split."""
+        """Drop ``node`` from the read after a failed send, so it never sees the read complete."""
         if not isinstance(error, RemoteError):
             raise error
         worker = self._nodes.index(NodeId(node))
@@ -258,14 +257,14 @@ class Fabric:
         self._unreachable(worker, lives[worker], str(error))
 
     async def __aiter__(self) -> AsyncIterator[Arrival]:
-        """What arrives, without end. To be iterated in a task of its own."""
+        """Yield received batches indefinitely. Iterate in a dedicated task."""
         while True:
             try:
                 async for node, message in self._exchange:
                     if node is not None and isinstance(message, Data):
                         yield self._nodes.index(node), message.batch
             except PeerRestartedError:
-                pass  # the job's process knows, and says when to readmit it
+                pass  # the coordinator knows, and orders the readmission
             except RemoteError as error:
                 if not error.peer:
                     raise
@@ -273,7 +272,7 @@ class Fabric:
                 self._unreachable(worker, self._lives[worker], str(error))
 
     def runs(self, batch: pa.RecordBatch, source: int = 0) -> list[tuple[int, int, int]]:
-        """The stretches of one partition in an arrived batch: ``(partition, start, stop)``."""
+        """The runs of one partition in a received batch: ``(partition, start, stop)``."""
         found = runs(self._partitioners[source].vnodes(batch))
         if self._shares:
             return [(self._shares.get(one, one), start, stop) for one, start, stop in found]
@@ -286,7 +285,7 @@ class Fabric:
 
     @property
     def waited_s(self) -> dict[int, float]:
-        """For how long rows have waited for room at other workers, in sum."""
+        """Total seconds of backpressure, by receiver."""
         peers = self._sender.statistics().peers
         return {
             worker: round(sum(channel.blocked_s for channel in peers[node].channels.values()), 2)

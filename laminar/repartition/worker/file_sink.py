@@ -66,7 +66,7 @@ class FileSink:
         self._begun = set(job.begun)
         """Partitions that have a finished file."""
         self._generation = 0
-        """Of the files; incremented by every save."""
+        """The generation of the current files; incremented by every save."""
         self._closing = anyio.Semaphore(1)
         """Held while the files of a generation are being finished."""
 
@@ -158,7 +158,7 @@ class FileSink:
         await self._flusher.write(row_groups, last=last, close=self._finishing)
 
     def _name(self, partition: int) -> str:
-        """Of the file that is written now; no other process and no later file has the same."""
+        """The name of the current file, unique across processes and generations."""
         job, life = self._job, self._job.lives[self._number]
         later = f"{life:02x}{self._generation:04x}" if life > 1 or self._generation else ""
         if partition in self._shared:

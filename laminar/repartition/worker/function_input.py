@@ -24,7 +24,7 @@ from laminar.shuffle.arrow.codec import size_of
 from laminar.shuffle.buffer.partition_buffer import BufferPool, reader_of
 
 SAMPLED_ROWS: Final = 50_000
-"""About so many rows of an oversized partition are searched for a hot key."""
+"""Approximate sample size when an oversized partition is searched for a hot key."""
 
 DECODED_ROWS: Final = 2048
 """Rows decoded at a time to measure their size."""

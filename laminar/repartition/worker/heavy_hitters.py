@@ -1,7 +1,7 @@
 """Heavy hitters: keys that have a large share of all rows, found in a sample of them.
 
-The sample is every 509th row, counted as Misra and Gries (1982) do: of more keys than there is room
-for, the rarest go, and the others lose as much. A key that is left out had less than a thousandth.
+Every 509th row is counted with the algorithm of Misra and Gries (1982): when the table is full, all
+counts are decremented and the rarest keys are evicted. An omitted key has under 0.1% of the sample.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ import pyarrow as pa
 from laminar.partition.gather import gather_rows
 
 SAMPLED_EVERY: Final = 509
-"""A prime number, so that it does not fall into step with the rows."""
+"""A prime, to avoid aliasing with periodic data."""
 
 KEYS_MAX: Final = 1024
 TEXT_MAX: Final = 60
@@ -29,13 +29,13 @@ class HeavyHitters:
         self._every = every
         self._columns = columns
         self._next = 0
-        """The next row of the sample, from the beginning of the next batch."""
+        """The offset of the next sampled row in the next batch."""
         self._counts: Counter[tuple[Any, ...]] = Counter()
         self.rows = 0
-        """In the sample."""
+        """The sample size."""
 
     def add(self, batch: pa.RecordBatch) -> None:
-        """Take the next rows into account."""
+        """Sample the next batch."""
         places = np.arange(self._next, batch.num_rows, self._every)
         self._next += len(places) * self._every - batch.num_rows
         if len(places) and self._columns:

@@ -1,4 +1,4 @@
-"""The process of a worker, which does what the job's process says.
+"""The worker process: executes the coordinator's commands.
 
 Started as ``python -m laminar.repartition NUMBER …`` by :mod:`.worker_pool`;
 speaks :mod:`laminar.repartition.protocol` on its standard input and output.
@@ -48,7 +48,7 @@ from laminar.shuffle.receiver import ShuffleReceiver
 from laminar.shuffle.sender import ShuffleSender
 
 FRAME_BYTES_MAX = 2**31 - 1
-"""The most that a frame can have. A row travels in one, and is at most as large as Arrow allows."""
+"""The maximum frame size. A row must fit in one frame, and can be as large as Arrow allows."""
 
 HEAP_BLOCK_BYTES = 8 << 20
 """Once it has freed a block of this size, glibc reuses smaller ones instead of unmapping them: see
@@ -56,12 +56,12 @@ M_MMAP_THRESHOLD in mallopt(3). That saves the page faults of numpy's temporary 
 
 SCARCE_MEMORY_BYTES = 512 << 20
 SCARCE_MEMORY_DECAY_MS = 100
-"""Freed memory is returned sooner than after Arrow's second when the limit is so small: within a
-second, as much is freed as the limit allows to hold."""
+"""With a memory limit this small, return freed memory sooner than Arrow's default of one second, in
+which a worker frees as much as its whole limit."""
 
 
 def shuffle_config(run_id: str, key: str, budget: Budget) -> ShuffleConfig:
-    """The fabric's settings; the key keeps everybody but the workers of this run out."""
+    """The shuffle configuration; the key admits only the workers of this run."""
     return ShuffleConfig(
         cluster=f"laminar-shuffle-{run_id}",
         keys=(bytes.fromhex(key),),
@@ -73,7 +73,7 @@ def shuffle_config(run_id: str, key: str, budget: Budget) -> ShuffleConfig:
 
 
 def admitted(source: BinaryIO) -> Membership:
-    """The first message of the job's process."""
+    """Read the coordinator's first message."""
     message = decode(source.readline() or leave(0))
     if not isinstance(message, Membership):
         raise WorkerError(f"{type(message).__name__} before Membership")
@@ -81,7 +81,7 @@ def admitted(source: BinaryIO) -> Membership:
 
 
 def say(out: BinaryIO, message: FromWorker) -> None:
-    """Tell the job's process. One small write: a pipe takes it whole."""
+    """Send a message to the coordinator, in one small write that is atomic on a pipe."""
     out.write(encode(message))
     out.flush()
 
@@ -89,9 +89,9 @@ def say(out: BinaryIO, message: FromWorker) -> None:
 def listen(
     source: BinaryIO, portal: BlockingPortal, messages: MemoryObjectSendStream[AnyMessage]
 ) -> None:
-    """Pass on what the job's process says; when it lets go or is gone, so is this process.
+    """Forward the coordinator's messages, and exit when it closes the pipe or dies.
 
-    Runs in a thread of its own, so that the end is noticed whatever the loop is doing.
+    Runs in a dedicated thread, so that EOF is noticed even if the event loop is blocked.
     """
     for line in source:
         portal.call(messages.send_nowait, decode(line))
@@ -99,12 +99,12 @@ def listen(
 
 
 async def serve(number: int, run_id: str, budget: Budget) -> None:
-    """Be worker ``number`` of one job; ends the process."""
+    """Run as worker ``number`` of one job, then exit the process."""
     source, out = take_stdin(), os.fdopen(os.dup(1), "wb")
-    os.dup2(2, 1)  # whatever prints must not end up between the messages
+    os.dup2(2, 1)  # keep stray output out of the protocol stream
     send, messages = anyio.create_memory_object_stream[AnyMessage](float("inf"))
     try:
-        # Nothing else runs yet; when this is answered, all that takes time to load is there.
+        # Blocking is safe: nothing else runs yet. Slow imports are complete before the reply.
         network = WorkerNetwork.read(source) or leave(0)
         membership = admitted(source)
         config = shuffle_config(run_id, network.key, budget)
@@ -119,9 +119,9 @@ async def serve(number: int, run_id: str, budget: Budget) -> None:
             say(out, Ready(receiver.local_addr))
             try:
                 await work(number, sender, receiver, messages, out)
-            except (Exception, BaseExceptionGroup) as error:  # noqa: BLE001 - said, not swallowed
-                fail(error, out)  # before it says goodbye: its peers would complain first
-    except (Exception, BaseExceptionGroup) as error:  # noqa: BLE001 - said, not swallowed
+            except (Exception, BaseExceptionGroup) as error:  # noqa: BLE001 - reported by fail
+                fail(error, out)  # before disconnecting, or peers would report it first
+    except (Exception, BaseExceptionGroup) as error:  # noqa: BLE001 - reported by fail
         fail(error, out)
 
 
@@ -132,7 +132,7 @@ async def work(
     messages: MemoryObjectReceiveStream[AnyMessage],
     out: BinaryIO,
 ) -> None:
-    """Do what the job's process asks for."""
+    """Handle the coordinator's plan request and assignment."""
     async for message in messages:
         if isinstance(message, PlanRequest) and (compute := message.spec.compute):
             plan = partial(plan_compute, message.spec, compute, cautious=message.whole_csv)
@@ -154,7 +154,7 @@ async def work(
 def check_shared(folder: Path) -> None:
     """Raise :class:`~laminar.errors.OutputError` unless this machine has the job's output folder.
 
-    It has a name that no other has, and was made just now by the job's process.
+    The coordinator has just created it under a unique name, so finding it proves it is shared.
     """
     if not os.access(folder, os.W_OK):
         raise OutputError(
@@ -164,7 +164,7 @@ def check_shared(folder: Path) -> None:
 
 
 def fail(error: BaseException, out: BinaryIO) -> NoReturn:
-    """Say why, and end the process. Threads may still be reading or writing."""
+    """Report the error and exit. Threads may still be reading or writing."""
     cause = root_cause(error)
     if isinstance(cause, LaminarError | MemoryError):
         say(out, failure_of(cause))
@@ -172,12 +172,12 @@ def fail(error: BaseException, out: BinaryIO) -> NoReturn:
         # The data caused it, so a replacement worker would fail in the same way.
         say(out, failure_of(InputError(f"cannot process the input: {reason(cause)}")))
     else:
-        traceback.print_exception(cause)  # a bug: this worker's last word
+        traceback.print_exception(cause)  # a bug: the traceback is the only report
     leave(1)
 
 
 def leave(code: int) -> NoReturn:
-    """End the process at once, whatever its threads do."""
+    """Exit immediately, without waiting for threads."""
     sys.stderr.flush()
     os._exit(code)
 

@@ -1,4 +1,4 @@
-"""How much memory this process takes, as the operating system counts it."""
+"""Memory usage of this process, as reported by the operating system."""
 
 from __future__ import annotations
 
@@ -15,10 +15,10 @@ def rss_bytes() -> int:
 
 
 def peak_rss_bytes() -> int:
-    """The most resident memory this program has had.
+    """The peak resident set size of this process.
 
-    Linux's ``ru_maxrss`` also counts what the parent had when it started this process, so
-    the high-water mark of the address space comes first.
+    Linux's ``ru_maxrss`` includes the parent's usage when it started this process, so the
+    high-water mark of the address space is preferred.
     """
     return _status("VmHWM:") or _peak()
 

@@ -1,11 +1,11 @@
 """A worker's part of a job: reads splits, exchanges rows with its peers, writes its partitions.
 
-Four tasks, connected by queues that hold one thing each::
+Four tasks, connected by single-item queues::
 
     files ──read──▶ send ──▶ (fabric: all workers) ──▶ collect ──▶ sink ──▶ files
 
-Whatever is slowest holds the others up, through the fabric's window across processes too. What to
-read and when to finish, the job's process says.
+The slowest task backpressures the others, across processes through the flow-control window. The
+coordinator decides what to read and when to finish.
 """
 
 from __future__ import annotations
@@ -59,16 +59,16 @@ from laminar.shuffle.sender import ShuffleSender
 
 REPORT_INTERVAL_S = 0.2
 REPORTS_PER_S_MAX = 500
-"""Of all workers together: the job's process has other things to do."""
+"""Limit for all workers together, to bound the load on the coordinator."""
 
 PEERS_PER_S_MAX = 32
 """A report collects the statistics of every peer, so more workers report less often."""
 
 REPORTS_WITH_OLD_ROWS = 5
-"""Of so many reports one counts the rows by partition anew: there may be very many of them."""
+"""Rows per partition are recomputed once in this many reports: there may be many partitions."""
 
 Piece: TypeAlias = Work | pa.RecordBatch | int
-"""What goes from the file to the fabric: what is read, its rows, and how many those were."""
+"""An item from the reader to the sender: a read, then its batches, then its row count."""
 
 
 class Worker:
@@ -85,7 +85,7 @@ class Worker:
         )
         own = shares(number, spec.partitions, spec.workers, layout.spread)
         self._shared = {share: partition for partition, share in own.items()}
-        """By the number of this worker's share, the partition that it is of."""
+        """Maps each of this worker's shares to its spread partition."""
         files = part_files(job.place)
         self._sink: FileSink | FunctionSink
         self._readers: Sequence[SplitReader | FunctionInput]
@@ -121,9 +121,9 @@ class Worker:
         receiver: ShuffleReceiver,
         messages: MemoryObjectReceiveStream[AnyMessage],
     ) -> None:
-        """Do what the job's process says, until it lets go.
+        """Execute the coordinator's commands until it shuts this worker down.
 
-        Raises a :class:`~laminar.errors.LaminarError` when the job cannot be done.
+        Raises a :class:`~laminar.errors.LaminarError` if the job fails.
         """
         spec, spread = self._job.spec, self._job.layout.spread
         peers = list(zip(self._job.addresses, self._job.lives, strict=True))
@@ -157,7 +157,7 @@ class Worker:
                     tasks.start_soon(self._finish, fabric)
 
     def _say(self, *messages: FromWorker) -> None:
-        """Tell the job's process, after what has come before."""
+        """Send messages to the coordinator, after reporting any reads received since the last."""
         if ended := self._arrivals.take_ended():
             self._tell(Received(ended))
         for message in messages:
@@ -186,7 +186,7 @@ class Worker:
     async def _read_split(
         self, source: int, split: Split, pieces: MemoryObjectSendStream[Piece]
     ) -> int:
-        """Pass on the rows of a split, and return how many they were."""
+        """Forward the batches of a split, and return its row count."""
         batches = self._readers[source].batches(split)
         counted, rows = 0.0, 0
         while (batch := await self._next(batches)) is not None:
@@ -224,7 +224,7 @@ class Worker:
 
     async def _collect(self, fabric: Fabric, tasks: TaskGroup) -> None:
         async for sender, batch in fabric:
-            # Taken before anything is waited for: the sender may be forgotten meanwhile.
+            # Accept the batch before any await, during which its sender may be forgotten.
             if (found := marked(batch)) is not None:
                 self._take_mark(sender, *found)
             elif self._arrivals.expects(sender):
@@ -243,14 +243,14 @@ class Worker:
         elif kind == SOURCE:
             self._sources[sender] = number
         elif self._arrivals.end(sender, rows=number):
-            self._say()  # else with what is said next: of a thousand workers these are very many
+            self._say()  # else piggyback on the next message: 1,000 workers end many reads
 
     def _saving(self) -> None:
         self._save_asked = False
         self._say(Saving(tuple(self._arrivals)))
 
     async def _finish(self, fabric: Fabric) -> None:
-        """Write what is left; there is nothing more to come."""
+        """Write the remaining rows after all input has arrived."""
         self._save_asked, self._finishing = False, True
         finished = Finished(await self._sink.finish(), self._sample.rows, self._sample.top())
         self._finished = True
