@@ -1,1 +1,1 @@
-"""The command line. ``main`` parses, the commands' modules load what they need when they run."""
+"""The command line. ``main`` parses it; each command imports its dependencies when it runs."""

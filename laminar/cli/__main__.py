@@ -12,8 +12,8 @@ from types import FrameType
 def main() -> int:
     """Run the command line of this process; returns the exit code.
 
-    Loading takes longer than some need to change their minds. An interrupt ends the process at
-    once then: there is nothing to clean up yet, and a traceback would only name some module.
+    An interrupt during the imports exits immediately: there is nothing to clean up yet, and a
+    traceback would only name an arbitrary module.
     """
     if signal.getsignal(signal.SIGINT) is signal.default_int_handler:
         signal.signal(signal.SIGINT, _leave)

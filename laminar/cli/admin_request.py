@@ -1,4 +1,4 @@
-"""Asking a node, and what becomes of errors and signals meanwhile."""
+"""Requests to a node's admin server, with error and signal handling."""
 
 from __future__ import annotations
 
@@ -23,9 +23,9 @@ EXIT_FAILURE: Final = 1
 def ask(
     addr: str, question: Callable[[AdminClient], Awaitable[None]], token_file: str | None = None
 ) -> int:
-    """Put ``question`` to the node whose admin server is at ``addr``; returns the exit code.
+    """Run ``question`` against the admin server at ``addr``; returns the exit code.
 
-    Raises :class:`~laminar.errors.ConfigError` when that is no address.
+    Raises :class:`~laminar.errors.ConfigError` if the address is invalid.
     """
     token = None if token_file is None else read_secret(token_file, "admin token")
 
@@ -37,12 +37,12 @@ def ask(
 
 
 async def exit_code(work: Callable[[], Awaitable[None]]) -> int:
-    """Do the work; returns the exit code that says how it ended."""
+    """Run ``work`` and map its outcome to an exit code."""
     try:
         stopped_by = await until_signal(work)
     except ConfigError:
         raise
-    except BrokenPipeError:  # whoever would have read it has left
+    except BrokenPipeError:  # the reader closed the pipe
         give_up(sys.stdout)
         return EXIT_OK
     except OSError as error:

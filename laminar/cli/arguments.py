@@ -1,4 +1,4 @@
-"""From the words of a command line to text: encodings, and lists of columns."""
+"""Parsing of command-line arguments: encodings and column lists."""
 
 from __future__ import annotations
 
@@ -12,9 +12,9 @@ _PLAIN = re.compile(r"([^,]*)(,|$)")
 
 
 def utf8(word: str, option: str) -> str:
-    """A word of the command line, which Python has decoded by the locale, as UTF-8 text.
+    """Reinterpret as UTF-8 an argument that Python decoded with the locale's encoding.
 
-    Raises :class:`~laminar.errors.ConfigError` when it is not UTF-8.
+    Raises :class:`~laminar.errors.ConfigError` if it is not valid UTF-8.
     """
     try:
         return os.fsencode(word).decode("utf-8")
@@ -23,7 +23,7 @@ def utf8(word: str, option: str) -> str:
 
 
 def columns(text: str, option: str = "--by") -> list[str]:
-    """The columns that an option names: a line of CSV, where only quotes keep commas and spaces.
+    """Parse a column list as one CSV line; commas and spaces are preserved only in quotes.
 
     ``a, b`` are ``a`` and ``b``; ``"a, b"`` (with the quotes) is one column, and ``""`` in
     quotes is a quote. Raises :class:`~laminar.errors.ConfigError` for an open quote.

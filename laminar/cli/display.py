@@ -1,4 +1,4 @@
-"""Progress: a bar that redraws itself on a terminal, a line now and then elsewhere."""
+"""Progress display: a bar that is redrawn on a terminal, or periodic log lines elsewhere."""
 
 from __future__ import annotations
 
@@ -21,13 +21,13 @@ WIDTH_MIN: Final = 20
 
 
 class Display:
-    """Shows snapshots of a job; this one shows nothing."""
+    """Displays the snapshots of a job; the base class displays nothing."""
 
     def show(self, snapshot: Snapshot) -> None:
-        """Show this, unless something was shown just now."""
+        """Display a snapshot, subject to rate limiting."""
 
     def fail(self, reason: str) -> None:
-        """The job has failed. Whoever has the terminal is told there."""
+        """Record that the job has failed; the caller prints the error on the terminal."""
 
     def close(self) -> None:
         """Leave the terminal as it was."""
@@ -43,21 +43,21 @@ def open_display(stream: TextIO, *, quiet: bool) -> Display:
 
 
 class BestEffort(Display):
-    """Shows on another display for as long as that can be written; no job fails for it."""
+    """Wraps a display and ignores its write errors, so that they never fail a job."""
 
     def __init__(self, display: Display, stream: TextIO) -> None:
         self._display = display
         self._stream = stream
 
     def show(self, snapshot: Snapshot) -> None:
-        """Show it there, or from now on nothing."""
+        """Forward the snapshot; after a write error, display nothing more."""
         try:
             self._display.show(snapshot)
         except OSError:
             self._stop()
 
     def close(self) -> None:
-        """Close the other display."""
+        """Close the wrapped display."""
         try:
             self._display.close()
         except OSError:
@@ -78,7 +78,7 @@ class Lines(Display):
         self._losses = 0
 
     def show(self, snapshot: Snapshot) -> None:
-        """Print a line when the phase has changed, a worker was lost, or it is time."""
+        """Print a line on a phase change, on a worker loss, or after the interval."""
         for loss in snapshot.losses[self._losses :]:
             print(loss, file=self._stream, flush=True)
         self._losses = len(snapshot.losses)
@@ -90,14 +90,14 @@ class Lines(Display):
 
 
 class Redrawn:
-    """Lines on a terminal that are drawn again in the same place."""
+    """A block of terminal lines that is redrawn in place."""
 
     def __init__(self, stream: TextIO) -> None:
         self._stream = stream
         self._drawn = 0
 
     def draw(self, lines: Sequence[str]) -> None:
-        """Draw these, as many as there is room for, in place of those before."""
+        """Replace the previous lines with these, truncated to the terminal's height."""
         lines = lines[: max(1, shutil.get_terminal_size().lines - 1)]
         body = "".join(f"\x1b[2K{text}\n" for text in lines)
         self._stream.write(self._home() + "\x1b[0J" + body)
@@ -125,7 +125,7 @@ class Bar(Display):
         self._losses = 0
 
     def show(self, snapshot: Snapshot) -> None:
-        """Redraw, not more often than the eye can follow; lost workers stay above the bar."""
+        """Redraw at a limited rate; messages about lost workers stay above the bar."""
         losses = snapshot.losses[self._losses :]
         if losses:
             self.close()
@@ -199,13 +199,13 @@ def render(snapshot: Snapshot, width: int) -> list[str]:
 
 
 def bar(done: float | None) -> str:
-    """So much of a whole, 0 to 1."""
+    """A progress bar for a fraction from 0 to 1."""
     filled = round(BAR_WIDTH * (done or 0.0))
     return "█" * filled + "░" * (BAR_WIDTH - filled)
 
 
 def worker_state(worker: Progress | None) -> str:
-    """What one worker does, in words."""
+    """A description of one worker's state."""
     if worker is None:
         return "starting"
     return (
@@ -215,6 +215,6 @@ def worker_state(worker: Progress | None) -> str:
 
 
 def fitted(lines: Sequence[str], width: int) -> list[str]:
-    """Lines cut off where a terminal of ``width`` columns ends."""
+    """Truncate lines to ``width`` terminal columns."""
     most = max(WIDTH_MIN, width - 1)
     return [text if len(text) <= most else text[: most - 1] + "…" for text in lines]

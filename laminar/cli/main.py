@@ -84,7 +84,7 @@ def main(argv: Sequence[str] | None = None) -> int:
     try:
         arguments = build_parser().parse_args(argv)
         command = import_module(f"laminar.cli.commands.{arguments.command}")
-        if signal.getsignal(signal.SIGINT) != signal.SIG_IGN:  # from now on there is: see __main__
+        if signal.getsignal(signal.SIGINT) != signal.SIG_IGN:  # enable cleanup: see __main__
             signal.signal(signal.SIGINT, signal.default_int_handler)
         code: int = command.run(arguments)
         return code

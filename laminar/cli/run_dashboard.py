@@ -1,4 +1,4 @@
-"""The dashboard of a `laminar shuffle` that runs."""
+"""The web dashboard of a running `laminar shuffle`."""
 
 from __future__ import annotations
 
@@ -21,13 +21,13 @@ from laminar.repartition.summary import Snapshot
 async def with_dashboard(
     listen: str, spec: JobSpec, display: Display, run: Callable[[Display], Awaitable[int]]
 ) -> int:
-    """Call ``run`` with a display that shows everything on a page at ``listen`` as well.
+    """Call ``run`` with a display that also serves a dashboard at ``listen``.
 
-    Returns the exit code of ``run``. Raises :class:`~laminar.errors.ConfigError` when the address
-    is none, or cannot be had.
+    Returns the exit code of ``run``. Raises :class:`~laminar.errors.ConfigError` if the address is
+    invalid or cannot be bound.
     """
     shown = Shown(spec, display)
-    config = AdminConfig(allow_remote=True)  # an address of other machines was given on purpose
+    config = AdminConfig(allow_remote=True)  # a non-loopback address is an explicit choice
     server = HttpServer(listen, shown.dashboard.table, "the run's progress", config)
     async with AsyncExitStack() as stack:
         try:
@@ -52,7 +52,7 @@ class Shown(Display):
         self._outcome = ""
 
     def show(self, snapshot: Snapshot) -> None:
-        """Show it on both. The dashboard remembers one now and then, though nobody may look."""
+        """Update both. The dashboard records history periodically, even without viewers."""
         self._snapshot = snapshot
         if self._recorded is None or snapshot.seconds >= self._recorded.seconds + INTERVAL_S:
             self._recorded = snapshot
@@ -60,7 +60,7 @@ class Shown(Display):
         self._display.show(snapshot)
 
     def fail(self, reason: str) -> None:
-        """Nobody sees the terminal from the page."""
+        """Record the failure for dashboard viewers, who cannot see the terminal."""
         self._outcome = f"failed: {reason}"
         self._display.fail(reason)
 
@@ -69,7 +69,7 @@ class Shown(Display):
         self._display.close()
 
     async def end(self, outcome: str) -> None:
-        """Tell those who look how it ended."""
+        """Publish the outcome to the dashboard's viewers."""
         self._outcome = self._outcome or outcome
         await self.dashboard.end()
 

@@ -1,4 +1,4 @@
-"""Work that a signal may stop."""
+"""Graceful shutdown on signals."""
 
 from __future__ import annotations
 
@@ -10,10 +10,10 @@ from typing import Final
 import anyio
 
 EXIT_SIGNAL: Final = 128
-"""Plus the number of the signal that stopped a command."""
+"""A command stopped by a signal exits with this plus the signal number."""
 
 REPEAT_S: Final = 0.25
-"""Signals this close to the first are the same wish: `timeout` and supervisors send it twice."""
+"""Signals this soon after the first are duplicates: `timeout` and supervisors send two."""
 
 STOPPING: Final = (signal.SIGHUP, signal.SIGINT, signal.SIGTERM)
 
@@ -23,12 +23,12 @@ async def until_signal(
 ) -> int | None:
     """Run ``work`` until it is done; the first signal stops it, the second ends the process.
 
-    ``stop`` makes work end that is not to be cancelled: what says goodbye needs to wait for it.
+    ``stop`` is called instead of cancelling, for work whose graceful shutdown has to await.
     Returns the number of the signal, or None when there was none.
     """
     stopped_by: int | None = None
     stopped_at = 0.0
-    # What was ignored from the start, as nohup and shells do it, stays ignored.
+    # Signals that were ignored at startup, as by nohup or a shell, stay ignored.
     heeded = [it for it in STOPPING if signal.getsignal(it) != signal.SIG_IGN]
 
     async def watch(scope: anyio.CancelScope) -> None:
@@ -39,7 +39,7 @@ async def until_signal(
                 if stopped_by is None:
                     stopped_by, stopped_at = number, now
                     (stop or scope.cancel)()
-                elif now > stopped_at + REPEAT_S:  # asked twice: no cleaning up
+                elif now > stopped_at + REPEAT_S:  # second signal: skip cleanup
                     os._exit(EXIT_SIGNAL + number)
 
     failure: Exception | None = None
@@ -50,7 +50,7 @@ async def until_signal(
                 await work()
             except Exception as error:  # noqa: BLE001 - raised below, outside the group
                 failure = error
-        if stopped_by is not None:  # a repetition that nobody receives would kill the process
+        if stopped_by is not None:  # an unhandled duplicate signal would kill the process
             await anyio.sleep_until(stopped_at + REPEAT_S)
         tasks.cancel_scope.cancel()
     if failure is not None:

@@ -1,4 +1,4 @@
-"""Standard output and error, which may be closed, full, or read by somebody who has left."""
+"""Handling of standard streams that are closed, full or broken pipes."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from typing import TextIO
 def open_closed() -> None:
     """Open the null device in place of standard streams that this process was started without.
 
-    Else the next file or socket would get their numbers, and what is printed.
+    Otherwise the next file or socket would reuse their descriptors and receive printed output.
     """
     for descriptor, name in enumerate(("stdin", "stdout", "stderr")):
         if getattr(sys, name) is None:
@@ -22,7 +22,7 @@ def open_closed() -> None:
 
 
 def complain(text: str) -> None:
-    """Print on standard error, if anybody can read that."""
+    """Print to standard error, ignoring write errors."""
     try:
         print(text, file=sys.stderr, flush=True)
     except OSError:
@@ -30,7 +30,7 @@ def complain(text: str) -> None:
 
 
 def settle() -> None:
-    """Print what is still held back, so that Python need not try, and complain, at exit."""
+    """Flush both streams now, so that Python does not report a failed flush at exit."""
     for stream in (sys.stdout, sys.stderr):
         try:
             stream.flush()
@@ -39,7 +39,7 @@ def settle() -> None:
 
 
 def give_up(stream: TextIO) -> None:
-    """Have a stream that cannot be written lead nowhere, with what it holds back."""
+    """Redirect an unwritable stream, and its buffered output, to the null device."""
     nowhere = os.open(os.devnull, os.O_WRONLY)
     os.dup2(nowhere, stream.fileno())
     os.close(nowhere)

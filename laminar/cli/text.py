@@ -1,4 +1,4 @@
-"""Numbers as people read them."""
+"""Human-readable formatting of numbers, summaries and tables."""
 
 from __future__ import annotations
 
@@ -54,10 +54,10 @@ def plural(number: int, noun: str) -> str:
 
 
 def summary_lines(summary: Summary) -> list[str]:
-    """What a finished job tells its user."""
+    """The summary of a finished job, as lines."""
     rows = plural(summary.rows, "row")
     head = f"{rows} in {plural(summary.partitions, 'partition')} in {duration(summary.seconds)}"
-    # Not a part of the former: small batches are smaller in memory than with what frames them.
+    # Not a subset of the shuffled bytes: framing makes small batches larger on the wire.
     wire = f", {size(summary.bytes_sent)} on the wire between {plural(summary.workers, 'worker')}"
     return [
         f"{head} ({rate(summary.rows_per_second)})",
@@ -69,7 +69,7 @@ def summary_lines(summary: Summary) -> list[str]:
 
 
 def preview_lines(preview: Preview) -> list[str]:
-    """What a dry run tells its user."""
+    """The result of a dry run, as lines."""
     rows = "rows" if preview.rows is None else plural(preview.rows, "row")
     width = max(map(len, preview.schema))
     folders = "".join(f"{column}=…/" for column in preview.folders)
@@ -88,17 +88,17 @@ def preview_lines(preview: Preview) -> list[str]:
 
 
 def one_line(error: Exception) -> str:
-    """What an error says, whatever it quotes, but for passwords."""
+    """An error's message on one line, with passwords redacted."""
     return " ".join(without_password(str(error)).split())
 
 
 def printable(text: str) -> str:
-    """Text of others, with nothing in it that a terminal obeys."""
+    """Escape non-printable characters, so that untrusted text cannot control the terminal."""
     return "".join(it if it.isprintable() else ascii(it)[1:-1] for it in text)
 
 
 def table(rows: Sequence[Sequence[str]]) -> list[str]:
-    """Rows as lines, their cells below one another; nothing behind the last."""
+    """Format rows as aligned columns, without trailing spaces."""
     widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
     return [
         "  ".join(cell.ljust(width) for cell, width in zip(row, widths, strict=True)).rstrip()

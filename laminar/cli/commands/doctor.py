@@ -1,4 +1,4 @@
-"""``laminar doctor``: health probes of a whole cluster, and what is wrong there."""
+"""``laminar doctor``: probes the health of a cluster and reports problems."""
 
 from __future__ import annotations
 
@@ -38,9 +38,9 @@ MARKS: Final = {Level.OK: "ok   ", Level.NOTE: "note ", Level.WRONG: "ERROR"}
 
 
 def run(arguments: argparse.Namespace) -> int:
-    """Examine, and print what was found; returns the exit code.
+    """Probe the cluster and print the findings; returns the exit code.
 
-    Raises :class:`~laminar.errors.ConfigError` for settings that make no sense.
+    Raises :class:`~laminar.errors.ConfigError` for invalid settings.
     """
     if not arguments.timeout > 0:
         raise ConfigError(f"--timeout must be greater than 0, got {arguments.timeout:g}")
@@ -135,7 +135,7 @@ def _run_details(config: NodeConfig, seconds: float) -> dict[str, Any]:
 
 
 def lines(verdicts: Sequence[Verdict]) -> list[str]:
-    """The verdicts, for people."""
+    """The verdicts as human-readable lines."""
     out = []
     for verdict in verdicts:
         out.append(f"{MARKS[verdict.level]}  {verdict.about}: {printable(verdict.text)}")

@@ -1,4 +1,4 @@
-"""``laminar keys``: makes, shows and changes keyring files, which nodes read when they change."""
+"""``laminar keys``: creates, shows and edits keyring files, which nodes reload on change."""
 
 from __future__ import annotations
 
@@ -23,9 +23,9 @@ _THEN: Final = "copy {file} to all nodes, and verify with `laminar kv scan node:
 
 
 def run(arguments: argparse.Namespace) -> int:
-    """Do what is asked for; returns the exit code.
+    """Run the requested action; returns the exit code.
 
-    Raises :class:`~laminar.errors.ConfigError` when a file is no keyring, or cannot be made.
+    Raises :class:`~laminar.errors.ConfigError` if a file is not a keyring or cannot be created.
     """
     if arguments.action == "rotate":
         deprecated("`laminar keys rotate`", ADVICE)
@@ -45,7 +45,7 @@ def run(arguments: argparse.Namespace) -> int:
 
 
 def _changed(keyring: Keyring, action: str, chosen: str | None) -> tuple[bytes, ...]:
-    """The keys after one of the three steps of replacing one."""
+    """The keys after one of the three steps of a key rotation."""
     if action == "add":
         return (*keyring.keys, secrets.token_bytes(KEY_BYTES_TYPICAL))
     key = next((key for key in keyring.keys if key_id(key).hex() == chosen), None)
@@ -63,7 +63,7 @@ def _changed(keyring: Keyring, action: str, chosen: str | None) -> tuple[bytes, 
 
 
 def _shown(keyring: Keyring, *, as_json: bool) -> str:
-    """The ids of the keys, and never a key."""
+    """Format the key ids, never the keys themselves."""
     primary, *others = (identity.hex() for identity in keyring.ids)
     if as_json:
         return json.dumps({"primary": primary, "ids": [primary, *others]})

@@ -1,4 +1,4 @@
-"""``laminar kv``: what the nodes tell of themselves, as one node sees it."""
+"""``laminar kv``: the key-value state that nodes publish, as one node sees it."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from laminar.cli.text import printable, table
 
 
 def run(arguments: argparse.Namespace) -> int:
-    """Print what is asked for; returns the exit code."""
+    """Print the requested entries; returns the exit code."""
     if arguments.action == "get":
         question = partial(_get, node=arguments.node, key=arguments.key)
     else:
@@ -28,7 +28,7 @@ async def _get(client: AdminClient, *, node: str, key: str, as_json: bool) -> No
     found = await client.get(f"/kv/{quote(node, safe='')}/{quote(key, safe='')}")
     if as_json:
         print(json.dumps(found), flush=True)
-    else:  # as it is, for a program; but a terminal obeys nothing of it
+    else:  # raw for scripts, but escaped on a terminal
         value = found["value"]
         print(printable(value) if sys.stdout.isatty() else value, flush=True)
 

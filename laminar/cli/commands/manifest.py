@@ -1,4 +1,4 @@
-"""``laminar manifest``: prints what has Kubernetes run another command."""
+"""``laminar manifest``: prints a Kubernetes manifest that runs another command."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from laminar.hosting.manifest import Volume, manifest
 from laminar.io.memory_budget import FIXED_PART_BYTES
 
 NAME: Final = re.compile(r"[a-z]([a-z0-9-]{0,50}[a-z0-9])?")
-"""What can be part of a host's name, with the number of a pod behind it."""
+"""A valid DNS label that leaves room for a pod index suffix."""
 
 
 def run(arguments: argparse.Namespace) -> int:
@@ -50,7 +50,7 @@ def run(arguments: argparse.Namespace) -> int:
         # A fixed part for the worker, and one for the command itself.
         memory_bytes = spec.memory_limit_bytes + 2 * FIXED_PART_BYTES
         if arguments.job == "shuffle" and not job.resume:
-            command.append("--resume")  # should the first pod be replaced
+            command.append("--resume")  # in case the first pod is replaced
     # Kubernetes would reduce $$, which is a quote in SQL, to $
     command = [word.replace("$$", "$$$$") for word in command]
     key = arguments.key_secret or secrets.token_bytes(KEY_BYTES_TYPICAL)

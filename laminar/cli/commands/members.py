@@ -18,13 +18,13 @@ NONE: Final = "-"
 
 
 def run(arguments: argparse.Namespace) -> int:
-    """Print what is asked for; returns the exit code."""
+    """Print the members; returns the exit code."""
     show = _follow if arguments.watch else _show
     return ask(arguments.admin, partial(show, as_json=arguments.json))
 
 
 def since(member: Mapping[str, Any]) -> str | None:
-    """When a member died, left or else started, which its incarnation tells. None if unknown."""
+    """When a member died or left, or else started according to its incarnation; None if unknown."""
     gone = member["state"] in ("dead", "left")
     at = member.get("gone_at") if gone else member["incarnation"] // 10**9
     try:
@@ -34,7 +34,7 @@ def since(member: Mapping[str, Any]) -> str | None:
 
 
 def described(member: Mapping[str, Any], statistics: Mapping[str, Any]) -> dict[str, Any]:
-    """A member as ``--json`` shows it, with its connections by a node's statistics."""
+    """A member as ``--json`` shows it, with its connections from a node's statistics."""
     node = member["node"]
     member = {**member, "gone_at": statistics["members"].get(node, member).get("gone_at")}
     return {

@@ -1,4 +1,4 @@
-"""``laminar metadata``: what the whole cluster agrees on."""
+"""``laminar metadata``: reads and writes the replicated metadata store."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from laminar.cli.text import printable, table
 
 
 def run(arguments: argparse.Namespace) -> int:
-    """Do or print what is asked for; returns the exit code."""
+    """Run the requested action; returns the exit code."""
     if arguments.action in ("backup", "restore", "recover"):
         return metadata_recovery.run(arguments)
     action = {"get": _get, "list": _list, "watch": _watch}.get(arguments.action, _change)
@@ -35,7 +35,7 @@ async def _get(arguments: argparse.Namespace, client: AdminClient) -> None:
         print(json.dumps(item), flush=True)
     elif sys.stdout.isatty():
         print(_shown(item), flush=True)
-    else:  # as it is, for a program
+    else:  # raw, for scripts
         sys.stdout.buffer.write(b64decode(item["value"]) + b"\n")
         sys.stdout.flush()
 
@@ -69,7 +69,7 @@ async def _watch(arguments: argparse.Namespace, client: AdminClient) -> None:
                 print(json.dumps(update), flush=True)
                 continue
             items = update["items"]
-            if update["complete"]:  # what is not there any more was deleted meanwhile
+            if update["complete"]:  # a full snapshot: missing keys were deleted
                 items = dict.fromkeys(sorted(known - items.keys())) | items
                 known = set(items)
             for key, item in items.items():

@@ -1,4 +1,4 @@
-"""``laminar node``: runs a member of a cluster, and prints what it logs."""
+"""``laminar node``: runs a cluster member and prints its log."""
 
 from __future__ import annotations
 
@@ -34,13 +34,13 @@ EXIT_OK: Final = 0
 EXIT_FAILURE: Final = 1
 
 Work: TypeAlias = Callable[[anyio.CancelScope], Awaitable[None]]
-"""Leaves when the scope is cancelled."""
+"""Runs the node, which leaves the cluster when the scope is cancelled."""
 
 
 def run(arguments: argparse.Namespace) -> int:
     """Run the node of the parsed arguments until a signal; returns the exit code.
 
-    Raises :class:`~laminar.errors.ConfigError` for settings that make no sense.
+    Raises :class:`~laminar.errors.ConfigError` for invalid settings.
     """
     config = read_node_config(arguments, os.environ)
     formatter = JsonFormatter if arguments.json else TextFormatter
@@ -58,9 +58,9 @@ def run(arguments: argparse.Namespace) -> int:
 
 
 def load_function(name: str) -> ShardFunction:
-    """The function ``module:function``, from the folder of the command or installed.
+    """Import ``module:function`` from the working directory or an installed package.
 
-    Raises :class:`~laminar.errors.ConfigError` when there is none.
+    Raises :class:`~laminar.errors.ConfigError` if it is not found.
     """
     module, _, function = name.partition(":")
     if (folder := os.getcwd()) not in sys.path:
@@ -73,9 +73,9 @@ def load_function(name: str) -> ShardFunction:
 
 
 def read_node_config(arguments: argparse.Namespace, environ: Mapping[str, str]) -> NodeConfig:
-    """The configuration of the node that parsed arguments ask for.
+    """Build the node's configuration from the parsed arguments.
 
-    Raises :class:`~laminar.errors.ConfigError` for settings that make no sense.
+    Raises :class:`~laminar.errors.ConfigError` for invalid settings.
     """
     overrides = node_settings(arguments)
     if arguments.admin is not None:
@@ -90,25 +90,25 @@ class TextFormatter(logging.Formatter):
     """``10:04:09 b has joined at 10.0.0.2:7946``."""
 
     def format(self, record: logging.LogRecord) -> str:
-        """A record as a line."""
+        """Format a record as one line."""
         return f"{_time(record):%H:%M:%S} {printable(record.getMessage())}"
 
 
 class JsonFormatter(logging.Formatter):
-    """The fields of the event that is logged, as an object of JSON."""
+    """Formats the fields of a logged event as a JSON object."""
 
     def format(self, record: logging.LogRecord) -> str:
-        """A record as a line."""
+        """Format a record as one line."""
         event = getattr(record, "event", None) or Event("log", record.getMessage())
         fields = {name: value for name, value in asdict(event).items() if value is not None}
         return json.dumps({"time": _time(record).isoformat(timespec="milliseconds")} | fields)
 
 
 class Printer(logging.Handler):
-    """Prints on standard output for as long as somebody reads it."""
+    """Logs to standard output for as long as it is writable."""
 
     def emit(self, record: logging.LogRecord) -> None:
-        """Print a record; the node does its work also when nobody reads it."""
+        """Print a record; a closed output does not stop the node."""
         try:
             print(self.format(record), flush=True)
         except OSError:
@@ -120,7 +120,7 @@ def _time(record: logging.LogRecord) -> datetime:
 
 
 def _print_log(formatter: type[logging.Formatter], shard: int = 0) -> None:
-    """Of the shards the first tells what goes on around them all."""
+    """Log to standard output. Only shard 0 logs at INFO level, to avoid duplicate events."""
     printer = Printer()
     printer.setFormatter(formatter())
     logger = logging.getLogger("laminar")
@@ -130,7 +130,7 @@ def _print_log(formatter: type[logging.Formatter], shard: int = 0) -> None:
 
 
 async def _sleep(_: Node) -> None:
-    """What a node does that only is a member."""
+    """The main function of a node that only takes part in membership."""
     await anyio.sleep_forever()
 
 

@@ -1,4 +1,4 @@
-"""``laminar shuffle``: runs the job, shows it, and turns what happens into an exit code."""
+"""``laminar shuffle``: runs the job, shows its progress, and maps its outcome to an exit code."""
 
 from __future__ import annotations
 
@@ -40,7 +40,7 @@ EXIT_UNTOLD: Final = 3
 def run(arguments: argparse.Namespace) -> int:
     """Run the job of the parsed arguments; returns the exit code.
 
-    Raises :class:`~laminar.errors.ConfigError` for arguments that make no sense.
+    Raises :class:`~laminar.errors.ConfigError` for invalid arguments.
     """
     return run_batch_job(arguments, job_spec)
 
@@ -49,7 +49,7 @@ def run_batch_job(
     arguments: argparse.Namespace, spec_of: Callable[[argparse.Namespace], JobSpec]
 ) -> int:
     """Run and display the job that ``spec_of`` makes of the arguments; returns the exit code."""
-    atexit.register(gc.freeze)  # or Python searches all it has loaded for garbage, before it ends
+    atexit.register(gc.freeze)  # skips a full garbage collection at exit
     os.environ.setdefault("OPENBLAS_NUM_THREADS", "1")  # saves the start of threads we never use
     if arguments.dry_run:
         return _dry_run(spec_of(arguments), arguments.json)
@@ -70,14 +70,14 @@ def run_batch_job(
     host = cluster or PreforkHost(spec.workers, "laminar.repartition")
     display = BestEffort(open_display(sys.stderr, quiet=arguments.quiet), sys.stderr)
     code = anyio.run(_start, arguments, spec, host, display)
-    if code > EXIT_SIGNAL:  # a thread may still wait for a slow disk: do not wait with it
+    if code > EXIT_SIGNAL:  # do not join a thread that may be blocked on a slow disk
         settle()
         os._exit(code)
     return code
 
 
 def job_spec(arguments: argparse.Namespace) -> JobSpec:
-    """The job that the arguments ask for."""
+    """The job that the arguments describe."""
     utf8(arguments.out, "--out")
     return JobSpec(
         inputs=tuple(utf8(given, "INPUT") for given in arguments.inputs),
@@ -137,13 +137,13 @@ async def _run(
     async def work() -> None:
         nonlocal outcome, rows_saved
         try:
-            with redirect_stdout(sys.stderr):  # Ray prints what befalls its nodes
+            with redirect_stdout(sys.stderr):  # Ray prints node events
                 outcome = await run_job(spec, show, host)
         except ConfigError:
             raise
         except LaminarError as error:
             if isinstance(error, ResumeError):
-                rows_saved = 0  # of no use
+                rows_saved = 0  # the checkpoint is unusable
             display.close()
             display.fail(one_line(error))
             complain(f"laminar: {one_line(error)}")
@@ -182,7 +182,7 @@ def _dry_run(spec: JobSpec, as_json: bool) -> int:
 
 
 def _tell(summary: Summary, as_json: bool, quiet: bool) -> int:
-    """Say what was done; returns the exit code."""
+    """Print the summary; returns the exit code."""
     for note in summary.notes:
         complain(f"laminar: note: {note}")
     if as_json:
@@ -196,10 +196,10 @@ def _tell(summary: Summary, as_json: bool, quiet: bool) -> int:
 
 
 def _print(text: str) -> str:
-    """Print to whoever reads it; returns why that failed, if it did and somebody is there."""
+    """Print to standard output; returns the reason for a failure other than a broken pipe."""
     try:
         print(text, flush=True)
-    except BrokenPipeError:  # whoever would have read it has left
+    except BrokenPipeError:  # the reader closed the pipe
         return ""
     except OSError as error:
         return error.strerror or str(error)

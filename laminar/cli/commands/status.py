@@ -25,7 +25,7 @@ _STARTUP_S: Final = 10.0
 
 
 def run(arguments: argparse.Namespace) -> int:
-    """Print it; returns the exit code."""
+    """Print the status; returns the exit code."""
     return ask(arguments.admin, partial(_show, as_json=arguments.json))
 
 

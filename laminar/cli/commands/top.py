@@ -23,11 +23,11 @@ STEPS_MAX: Final = 32
 WAITS_SHOWN: Final = 8
 
 WIDTH: Final = 120
-"""Of what is no terminal."""
+"""The line width when the output is not a terminal."""
 
 
 def run(arguments: argparse.Namespace) -> int:
-    """Show what is asked for; returns the exit code."""
+    """Show the dashboard; returns the exit code."""
     show = _follow if sys.stdout.isatty() and not arguments.json else _show
     return ask(arguments.admin, partial(show, as_json=arguments.json))
 
@@ -44,7 +44,7 @@ async def _show(client: AdminClient, *, as_json: bool) -> None:
     async with client.watch("/events") as events:
         found = None
         async for overview in _overviews(events):
-            if found is not None or overview.headline.ended:  # the first one knows no rates
+            if found is not None or overview.headline.ended:  # the first sample has no rates
                 found = overview
                 break
             found = overview
@@ -66,7 +66,7 @@ async def _overviews(events: AsyncIterator[Any]) -> AsyncIterator[Overview]:
 
 
 def render(overview: Overview, width: int) -> list[str]:
-    """The lines that show it, none wider than ``width`` columns."""
+    """Render the overview as lines of at most ``width`` columns."""
     head = overview.headline
     lines = [f"{head.title}  {head.state}  {duration(head.seconds)}", *_progress(head), ""]
     lines += [f"! {finding}" for finding in overview.findings]
@@ -102,7 +102,7 @@ def _series(series: Series) -> tuple[str, ...]:
 
 
 def steps(values: Sequence[float]) -> str:
-    """Values as a row of bars, the largest one full; of very many, the largest among neighbours."""
+    """A sparkline scaled to the largest value; long input is downsampled by maximum."""
     most = max(values, default=0) or 1
     each = -(-len(values) // STEPS_MAX) or 1
     highest = [max(values[start : start + each]) for start in range(0, len(values), each)]

@@ -18,7 +18,7 @@ METHODS: Final = {"add": "PUT", "remove": "DELETE"}
 
 
 def run(arguments: argparse.Namespace) -> int:
-    """Do or print what is asked for; returns the exit code."""
+    """Run the requested action; returns the exit code."""
     node = getattr(arguments, "node", "")
     work = partial(_work, arguments.action, node=node, as_json=arguments.json)
     return ask(arguments.admin, work, getattr(arguments, "token_file", None))
@@ -37,7 +37,7 @@ async def _work(action: str, client: AdminClient, *, node: str, as_json: bool) -
 
 
 def lines(status: dict[str, Any]) -> list[str]:
-    """The members of the log as a table."""
+    """The members of the Raft group as a table."""
     rows = [HEAD]
     for node in sorted({*status["voters"], *status["learners"]}):
         role = "voter" if node in status["voters"] else "learner"

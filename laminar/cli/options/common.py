@@ -19,7 +19,7 @@ TOKEN_VARIABLE: Final = "LAMINAR_ADMIN_SERVER_TOKEN_FILE"
 
 
 def add_hosting(parser: argparse.ArgumentParser) -> None:
-    """Where workers run."""
+    """Add the options that select where workers run."""
     add = parser.add_argument
     add(
         "--on",
@@ -40,7 +40,7 @@ def add_hosting(parser: argparse.ArgumentParser) -> None:
 
 
 def node_settings(arguments: argparse.Namespace) -> dict[str, object]:
-    """What the flags of a node set, by the names of :func:`laminar.node.settings.read_config`."""
+    """The settings from a node's flags, named as in :func:`laminar.node.settings.read_config`."""
     given: Mapping[str, Any] = vars(arguments)
     flags = {
         "node": given.get("id"),
@@ -56,7 +56,7 @@ def node_settings(arguments: argparse.Namespace) -> dict[str, object]:
 
 
 def add_settings(parser: argparse.ArgumentParser) -> None:
-    """What a node and those who examine it have in common."""
+    """Add the options that ``laminar node`` and ``laminar doctor`` share."""
     add = parser.add_argument
     add(
         "--config",
@@ -75,8 +75,8 @@ def add_settings(parser: argparse.ArgumentParser) -> None:
 
 
 def _addr(text: str) -> str:
-    """An address, also as a URL: that is how a node prints where its admin server is."""
-    if text == "none":  # as a node may have it
+    """Parse an address, or the URL that a node prints for its admin server."""
+    if text == "none":  # valid for a node, where it disables the admin server
         whence = f", set by {ADMIN_VARIABLE}" if os.environ.get(ADMIN_VARIABLE) == text else ""
         raise argparse.ArgumentTypeError(
             f"the admin address is 'none'{whence}: pass --admin HOST:PORT of a node with an admin "
@@ -86,7 +86,7 @@ def _addr(text: str) -> str:
 
 
 def add_asking(parser: argparse.ArgumentParser) -> None:
-    """Which node to ask, and how to print what it says."""
+    """Add the options that select the node to query and the output format."""
     parser.add_argument(
         "--admin",
         metavar="HOST:PORT",
@@ -129,7 +129,7 @@ def size(text: str) -> int:
 
 
 def folder(text: str) -> str:
-    """A path; an empty one, as of a variable that was never set, would be the current folder."""
+    """Parse a path. An empty one, as from an unset variable, would mean the current folder."""
     if not text.strip():
         raise argparse.ArgumentTypeError("the folder path must not be empty")
     return text

@@ -1,4 +1,4 @@
-"""Command line of ``status``, ``voters`` and ``metadata``: what the whole cluster agrees on."""
+"""Options of the control-plane commands: ``status``, ``voters`` and ``metadata``."""
 
 from __future__ import annotations
 

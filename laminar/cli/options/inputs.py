@@ -1,4 +1,4 @@
-"""The options of ``laminar shuffle`` that say what is read of the input, and how."""
+"""The input options of ``laminar shuffle``: what to read, and how to parse it."""
 
 from __future__ import annotations
 
@@ -114,7 +114,7 @@ def add_input_options(parser: argparse.ArgumentParser) -> None:
 
 
 def input_options(arguments: argparse.Namespace) -> InputOptions:
-    """What they say. Raises :class:`~laminar.errors.ConfigError` when it makes no sense."""
+    """Parse the input options. Raises :class:`~laminar.errors.ConfigError` if they are invalid."""
     delimiter = arguments.csv_delimiter
     return InputOptions(
         select=_names(arguments.select, "--select"),

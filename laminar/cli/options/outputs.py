@@ -1,4 +1,4 @@
-"""The options of ``laminar shuffle`` that say how rows are laid out in files."""
+"""The output options of ``laminar shuffle``: the layout of rows in files."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from laminar.io.output_options import OutputOptions
 
 
 def add_output_options(parser: argparse.ArgumentParser, size: Callable[[str], int]) -> None:
-    """Add them to the command; ``size`` reads one like ``512MiB``."""
+    """Add the output options; ``size`` parses a value such as ``512MiB``."""
     add = parser.add_argument_group("files").add_argument
     add(
         "--sort-by",
@@ -60,9 +60,9 @@ def add_output_options(parser: argparse.ArgumentParser, size: Callable[[str], in
 
 
 def output_options(arguments: argparse.Namespace) -> OutputOptions:
-    """What the arguments say of the output.
+    """Parse the output options.
 
-    Raises :class:`~laminar.errors.ConfigError` for what makes no sense.
+    Raises :class:`~laminar.errors.ConfigError` if they are invalid.
     """
     return OutputOptions(
         sort_by=_columns(arguments.sort_by, "--sort-by"),
