@@ -1,7 +1,7 @@
 """Files as a source: Parquet, Arrow, CSV, JSON and tables, divided by row group.
 
-Invariant: the pieces of all files are in one order, by file and by place in it. Every worker reads
-its share of them in that order, so what is sorted by time is read by time.
+Invariant: pieces are totally ordered, by file and then by offset. Every worker reads its share in
+that order, so input that is sorted by time is read in time order.
 """
 
 from __future__ import annotations
@@ -47,7 +47,7 @@ from laminar.state.snapshot import Json
 _log = logging.getLogger(__name__)
 
 LANES: Final = 64
-"""Pieces are dealt out to so many splits, so that positions stay few, whatever the input."""
+"""Pieces are distributed over this many splits, which bounds the number of positions."""
 
 BUDGET: Final = divide(1 << 30, 1)
 
@@ -108,7 +108,7 @@ class Files:
         return [str(lane) for lane in range(min(LANES, len(self.pieces)))]
 
     def read(self, positions: Mapping[str, Json]) -> Iterator[Item | None]:
-        """See :class:`.Source`. A position is a piece, and rows of it."""
+        """See :class:`.Source`. A position is a piece and a row offset in it."""
         reader = PieceReader(self.schema, self.columns, self.row_bytes, self.options)
         lanes = len(self.splits())
         for number, piece in enumerate(self.pieces):
@@ -158,8 +158,8 @@ class Folder:
     def read(self, positions: Mapping[str, Json]) -> Iterator[Item | None]:
         """See :class:`~laminar.flow.connectors.sources.Source`.
 
-        A position is the files that were read and are still there, and how far another one was:
-        move files away that are done, and they are forgotten.
+        A position lists the completed files that still exist, and the offset in the current one.
+        Completed files that are moved away are dropped from it.
         """
         done = {lane: dict((at or {}).get("done", {})) for lane, at in positions.items()}
         begun = {at["file"]: at for at in positions.values() if at and "file" in at}
@@ -205,7 +205,7 @@ class Folder:
         return unify([replace(fact, fitting=fitting)], None, types, self.columns or ())[0]
 
     def _read(self, fact: FileFacts, begun: Json) -> Iterator[tuple[Json, pa.RecordBatch]]:
-        """The rows behind a position within the file, with the next ones; None is the end."""
+        """The batches after a position in the file, each with its end position; None at EOF."""
         file = fact.source
         check_columns(self.columns, fact.schema, file.name)
         name = os.path.relpath(file.name, self.path)
@@ -242,7 +242,7 @@ class PieceReader:
         self._reader = Reader(schema, schema, row_bytes, BUDGET, columns=columns, options=options)
 
     def read(self, piece: Split, skip: int) -> Iterator[pa.RecordBatch]:
-        """The rows of a piece but the first ``skip``."""
+        """The rows of a piece after the first ``skip``."""
         for batch in self._reader.batches(piece):
             rest = batch.slice(min(skip, batch.num_rows))
             skip -= batch.num_rows - rest.num_rows
@@ -354,14 +354,14 @@ def lane_of(name: str) -> str:
 
 
 def _version(path: str) -> Json:
-    """The size of a file, its time of change, and a hash of its content."""
+    """A file's size, modification time and content hash."""
     with open(path, "rb") as file:
         status = os.fstat(file.fileno())
         return [status.st_size, status.st_mtime_ns, file_digest(file, "sha256").hexdigest()[:16]]
 
 
 def _is_read(path: str, name: str, done: dict[str, Json]) -> bool:
-    """Whether a file has the content that was read as ``name``; ``done`` learns of a new time."""
+    """Whether a file has the content that was read as ``name``; updates its mtime in ``done``."""
     if name not in done:
         return False
     with suppress(FileNotFoundError):  # moved away since the folder was listed

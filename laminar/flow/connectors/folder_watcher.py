@@ -29,7 +29,7 @@ class _Directory:
     settles_at: float = 0.0
     settled: bool = False
     inodes: dict[str, int] = field(default_factory=dict)
-    """Of its files, by path."""
+    """The inode of each of its files, by path."""
     children: list[str] = field(default_factory=list)
 
 
@@ -41,9 +41,9 @@ class FolderWatcher:
         self._kinds = Kinds(input_format)
         self._directories: dict[str, _Directory] = {}
         self._stamps: dict[str, tuple[int, int, int] | None] = {}
-        """Of all known files, by path."""
+        """The stamp of each known file, by path."""
         self._links: dict[str, str] = {}
-        """The targets of those that are reached through a link."""
+        """The targets of files that are reached through a link."""
         self._table_files: dict[str, SourceFile] = {}
         self._rechecks: list[str] = []
 

@@ -162,7 +162,7 @@ class ParquetFolder:
         return ""
 
     def store(self) -> SegmentStore:
-        """Open the place of the segments."""
+        """Open the segment store."""
         return SegmentStore(StagedFolder(self.path), HIDDEN, self.compression, for_table=False)
 
     def stored_schema(self, schema: pa.Schema) -> pa.Schema:

@@ -146,7 +146,7 @@ class Batches:
         arguments = (start,) if self.split_count == 1 else (start, int(split))
         made = self.function(*arguments)
         for number, data in enumerate(made, start + 1):
-            yield split, number, single_batch(data)  # one, as there is one position behind it
+            yield split, number, single_batch(data)  # one batch per position
 
 
 def _check_uses_start(function: object) -> None:

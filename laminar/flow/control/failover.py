@@ -62,7 +62,7 @@ class Outcome:
         self.name = name
         self._store, self._prefix = store, f"{name}/failures/"
         self._earlier: set[str] | None = None
-        """The failures of other runs: those that were there when the store first answered."""
+        """Failures of earlier runs: those present at the first successful listing."""
         self.is_finished()
 
     def is_finished(self) -> bool:
@@ -95,7 +95,7 @@ async def run_in_turn(
     begin: Begin,
     say: Callable[[str], None],
 ) -> Progress | None:
-    """Run a job from when the node of ``config`` leads until another does; else stand by.
+    """Stand by until this node is elected, then run the job until another node takes over.
 
     Returns ``None`` if another node has finished it.
     """
@@ -123,7 +123,7 @@ async def run_in_turn(
 
 
 async def _wait_for_turn(claim: JobClaim, outcome: Outcome) -> bool:
-    """Whether the job is this node's to run, rather than finished."""
+    """Wait until this node holds the claim (True) or the job is finished (False)."""
     held = False
     while not await anyio.to_thread.run_sync(outcome.is_finished):
         if held:
@@ -148,7 +148,7 @@ async def _run_until_taken(claim: JobClaim, begin: Begin, outcome: Outcome) -> P
         try:
             progress = await supervisor.run()
         finally:
-            if isinstance(supervisor.failure, WorkerError):  # it would on the next node, too
+            if isinstance(supervisor.failure, WorkerError):  # the next node would fail too
                 await anyio.to_thread.run_sync(outcome.fail, str(supervisor.failure))
         tasks.cancel_scope.cancel()
     return progress

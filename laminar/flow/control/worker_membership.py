@@ -38,7 +38,7 @@ class WorkerMembership:
     ready: list[str] = field(default_factory=list)
     """The active and standby workers, oldest first."""
     wake_at: float = inf
-    """When more workers are to be started; never, if they are all there."""
+    """When to start more workers; infinity if none are pending."""
     _stillborn: int = 0
     _not_before: float = 0.0
     _begin_at: float = inf
@@ -86,7 +86,7 @@ class WorkerMembership:
         return self._stillborn < STILLBORN_MAX
 
     def _choose(self, now: float) -> None:
-        """Members stay while they live; at the beginning, all are waited for, with patience."""
+        """Choose the active workers: keep live ones; at startup, wait for all until a timeout."""
         overdue = self.ready and now >= self._begin_at
         if self.members or len(self.ready) >= self.wanted or overdue:
             staying = [name for name in self.ready if name in self.members]

@@ -54,9 +54,9 @@ class JobWorkers:
         assign: Callable[[str], Assignment],
         say: Callable[[str], None],
     ) -> None:
-        """``host`` runs as many as it says. ``assign`` tells a worker what to do, by its name.
+        """``host`` sets the worker count. ``assign`` returns a worker's assignment by name.
 
-        ``say`` tells the user of events.
+        ``say`` reports events to the user.
         """
         self.membership = WorkerMembership(host.workers, random.Random())
         self.workers: dict[str, Worker] = {}
@@ -69,9 +69,9 @@ class JobWorkers:
         self._changed = anyio.Event()
 
     async def run(self) -> None:
-        """Start the workers that are missing, whenever there are any.
+        """Start workers whenever any are missing.
 
-        Raises :class:`~laminar.errors.WorkerError` when they cannot even start.
+        Raises :class:`~laminar.errors.WorkerError` if they fail to start.
         """
         async with self._pool, anyio.create_task_group() as tasks:
             tasks.start_soon(self._pool.watch, SILENCE_CHECK_S, _timeout_s, self._report_silence)
@@ -99,7 +99,7 @@ class JobWorkers:
             tasks.start_soon(self._run_one, name, name=name)
 
     async def _run_one(self, name: str) -> None:
-        """Run one worker until it ends, and note its end."""
+        """Run one worker and record its exit."""
         body = await anyio.to_thread.run_sync(_pickled, self._assign(name))
         head = json.dumps({"path": sys.path, "modules": self._modules, "size": len(body)}).encode()
         worker = await self._pool.spawn(name)

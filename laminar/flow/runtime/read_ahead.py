@@ -84,7 +84,7 @@ class ReadAhead:
             return None
 
     def close(self) -> None:
-        """Read no more. What the source is doing right now, it may finish."""
+        """Stop reading. A call to the source that is in progress may complete."""
         with self._changed:
             self._closed = True
             self._changed.notify_all()
@@ -130,7 +130,7 @@ class ReadAhead:
                 asked_at = time.monotonic()
             if isinstance(self._items, Generator):
                 self._items.close()
-        except BaseException as error:  # noqa: BLE001 - raised where the rows are taken
+        except BaseException as error:  # noqa: BLE001 - re-raised in the consumer
             self._error = error
         finally:
             with self._changed:

@@ -87,7 +87,7 @@ class StageRun:
                 await self._links[name].send(batch)
 
     def _compute(self, emitted: Emitted) -> tuple[list[tuple[str, pa.RecordBatch]], bool]:
-        """Write to sinks until there is enough to send; returns that, and whether it is all."""
+        """Write to sinks and collect rows to send; returns them, and whether ``emitted`` ended."""
         outgoing, rows = [], 0
         for branch, batch in emitted:
             if branch.sink is not None:

@@ -66,17 +66,17 @@ def main() -> NoReturn:
     """The entry point."""
     pa.set_cpu_count(1)
     retain_freed_memory()
-    logging.getLogger("laminar.node").setLevel(logging.ERROR)  # the supervisor sees more
-    # It also says why the job has failed.
+    logging.getLogger("laminar.node").setLevel(logging.ERROR)  # the supervisor reports more
+    # The supervisor also reports why the job has failed.
     logging.getLogger(Job.__module__).addFilter(lambda record: record.levelno < logging.ERROR)
     # A standby worker waits for work by design; the supervisor reports real stalls.
     logging.getLogger(f"{Job.__module__}.stalls").disabled = True
     out = os.fdopen(os.dup(1), "wb")
-    os.dup2(2, 1)  # whatever prints must not end up between the messages
+    os.dup2(2, 1)  # keep stray output out of the protocol stream
     source = take_stdin()
     network = WorkerNetwork.read(source) or leave(0)
     warm_up()
-    gc.freeze()  # what is loaded stays: no collection is to search it again
+    gc.freeze()  # exclude the loaded modules from garbage collection
     head = json.loads(source.readline() or leave(0))
     # Where the user's modules are found; on another machine the libraries may be elsewhere.
     sys.path[:] = [*head["path"], *(path for path in sys.path if path not in head["path"])]
@@ -88,7 +88,7 @@ def main() -> NoReturn:
     threading.Thread(target=wait_for_end, args=(source,), daemon=True).start()
     try:
         anyio.run(serve, assignment, out)
-    except Exception:  # noqa: BLE001 - said by whoever failed, and by the supervisor
+    except Exception:  # noqa: BLE001 - reported by the failed worker and the supervisor
         leave(EXIT_FAILED)
     leave(0)
 
@@ -140,7 +140,7 @@ async def work(runtime: Runtime, epoch: JobEpoch) -> None:
 
 
 def user_frames(frames: TracebackType | None) -> TracebackType | None:
-    """The frames of a traceback from the first of the user's on; all, if there is none."""
+    """The traceback from the first user frame on; all of it if there is none."""
     rest = frames
     while rest is not None:
         if rest.tb_frame.f_globals.get("__name__", "").partition(".")[0] not in OURS:
@@ -170,6 +170,6 @@ def wait_for_end(source: BinaryIO) -> None:
 
 
 def leave(code: int) -> NoReturn:
-    """End the process at once, whatever its threads do."""
+    """Exit immediately, without waiting for threads."""
     sys.stderr.flush()
     os._exit(code)
