@@ -1,4 +1,4 @@
-"""What a replicated log consists of: entries, snapshots, and what of both is written to disk."""
+"""Log entries, snapshots, and the persistent state of a replica."""
 
 from __future__ import annotations
 
@@ -8,36 +8,36 @@ from laminar.consensus.membership import Membership, ReplicaId
 
 
 class Entry(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """One entry. The first entry of a term has no command, and says nothing but that it began."""
+    """A log entry. The first entry of a term is a no-op without a command."""
 
     index: int
     term: int
     command: bytes = b""
     membership: Membership | None = None
-    """Who belongs to the log from this entry on."""
+    """The membership in effect from this entry on."""
 
 
 class Snapshot(msgspec.Struct, frozen=True, array_like=True):
-    """What all entries up to ``index`` came to."""
+    """The state after applying all entries up to ``index``."""
 
     index: int
     term: int
-    """That of the entry ``index``."""
+    """The term of entry ``index``."""
     membership: Membership
     state: bytes = b""
 
 
 class Saved(msgspec.Struct, frozen=True):
-    """All that a replica has on disk."""
+    """The persistent state of a replica."""
 
     snapshot: Snapshot
     term: int = 0
     vote: ReplicaId | None = None
-    """For whom it voted in ``term``."""
+    """The candidate it voted for in ``term``."""
     commit: int = 0
-    """Up to where it knew the log to be committed."""
+    """The last known commit index."""
     entries: tuple[Entry, ...] = ()
-    """Those behind the snapshot."""
+    """The entries after the snapshot."""
 
     @property
     def last_index(self) -> int:
@@ -46,13 +46,13 @@ class Saved(msgspec.Struct, frozen=True):
 
 
 class Write(msgspec.Struct, frozen=True, gc=False):
-    """What is to be made durable, as a whole and in the order of the numbers."""
+    """A change to persist atomically, in the order of ``number``."""
 
     number: int
     term: int
     vote: ReplicaId | None
     commit: int
     entries: tuple[Entry, ...] = ()
-    """They take the place of all from the first one's index on."""
+    """These replace all stored entries from the first one's index on."""
     snapshot: Snapshot | None = None
-    """If there is one, nothing stays but it and ``entries``."""
+    """If set, the snapshot and ``entries`` replace the whole log."""

@@ -1,9 +1,10 @@
-"""``Leadership``: what the leader of one term knows of the others, and what it sends them.
+"""``Leadership``: the leader's state for one term: follower progress, heartbeats and reads.
 
-Invariant: a *round* is a number that requests carry and answers repeat. When a majority has
-answered a round, nobody else had been elected when it began. One mechanism for three questions:
-whether the leader still leads (it steps down when its last such round is too old), until when
-nobody else can lead, and whether a read may be served (by a round that began after it).
+Invariant: a *round* is a number that requests carry and replies echo. Once a majority has
+acknowledged a round, no other leader had been elected when it began. Rounds serve three purposes:
+the quorum check (the leader steps down when its last confirmed round is too old), the leader lease
+(until when no other replica can lead), and linearizable reads (each is confirmed by a round that
+began after it).
 """
 
 from __future__ import annotations
@@ -27,43 +28,43 @@ from laminar.consensus.quorum import majority_reached
 
 
 class Leadership:
-    """``replica`` leads in ``term``, from ``now`` on."""
+    """The state of ``replica`` as the leader of ``term``, elected at ``now``."""
 
     def __init__(
         self, replica: ReplicaId, term: int, log: MemoryLog, config: ConsensusConfig, now: float
     ) -> None:
         self.first_index = log.last_index + 1
-        """The entry with which the term begins."""
+        """The index of the term's first entry."""
         self.confirmed_at = now
-        """When the newest round began that a majority has answered."""
+        """Start time of the newest round that a majority has acknowledged."""
         self.heartbeat_at = now
-        """When to begin the next one."""
+        """When the next round is due."""
         self.progress: dict[ReplicaId, Progress] = {}
-        """That of all replicas, this one included."""
+        """Replication progress of all replicas, including the leader."""
         self.resigning = False
-        """Whether it ends as soon as there is an :meth:`heir`."""
+        """Whether the leader steps down as soon as there is an :meth:`heir`."""
         self._replica, self._term, self._log, self._config = replica, term, log, config
         self._round = self._last_round = 0
         self._rounds: deque[tuple[int, float]] = deque()
-        """Those that no majority has answered, and when they began."""
+        """Unconfirmed rounds and their start times."""
         self._reads: deque[tuple[int, int, int]] = deque()
-        """Number, the round to wait for, and the index that it has to see."""
+        """Pending reads: number, the round that confirms it, and read index."""
         self._confirmed_reads: list[tuple[int, int]] = []
         self.follow_membership()
 
     def follow_membership(self) -> None:
-        """Send to those who belong to the log now."""
+        """Track the replicas of the current membership."""
         self.progress = follow(self.progress, self._log.membership, self.first_index)
 
-    # -- ending -------------------------------------------------------------------------------
+    # -- leadership transfer ------------------------------------------------------------------
 
     def resign(self) -> None:
-        """Look for somebody who could lead instead."""
+        """Start looking for a voter to transfer leadership to."""
         self.resigning, self._last_round = True, self._round + 1
         self.heartbeat_at = -inf
 
     def heir(self) -> ReplicaId | None:
-        """A voter that has the whole log, and has been heard since :meth:`resign`."""
+        """Another voter that has the whole log and has replied since :meth:`resign`."""
         for replica in self._log.membership.voters:
             progress = self.progress[replica]
             has_all = progress.match == self._log.last_index
@@ -71,10 +72,10 @@ class Leadership:
                 return replica
         return None
 
-    # -- hearing -------------------------------------------------------------------------------
+    # -- replies -------------------------------------------------------------------------------
 
     def answered(self, replica: ReplicaId, reply: AppendReply) -> None:
-        """``replica`` has answered."""
+        """Handle an append reply from ``replica``."""
         progress = self.progress.get(replica)
         if progress is None:
             return
@@ -86,30 +87,30 @@ class Leadership:
         self._confirm()
 
     def received_part(self, replica: ReplicaId, reply: SnapshotReply) -> None:
-        """``replica`` has a part of a snapshot."""
+        """Handle the acknowledgement of a snapshot chunk by ``replica``."""
         progress = self.progress.get(replica)
         transfer = progress.transfer if progress is not None else None
         if transfer is not None and transfer.snapshot.index == reply.index:
             transfer.received(reply.offset)
 
     def replicated(self) -> int:
-        """Up to where a majority has the log on disk."""
+        """The highest index that a majority has persisted."""
         matches = {replica: progress.match for replica, progress in self.progress.items()}
         return majority_reached(matches, self._log.membership.voters)
 
     # -- reading -------------------------------------------------------------------------------
 
     def read(self, number: int, commit: int) -> None:
-        """Have read ``number`` confirmed by a round that begins from now on."""
+        """Queue read ``number`` for confirmation by the next round."""
         self._reads.append((number, self._round + 1, max(commit, self.first_index)))
 
     def take_reads(self) -> list[tuple[int, int]]:
-        """Reads that are confirmed, each with the index up to which it has to see the log."""
+        """Remove and return the confirmed reads, each with its read index."""
         confirmed, self._confirmed_reads = self._confirmed_reads, []
         return confirmed
 
     def unconfirmed_reads(self) -> list[int]:
-        """The numbers of all that have not been taken."""
+        """The numbers of all reads that :meth:`take_reads` has not returned."""
         return [read[0] for read in (*self._confirmed_reads, *self._reads)]
 
     def _begin_round(self, now: float) -> None:
@@ -129,10 +130,10 @@ class Leadership:
             number, _, index = self._reads.popleft()
             self._confirmed_reads.append((number, index))
 
-    # -- telling -------------------------------------------------------------------------------
+    # -- requests ------------------------------------------------------------------------------
 
     def requests(self, commit: int, now: float) -> Iterator[tuple[ReplicaId, Message]]:
-        """What to send to whom now."""
+        """The requests to send now, with their recipients."""
         if now >= self.heartbeat_at or (self._reads and self._reads[-1][1] > self._round):
             self._begin_round(now)
         for replica, progress in self.progress.items():

@@ -1,10 +1,10 @@
-"""``Lifecycle``: the replica of a node from its first start on. It finds or founds a cluster.
+"""``Lifecycle``: bootstraps or joins a cluster, and then runs the node's replica.
 
-Invariant: a cluster is founded by the configured voter with the lowest id, when all of them have
-said that they belong to none; its voters are the replicas that said so. From then on only the log
-says who votes. Whoever comes later on a blank disk is a new replica, which counts for nothing until
-it has all data. Then, if its node belongs to the log, the leader has it take the place of the one
-that was on the node's last disk.
+Invariant: the configured voter with the lowest id bootstraps the cluster, once all configured
+voters have reported that they belong to none; the replicas that reported it are its voters. From
+then on only the log determines the voters. A node that starts later on a blank disk is a new
+replica, which counts towards no quorum until it has caught up. Then, if its node is a member, the
+leader replaces the replica of the node's previous disk with it.
 """
 
 from __future__ import annotations
@@ -31,14 +31,14 @@ from laminar.errors import Backpressure, ConfigError, NotLeaderError, ProtocolEr
 from laminar.model import NodeId
 
 ASK_S: Final = 1.0
-"""How often a replica without a vote asks for one."""
+"""Interval between the join requests of a replica that is not a voter."""
 
 
 class Lifecycle:
-    """The replica ``replica``: what it is in, and what it says to other nodes.
+    """The cluster membership of ``replica``, and its messages to other nodes.
 
-    Pure, like :class:`~laminar.consensus.replica.Replica`. ``voters`` are the nodes that found a
-    cluster together, and ``new_cluster`` is what this one calls the cluster that it founds.
+    Pure, like :class:`~laminar.consensus.replica.Replica`. ``voters`` are the nodes that bootstrap
+    a cluster together, and ``new_cluster`` is the cluster id to use if this node creates it.
     """
 
     def __init__(
@@ -52,19 +52,19 @@ class Lifecycle:
     ) -> None:
         self.id = replica
         self.cluster = ""
-        """Where it belongs; empty for nowhere yet."""
+        """The cluster id; empty until the replica joins one."""
         self.replica: Replica | None = None
         """``None`` until :meth:`start` is called."""
         self.invitation: JoinReply | None = None
-        """What to write to disk before :meth:`start`, once there is something to join."""
+        """The cluster to join, once known. It must be persisted before :meth:`start`."""
         self.voters = sorted(voters)
-        """The nodes that found a cluster, or know where it is."""
+        """The nodes that bootstrap a cluster, or can be asked to join it."""
         self._new_cluster = new_cluster
         self._config, self._rng = config, rng
         self._founders = {node_of(replica): replica}
-        """Who else looks for a cluster."""
+        """The replicas known to be waiting for bootstrap, including this one."""
         self._newcomers: dict[NodeId, ReplicaId] = {}
-        """Who does not vote in this one, and would."""
+        """Replicas that have requested to become voters of this cluster."""
         self._supported = {replica: CLUSTER_VERSION}
         """The newest cluster version that each replica supports, as of its last message."""
         self._reported_version = 1
@@ -73,7 +73,7 @@ class Lifecycle:
         self._outbox: list[tuple[NodeId, bytes]] = []
 
     def start(self, cluster: str, saved: Saved, now: float) -> Replica:
-        """Be a replica of ``cluster`` from now on; ``saved`` is what it has on disk."""
+        """Start as a replica of ``cluster``, from the persistent state ``saved``."""
         self.cluster, self.invitation = cluster, None
         self._ask_at = now + ASK_S
         self.replica = Replica(self.id, saved, self._config, self._rng, now)
@@ -81,11 +81,11 @@ class Lifecycle:
 
     @property
     def wake_at(self) -> float:
-        """When to call :meth:`tick`, though nothing has happened."""
+        """The deadline for the next :meth:`tick`."""
         return self._ask_at if self.replica is None else min(self._ask_at, self.replica.wake_at)
 
     def tick(self, now: float) -> None:
-        """Note that it is ``now``."""
+        """Advance the clock to ``now``."""
         if self.replica is not None:
             self.replica.tick(now)
             self._upgrade(self.replica)
@@ -97,7 +97,7 @@ class Lifecycle:
             self._found()
 
     def receive(self, peer: NodeId, data: bytes, now: float) -> None:
-        """The node ``peer`` has sent ``data``.
+        """Handle the message ``data`` from the node ``peer``.
 
         Raises :class:`~laminar.errors.ProtocolError`, with the reason ``cluster`` when it belongs
         to another one, ``recipient`` when the message is for an earlier replica of this node,
@@ -133,9 +133,9 @@ class Lifecycle:
             self.replica.receive(sender, message, now)
 
     def set_voter(self, replica: Replica, node: NodeId, *, votes: bool) -> bool:
-        """Take the next step towards ``node`` voting, or not; whether that is so already.
+        """Take the next step to add or remove ``node`` as a voter; return whether that is done.
 
-        ``replica`` leads. Raises what :meth:`Replica.change_membership` does.
+        ``replica`` must be the leader. Raises what :meth:`Replica.change_membership` does.
         """
         membership = replica.log.membership
         members = [each for each in membership.replicas if node_of(each) == node]
@@ -157,12 +157,12 @@ class Lifecycle:
         return False
 
     def send(self, messages: Iterable[tuple[ReplicaId, Message]]) -> None:
-        """Address ``messages`` of the replica."""
+        """Encode and queue the replica's ``messages``."""
         for to, message in messages:
             self._say(node_of(to), to, message)
 
     def take_messages(self) -> list[tuple[NodeId, bytes]]:
-        """What to send now, and to which nodes."""
+        """Remove and return the queued messages, with their destination nodes."""
         outbox, self._outbox = self._outbox, []
         return outbox
 
@@ -201,7 +201,7 @@ class Lifecycle:
             raise ProtocolError("version", reason, peer=node_of(candidate))
 
     def _asked(self, sender: ReplicaId) -> None:
-        """``sender`` looks for a cluster."""
+        """Handle a join request from ``sender``."""
         if self.replica is not None:
             reply = JoinReply(self.cluster, self.replica.log.snapshot.membership)
             self._say(node_of(sender), sender, reply)
@@ -209,19 +209,19 @@ class Lifecycle:
             if node_of(sender) in map(node_of, self.replica.log.membership.replicas):
                 if reason := self._too_old(sender):
                     raise ProtocolError("version", reason, peer=node_of(sender))
-                with suppress(NotLeaderError, Backpressure):  # it will ask again
+                with suppress(NotLeaderError, Backpressure):  # the sender retries
                     self.replica.admit(sender)
         else:
             self._founders[node_of(sender)] = sender
             self._found()
 
     def _hosts(self) -> list[NodeId]:
-        """Whom to ask for a place in the cluster."""
+        """The nodes to send join requests to."""
         members = () if self.replica is None else self.replica.log.membership.replicas
         return sorted({*self.voters, *map(node_of, members)} - {node_of(self.id)})
 
     def _found(self) -> None:
-        """Found a cluster if that is up to this node, and all are there."""
+        """Bootstrap a cluster if this node is the first voter and all voters are waiting."""
         if self.replica is not None or self.invitation is not None:
             return
         if self.voters[:1] == [node_of(self.id)] and self._founders.keys() >= {*self.voters}:

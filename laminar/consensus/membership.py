@@ -1,7 +1,7 @@
-"""Membership of a replicated log: who votes, and who only learns.
+"""Membership of a replicated log: voters and learners.
 
-A replica is a node with the disk that it began on. One whose disk was wiped or replaced is another
-replica, which nobody takes for the old one: it has to be added like any other.
+A replica is identified by its node and its disk. A node whose disk was wiped or replaced is a new
+replica: it is never mistaken for the old one, and must be added like any other.
 """
 
 from __future__ import annotations
@@ -31,12 +31,12 @@ def replica_id(node: NodeId, disk: str) -> ReplicaId:
 
 
 def node_of(replica: ReplicaId) -> NodeId:
-    """The node on which ``replica`` is."""
+    """The node that hosts ``replica``."""
     return NodeId(replica.rpartition("@")[0])
 
 
 class Membership(msgspec.Struct, frozen=True, array_like=True):
-    """The replicas of a log, sorted. Learners are sent all of it and do not count."""
+    """The replicas of a log, sorted. Learners receive the log but count towards no quorum."""
 
     voters: tuple[ReplicaId, ...]
     learners: tuple[ReplicaId, ...] = ()
@@ -45,21 +45,21 @@ class Membership(msgspec.Struct, frozen=True, array_like=True):
 
     @property
     def replicas(self) -> tuple[ReplicaId, ...]:
-        """All of them."""
+        """Voters and learners."""
         return self.voters + self.learners
 
     def with_voter(self, replica: ReplicaId) -> Membership:
-        """The same with ``replica`` as a voter."""
+        """A copy with ``replica`` as a voter."""
         others = self.without(replica)
         return Membership(_sorted({*others.voters, replica}), others.learners, self.version)
 
     def with_learner(self, replica: ReplicaId) -> Membership:
-        """The same with ``replica`` as a learner."""
+        """A copy with ``replica`` as a learner."""
         others = self.without(replica)
         return Membership(others.voters, _sorted({*others.learners, replica}), self.version)
 
     def without(self, replica: ReplicaId) -> Membership:
-        """The same without ``replica``."""
+        """A copy without ``replica``."""
         return Membership(
             tuple(voter for voter in self.voters if voter != replica),
             tuple(learner for learner in self.learners if learner != replica),
@@ -72,9 +72,9 @@ def _sorted(replicas: Iterable[ReplicaId]) -> tuple[ReplicaId, ...]:
 
 
 def check_change(before: Membership, after: Membership) -> None:
-    """Raise :class:`~laminar.errors.ConfigError` unless one step leads from one to the other.
+    """Raise :class:`~laminar.errors.ConfigError` unless this is a valid single-server change.
 
-    A majority before and one after have a voter in common when at most one is added or removed.
+    The old and new majorities overlap when at most one voter is added or removed.
     """
     if not after.voters:
         raise ConfigError("this would remove the last voter: add another one first")

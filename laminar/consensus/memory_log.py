@@ -1,4 +1,4 @@
-"""``MemoryLog``: a replica's log in memory, behind the snapshot that stands for its beginning."""
+"""``MemoryLog``: a replica's in-memory log: a snapshot and the entries after it."""
 
 from __future__ import annotations
 
@@ -8,11 +8,11 @@ from laminar.consensus.entries import Entry, Snapshot
 from laminar.consensus.membership import Membership, ReplicaId
 
 _ENTRY_BYTES = 32
-"""What an entry counts beyond its command."""
+"""Overhead counted per entry, in addition to its command."""
 
 
 class MemoryLog:
-    """Entries in order, without gaps. Some from before the snapshot are kept for slow replicas."""
+    """Contiguous entries. Some from before the snapshot are retained for lagging replicas."""
 
     def __init__(self, snapshot: Snapshot, entries: Iterable[Entry] = ()) -> None:
         self.restore(snapshot)
@@ -20,13 +20,13 @@ class MemoryLog:
             self.append(entry)
 
     def restore(self, snapshot: Snapshot) -> None:
-        """Forget everything but ``snapshot``."""
+        """Replace the whole log with ``snapshot``."""
         self.snapshot = snapshot
         self.bytes = 0
-        """Size of the entries behind the snapshot."""
+        """Size of the entries after the snapshot."""
         self._entries: list[Entry] = []
         self._before, self._before_term = snapshot.index, snapshot.term
-        """The entry in front of the first one here."""
+        """Index and term of the entry before the first retained one."""
         self._memberships = [(snapshot.index, snapshot.membership)]
 
     @property
@@ -41,12 +41,12 @@ class MemoryLog:
 
     @property
     def membership(self) -> Membership:
-        """The newest one, which counts from the moment that it is in the log."""
+        """The latest membership, which takes effect as soon as it is appended."""
         return self._memberships[-1][1]
 
     @property
     def membership_index(self) -> int:
-        """The entry that made it so."""
+        """The index at which the latest membership took effect."""
         return self._memberships[-1][0]
 
     def membership_at(self, index: int) -> Membership:
@@ -56,7 +56,8 @@ class MemoryLog:
     def is_electable(self, replica: ReplicaId, commit: int) -> bool:
         """Whether ``replica`` is a voter, or was until a change that may not be committed.
 
-        Such a one may be the only replica that has all that is: without it nobody could be elected.
+        Such a replica may be the only one with every committed entry, and so the only one that can
+        win an election.
         """
         for index, membership in reversed(self._memberships):
             if replica in membership.voters:
@@ -66,7 +67,7 @@ class MemoryLog:
         return False
 
     def term_at(self, index: int) -> int | None:
-        """The term of entry ``index``; ``None`` when it is not here."""
+        """The term of entry ``index``; ``None`` if it is not in the log."""
         if index == self._before:
             return self._before_term
         if self._before < index <= self.last_index:
@@ -78,7 +79,7 @@ class MemoryLog:
         return tuple(self._entries[first - self._before - 1 : last - self._before])
 
     def page(self, first: int, bytes_max: int) -> tuple[Entry, ...]:
-        """The entries from ``first`` on that together have ``bytes_max``, or the first alone."""
+        """The entries from ``first`` on that fit in ``bytes_max``, or the first alone."""
         page: list[Entry] = []
         for position in range(first - self._before - 1, len(self._entries)):
             entry = self._entries[position]
@@ -96,21 +97,21 @@ class MemoryLog:
             self._memberships.append((entry.index, entry.membership))
 
     def truncate(self, last: int) -> None:
-        """Forget all entries behind ``last``, which is not before the snapshot."""
+        """Delete all entries after ``last``, which is not before the snapshot."""
         self.bytes -= sum(map(_size, self.between(last + 1, self.last_index)))
         del self._entries[last - self._before :]
         while self._memberships[-1][0] > last:
             del self._memberships[-1]
 
     def last_before_term_of(self, index: int) -> int:
-        """The last entry before those that have the term of ``index``, or before all."""
+        """The index before the first retained entry that has the term of ``index``."""
         term = self.term_at(index)
         while index > self._before and self.term_at(index) == term:
             index -= 1
         return index
 
     def compact(self, index: int, state: bytes, kept: int) -> Snapshot:
-        """Have a snapshot stand for all up to ``index``, and forget them but for ``kept`` ones."""
+        """Replace the entries up to ``index`` with a snapshot, retaining the last ``kept``."""
         term = self.term_at(index)
         if term is None or index < self.snapshot.index:
             raise ValueError(f"entry {index} is not in the log")

@@ -1,6 +1,6 @@
 """Messages between the replicas of a log, and their codec.
 
-Invariant: whatever is lost, repeated, late or out of order does no harm.
+Invariant: messages can safely be lost, duplicated, delayed or reordered.
 """
 
 from __future__ import annotations
@@ -25,33 +25,33 @@ class VoteRequest(msgspec.Struct, frozen=True, tag="v", array_like=True, gc=Fals
     last_term: Number
     """The end of the candidate's log."""
     trial: bool = False
-    """Whether it only asks if it would get one (pre-vote). Nobody's term changes by that."""
+    """Whether this is a pre-vote, which changes no replica's term."""
     handed_over: bool = False
-    """Whether the leader has resigned and wants this election: nobody follows it any more."""
+    """Whether this is a leadership transfer: the leader has stepped down, so its lease is void."""
 
 
 class VoteReply(msgspec.Struct, frozen=True, tag="V", array_like=True, gc=False):
     """The answer to a :class:`VoteRequest`."""
 
     term: Number
-    """That of the request when granted, otherwise the voter's."""
+    """The request's term if granted, otherwise the voter's."""
     granted: bool
     trial: bool = False
 
 
 class AppendRequest(msgspec.Struct, frozen=True, tag="a", array_like=True, gc=False):
-    """Entries from the leader of ``term``; without any, a sign of life."""
+    """Entries from the leader of ``term``; without any, a heartbeat."""
 
     term: Number
     previous_index: Number
     previous_term: Number
-    """The entry in front of them."""
+    """The entry that precedes ``entries``."""
     commit: Number
-    """Up to where the log is committed."""
+    """The leader's commit index."""
     round: Number
-    """Answers repeat it: so the leader knows who still followed it at a later time than this.
+    """Echoed in the reply, which proves that the follower still followed after the round began.
 
-    0 without entries: only tells what is committed, and is not answered.
+    A request with round 0 and no entries only carries the commit index, and is not acknowledged.
     """
     entries: tuple[Entry, ...] = ()
 
@@ -67,21 +67,21 @@ class AppendReply(msgspec.Struct, frozen=True, tag="A", array_like=True, gc=Fals
     term: Number
     accepted: bool
     index: Number
-    """Up to where the logs are equal, durably; when not accepted, where they may be."""
+    """The durable match index; if rejected, the highest index at which the logs may match."""
     round: Number = 0
 
 
 class SnapshotRequest(msgspec.Struct, frozen=True, tag="s", array_like=True, gc=False):
-    """A part of a snapshot, for a replica that lacks what the leader has compacted."""
+    """A snapshot chunk, for a replica that needs entries the leader has compacted."""
 
     term: Number
     index: Number
     index_term: Number
     membership: Membership
     size: Number
-    """Of the whole state,"""
+    """The size of the whole state."""
     offset: Number
-    """and where in it this part is."""
+    """The offset of this chunk in the state."""
     part: bytes
 
 
@@ -100,15 +100,15 @@ class HandOver(msgspec.Struct, frozen=True, tag="h", array_like=True, gc=False):
 
 
 class JoinRequest(msgspec.Struct, frozen=True, tag="j", array_like=True, gc=False):
-    """The sender belongs to no cluster yet, and looks for one."""
+    """A request to join a cluster, or to become one of its voters."""
 
 
 class JoinReply(msgspec.Struct, frozen=True, tag="J", array_like=True, gc=False):
-    """There is one already, or now."""
+    """The cluster to join, existing or just bootstrapped."""
 
     cluster: str
     membership: Membership
-    """Whom to listen to at first."""
+    """The initial membership of the joining replica."""
 
 
 Message: TypeAlias = (
@@ -123,13 +123,13 @@ Message: TypeAlias = (
 
 
 class Envelope(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """A message with those whom it concerns."""
+    """A message with its cluster, sender and recipient."""
 
     cluster: str
-    """The sender's; empty for none."""
+    """The sender's cluster id; empty if it has none."""
     sender: ReplicaId
     recipient: ReplicaId | None
-    """``None``: whatever replica is on the node."""
+    """``None`` addresses any replica on the node."""
     message: Message | JoinRequest | JoinReply
     supported_version: int = 1
     """The newest cluster version that the sender supports."""
@@ -142,7 +142,7 @@ _decoder = msgspec.msgpack.Decoder(Envelope)
 
 
 def encode(envelope: Envelope) -> bytes:
-    """MessagePack."""
+    """Encode ``envelope`` as MessagePack."""
     return _encoder.encode(envelope)
 
 

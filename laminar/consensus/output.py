@@ -1,4 +1,4 @@
-"""``Output``: what a replica wants done."""
+"""``Output``: the actions that a replica asks its driver to perform."""
 
 from __future__ import annotations
 
@@ -11,16 +11,16 @@ from laminar.consensus.messages import Message
 
 @dataclass(slots=True)
 class Output:
-    """What is to be done, all at once, but for what the comments say."""
+    """A batch of actions. They may run concurrently, except where a field says otherwise."""
 
     messages: list[tuple[ReplicaId, Message]]
     write: Write | None
-    """After the writes before it. :meth:`Replica.written` wants to know when it is durable."""
+    """To persist after all earlier writes. Call :meth:`Replica.written` once it is durable."""
     restore: Snapshot | None
-    """The state to begin with, before anything of ``committed`` is applied."""
+    """A snapshot to load before ``committed`` is applied."""
     committed: tuple[Entry, ...]
     """To be applied, in order."""
     reads: list[tuple[int, int]] = field(default_factory=list)
-    """Numbers of reads that may be served as soon as the entry with that index is applied."""
+    """Read numbers and read indexes. A read may be served once its index is applied."""
     lost_reads: list[int] = field(default_factory=list)
-    """Numbers of reads that have to be tried again, maybe elsewhere."""
+    """Numbers of reads that must be retried, possibly on another node."""

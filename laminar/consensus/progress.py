@@ -1,4 +1,4 @@
-"""``Progress``: how far another replica is, as its leader knows."""
+"""``Progress``: the leader's view of a replica's replication progress."""
 
 from __future__ import annotations
 
@@ -13,46 +13,46 @@ from laminar.consensus.membership import Membership, ReplicaId
 
 @dataclass(slots=True)
 class SnapshotTransfer:
-    """A snapshot on its way to a replica, one part at a time."""
+    """A snapshot being sent to a replica, one chunk at a time."""
 
     snapshot: Snapshot
     offset: int = 0
-    """Where the part begins that is on its way,"""
+    """Start offset of the chunk in flight."""
     end: int = 0
-    """and where it ends."""
+    """End offset of the chunk in flight."""
     sent_at: float = -inf
 
     def received(self, offset: int) -> None:
-        """The replica has everything before ``offset``. What repeats an old answer is ignored."""
+        """Record that the replica has all bytes before ``offset``; ignore duplicate replies."""
         if offset == self.end or offset < self.offset:
             self.offset, self.sent_at = offset, -inf
 
 
 @dataclass(slots=True)
 class Progress:
-    """What the leader knows of one replica."""
+    """The replication state of one replica, as tracked by the leader."""
 
     next: int
     """The next entry to send."""
     match: int = 0
-    """Up to where its log is known to be equal, durably."""
+    """The highest index known to be durably replicated on it."""
     round: int = 0
-    """The newest round that it has answered."""
+    """The newest round that it has acknowledged."""
     told: tuple[int, int] | None = None
-    """The newest round and commit index that it was told."""
+    """The newest round and commit index sent to it."""
     probing: bool = False
-    """Whether it is asked where the logs part, and sent no entries until it has answered."""
+    """Whether the leader is probing for the match index, and sends no entries until a reply."""
     in_flight: deque[int] = field(default_factory=deque)
-    """The last entry of each message that is not answered."""
+    """The last index of each unacknowledged message."""
     transfer: SnapshotTransfer | None = None
 
     def sent(self, last: int) -> None:
-        """Entries up to ``last`` are on their way."""
+        """Record that entries up to ``last`` were sent."""
         self.next = last + 1
         self.in_flight.append(last)
 
     def accepted(self, index: int) -> None:
-        """Its log is equal up to ``index``."""
+        """Record that its log matches up to ``index``."""
         self.match = max(self.match, index)
         self.next = max(self.next, self.match + 1)
         self.probing = False
@@ -62,9 +62,9 @@ class Progress:
             self.transfer = None
 
     def rejected(self, index: int) -> None:
-        """Its log may be equal up to ``index``, and is not up to where entries were sent."""
+        """Record a rejected append; its log may still match up to ``index``."""
         start = max(self.match, index) + 1
-        if start < self.next:  # otherwise this is known
+        if start < self.next:  # otherwise the rejection is stale
             self.next, self.probing, self.told = start, True, None
             self.in_flight.clear()
 
@@ -72,5 +72,5 @@ class Progress:
 def follow(
     progress: Mapping[ReplicaId, Progress], membership: Membership, first: int
 ) -> dict[ReplicaId, Progress]:
-    """What is known of those in ``membership``; who is new is sent entries from ``first`` on."""
+    """The progress of each replica in ``membership``; new replicas start at index ``first``."""
     return {replica: progress.get(replica) or Progress(first) for replica in membership.replicas}

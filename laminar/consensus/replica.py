@@ -1,9 +1,9 @@
 """``Replica``: one replica of a replicated log, by the Raft algorithm, without any I/O.
 
-Messages, the time and finished writes go in; :meth:`Replica.take` says what is to be sent, written
-and applied. What a replica promises to others, it says when the write behind it is finished:
-:class:`~laminar.consensus.entries.Write` and messages are handed out in an order in which the
-driver has nothing to decide.
+Its inputs are messages, the time and write completions; :meth:`Replica.take` returns what to send,
+persist and apply. A *promise*, a message that depends on persistent state, is held back until its
+:class:`~laminar.consensus.entries.Write` is durable, so the driver need not order writes and
+messages itself.
 
 The invariants are in ``docs/design/consensus.md``.
 """
@@ -36,7 +36,7 @@ from laminar.errors import Backpressure, ConfigError, NotLeaderError, ProtocolEr
 
 
 class Role(Enum):
-    """What a replica is at the moment."""
+    """The current Raft role of a replica."""
 
     FOLLOWER = "follower"
     CANDIDATE = "candidate"
@@ -44,7 +44,7 @@ class Role(Enum):
 
 
 class Replica:
-    """The replica ``replica`` of a log, of which ``saved`` is on disk."""
+    """The Raft state machine of ``replica``, started from the persistent state ``saved``."""
 
     def __init__(
         self, replica: ReplicaId, saved: Saved, config: ConsensusConfig, rng: Random, now: float
@@ -53,28 +53,28 @@ class Replica:
         self.term = saved.term
         self.role = Role.FOLLOWER
         self.leader: ReplicaId | None = None
-        """Who leads in this term, as far as is known."""
+        """The leader of the current term, if known."""
         self.log = MemoryLog(saved.snapshot, saved.entries)
         self.commit = max(saved.commit, saved.snapshot.index)
-        """Up to here the log is the same for ever."""
+        """The commit index: entries up to it never change."""
         self.leadership: Leadership | None = None
-        """While this replica leads."""
+        """The leader state; ``None`` unless this replica is the leader."""
         self._vote = saved.vote
         self._votes: dict[ReplicaId, bool] = {}
         self._trial = False
-        """Whether the election under way only asks if there should be one."""
+        """Whether the current election is a pre-vote."""
         self._config, self._rng = config, rng
         self._incoming: tuple[Snapshot, bytearray] | None = None
         """The snapshot that a leader is sending."""
 
         self._written = self._writes = 0
-        """The number of the last write that is finished, and of the last one begun."""
+        """The numbers of the last completed write and the last issued write."""
         self._saved = saved.term, saved.vote
         self._unsaved_from = self.log.last_index + 1
         self._unsaved_snapshot = False
         self._outbox: list[tuple[ReplicaId, Message]] = []
         self._promises: list[tuple[ReplicaId, Message]] = []
-        """What is said when all that is unsaved now is written."""
+        """Messages to send once the currently unsaved state is durable."""
         self._held: deque[tuple[int, ReplicaId, Message]] = deque()
         """Promises, and the write that each waits for."""
         self._restore = saved.snapshot if saved.snapshot.index else None
@@ -82,19 +82,19 @@ class Replica:
         self._reads = 0
         self._lost_reads: list[int] = []
 
-        # It may have followed a leader until a moment ago, who relies on that.
+        # Before the restart it may have followed a leader whose lease is still valid.
         self._heard_at = now
         self._campaign_at = now
         if self.log.membership.voters != (replica,):
             self._restart_timer(now)
 
-    # -- what comes in --------------------------------------------------------------------------
+    # -- inputs ---------------------------------------------------------------------------------
 
     def tick(self, now: float) -> None:
-        """Note that it is ``now``. Needed at :attr:`wake_at`, and does no harm earlier."""
+        """Advance the clock to ``now``. Required at :attr:`wake_at`, and safe to call earlier."""
         if self.leadership is not None:
             if now >= self.leads_until:
-                self._follow(None, now)  # a majority may have elected somebody else
+                self._follow(None, now)  # a majority may have elected another leader
         elif now >= self._campaign_at:
             self._restart_timer(now)
             if self.log.is_electable(self.id, self.commit):
@@ -104,32 +104,32 @@ class Replica:
 
     @property
     def wake_at(self) -> float:
-        """When to call :meth:`tick` and :meth:`take` though nothing has happened."""
+        """The deadline for the next :meth:`tick` and :meth:`take`."""
         if self.leadership is None:
             return self._campaign_at
         return min(self.leadership.heartbeat_at, self.leads_until)
 
     @property
     def leads_until(self) -> float:
-        """Until when nobody else can have been elected, if this replica leads."""
+        """The end of this replica's leader lease, before which no other leader can be elected."""
         if self.leadership is None:
             return -inf
         return self.leadership.confirmed_at + self._config.election_timeout_s
 
     def written(self, number: int, now: float) -> None:
-        """All writes up to ``number`` are durable."""
+        """Record that all writes up to ``number`` are durable."""
         self._written = number
         self._release(now)
 
     def receive(self, sender: ReplicaId, message: Message, now: float) -> None:
-        """``sender`` has sent ``message``.
+        """Handle ``message`` from ``sender``.
 
-        Raises :class:`~laminar.errors.ProtocolError` when no honest replica would have.
+        Raises :class:`~laminar.errors.ProtocolError` if no correct replica could have sent it.
         """
         if message.term > self.term and not _is_trial(message):
             deposes = isinstance(message, VoteRequest) and not message.handed_over
             if deposes and self._has_leader(now):
-                return  # who was cut off, or removed, does not depose a leader whom others follow
+                return  # a partitioned or removed replica must not depose an active leader
             self._enter(message.term, now)
         if message.term < self.term:
             self._refuse(sender, message)
@@ -161,20 +161,20 @@ class Replica:
             self._campaign(now, trial=False, handed_over=True)
 
     def _refuse(self, sender: ReplicaId, message: Message) -> None:
-        """Tell who is behind, so that it catches up."""
+        """Reject a request from an older term, so that its sender learns the current one."""
         if isinstance(message, VoteRequest):
             self._promise(sender, VoteReply(self.term, granted=False, trial=message.trial))
         elif isinstance(message, AppendRequest | SnapshotRequest):
             self._promise(sender, AppendReply(self.term, accepted=False, index=0))
 
-    # -- what users want --------------------------------------------------------------------------
+    # -- client operations ------------------------------------------------------------------------
 
     def propose(self, command: bytes) -> Entry:
-        """Append ``command``. It is committed when the entry comes out of :meth:`take`.
+        """Append ``command``. It is committed when :meth:`take` returns the entry.
 
-        If another one does in its place, it was lost. Raises
-        :class:`~laminar.errors.NotLeaderError`, :class:`~laminar.errors.Backpressure` when too
-        much waits to be committed, and :class:`~laminar.errors.ConfigError` for a command that is
+        If another entry is committed at its index, the command was lost. Raises
+        :class:`~laminar.errors.NotLeaderError`, :class:`~laminar.errors.Backpressure` when the
+        uncompacted log is too large, and :class:`~laminar.errors.ConfigError` for a command that is
         empty or too long.
         """
         self._require_leadership()
@@ -190,10 +190,11 @@ class Replica:
         return self._add(command)
 
     def change_membership(self, membership: Membership) -> Entry:
-        """Append a change of who belongs to the log; see :meth:`propose`.
+        """Append a membership change; see :meth:`propose`.
 
-        Raises :class:`~laminar.errors.ConfigError` when one step does not lead there, and
-        :class:`~laminar.errors.Backpressure` while it is too early for it.
+        Raises :class:`~laminar.errors.ConfigError` unless it is a valid single-server change, and
+        :class:`~laminar.errors.Backpressure` until the previous change and the term's first entry
+        are committed and any new voter has caught up.
         """
         leadership = self._require_leadership()
         check_change(self.log.membership, membership)
@@ -206,10 +207,10 @@ class Replica:
         return entry
 
     def admit(self, newcomer: ReplicaId) -> None:
-        """Take the next step towards ``newcomer`` being the voter of its node.
+        """Take the next step towards making ``newcomer`` the voter of its node.
 
-        First it learns, then it takes the place of the replica that was on the node's last disk.
-        Raises what :meth:`change_membership` does.
+        It is added as a learner, and then replaces the replica of the node's previous disk. Raises
+        what :meth:`change_membership` does.
         """
         membership = self.log.membership
         former = [
@@ -228,9 +229,9 @@ class Replica:
             self.change_membership(membership.with_voter(newcomer))
 
     def hand_over(self) -> None:
-        """Have another voter lead, as soon as one has the whole log.
+        """Transfer leadership to another voter, as soon as one has the whole log.
 
-        Nothing can be proposed meanwhile. Raises :class:`~laminar.errors.NotLeaderError`.
+        Proposals are rejected meanwhile. Raises :class:`~laminar.errors.NotLeaderError`.
         """
         self._require_leadership().resign()
 
@@ -245,17 +246,17 @@ class Replica:
 
     @property
     def compactable(self) -> bool:
-        """Whether the log has become so long that :meth:`compact` should be called."""
+        """Whether the log is large enough that :meth:`compact` should be called."""
         return self.log.bytes > self._config.compact_bytes
 
     def compact(self, index: int, state: bytes) -> None:
-        """Have ``state``, to which all entries up to ``index`` came, take their place."""
+        """Replace the entries up to ``index`` with ``state``, the result of applying them."""
         if index > self.log.snapshot.index:
             self.log.compact(index, state, self._config.entries_kept_max)
             self._unsaved_snapshot = True
 
     def _require_caught_up(self, leadership: Leadership, replica: ReplicaId) -> None:
-        """Nobody counts on a replica that would have to be waited for."""
+        """Keep a lagging replica out of the quorum, where it would delay commits."""
         progress = leadership.progress.get(replica)
         if progress is None or progress.match + self._config.entries_kept_max < self.commit:
             raise Backpressure(f"{replica} must first catch up as a learner")
@@ -267,10 +268,10 @@ class Replica:
             raise NotLeaderError(f"{self.id} is not the leader, {known}", leader=leader)
         return self.leadership
 
-    # -- what goes out --------------------------------------------------------------------------
+    # -- outputs --------------------------------------------------------------------------------
 
     def take(self, now: float) -> Output:
-        """What is to be done since the last call."""
+        """Return the actions accumulated since the last call."""
         if self.leadership is not None:
             self._outbox += self.leadership.requests(self.commit, now)
         write = self._next_write()
@@ -298,7 +299,7 @@ class Replica:
         return Write(self._writes, self.term, self._vote, self.commit, entries, snapshot)
 
     def _promise(self, to: ReplicaId, message: Message) -> None:
-        """Say ``message`` when all that it relies on is durable."""
+        """Send ``message`` once the state that it depends on is durable."""
         self._promises.append((to, message))
 
     def _release(self, now: float) -> None:
@@ -312,7 +313,7 @@ class Replica:
     # -- terms and elections ----------------------------------------------------------------------
 
     def _enter(self, term: int, now: float) -> None:
-        """Follow nobody yet in a newer ``term``. Whatever was said in the old one is void."""
+        """Enter a newer ``term`` with no known leader, dropping the old term's held messages."""
         self.term, self._vote = term, None
         self._promises.clear()
         self._held.clear()
@@ -332,12 +333,12 @@ class Replica:
         self._campaign_at = now + self._config.election_timeout_s * self._rng.uniform(1, 1.5)
 
     def _has_leader(self, now: float) -> bool:
-        """Whether a leader may rely on this replica following it."""
+        """Whether a leader's lease may still depend on this replica."""
         heard_at = self._heard_at if self.leadership is None else self.leadership.confirmed_at
         return now < heard_at + self._config.election_timeout_s
 
     def _campaign(self, now: float, *, trial: bool, handed_over: bool = False) -> None:
-        """Ask for votes in the next term; in a ``trial`` without beginning it."""
+        """Request votes for the next term; a ``trial`` (pre-vote) does not increment the term."""
         if not trial:
             self._enter(self.term + 1, now)
             self._vote = self.id
@@ -354,7 +355,7 @@ class Replica:
             self._promise(self.id, own)
 
     def _consider(self, candidate: ReplicaId, request: VoteRequest, now: float) -> None:
-        """Vote, or say how one would."""
+        """Handle a vote or pre-vote request."""
         log = self.log
         granted = (request.last_term, request.last_index) >= (log.last_term, log.last_index)
         if request.trial:
@@ -371,7 +372,7 @@ class Replica:
         if self.role is not Role.CANDIDATE or reply.trial != self._trial:
             return
         if reply.granted and reply.term != self.term + self._trial:
-            return  # to a question of another term
+            return  # a reply to a request of another term
         self._votes[voter] = reply.granted
         elected = count_votes(self._votes, self.log.membership.voters)
         if elected is False:
@@ -395,7 +396,7 @@ class Replica:
         return entry
 
     def _advance(self, now: float) -> None:
-        """Commit what a majority has. Of older terms that alone would not do: it could be lost."""
+        """Advance the commit index, only to an entry of this term: older ones can still be lost."""
         if self.leadership is None:
             return
         index = self.leadership.replicated()
@@ -435,7 +436,7 @@ class Replica:
     def _receive_part(self, leader: ReplicaId, request: SnapshotRequest) -> None:
         index = request.index
         if self.log.term_at(index) == request.index_term:
-            # All of it is here; to install it would drop later entries that were acknowledged.
+            # The log already covers the snapshot; installing it would drop acknowledged entries.
             self.commit = max(self.commit, index)
         if index <= self.commit:
             self._promise(leader, AppendReply(self.term, True, self.commit))
@@ -459,7 +460,7 @@ class Replica:
 
 
 def _is_trial(message: Message) -> bool:
-    """Whether its term is one that nobody has entered."""
+    """Whether ``message`` carries the prospective term of a pre-vote."""
     if isinstance(message, VoteReply):
         return message.trial and message.granted
     return isinstance(message, VoteRequest) and message.trial

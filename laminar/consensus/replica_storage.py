@@ -1,7 +1,7 @@
-"""``ReplicaStorage``: what a replica keeps on disk, and how it begins from there.
+"""``ReplicaStorage``: persists and recovers the state of a replica.
 
-The superblock says who it is, its term and its vote; the log begins with a snapshot. Both are
-durable when :meth:`ReplicaStorage.save` returns. Calls block.
+The superblock holds its identity, term and vote; the log begins with a snapshot. Both are durable
+when :meth:`ReplicaStorage.save` returns. Calls block.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ from laminar.storage.local.disk import Disk
 from laminar.storage.local.superblock import Superblock
 
 FORMAT: Final = RecordFormat("Raft log", 2)
-"""Of the identity, snapshots and entries. Version 2 adds the cluster version to memberships."""
+"""Covers the identity, snapshots and entries. Version 2 adds the cluster version to memberships."""
 
 _LOG = "log"
 FILES: Final = ("superblock-0", "superblock-1", _LOG)
@@ -35,13 +35,13 @@ class _Identity(msgspec.Struct, frozen=True, array_like=True):
 
     replica: ReplicaId
     cluster: str = ""
-    """Empty until it belongs to one."""
+    """The cluster id; empty until the replica joins one."""
     term: int = 0
     vote: ReplicaId | None = None
 
 
 class _Entries(msgspec.Struct, frozen=True, array_like=True):
-    """A record of the log: ``entries`` take the place of all from the first one's index on."""
+    """A log record: ``entries`` replace all entries from the first one's index on."""
 
     commit: int
     entries: tuple[Entry, ...]
@@ -51,8 +51,9 @@ class ReplicaStorage:
     """The replica of ``node`` on ``disk``; ``new_disk`` names the disk if it is blank.
 
     Raises :class:`~laminar.errors.ConfigError` when it belongs to another node, and
-    :class:`~laminar.errors.CorruptObjectError` when anything that was promised may be lost, or
-    promised by another copy of it. Errors of the disk are passed on.
+    :class:`~laminar.errors.CorruptObjectError` when a vote or acknowledged entry may have been
+    lost, or may have come from another copy of the replica. Disk errors propagate.
+
     Data of a newer release, or data that ``check`` rejects, is not modified.
     """
 
@@ -64,7 +65,7 @@ class ReplicaStorage:
         check: Callable[[Saved, object], None] | None = None,
     ) -> None:
         self.saved: Saved | None = None
-        """What there was to begin with; ``None`` when it belongs to no cluster yet."""
+        """The state loaded at startup; ``None`` until the replica joins a cluster."""
         self._disk, self._check = disk, check
         self._superblock = Superblock(disk)
         self._log = AppendLog(disk, _LOG)
@@ -81,12 +82,12 @@ class ReplicaStorage:
 
     @property
     def replica(self) -> ReplicaId:
-        """Who this is."""
+        """The replica id."""
         return self._identity.replica
 
     @property
     def cluster(self) -> str:
-        """To which cluster it belongs; empty for none."""
+        """The cluster id; empty until the replica joins one."""
         return self._identity.cluster
 
     @property
@@ -95,7 +96,7 @@ class ReplicaStorage:
         return self._log.bytes
 
     def join(self, cluster: str, membership: Membership) -> Saved:
-        """Belong to ``cluster``, which began with ``membership``, from now on."""
+        """Persist that the replica has joined ``cluster``, with the initial ``membership``."""
         self.saved = Saved(Snapshot(0, 0, membership))
         self._log.create([FORMAT.encode(self.saved.snapshot)])
         self._write_identity(_Identity(self.replica, cluster))

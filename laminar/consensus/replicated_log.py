@@ -1,7 +1,7 @@
-"""``ReplicatedLog``: drives the replica of one node. It owns the timers and the disk's thread.
+"""``ReplicatedLog``: drives the replica of one node. It owns the timers and the writer thread.
 
-Commands that a majority has on disk are applied by every node in the same order: whatever is built
-on them is the same everywhere.
+Every replica applies the commands that a majority has persisted in the same order, so all state
+machines reach the same state.
 """
 
 from __future__ import annotations
@@ -42,17 +42,17 @@ from laminar.net.tasks import leave
 from laminar.storage.local.disk import FolderDisk
 
 _RETRY_S: Final = 1.0
-"""Pause before a disk that had no room is written to again."""
+"""Delay before a failed write, for example to a full disk, is retried."""
 
 _HAND_OVER_S: Final = 1.0
-"""How long a leader that is to stop looks for another one. If there is one, that takes a moment."""
+"""Timeout of the leadership transfer at shutdown. With a caught-up voter it is much faster."""
 
 _log = logging.getLogger(__name__)
 _T = TypeVar("_T")
 
 
 class _Answer(Generic[_T]):
-    """What somebody waits for."""
+    """A future: the result or error of a proposal or read."""
 
     def __init__(self) -> None:
         self._event = anyio.Event()
@@ -70,11 +70,11 @@ class _Answer(Generic[_T]):
 
 
 class ReplicatedLog:
-    """The log that ``voters`` keep together, as the node ``node`` takes part in it.
+    """The replica on ``node`` of the log that ``voters`` replicate.
 
-    ``folder`` holds its replica. ``send`` hands a message to another node, or loses it; what comes
-    is for :meth:`receive`. ``fail`` is called when this node cannot take part any more.
-    ``check`` can reject the stored log before it is modified.
+    ``folder`` holds the replica. ``send`` sends a message to another node, best effort; pass
+    incoming messages to :meth:`receive`. ``fail`` is called when the replica stops with a fatal
+    error. ``check`` can reject the stored log before it is modified.
     """
 
     def __init__(
@@ -98,27 +98,27 @@ class ReplicatedLog:
         self._writes: list[Write] = []
         self._closed = False
         self._gathered = Condition()
-        """Told of new writes and of the end."""
+        """Notified of new writes and on close."""
         self._news = anyio.Event()
         self._proposals: dict[int, tuple[int, _Answer[object]]] = {}
-        """By index: the term of each, and who waits for it."""
+        """Pending proposals by index: term and future."""
         self._reads: dict[int, _Answer[None]] = {}
         self._confirmed: list[tuple[int, _Answer[None]]] = []
-        """Reads, and the index that each has to see."""
+        """Confirmed reads, each with its read index."""
         self._refused: Counter[str] = Counter()
         self._term = 0
-        """In which this node leads, with all applied that was before; 0 when it does not."""
+        """The term in which this node leads, once all earlier entries are applied; otherwise 0."""
         self._elected = anyio.Event()
         self._led: dict[str, anyio.Lock] = {}
         self._blocks: set[anyio.CancelScope] = set()
-        """What ends with the term."""
+        """Scopes to cancel when this node steps down."""
         self._stack = AsyncExitStack()
 
     async def __aenter__(self) -> Self:
-        """Read what is on disk.
+        """Load the persistent state and start the replica.
 
         Raises :class:`~laminar.errors.ConfigError` when the folder belongs to another node or
-        process, and :class:`~laminar.errors.CorruptObjectError` when it has lost something.
+        process, and :class:`~laminar.errors.CorruptObjectError` when it has lost data.
         """
         disk = await anyio.to_thread.run_sync(FolderDisk, self._folder)
         try:
@@ -155,14 +155,14 @@ class ReplicatedLog:
         self._end(ClosedError("the replicated log is closed"))
         await leave(self._stack, exc)
 
-    # -- what users want ---------------------------------------------------------------------------
+    # -- client operations -------------------------------------------------------------------------
 
     async def propose(self, command: bytes) -> object:
-        """Have all nodes apply ``command``, and return what the state machine said to it.
+        """Replicate ``command``, and return the state machine's result.
 
-        Raises :class:`~laminar.errors.NotLeaderError` when this node does not lead, or has lost the
-        command (its message says which), and what :meth:`Replica.propose` raises. Who is cancelled
-        does not know whether it is applied.
+        Raises :class:`~laminar.errors.NotLeaderError` when this node is not the leader or the
+        command was lost (the message says which), and what :meth:`Replica.propose` raises. After
+        cancellation the command may or may not be applied.
         """
         entry = self._replica.propose(command)
         answer = _Answer[object]()
@@ -171,7 +171,7 @@ class ReplicatedLog:
         return await answer.wait()
 
     async def read(self) -> None:
-        """Wait until the state machine here has all that was done before this call.
+        """Wait until the local state machine has applied every entry committed before this call.
 
         Raises :class:`~laminar.errors.NotLeaderError`.
         """
@@ -216,27 +216,27 @@ class ReplicatedLog:
     async def set_voter(
         self, node: NodeId, *, votes: bool, is_connected: Callable[[NodeId], bool]
     ) -> None:
-        """Have ``node`` vote from now on, or not any more.
+        """Add ``node`` as a voter, or remove it.
 
         Raises :class:`~laminar.errors.NotLeaderError`, and :class:`~laminar.errors.ConfigError`
-        when it is not there, or the others are too few.
+        when ``node`` has not requested to join, or the remaining voters would have no quorum.
         """
         while True:
-            await self.read()  # so the last step is done
+            await self.read()  # lets the previous step complete
             voters = {*map(node_of, self._replica.log.membership.voters)} - {node}
             there = sum(voter == self._node or is_connected(voter) for voter in voters)
             if not votes and there <= len(voters) // 2:
                 raise ConfigError(
                     f"without {node} only {there} of {len(voters)} voters are reachable"
                 )
-            with suppress(Backpressure):  # it is too early for it
+            with suppress(Backpressure):  # the change is not possible yet
                 if self._lifecycle.set_voter(self._replica, node, votes=votes):
                     return
             self._wake()
             await anyio.sleep(self._config.heartbeat_s)
 
     async def hand_over(self) -> None:
-        """Have another node lead, if this one does, before it stops. That may come to nothing."""
+        """Transfer leadership before shutdown, if this node is the leader. Best effort."""
         if self._term and len(self._replica.log.membership.voters) > 1:
             with anyio.move_on_after(_HAND_OVER_S, shield=True) as term:
                 self._blocks.add(term)
@@ -247,7 +247,7 @@ class ReplicatedLog:
             self._blocks.discard(term)
 
     def statistics(self, is_connected: Callable[[NodeId], bool]) -> ConsensusStatistics:
-        """A snapshot."""
+        """Return a snapshot of the replica's Raft state."""
         lifecycle, replica = self._lifecycle, self._lifecycle.replica
         if replica is None:
             role, term, leader, commit, last = "joining", 0, None, 0, 0
@@ -290,7 +290,7 @@ class ReplicatedLog:
     # -- driving -----------------------------------------------------------------------------------
 
     def receive(self, peer: NodeId, data: bytes) -> None:
-        """``peer`` has sent ``data``. What should not have come is counted, and logged once."""
+        """Handle a message from ``peer``. Rejections are counted, and logged once per reason."""
         try:
             self._lifecycle.receive(peer, data, anyio.current_time())
         except ProtocolError as error:
@@ -310,7 +310,7 @@ class ReplicatedLog:
             self._fail(error)
 
     def _end(self, error: LaminarError) -> None:
-        """Nobody gets an answer any more."""
+        """Fail all pending proposals and reads with ``error``."""
         self._resign()
         for _, answer in self._proposals.values():
             answer.give(error)
@@ -336,7 +336,7 @@ class ReplicatedLog:
                 await self._news.wait()
 
     def _take(self, replica: Replica) -> None:
-        """Do what the replica says is to be done."""
+        """Perform the replica's pending actions."""
         output = replica.take(anyio.current_time())
         self._lifecycle.send(output.messages)
         if output.write is not None:
@@ -396,7 +396,7 @@ class ReplicatedLog:
             _log.info("all voters are upgraded; the cluster version is %d", membership.version)
 
     def _follow_role(self, replica: Replica) -> None:
-        """Let those who lead by this node know."""
+        """Wake or cancel the leader-only blocks when this node gains or loses leadership."""
         leadership = replica.leadership
         if self._term and (leadership is None or replica.term != self._term):
             _log.info("%s is no longer the leader", self._node)
@@ -411,15 +411,15 @@ class ReplicatedLog:
         for block in self._blocks:
             block.cancel()
 
-    # -- the disk's thread -------------------------------------------------------------------------
+    # -- writer thread -----------------------------------------------------------------------------
 
     async def _write(self) -> None:
         await anyio.to_thread.run_sync(self._save_what_comes, limiter=anyio.CapacityLimiter(1))
 
     def _save_what_comes(self) -> None:
-        """Make durable what has gathered, all at once, and then what has meanwhile.
+        """Persist the queued writes in batches (group commit) until the log is closed.
 
-        One thread does it all: to hand a write to one of a pool takes longer than many a disk.
+        A dedicated thread does this because dispatching to a pool is slower than many disks.
         """
         while writes := self._take_writes():
             while not self._closed:
@@ -437,7 +437,7 @@ class ReplicatedLog:
             anyio.from_thread.run_sync(self._written, writes[-1].number)
 
     def _take_writes(self) -> list[Write]:
-        """Wait for some; there are none when the log is closed."""
+        """Wait for queued writes and return them; empty once the log is closed."""
         with self._gathered:
             self._gathered.wait_for(lambda: self._writes or self._closed)
             writes, self._writes = self._writes, []

@@ -1,4 +1,4 @@
-"""``StateMachine``: what is built on a replicated log."""
+"""``StateMachine``: the interface of a replicated state machine."""
 
 from __future__ import annotations
 
@@ -6,16 +6,17 @@ from typing import Protocol
 
 
 class StateMachine(Protocol):
-    """What the commands come to. It is the same on all nodes, so it depends on nothing else."""
+    """A deterministic state machine: its state depends only on the applied commands."""
 
     def apply(self, command: bytes) -> object:
-        """Take the next command; what this returns is for whoever proposed it.
+        """Apply the next command, and return the result for its proposer.
 
-        It must not raise: the command stays in the log, and would end all nodes at every start.
+        It must not raise: the command stays in the log, and would crash every replica at each
+        start.
         """
 
     def save(self) -> bytes:
-        """All that the commands so far came to."""
+        """Serialize the current state as a snapshot."""
 
     def load(self, state: bytes) -> None:
-        """Go on from what :meth:`save` returned, here or on another node."""
+        """Restore a snapshot that :meth:`save` returned on this or another node."""
