@@ -1,4 +1,4 @@
-"""``MetadataClient``: the metadata store, as a node uses it, whoever keeps a ``MetadataState``."""
+"""``MetadataClient``: the metadata store client for any backend that runs a ``MetadataState``."""
 
 from __future__ import annotations
 
@@ -40,19 +40,19 @@ _T = TypeVar("_T")
 
 
 class Calls(AbstractAsyncContextManager["Calls", None], Protocol):
-    """How to ask those who keep the store."""
+    """The transport for requests to the store's backend."""
 
     tasks: TaskGroup
-    """Runs until the context ends."""
+    """A task group that runs until the context exits."""
 
     @property
     def advice(self) -> str:
-        """What to look at when there is no answer."""
+        """Troubleshooting advice for a request that times out."""
 
     async def ask(self, question: Question) -> tuple[Answer, bool]:
-        """The answer, and whether the question was asked only once.
+        """Return the response, and whether the request was sent only once.
 
-        It is asked until there is an answer, which knows of all that was done before the question.
+        Retries until there is a response, which reflects every write committed before the request.
         """
 
 
@@ -105,14 +105,14 @@ class MetadataClient:
             yield watch
 
     async def _read_all(self, prefix: str) -> tuple[int, dict[str, Item]]:
-        """All keys as they are at one revision, and that."""
+        """Return a revision and a consistent snapshot of the keys at that revision."""
         while True:
             page = await self._ask(Scan(prefix), Page)
             items, revision = page.items, page.revision
             while page.more:
                 page = await self._ask(Scan(prefix, after=next(reversed(page.items))), Page)
                 items.update(page.items)
-            # Pages are of different moments: what has changed since the first makes them one.
+            # Pages may have different revisions; replaying later changes makes them consistent.
             while revision < page.revision:
                 caught_up = await self._catch_up(prefix, revision, items)
                 if caught_up is None:
@@ -122,7 +122,7 @@ class MetadataClient:
                 return revision, dict(sorted(items.items()))
 
     async def _catch_up(self, prefix: str, after: int, items: dict[str, Item]) -> int | None:
-        """Have ``items`` follow what was changed; up to where, unless that is forgotten."""
+        """Apply later changes to ``items``; return the new revision, or ``None`` if compacted."""
         news = await self._ask(Follow(prefix, after, waits=False), News)
         for update in news.updates or ():
             for key, item in update.items.items():
@@ -150,14 +150,14 @@ class MetadataClient:
                 if result != Refused("session"):
                     return self._revision(result, when)
                 self._session = None
-                if not once:  # it may have been done before the session was forgotten
+                if not once:  # it may have been applied before the session expired
                     raise MetadataUnavailableError(
                         "this node's metadata session expired: the outcome of the transaction is "
                         "unknown"
                     )
 
     async def _begin(self) -> Session:
-        """The session of this node."""
+        """Return this node's session, opening one if needed."""
         async with self._beginning:
             if self._session is None:
                 began = await self._ask(Begin(time.time_ns() // 1_000), Done)
@@ -165,7 +165,7 @@ class MetadataClient:
             return self._session
 
     def _revision(self, result: object, when: Mapping[str, int]) -> int:
-        """What a transaction has come to."""
+        """Return the revision of a transaction's ``result``, or raise its error."""
         if isinstance(result, Conflict):
             raise ConflictError(result.key, when[result.key], result.revision)
         if result == Refused("lease"):
@@ -199,7 +199,7 @@ class MetadataClient:
         async with holding(lease, duration_s, since, renew, end, tasks):
             yield lease
 
-    # -- asking -----------------------------------------------------------------------------------
+    # -- requests ---------------------------------------------------------------------------------
 
     async def _ask(self, question: Question, kind: type[_T]) -> _T:
         answer, _ = await self._calls.ask(question)
@@ -219,7 +219,7 @@ def answered_within(timeout_s: float, calls: Calls) -> Iterator[None]:
 
 
 def checked(answer: object, kind: type[_T]) -> _T:
-    """``answer``, which has to be a ``kind``: who asks gets what was asked for."""
+    """Return ``answer`` after checking that it has the expected type ``kind``."""
     if not isinstance(answer, kind):
         raise ProtocolError("metadata", f"{answer} does not match the request")
     return answer

@@ -1,4 +1,4 @@
-"""Commands of the metadata store in the replicated log, and what they come to."""
+"""Commands of the metadata store in the replicated log, and their results."""
 
 from __future__ import annotations
 
@@ -24,24 +24,24 @@ class Transaction(msgspec.Struct, frozen=True, tag="t", array_like=True):
 
     session: int
     number: int
-    """However often it is in the log, it is done once."""
+    """The sequence number, which deduplicates retries in the log."""
     answered: int
-    """Nobody waits for those up to this one any more."""
+    """The client no longer needs the results up to this sequence number."""
     changes: dict[str, bytes | None]
     when: dict[str, int]
     lease: int = 0
     bytes_max: int = 0
-    """The store does not grow beyond this. It is here since all have to decide the same."""
+    """The store's size limit. It is part of the command so that all replicas decide alike."""
 
 
 class Grant(msgspec.Struct, frozen=True, tag="g", array_like=True, gc=False):
-    """Begin a lease."""
+    """Grant a lease."""
 
     duration_s: float
 
 
 class End(msgspec.Struct, frozen=True, tag="e", array_like=True, gc=False):
-    """End leases, and delete what hangs on them."""
+    """Revoke leases, and delete their keys."""
 
     leases: tuple[int, ...]
 
@@ -50,25 +50,27 @@ Command: TypeAlias = Begin | Transaction | Grant | End
 
 
 class Done(msgspec.Struct, frozen=True, tag="D", array_like=True, gc=False):
-    """It is done."""
+    """The command succeeded."""
 
     number: int = 0
-    """That of the session, of the lease, or the revision."""
+    """The session id, lease id or revision, depending on the command."""
 
 
 class Conflict(msgspec.Struct, frozen=True, tag="C", array_like=True, gc=False):
-    """``key`` has another revision, this one."""
+    """A condition failed: ``key`` is at ``revision``."""
 
     key: str
     revision: int
 
 
 class Refused(msgspec.Struct, frozen=True, tag="R", array_like=True, gc=False):
-    """Nothing was done."""
+    """The request was rejected and had no effect."""
 
     reason: str
-    """``session`` or ``lease``: there is no such one; ``full``; ``late``: nobody waits for it. For
-    a change of the voters, a sentence."""
+    """``session`` or ``lease`` (not found), ``full``, or ``late`` (the client no longer waits).
+
+    For a voter change, an error message.
+    """
 
 
 Result: TypeAlias = Done | Conflict | Refused
@@ -77,7 +79,7 @@ _decoder: msgspec.msgpack.Decoder[Command] = msgspec.msgpack.Decoder(Command)
 
 
 def encode_command(command: Command) -> bytes:
-    """MessagePack."""
+    """Encode ``command`` as a versioned MessagePack record."""
     return COMMAND_FORMAT.encode(command)
 
 

@@ -1,4 +1,4 @@
-"""``ConfigMap``: one object of Kubernetes that holds some bytes, changed by compare-and-set."""
+"""``ConfigMap``: a Kubernetes ConfigMap that holds a byte string, updated by compare-and-set."""
 
 from __future__ import annotations
 
@@ -26,29 +26,29 @@ FULL_ADVICE: Final = (
 _KEY: Final = "metadata"
 _TIMEOUT_S: Final = 10.0
 _WATCH_S: Final = 60
-"""How long one watch lasts."""
+"""Duration of one watch request."""
 
 _LINE_BYTES_MAX: Final = 4 << 20
-"""Kubernetes takes no objects of more than 1.5 MiB."""
+"""Kubernetes limits objects to 1.5 MiB."""
 
 
 class Held(msgspec.Struct, frozen=True):
-    """What the object holds."""
+    """One version of the ConfigMap."""
 
     data: bytes
     version: str
-    """Whoever replaces it has to name this."""
+    """The ``resourceVersion``, which an update must match."""
     id: str
-    """That of another object, which has its name later, is another one."""
+    """The ``uid``, which changes when the object is deleted and recreated."""
     whole: dict[str, Any]
-    """With what others have added to it."""
+    """The complete object, including fields that other clients added."""
 
 
 class ConfigMap:
-    """Each call is one attempt. It runs on asyncio.
+    """A client for one ConfigMap. It does not retry, and requires asyncio.
 
-    Raises :class:`~laminar.errors.MetadataUnavailableError` when that may help to try again, and
-    :class:`~laminar.errors.ConfigError` when Kubernetes says no.
+    Raises :class:`~laminar.errors.MetadataUnavailableError` for a retryable failure, and
+    :class:`~laminar.errors.ConfigError` when Kubernetes rejects the request.
     """
 
     def __init__(self, config: KubernetesConfig) -> None:
@@ -93,7 +93,7 @@ class ConfigMap:
         return [each for each in self._sockets if each.fileno() != -1]
 
     async def read(self) -> Held:
-        """What it holds now. It is made if there is none."""
+        """Read the ConfigMap, creating it if it does not exist."""
         path = f"{self._path}/{self._config.config_map}"
         async with self._asking("GET", path, missing=True) as response:
             if response.status != 404:
@@ -101,21 +101,21 @@ class ConfigMap:
         metadata = {"name": self._config.config_map, "namespace": self._namespace}
         new = {"apiVersion": "v1", "kind": "ConfigMap", "metadata": metadata}
         async with self._asking("POST", self._path, new) as response:
-            if response.status == 409:  # somebody else has just made it
+            if response.status == 409:  # another client created it concurrently
                 return await self.read()
             return _held(await response.read())
 
     async def replace(self, held: Held, data: bytes) -> Held | None:
-        """Have it hold ``data``, unless it has been changed since it was ``held``."""
+        """Write ``data``; return ``None`` if the object has changed since ``held`` was read."""
         content = {**held.whole, "binaryData": {_KEY: b64encode(data).decode()}}
         path = f"{self._path}/{self._config.config_map}"
         async with self._asking("PUT", path, content) as response:
             return None if response.status == 409 else _held(await response.read())
 
     async def watch(self, version: str) -> AsyncIterator[Held]:
-        """What it holds after ``version``, each time, for a while.
+        """Yield each version after ``version``, until the watch times out.
 
-        It ends early when that is forgotten.
+        It ends early if ``version`` has been compacted or the object is deleted.
         """
         parameters = {
             "watch": "true",
@@ -139,7 +139,7 @@ class ConfigMap:
         *,
         missing: bool = False,
     ) -> AsyncIterator[aiohttp.ClientResponse]:
-        headers = {"Authorization": f"Bearer {self._read('token')}"}  # it is replaced every hour
+        headers = {"Authorization": f"Bearer {self._read('token')}"}  # the token rotates hourly
         headers["Content-Type"] = "application/json"
         body = None if content is None else BytesIO(msgspec.json.encode(content))  # may be large
         timeout = aiohttp.ClientTimeout(total=_WATCH_S + _TIMEOUT_S if parameters else _TIMEOUT_S)
@@ -178,7 +178,7 @@ class ConfigMap:
 
 
 def _held(answer: bytes) -> Held:
-    """The ConfigMap in ``answer``, or in an event of a watch."""
+    """Parse the ConfigMap in a response or watch event."""
     try:
         whole = msgspec.json.decode(answer)
         whole = whole.get("object", whole)

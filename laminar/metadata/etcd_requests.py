@@ -1,8 +1,8 @@
-"""Requests of the metadata store to etcd, and what its answers say; see ``rpc.proto`` of etcd.
+"""The metadata store's etcd requests and response parsers; see etcd's ``rpc.proto``.
 
-Invariant: a transaction is done once, however often it is asked for, and however late. Each uses a
-*marker*, a key of which it knows the revision, and writes it whatever it comes to. So nothing that
-was asked before an answer came can be done after it.
+Invariant: a transaction is applied at most once, however often it is retried or delayed. Each is
+conditional on the revision of a *marker* key, and writes that key whether it succeeds or fails. So
+once a response has arrived, no earlier attempt can still be applied.
 """
 
 from __future__ import annotations
@@ -23,11 +23,11 @@ from laminar.metadata.store import Item, Update
 
 DONE: Final = b"done"
 FAILED: Final = b"failed"
-"""What a marker holds."""
+"""Marker values."""
 
 
 class MetadataLayout:
-    """Where things are in etcd: beside the keys of the nodes, which start with ``prefix/``."""
+    """The key layout in etcd: next to the nodes' keys, which start with ``prefix/``."""
 
     def __init__(self, prefix: str) -> None:
         self._root = f"{prefix}-metadata/".encode()
@@ -35,19 +35,19 @@ class MetadataLayout:
         self._lease = f"{prefix}-metadata.leases/"
 
     def key(self, key: str) -> bytes:
-        """That of ``key``."""
+        """The etcd key of ``key``."""
         return self._root + key.encode()
 
     def name(self, path: bytes) -> str:
-        """The inverse of :meth:`key`. What others wrote there may come out strange."""
+        """The inverse of :meth:`key`. Invalid UTF-8 from other writers is replaced."""
         return path.removeprefix(self._root).decode(errors="replace")
 
     def marker(self, name: str) -> bytes:
-        """That of a marker."""
+        """The etcd key of a marker."""
         return self._marker.encode() + name.encode()
 
     def lease(self, lease: int) -> bytes:
-        """That of a key which is there for as long as ``lease``."""
+        """The etcd key that exists for as long as ``lease`` does."""
         return f"{self._lease}{lease}".encode()
 
     def range(self, prefix: str) -> Json:
@@ -65,7 +65,7 @@ def transaction(
     when: Mapping[str, int],
     lease: int,
 ) -> Json:
-    """Do it, unless ``marker`` has another revision."""
+    """Build a transaction that runs only if ``marker`` is still at ``marker_revision``."""
     conditions = [_has_revision(layout.key(key), revision) for key, revision in when.items()]
     if lease:
         there = {"key": text(layout.lease(lease)), "target": "CREATE", "result": "GREATER"}
@@ -85,7 +85,7 @@ def transaction(
 
 
 def conflict(inner: Json, when: Mapping[str, int]) -> tuple[str, int] | None:
-    """The first key that has not the revision in ``when``, and what it has."""
+    """The first key whose revision differs from ``when``, and its actual revision."""
     for (key, wanted), response in zip(when.items(), objects_of(inner, "responses"), strict=False):
         entries = objects_of(object_of(response, "response_range"), "kvs")
         found = integer(entries[0], "mod_revision") if entries else 0
@@ -105,7 +105,7 @@ def items(layout: MetadataLayout, entries: Iterable[Json]) -> dict[str, Item]:
 
 
 def updates(layout: MetadataLayout, message: Json) -> list[Update]:
-    """Transactions that a watch tells."""
+    """The transactions in a watch response."""
     found: dict[int, dict[str, Item | None]] = {}
     for event in objects_of(result(message), "events"):
         entry = object_of(event, "kv")
@@ -127,5 +127,5 @@ def _change(path: bytes, value: bytes | None, lease: int) -> Json:
 
 
 def _after(prefix: bytes) -> bytes:
-    """The first key behind all that start with ``prefix``, which is UTF-8: no byte is 255."""
+    """The first key after all that start with ``prefix``, which is UTF-8: no byte is 255."""
     return prefix[:-1] + bytes([prefix[-1] + 1])

@@ -73,7 +73,7 @@ class _Marker:
 class EtcdMetadata:
     """See :class:`~laminar.metadata.store.MetadataStore`.
 
-    Calls may also raise :class:`~laminar.errors.KvRefusedError` when etcd refuses them for good.
+    Calls may also raise :class:`~laminar.errors.KvRefusedError` for a non-retryable etcd error.
     """
 
     def __init__(self, etcd: EtcdConfig, config: MetadataConfig, rng: random.Random) -> None:
@@ -82,7 +82,7 @@ class EtcdMetadata:
         self._client = EtcdClient(etcd, None, rng, EtcdCounters())
         self._layout_checked = False
         self._markers: list[_Marker] = []
-        """Those that nobody uses."""
+        """Idle markers."""
         self._marker_lease, self._marker_lease_until = 0, -math.inf
         self._watches = Watches[tuple[int, int]]()
         self._stack = AsyncExitStack()
@@ -118,7 +118,7 @@ class EtcdMetadata:
             return (await self._read_all(prefix))[1]
 
     async def _read_all(self, prefix: str) -> tuple[tuple[int, int], dict[str, Item]]:
-        """All keys as they are at one revision, with the store's identity and that."""
+        """Return etcd's cluster id and revision, and a snapshot of the keys at that revision."""
         while True:
             try:
                 return await self._read_pages(prefix)
@@ -168,7 +168,7 @@ class EtcdMetadata:
     async def _follow(
         self, prefix: str, position: tuple[int, int]
     ) -> tuple[tuple[int, int] | None, list[Update]]:
-        """Wait for what comes behind ``position``. All is to be read again when that is gone."""
+        """Wait for updates after ``position``. A ``None`` position requires a full resync."""
         store, revision = position
         request = {**self._layout.range(prefix), "start_revision": str(revision + 1)}
         idle_s = self._etcd.watch_idle_s
@@ -178,7 +178,7 @@ class EtcdMetadata:
                 if told.get("canceled") or header(told)[0] != store:
                     return None, []
                 if told.get("created") and header(told)[1] < revision:
-                    return None, []  # it has lost what it had said
+                    return None, []  # etcd has lost revisions that it had reported
                 if found := updates(self._layout, message):
                     return (store, found[-1].revision), found
         return position, []
@@ -210,7 +210,7 @@ class EtcdMetadata:
                     inner = object_of(response, "response_txn")
                     marker.revision = header(answer)[1]
                     break
-                # An earlier attempt has come to something.
+                # An earlier attempt already ran and wrote the marker.
                 entries = objects_of(object_of(response, "response_range"), "kvs")
                 if not entries:
                     self._marker_lease_until = -math.inf
@@ -275,13 +275,13 @@ class EtcdMetadata:
             try:
                 await self._call("lease/revoke", {"ID": str(lease)})
             except KvRefusedError as error:
-                if error.code != LEASE_NOT_FOUND:  # it has ended by itself
+                if error.code != LEASE_NOT_FOUND:  # it has already expired
                     raise
 
 
 @contextmanager
 def _unavailable() -> Iterator[None]:
-    """Say it in the words of the metadata store."""
+    """Translate ``KvUnavailableError`` to ``MetadataUnavailableError``."""
     try:
         yield
     except KvUnavailableError as error:

@@ -1,11 +1,11 @@
-"""``KubernetesCalls``: the metadata store in one object of Kubernetes, which is the only authority.
+"""``KubernetesCalls``: the metadata store in one ConfigMap, the only source of truth.
 
-Who wants to change something reads the object, has its own :class:`MetadataState` do it, and writes
-what that came to, unless somebody else was faster. A transaction that was written without an answer
-is found in its session, so it is done once.
+A writer reads the object, applies its command to a local :class:`MetadataState`, and writes the
+result back by compare-and-set. A transaction that was written but not acknowledged is found in its
+session, so a retry does not apply it again.
 
-All nodes count how long holders of leases are silent. Who ends a lease names the sign of life that
-it saw last, so one that sees nothing any more ends none.
+Every node tracks lease expiry. A node revokes a lease only if the renewal counter still has the
+value that it last saw, so a node with a stale view revokes no renewed lease.
 """
 
 from __future__ import annotations
@@ -35,7 +35,7 @@ from laminar.metadata.state_reader import StateReader
 from laminar.net.tasks import leave
 
 BYTES_MAX: Final = 900 * 1024
-"""Most bytes of all keys and values; Kubernetes takes 1 MiB."""
+"""Maximum total size of keys and values; Kubernetes allows 1 MiB."""
 
 FORMAT: Final = RecordFormat("ConfigMap layout", 1)
 
@@ -47,13 +47,13 @@ _log = logging.getLogger(__name__)
 
 
 class _Content(msgspec.Struct, array_like=True):
-    """What the object holds."""
+    """The content of the ConfigMap."""
 
     state: bytes = b""
     writes: int = 0
-    """How often it was written."""
+    """The number of writes so far."""
     signs: dict[int, int] = {}
-    """How often the holder of each lease has said that it lives."""
+    """The renewal counter of each lease."""
 
 
 class KubernetesCalls:
@@ -67,7 +67,7 @@ class KubernetesCalls:
         self._seen = _Content()
         """The newest content that this node knows."""
         self._id = ""
-        """Of the object, which may be deleted and made anew."""
+        """The object's ``uid``; it may be deleted and recreated."""
         self._state = MetadataState(limits.history_bytes_max, _SESSIONS_MAX)
         self._reader = StateReader(self._state)
         self._stack = AsyncExitStack()
@@ -77,7 +77,7 @@ class KubernetesCalls:
         self._clock = LeaseClock(anyio.current_time())
         await self._stack.enter_async_context(self._object)
         try:
-            await self._read()  # whoever may not learns it now
+            await self._read()  # fail at startup if permissions are missing
         except BaseException:
             await self._stack.aclose()
             raise
@@ -112,7 +112,7 @@ class KubernetesCalls:
         raise MetadataUnavailableError("unreachable")
 
     async def _answer(self, question: Question) -> Answer | None:
-        """One attempt; ``None`` when somebody else was faster."""
+        """Make one attempt; return ``None`` on a write conflict."""
         if isinstance(question, Follow):
             return await self._reader.answer(question)
         held, content = await self._read()
@@ -144,7 +144,7 @@ class KubernetesCalls:
         return held, self._take(held)
 
     async def _write(self, held: Held, content: _Content, state: MetadataState) -> bool:
-        """Have the object hold ``state``; whether it was still as it was ``held``."""
+        """Write ``state`` if the object is unchanged since ``held``; return whether it was."""
         signs = {lease: content.signs.get(lease, 0) for lease in state.leases}
         content = _Content(state.save(), content.writes + 1, signs)
         written = await self._object.replace(held, FORMAT.encode(content))
@@ -153,7 +153,7 @@ class KubernetesCalls:
         return written is not None
 
     def _take(self, held: Held) -> _Content:
-        """Note what the object holds, unless something newer is known."""
+        """Decode ``held``, and update the local state unless that is newer."""
         content = _Content()
         if held.data:
             FORMAT.check(held.data, self._object)
@@ -169,7 +169,7 @@ class KubernetesCalls:
         return content
 
     async def _follow(self) -> None:
-        """Know what others write."""
+        """Watch the ConfigMap for writes by other nodes."""
         for attempt in count():
             with _logged("cannot be watched"):
                 first, _ = await self._read()
@@ -178,7 +178,7 @@ class KubernetesCalls:
             await anyio.sleep(backoff_s(attempt % 8, *_PAUSE_S, self._rng))
 
     async def _end_leases(self) -> None:
-        """End those whose holders are silent. All nodes try, and one succeeds."""
+        """Revoke expired leases. All nodes try, and one succeeds."""
         while True:
             await anyio.sleep(TICK_S)
             ended = self._clock.tick(self._state.leases, anyio.current_time())
@@ -193,7 +193,7 @@ class KubernetesCalls:
 
 
 def _copy(saved: bytes) -> MetadataState:
-    """What can be changed, and thrown away."""
+    """Load ``saved`` into a scratch state."""
     state = MetadataState(0, _SESSIONS_MAX)
     if saved:
         state.load(saved)
@@ -202,7 +202,7 @@ def _copy(saved: bytes) -> MetadataState:
 
 @contextmanager
 def _logged(what: str) -> Iterator[None]:
-    """It is tried again."""
+    """Log and suppress an error; the caller retries."""
     try:
         yield
     except LaminarError as error:

@@ -1,4 +1,4 @@
-"""``LeaderCalls``: questions to whoever leads the voters, asked until there is an answer."""
+"""``LeaderCalls``: sends requests to the Raft leader, and retries until one is answered."""
 
 from __future__ import annotations
 
@@ -30,19 +30,19 @@ from laminar.model import NodeId
 from laminar.net.tasks import leave
 
 _ATTEMPT_S: Final = 1.0
-"""How long to wait for an answer before the question is asked again."""
+"""Timeout of one attempt, after which the request is retried."""
 
 _RENEWAL_ATTEMPT_S: Final = 0.25
 """The same for a lease renewal, which has to find a new leader before the lease expires."""
 
 _PAUSE_S: Final = 0.01, 0.2
-"""First and longest pause before that, when somebody has answered."""
+"""Initial and maximum backoff between attempts."""
 
 _log = logging.getLogger(__name__)
 
 
 class _Asked:
-    """A question that was sent to ``peer`` last. An answer counts whoever gives it, and when."""
+    """A pending request, last sent to ``peer``. A response to any of its attempts is accepted."""
 
     def __init__(self, peer: NodeId) -> None:
         self.peer = peer
@@ -59,7 +59,7 @@ class _Asked:
 class LeaderCalls:
     """See :class:`~laminar.metadata.client.Calls`.
 
-    ``voters`` say who leads them; the first is asked first.
+    ``voters`` redirect requests to their leader; the first is tried first.
     """
 
     advice = "a majority of the voters must be running and connected; see `laminar status`"
@@ -67,9 +67,9 @@ class LeaderCalls:
     def __init__(self, bus: Bus, voters: Iterable[NodeId], rng: random.Random) -> None:
         self._bus, self._voters, self._rng = bus, tuple(voters), rng
         self._leader: NodeId | None = None
-        """Whom to ask, as far as is known."""
+        """The leader, if known."""
         self._numbers = count(rng.getrandbits(32))
-        """Another life of this node has others."""
+        """Request ids. They start at random, so that they differ between incarnations."""
         self._asked: dict[int, _Asked] = {}
         self._stack = AsyncExitStack()
         self._closed = False
@@ -88,7 +88,7 @@ class LeaderCalls:
         await leave(self._stack, exc)
 
     async def ask(self, question: LeaderQuestion) -> tuple[Answer, bool]:
-        """See :class:`~laminar.metadata.client.Calls`. It waits for as long as nobody leads."""
+        """See :class:`~laminar.metadata.client.Calls`. It waits while there is no leader."""
         patience_s = _RENEWAL_ATTEMPT_S if isinstance(question, Renew) else _ATTEMPT_S
         if isinstance(question, Follow) and question.waits:
             patience_s += FOLLOW_S
@@ -138,7 +138,7 @@ class LeaderCalls:
                 self._asked[number].give(peer, answer)
 
     async def _follow_connections(self) -> None:
-        """Wait for no answer over a connection that has ended."""
+        """Fail an attempt as soon as its connection closes."""
         async with self._bus.watch_peers() as events:
             async for event in events:
                 if not event.connected:

@@ -1,8 +1,8 @@
-"""``LeaseClock``: when leases end, as the leader of one term counts it.
+"""``LeaseClock``: tracks lease expiry for the leader of one term.
 
-Pure. Each leader begins anew, and gives all leases their whole duration: it does not know what was
-said to the one before it. Time in which this process stood still does not count, since what holders
-said meanwhile may still have to be read.
+Pure. A new leader resets every lease to its full duration, because it does not know which renewals
+its predecessor received. Time during which this process was paused does not count, because renewals
+sent meanwhile may still be unread.
 """
 
 from __future__ import annotations
@@ -11,18 +11,18 @@ from collections.abc import Mapping
 from typing import Final
 
 TICK_S: Final = 0.25
-"""How often to look."""
+"""Interval between expiry checks."""
 
 
 class LeaseClock:
-    """A leader's, which was elected at ``now``."""
+    """The lease timers of a leader that was elected at ``now``."""
 
     def __init__(self, now: float) -> None:
         self._now = now
         self._left_s: dict[int, float] = {}
 
     def renewed(self, lease: int) -> None:
-        """The holder of ``lease`` lives."""
+        """Reset ``lease`` to its full duration."""
         self._left_s.pop(lease, None)
 
     def has_expired(self, lease: int) -> bool:
@@ -30,7 +30,7 @@ class LeaseClock:
         return lease in self._left_s and self._left_s[lease] <= 0
 
     def tick(self, leases: Mapping[int, float], now: float) -> tuple[int, ...]:
-        """Those of ``leases``, which last so long, that have ended."""
+        """Advance to ``now`` and return the expired leases; ``leases`` maps ids to durations."""
         passed_s, self._now = min(now - self._now, 2 * TICK_S), now
         # Time since the last tick may precede a renewal, so it is not charged to a renewed lease.
         self._left_s = {

@@ -14,10 +14,10 @@ from laminar.errors import LaminarError, LeaseLostError
 from laminar.metadata.store import LeaseId
 
 RENEWALS_PER_LEASE: Final = 3
-"""How often a lease is renewed before it would end."""
+"""Renewals per lease duration."""
 
 _END_TIMEOUT_S: Final = 1.0
-"""Longest time to end a lease early. It ends by itself soon."""
+"""Timeout for revoking a lease, which otherwise expires soon anyway."""
 
 _log = logging.getLogger(__name__)
 

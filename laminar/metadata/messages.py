@@ -1,6 +1,7 @@
-"""Messages between those who use the metadata store and the voters that keep it; their codec.
+"""Messages between metadata clients and the voters, and their codec.
 
-Invariant: whatever is lost, repeated or late does no harm. Who gets no answer asks again.
+Invariant: messages can safely be lost, duplicated or delayed. A client that gets no response
+retries.
 """
 
 from __future__ import annotations
@@ -23,7 +24,7 @@ class Get(msgspec.Struct, frozen=True, tag="G", array_like=True, gc=False):
 
 
 class Scan(msgspec.Struct, frozen=True, tag="S", array_like=True, gc=False):
-    """Asks for some of the keys that start with ``prefix``, behind ``after``."""
+    """Asks for a page of the keys that start with ``prefix`` and sort after ``after``."""
 
     prefix: str
     after: str = ""
@@ -38,7 +39,7 @@ class Page(msgspec.Struct, frozen=True, tag="P", array_like=True, gc=False):
 
 
 class Follow(msgspec.Struct, frozen=True, tag="F", array_like=True, gc=False):
-    """Asks for what has changed after a revision; the answer may wait until something has."""
+    """Asks for the changes after a revision; with ``waits``, a long poll."""
 
     prefix: str
     after: int
@@ -46,32 +47,32 @@ class Follow(msgspec.Struct, frozen=True, tag="F", array_like=True, gc=False):
 
 
 class News(msgspec.Struct, frozen=True, tag="N", array_like=True, gc=False):
-    """What has changed up to ``revision``."""
+    """The changes up to ``revision``."""
 
     revision: int
     updates: list[Update] | None
-    """``None`` when that is forgotten."""
+    """``None`` if they are no longer in the history."""
 
 
 class Renew(msgspec.Struct, frozen=True, tag="r", array_like=True, gc=False):
-    """Says that the holder of a lease lives."""
+    """Renews a lease."""
 
     lease: int
 
 
 class AskStatus(msgspec.Struct, frozen=True, tag="Q", array_like=True, gc=False):
-    """Asks the leader what it knows of the voters."""
+    """Asks for the leader's view of the voters."""
 
 
 class SetVoter(msgspec.Struct, frozen=True, tag="V", array_like=True, gc=False):
-    """Asks for ``node`` to vote, or not to."""
+    """Adds or removes ``node`` as a voter."""
 
     node: NodeId
     votes: bool
 
 
 class NotLeading(msgspec.Struct, frozen=True, tag="L", array_like=True, gc=False):
-    """Somebody else has to be asked, or nobody can answer now."""
+    """The recipient cannot serve as the leader; ``leader`` is a redirect, if known."""
 
     leader: NodeId | None
 
@@ -88,7 +89,7 @@ _answers = msgspec.msgpack.Decoder(tuple[int, Answer])
 
 
 def encode(number: int, message: LeaderQuestion | Answer) -> bytes:
-    """MessagePack. The answer has the number of the question."""
+    """Encode as MessagePack. A response carries the ``number`` of its request."""
     return _encoder.encode((number, message))
 
 
@@ -101,7 +102,7 @@ def decode_question(peer: str, data: bytes) -> tuple[int, LeaderQuestion]:
 
 
 def decode_answer(peer: str, data: bytes) -> tuple[int, Answer]:
-    """As :func:`decode_question` does."""
+    """Like :func:`decode_question`, for a response."""
     return _decode(peer, data, _answers)
 
 

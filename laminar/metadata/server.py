@@ -1,4 +1,4 @@
-"""``MetadataServer``: answers those who use the metadata store, on the voter that leads."""
+"""``MetadataServer``: serves metadata requests on the Raft leader."""
 
 from __future__ import annotations
 
@@ -48,14 +48,14 @@ _log = logging.getLogger(__name__)
 
 
 class MetadataServer:
-    """The :class:`~laminar.consensus.state_machine.StateMachine` of a log, which others can ask."""
+    """A :class:`~laminar.consensus.state_machine.StateMachine` that also serves client requests."""
 
     def __init__(self, config: MetadataConfig) -> None:
         self.state = MetadataState(config.history_bytes_max)
         self._config = config
         self._reader = StateReader(self.state)
         self._clock: LeaseClock | None = None
-        """While this node leads."""
+        """``None`` unless this node is the leader."""
         self._answering = 0
 
     # -- as a state machine ---------------------------------------------------------------------
@@ -83,11 +83,11 @@ class MetadataServer:
     # -- answering --------------------------------------------------------------------------------
 
     async def run(self, log: ReplicatedLog, bus: Bus) -> None:
-        """Answer what comes over ``bus``, for ever."""
+        """Serve requests from ``bus`` until cancelled."""
         async with anyio.create_task_group() as tasks:
             tasks.start_soon(self._end_leases, log)
             async for peer, payload in bus.subscribe(QUESTIONS):
-                if self._answering < self._config.requests_max:  # otherwise it asks again
+                if self._answering < self._config.requests_max:  # otherwise the client retries
                     self._answering += 1
                     tasks.start_soon(self._serve, log, bus, peer, payload)
 
@@ -99,15 +99,15 @@ class MetadataServer:
                     answer = await self._answer(log, question, bus.is_connected)
                 except NotLeaderError as error:
                     answer = NotLeading(None if error.leader is None else NodeId(error.leader))
-                except ConfigError as error:  # limits are others there
+                except ConfigError as error:  # the client has different limits
                     answer = Refused(str(error))
                 except Backpressure:
-                    return  # it asks again
+                    return  # the client retries
                 with suppress(Backpressure, PeerUnreachableError):
                     bus.try_send(peer, ANSWERS, encode(number, answer))
         except ProtocolError as error:
             _log.warning("rejected a metadata request: %s", error)
-        except LaminarError as error:  # the node says so itself, if it has to end
+        except LaminarError as error:  # the node itself reports a fatal error
             _log.warning("cannot answer a metadata request: %s", error)
         finally:
             self._answering -= 1
@@ -143,9 +143,9 @@ class MetadataServer:
         return Done() if lease in self.state.leases else Refused("lease")
 
     async def _end_leases(self, log: ReplicatedLog) -> None:
-        """End those whose holders are silent, for as long as this node leads.
+        """Revoke expired leases whenever this node is the leader.
 
-        What it decides is in the log of the term in which it was counted, or nowhere.
+        A revocation is appended in the term in which the expiry was measured, or not at all.
         """
         while True:
             with suppress(NotLeaderError):
@@ -155,6 +155,6 @@ class MetadataServer:
                         await anyio.sleep(TICK_S)
                         ended = self._clock.tick(self.state.leases, anyio.current_time())
                         if ended:
-                            with suppress(Backpressure):  # it decides again
+                            with suppress(Backpressure):  # retried at the next tick
                                 await log.propose(encode_command(End(ended)))
             self._clock = None

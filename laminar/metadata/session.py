@@ -1,4 +1,4 @@
-"""``Session``: numbers the transactions of one node, so that each is done once."""
+"""``Session``: numbers a node's transactions, so that retries are deduplicated."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from contextlib import contextmanager
 
 
 class Session:
-    """The session ``number``."""
+    """The client side of the session with the id ``number``."""
 
     def __init__(self, number: int) -> None:
         self.number = number
@@ -16,7 +16,7 @@ class Session:
 
     @contextmanager
     def transaction(self) -> Iterator[tuple[int, int]]:
-        """The number of the next one, and up to which nobody waits any more."""
+        """Yield the next sequence number, and the number up to which no result is awaited."""
         self._last += 1
         number = self._last
         self._open.add(number)

@@ -1,7 +1,7 @@
 """``MetadataState``: the state machine of the metadata store.
 
-Pure, and the same on all nodes: only commands change it. What it remembers of the last transactions
-is for watches, and not part of what is saved.
+Pure and deterministic: only commands change it. The history of recent transactions serves watches,
+and is not part of a snapshot.
 """
 
 from __future__ import annotations
@@ -31,16 +31,16 @@ from laminar.metadata.store import ABSENT, KEYS_MAX, Item, Update
 SNAPSHOT_FORMAT: Final = RecordFormat("metadata snapshot", 1)
 
 SESSIONS_MAX: Final = 16_384
-"""Whoever has not written for longest has to begin a new one."""
+"""Maximum sessions. The least recently used is evicted, and its client must open a new one."""
 
 _ITEM_BYTES: Final = 64
-"""What a key counts beyond its name and value."""
+"""Overhead counted per key, in addition to its name and value."""
 
 
 class _Session(msgspec.Struct, array_like=True):
     answered: int = 0
     results: dict[int, Result] = {}
-    """Of the transactions behind ``answered``."""
+    """Results of the transactions after ``answered``."""
 
 
 class _Saved(msgspec.Struct, frozen=True, array_like=True):
@@ -57,7 +57,7 @@ class _Saved(msgspec.Struct, frozen=True, array_like=True):
 
 
 class MetadataState:
-    """Keys, leases and sessions. It remembers transactions of up to ``history_bytes_max``."""
+    """Keys, leases and sessions, with a transaction history of up to ``history_bytes_max``."""
 
     def __init__(self, history_bytes_max: int, sessions_max: int = SESSIONS_MAX) -> None:
         self._history_bytes_max, self._sessions_max = history_bytes_max, sessions_max
@@ -65,12 +65,12 @@ class MetadataState:
 
     def _restore(self, saved: _Saved) -> None:
         self.revision = saved.revision
-        """That of the last transaction that changed something."""
+        """The revision of the last transaction that changed a key."""
         self.leases = saved.leases
-        """How long each lasts without a sign of life."""
+        """The duration of each lease, in seconds."""
         self._last_id = saved.last_id
         self._sessions = dict(saved.sessions)
-        """Who has written longest ago comes first."""
+        """Least recently used first."""
         self._keys = saved.keys
         """Sorted."""
         self._items = {
@@ -78,7 +78,7 @@ class MetadataState:
             for key, value, revision in zip(saved.keys, saved.values, saved.revisions, strict=True)
         }
         self.bytes = sum(_size(key, item.value) for key, item in self._items.items())
-        """How much there is."""
+        """The total size of all items."""
         self._lease_of = saved.leased
         self._keys_of: dict[int, dict[str, None]] = {}
         """By lease, in the order in which they were set."""
@@ -91,7 +91,7 @@ class MetadataState:
         """Transactions up to this one are not in the history."""
 
     def follow(self, state: bytes) -> None:
-        """Go on from what another one has saved later, and remember the difference."""
+        """Load a later snapshot of another copy, and record the difference in the history."""
         items, history, revision = self._items, self._history, self.revision
         size, forgotten = self._history_bytes, self._forgotten
         self.load(state)
@@ -118,7 +118,7 @@ class MetadataState:
         return self._last_id
 
     def __len__(self) -> int:
-        """How many keys there are."""
+        """The number of keys."""
         return len(self._items)
 
     # -- as a state machine ---------------------------------------------------------------------
@@ -167,11 +167,11 @@ class MetadataState:
     # -- reading ----------------------------------------------------------------------------------
 
     def get(self, key: str) -> Item | None:
-        """What ``key`` holds."""
+        """Return the item at ``key``, or ``None``."""
         return self._items.get(key)
 
     def items(self, prefix: str = "", after: str = "") -> Iterator[tuple[str, Item]]:
-        """Those whose keys start with ``prefix`` and are behind ``after``, sorted."""
+        """The items whose keys start with ``prefix`` and sort after ``after``, in order."""
         keys = self._keys
         start = max(bisect_left(keys, prefix), bisect_right(keys, after))
         for position in range(start, len(keys)):
@@ -180,9 +180,9 @@ class MetadataState:
             yield keys[position], self._items[keys[position]]
 
     def updates(self, prefix: str, after: int) -> list[Update] | None:
-        """Transactions after that revision, with those of their keys that start with ``prefix``.
+        """The transactions after revision ``after``, limited to keys that start with ``prefix``.
 
-        ``None`` when some are forgotten.
+        Returns ``None`` if the history does not cover that revision.
         """
         if not self._forgotten <= after <= self.revision:
             return None
@@ -198,7 +198,7 @@ class MetadataState:
     # -- changing ---------------------------------------------------------------------------------
 
     def _once(self, transaction: Transaction) -> Result:
-        """Do what was not done yet; say again what was."""
+        """Apply a new transaction, or return the cached result of a duplicate."""
         session = self._sessions.pop(transaction.session, None)
         if session is None:
             return Refused("session")
@@ -233,7 +233,7 @@ class MetadataState:
         return Done(self.revision)
 
     def _delete_all(self, keys: Mapping[str, None]) -> None:
-        """In steps that watches can tell."""
+        """Delete ``keys`` in batches that each fit in a watch response."""
         names = list(keys)
         for start in range(0, len(names), KEYS_MAX):
             self._change(dict.fromkeys(names[start : start + KEYS_MAX]), 0)

@@ -1,6 +1,6 @@
-"""``StateReader``: answers questions from a copy of the metadata store, now or when it changes.
+"""``StateReader``: serves reads and long polls from a copy of the metadata store.
 
-An answer fits a message of the bus.
+Each response fits in a bus message.
 """
 
 from __future__ import annotations
@@ -14,13 +14,13 @@ from laminar.metadata.state import MetadataState
 from laminar.metadata.store import Item
 
 FOLLOW_S: Final = 5.0
-"""How long, at most, who follows waits for news."""
+"""Maximum duration of a long poll."""
 
 _ANSWER_BYTES: Final = 96 * 1024
-"""An answer is ended when it has so much, which leaves room for one more item or transaction."""
+"""Size at which a response is cut off; it leaves room for one more item or transaction."""
 
 _ITEM_BYTES: Final = 40
-"""Most that an item needs beyond its key and value."""
+"""Maximum encoding overhead of an item, in addition to its key and value."""
 
 
 class StateReader:
@@ -31,13 +31,13 @@ class StateReader:
         self._news: anyio.Event | None = None
 
     def changed(self) -> None:
-        """There may be something for those who follow."""
+        """Wake the pending long polls."""
         if self._news is not None:
             self._news.set()
             self._news = None
 
     async def answer(self, question: Get | Scan | Follow) -> Page | News:
-        """Say what is there, or wait for what comes."""
+        """Serve a read, or wait for changes to serve a long poll."""
         state = self._state
         if isinstance(question, Get):
             item = state.get(question.key)

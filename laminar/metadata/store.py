@@ -1,8 +1,8 @@
-"""``MetadataStore``: what a cluster agrees on, as every node sees it.
+"""``MetadataStore``: the interface of the cluster-wide key-value store.
 
-It is linearizable: whoever reads or commits sees all that was committed before. Each transaction
-that changes something has a *revision*, higher than those before, and each key that of the
-transaction which wrote it last.
+It is linearizable: every read or commit observes all earlier commits. Each transaction that changes
+a key gets a *revision* higher than all earlier ones, and each key carries the revision of its last
+write.
 
 ``laminar.testing.metadata.check_metadata`` is this contract as a test suite.
 """
@@ -23,10 +23,10 @@ LeaseId = NewType("LeaseId", int)
 
 NO_LEASE: Final = LeaseId(0)
 ABSENT: Final = 0
-"""The revision of a key that is not there."""
+"""The revision of a key that does not exist."""
 
 KEYS_MAX: Final = 100
-"""Most keys that one transaction changes, and most that it looks at: etcd takes few more."""
+"""Maximum keys that one transaction changes, and that it compares; etcd allows only a few more."""
 
 DURATION_S_MAX: Final = 86_400
 
@@ -138,7 +138,7 @@ def check_transaction(
 def check_key(key: str, config: MetadataConfig) -> int:
     """Return the size of ``key``.
 
-    Raises :class:`~laminar.errors.ConfigError` when it is too long, or no text.
+    Raises :class:`~laminar.errors.ConfigError` unless it is a string of a valid length.
     """
     if not isinstance(key, str):
         raise ConfigError(f"a key must be a string, not {type(key).__name__}: {key!r}")
@@ -160,6 +160,6 @@ def check_prefix(prefix: str, config: MetadataConfig) -> None:
 
 
 def check_duration(duration_s: float) -> None:
-    """Raise :class:`~laminar.errors.ConfigError` unless a lease may last so long."""
+    """Raise :class:`~laminar.errors.ConfigError` for an out-of-range lease duration."""
     if not 1 <= duration_s <= DURATION_S_MAX:
         raise ConfigError(f"a lease must last 1 to {DURATION_S_MAX} seconds, got {duration_s!r}")

@@ -1,4 +1,4 @@
-"""``Voters``: the nodes that keep the metadata store, as any node can ask and change them."""
+"""``Voters``: inspects and changes the metadata store's voters from any node."""
 
 from __future__ import annotations
 

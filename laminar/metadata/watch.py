@@ -1,6 +1,6 @@
 """``Watch``: the iterator of :meth:`~laminar.metadata.store.MetadataStore.watch`.
 
-It asks for more when it is read, so nothing gathers for who is slow.
+It fetches updates on demand, so nothing is buffered for a slow consumer.
 """
 
 from __future__ import annotations
@@ -18,17 +18,17 @@ from laminar.metadata.store import Update
 from laminar.watching import Watcher
 
 P = TypeVar("P")
-"""A position: what a store needs to know to go on from there."""
+"""A position from which a store can resume a watch."""
 
 Pull: TypeAlias = Callable[[P | None], Awaitable[tuple[P | None, list[Update]]]]
-"""Waits for what comes after a position, and returns it with the next one.
+"""Waits for the updates after a position, and returns the next position with them.
 
-``None`` is the position before everything.
+``None`` is the initial position.
 """
 
 
 class Watch(Watcher[Update], Generic[P]):
-    """What ``pull`` says, one update at a time. It runs in ``tasks``, whoever is cancelled."""
+    """Iterates over updates. ``pull`` runs in ``tasks``, so cancelling a read loses none."""
 
     def __init__(self, pull: Pull[P], tasks: TaskGroup) -> None:
         super().__init__(self._next)
@@ -74,7 +74,7 @@ class Watches(Generic[P]):
 
     @contextmanager
     def open(self, pull: Pull[P], tasks: TaskGroup) -> Iterator[Watch[P]]:
-        """One that is closed when the block is left."""
+        """Open a watch that is closed when the block exits."""
         watch = Watch(pull, tasks)
         self._open.add(watch)
         try:
@@ -84,6 +84,6 @@ class Watches(Generic[P]):
             watch.close()
 
     def close(self) -> None:
-        """Close all: the store is closed."""
+        """Close all watches when the store closes."""
         for watch in self._open:
             watch.close()
