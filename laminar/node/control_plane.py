@@ -1,4 +1,4 @@
-"""``ControlPlane``: a node's part in what the whole cluster agrees on."""
+"""``ControlPlane``: a node's Raft replica, metadata store and leader election."""
 
 from __future__ import annotations
 
@@ -31,9 +31,9 @@ _LEASE_ELECTIONS: Final = 3
 
 
 class ControlPlane:
-    """What ``config`` says of it, for the node ``node``.
+    """The control plane of ``node``, as set up by ``config``.
 
-    ``fail`` is called when the node cannot take part any more.
+    ``fail`` is called when its replica stops with a fatal error.
     """
 
     def __init__(
@@ -105,7 +105,7 @@ class ControlPlane:
         self._tasks.start_soon(server.run, self._log, self._bus)
         return server
 
-    # -- what users want --------------------------------------------------------------------------
+    # -- public interface -------------------------------------------------------------------------
 
     @property
     def metadata(self) -> MetadataStore:
@@ -142,7 +142,7 @@ class ControlPlane:
         )
 
     def statistics(self) -> ConsensusStatistics | None:
-        """Of the replica, if the node has one."""
+        """The statistics of the node's replica, if it has one."""
         return None if self._log is None else self._log.statistics(self._bus.is_connected)
 
     # -- between replicas -------------------------------------------------------------------------
@@ -153,5 +153,5 @@ class ControlPlane:
             log.receive(peer, data)
 
     def _tell(self, peer: NodeId, data: bytes) -> None:
-        with suppress(Backpressure, PeerUnreachableError):  # it will be said again
+        with suppress(Backpressure, PeerUnreachableError):  # Raft retransmits
             self._bus.try_send(peer, REPLICA_TOPIC, data)

@@ -1,7 +1,7 @@
-"""Dead members: who is gone since when. Pure.
+"""Tracks dead and departed members, and when they went. Pure.
 
-A member that died is kept until it returns, although the discovery forgets it earlier: an alert
-that it raised must not end by itself.
+A dead member is retained until it returns, even after discovery has removed it, so that its alert
+does not resolve by itself.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ from laminar.cluster.gossip.member import Member, MemberState
 from laminar.model import NodeId
 
 DEAD_MAX: Final = 4096
-"""Most that are kept; the oldest go first."""
+"""Maximum members retained; the oldest are evicted first."""
 
 
 class DeadMembers:
@@ -25,7 +25,7 @@ class DeadMembers:
         self._gone: dict[NodeId, Member] = {}
 
     def note(self, member: Member, wall_s: float) -> None:
-        """``member`` was told to be so at the time of day ``wall_s``."""
+        """Record the state of ``member``, observed at the wall-clock time ``wall_s``."""
         known = self._gone.get(member.node)
         if known is not None and known.state is member.state:
             return
@@ -36,7 +36,7 @@ class DeadMembers:
                 del self._gone[next(iter(self._gone))]
 
     def among(self, members: Mapping[NodeId, Member], wall_s: float) -> dict[NodeId, Member]:
-        """``members`` and the dead that were forgotten; those that are gone with the time."""
+        """Return ``members`` plus the retained dead ones, with ``gone_at`` filled in."""
         found = dict(members)
         for node, dead in list(self._gone.items()):
             known = members.get(node)

@@ -1,7 +1,7 @@
-"""Diagnosis of a cluster from the answers to health probes: what is wrong, and what to do. Pure.
+"""Diagnoses a cluster from health probe results, and suggests fixes. Pure.
 
-All is well only if every node that is expected, named or known to another one answers, and all of
-them see the same nodes alive, and the voters have a quorum.
+A cluster is healthy only if every node that is expected, configured or known to another node
+responds, all of them see the same nodes alive, and the voters have a quorum.
 """
 
 from __future__ import annotations
@@ -29,43 +29,45 @@ STRANGE: Final = "add them to --expect, or stop them"
 
 @dataclass(slots=True)
 class Answer:
-    """What came of probing one numeric address."""
+    """The result of probing one numeric address."""
 
     node: NodeId | None = None
-    """Who answered over TCP."""
+    """The node that responded over TCP."""
     status: Status | None = None
     reason: str = ""
-    """Why nobody answered over TCP, as a short stable word."""
+    """Why the TCP probe failed, as a short stable code."""
     detail: str = ""
-    """The same in words."""
+    """The same as a human-readable message."""
     gossips: bool = True
-    """Whether somebody answered over UDP; true where that does not matter."""
+    """Whether the UDP probe succeeded; true if it does not apply."""
 
 
 @dataclass(slots=True)
 class Findings:
-    """All that the probes brought to light."""
+    """The results of all probes."""
 
     named: dict[str, NodeId | None] = field(default_factory=dict)
-    """The addresses to begin with, and who should be at each, if that is known."""
+    """The initial addresses, each with the node expected there, if known."""
     answers: dict[str, list[Answer]] = field(default_factory=dict)
-    """By address: of those that were named, and of all members that anybody told of. A name may
-    stand for several nodes."""
+    """Results by address, for the initial addresses and all reported members.
+
+    A DNS name may resolve to several nodes.
+    """
     unprobed: int = 0
-    """Addresses that were too many."""
+    """The number of addresses skipped because of the limit."""
     trouble: str = ""
-    """Why etcd did not tell who is there."""
+    """The error from listing the nodes in etcd, if any."""
     voters: tuple[str, ...] = ()
     """The voters in the doctor's own configuration."""
 
     @property
     def nodes(self) -> set[NodeId]:
-        """Those that answered."""
+        """The nodes that responded."""
         return {answer.node for answer in self.all_answers if answer.node is not None}
 
     @property
     def statuses(self) -> dict[NodeId, Status]:
-        """What each node that answered says."""
+        """The status reported by each node that responded."""
         return {
             answer.node: answer.status
             for answer in self.all_answers
@@ -74,29 +76,29 @@ class Findings:
 
     @property
     def all_answers(self) -> Iterator[Answer]:
-        """Some nodes may be among them twice."""
+        """All probe results; a node may appear more than once."""
         return chain.from_iterable(self.answers.values())
 
 
 class Level(Enum):
-    """How bad it is."""
+    """The severity of a verdict."""
 
     OK = "ok"
     NOTE = "note"
-    """It may be so on purpose."""
+    """Possibly intentional."""
     WRONG = "wrong"
 
 
 @dataclass(frozen=True, slots=True)
 class Verdict:
-    """One thing that was looked at."""
+    """The result of one check."""
 
     level: Level
     about: str
     """``node <id>``, ``seed <addr>``, ``views``, ``expected``, …"""
     text: str
     advice: str = ""
-    """What to do."""
+    """The suggested fix."""
     what: str = ""
     """The step of a probe: ``name``, ``TCP`` or ``UDP``."""
 
@@ -122,9 +124,9 @@ ADVICE: Final = {
 
 
 def diagnose(findings: Findings, expected: int | Collection[str] | None) -> list[Verdict]:
-    """All verdicts, in the order in which to read them.
+    """Return all verdicts, in display order.
 
-    ``expected`` are the ids of the nodes that should be there, or how many there should be.
+    ``expected`` is the ids of the expected nodes, or their number.
     """
     verdicts: list[Verdict] = []
     if findings.trouble:
@@ -149,7 +151,7 @@ def diagnose(findings: Findings, expected: int | Collection[str] | None) -> list
 
 
 def _told(findings: Findings) -> dict[str, set[NodeId]]:
-    """Who should be at which address, as far as anybody says."""
+    """The nodes expected at each address, according to the configuration or any node."""
     told = {addr: {node} for addr, node in findings.named.items() if node is not None}
     for status in findings.statuses.values():
         for member in not_left(status.members):
@@ -159,12 +161,12 @@ def _told(findings: Findings) -> dict[str, set[NodeId]]:
 
 
 def not_left(members: Iterable[Member]) -> Iterator[Member]:
-    """All but those that said goodbye."""
+    """The members that have not left gracefully."""
     return (member for member in members if member.state is not MemberState.LEFT)
 
 
 def _answered(addr: str, answer: Answer, missing: Collection[NodeId]) -> Iterator[Verdict]:
-    """What an answer says of ``addr``, and of those who should be there and answered nowhere."""
+    """Verdicts on ``addr``, and on the ``missing`` nodes expected there that responded nowhere."""
     about = f"node {names(missing)}" if missing else f"seed {addr}"
     if answer.reason:
         advice = ADVICE.get(answer.reason, "check the log of the node at this address")
@@ -196,7 +198,7 @@ def _answered(addr: str, answer: Answer, missing: Collection[NodeId]) -> Iterato
 
 
 def _views(statuses: Mapping[NodeId, Status]) -> Iterator[Verdict]:
-    """Who sees whom how: one verdict for each view that there is."""
+    """One verdict for each distinct membership view."""
     viewers: dict[frozenset[tuple[NodeId, MemberState]], list[NodeId]] = {}
     for node, status in statuses.items():
         view = frozenset((member.node, member.state) for member in not_left(status.members))
@@ -274,7 +276,7 @@ def _dead_since(node: NodeId, statuses: Iterable[Status]) -> str:
 
 
 def _presence(findings: Findings, expected: int | Collection[str] | None) -> Verdict:
-    """Whether those that should be there are."""
+    """Whether the nodes that responded are the expected ones."""
     found = findings.nodes
     advice = "see the errors above"
     text = f"{len(found)} answered" + (f": {names(found)}" if found else "")
@@ -297,7 +299,7 @@ def _presence(findings: Findings, expected: int | Collection[str] | None) -> Ver
 
 
 def names(nodes: Collection[str | None]) -> str:
-    """Some of them, in order."""
+    """Format ``nodes`` as a sorted list, truncated to ``NAMED_MAX`` names."""
     shown = sorted(map(str, nodes))
     more = f" and {len(shown) - NAMED_MAX} more" if len(shown) > NAMED_MAX else ""
     return ", ".join(shown[:NAMED_MAX]) + more

@@ -19,7 +19,7 @@ from laminar.security.keyring import Keyring
 
 
 async def fixed_kv(node: NodeId, peers: Mapping[str, str]) -> ClusterKv:
-    """A KV of what is known beforehand."""
+    """An in-memory KV with the static addresses of ``peers``."""
     kv = InMemoryKv(node)
     for peer, addr in peers.items():
         await kv.for_node(peer).write(SHUFFLE_ADDR_KEY, addr)
@@ -36,10 +36,10 @@ async def join_gossip(
     *,
     guest: bool = False,
 ) -> tuple[Network, GossipAgent]:
-    """Bind one port for TCP and UDP, and join: not before both are bound.
+    """Bind one port for TCP and UDP, and join only once both are bound.
 
-    Else others would see a node that leaves and comes back until a port is free. Both are entered
-    into ``stack``; the network returned listens already.
+    Otherwise peers would see the node leave and rejoin until a free port is found. Both are entered
+    into ``stack``; the returned network is already listening.
     """
     own = await stack.enter_async_context(AsyncExitStack())
 
@@ -66,7 +66,7 @@ async def join_gossip(
 
 
 def check_exposure(config: NodeConfig, keyring: Keyring | None) -> None:
-    """Nobody lets the world into the gossip by accident; TLS does not protect it."""
+    """Refuse to expose unauthenticated gossip by accident; TLS does not protect it."""
     if (
         keyring is None
         and not config.shuffle.allow_unauthenticated

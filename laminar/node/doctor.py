@@ -1,6 +1,6 @@
-"""``Doctor``: health probes of a whole cluster, from a few addresses on to all that nodes tell of.
+"""``Doctor``: probes a whole cluster, from a few addresses to every member that they report.
 
-It takes no part in the cluster: what is split stays split while it looks.
+It does not join the cluster, so probing does not heal a partition.
 """
 
 from __future__ import annotations
@@ -32,10 +32,10 @@ from laminar.node.status import decode
 from laminar.wire.probe import Prober
 
 ADDRESSES_MAX: Final = 2048
-"""Most that are probed."""
+"""Maximum addresses probed."""
 
 PROBES_MAX: Final = 64
-"""Most at a time."""
+"""Maximum addresses probed concurrently."""
 
 
 class Doctor:
@@ -48,10 +48,9 @@ class Doctor:
         timeout_s: float,
         datagram_network: DatagramNetwork | None = None,
     ) -> None:
-        """``timeout_s`` is how long each address has for each step.
+        """``timeout_s`` is the timeout of each probe step, per address.
 
-        Raises :class:`~laminar.errors.ConfigError` when ``config`` names files that are not what
-        they should be.
+        Raises :class:`~laminar.errors.ConfigError` if a file named in ``config`` is invalid.
         """
         shuffle = config.shuffle
         self._config = config
@@ -103,7 +102,7 @@ class Doctor:
             self._findings.unprobed += 1
 
     async def _examine(self, addr: str, tasks: TaskGroup) -> None:
-        """All nodes that ``addr`` stands for, several if it is a name, and whom they tell of."""
+        """Probe every node that ``addr`` resolves to, then the members that they report."""
         found: list[Answer] = []
         async with self._turns:
             try:
@@ -114,7 +113,7 @@ class Doctor:
                 async with anyio.create_task_group() as probes:
                     for target in dict.fromkeys(targets):
                         probes.start_soon(self._probe, target, found)
-        # Of a name it is enough if some answer: it may have addresses of both IP versions.
+        # One response per name is enough: it may have both IPv4 and IPv6 addresses.
         self._findings.answers[addr] = [each for each in found if not each.reason] or found[:1]
         for status in (answer.status for answer in found if answer.status is not None):
             for member in not_left(status.members):
@@ -122,7 +121,7 @@ class Doctor:
                     self._visit(member.addr, tasks)
 
     async def _probe(self, addr: str, found: list[Answer]) -> None:
-        """Over TCP and, if somebody answers there, over UDP."""
+        """Probe ``addr`` over TCP and, if that succeeds, over UDP."""
         answer = Answer()
         try:
             answer.node, text = await self._prober.probe(addr)
@@ -140,5 +139,5 @@ class Doctor:
         settings = (config.shuffle.cluster, self._keyring, config.datagrams, network)
         try:
             return await ping(addr, *settings, self._timeout_s) is not None
-        except StreamError:  # this machine lets nothing out there
+        except StreamError:  # this machine cannot send to that address
             return False

@@ -1,7 +1,7 @@
-"""The driver of :mod:`laminar.node.events`: has the events of a node logged.
+"""The driver of :mod:`laminar.node.events`: logs the events of a node.
 
-They go to the logger ``laminar.node``, warnings if somebody may have to do something. Each record
-has its :class:`~laminar.node.events.Event` as ``record.event``, for those who want more than text.
+They go to the logger ``laminar.node``, as warnings if an operator may need to act. Each record
+carries its :class:`~laminar.node.events.Event` as ``record.event``, for structured logging.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ from laminar.shuffle.receiver import ShuffleReceiver
 from laminar.shuffle.sender import ShuffleSender
 
 LOOK_INTERVAL_S: Final = 1.0
-"""How often the counters of what was refused are looked at."""
+"""Interval at which the refusal counters are polled."""
 
 T = TypeVar("T")
 
@@ -36,7 +36,7 @@ def log(event: Event | None) -> None:
 
 
 class EventLogger:
-    """Logs what happens around one node while :meth:`run` does."""
+    """Logs the events of one node while :meth:`run` is running."""
 
     def __init__(
         self,
@@ -65,11 +65,11 @@ class EventLogger:
                 self._look(anyio.current_time())
 
     def refusals(self) -> tuple[str, ...]:
-        """All that was refused since the node began, in words."""
+        """Describe all refusals since the node started."""
         return tuple(event.text for event in self._refusals(EventLog(self._own, 0.0), 0.0))
 
     def _look(self, now: float) -> None:
-        """Log what was refused since the last look, and whether anybody has been found."""
+        """Log the refusals since the last poll, and warn if the node is isolated."""
         log(self._events.look(self._membership.members(), now))
         for event in self._refusals(self._events, now):
             log(event)

@@ -1,7 +1,7 @@
-"""The event log of a node: which events there are, and in which words. Pure.
+"""The event log of a node: event types and their messages. Pure.
 
-Members, peers and counters go in as they are; what comes out are changes, each told once, and
-refusals, each reason at once and then at most every ``REPEAT_S``.
+Its inputs are the current members, peer states and counters. Each change is reported once. Each
+refusal reason is reported immediately, and then at most every ``REPEAT_S``.
 """
 
 from __future__ import annotations
@@ -16,10 +16,10 @@ from laminar.model import NodeId
 from laminar.shuffle.peer_events import PeerEvent, PeerState
 
 REPEAT_S: Final = 60.0
-"""How often the same reason is told at most."""
+"""Minimum interval between reports of the same reason."""
 
 ALONE_S: Final = 5.0
-"""How long a node looks for its seeds before it says that it has not found them."""
+"""Time without a live peer after which a node reports that it is isolated."""
 
 DATAGRAMS: Final[Mapping[str, str]] = {
     "cluster": (
@@ -35,7 +35,7 @@ DATAGRAMS: Final[Mapping[str, str]] = {
     "size": "larger than datagram_bytes_max",
     "sender": "from a sender with no valid name",
 }
-"""Those worth telling: what comes twice or late is as the network is."""
+"""The drop reasons worth reporting; duplicate and late datagrams are normal."""
 
 CONNECTIONS: Final[Mapping[str, str]] = {
     "cluster": "from another cluster: the peer has a different --cluster",
@@ -62,7 +62,7 @@ REFUSALS: Final[Mapping[str, Mapping[str, str]]] = {
     "connections_refused": CONNECTIONS,
     "network_errors": NETWORK,
 }
-"""The events that tell counters, with the words for each reason."""
+"""The events that report counters, with the message for each reason."""
 
 FATES: Final[Mapping[MemberState, tuple[str, str]]] = {
     MemberState.SUSPECT: ("suspected", "is suspected: it is not responding"),
@@ -86,43 +86,43 @@ WARNINGS: Final = frozenset(
 
 @dataclass(frozen=True, slots=True)
 class Event:
-    """Something that happened."""
+    """One entry of the event log."""
 
     event: str
-    """A short stable word."""
+    """The event type, a short stable code."""
     text: str
-    """The same for people."""
+    """The human-readable message."""
     node: str | None = None
-    """Whom it is about, if somebody else."""
+    """The member or peer that the event concerns, if any."""
     addr: str | None = None
     incarnation: int | None = None
     restarted: bool | None = None
-    """Whether the node has another life than before."""
+    """Whether the node has a new incarnation."""
     reason: str | None = None
-    """Of a refusal: a short stable word."""
+    """The reason for a refusal, a short stable code."""
     count: int | None = None
-    """How many there were since it was last told."""
+    """Occurrences since the last report."""
 
     @property
     def warns(self) -> bool:
-        """Whether somebody may have to do something about it."""
+        """Whether an operator may need to act."""
         return self.event in WARNINGS
 
 
 class EventLog:
-    """What an operator has been told about the cluster of one node."""
+    """Turns one node's observations into events, and tracks what was already reported."""
 
     def __init__(self, own: NodeId, now: float) -> None:
         self._own = own
         self._incarnation: int | None = None
         self._members: dict[NodeId, Member] = {}
-        """The others as they were last told to be."""
+        """The last reported state of each other member."""
         self._alone_at = now + ALONE_S
         self._told: dict[tuple[str, str], tuple[int, float]] = {}
-        """How many refusals of each kind and reason have been told, and when."""
+        """The count and time of the last report, by refusal kind and reason."""
 
     def member(self, member: Member) -> Event | None:
-        """What there is to tell now that a member is so."""
+        """Return the event for the new state of ``member``, if any."""
         if member.node == self._own:
             return self._self(member)
         before = self._members.get(member.node)
@@ -132,9 +132,10 @@ class EventLog:
         return event
 
     def look(self, members: Mapping[NodeId, Member], now: float) -> Event | None:
-        """What there is to tell when nobody answers. To be called now and then with all members.
+        """Return an event if the node is isolated. Call it periodically with all members.
 
-        Those who are not among them any more are forgotten, unless their end is still to be told.
+        Members missing from ``members`` are dropped once their death or departure has been
+        reported.
         """
         for node in self._members.keys() - members.keys():
             if self._members[node].state.gone:
@@ -148,7 +149,7 @@ class EventLog:
         return Event("alone", text)
 
     def _is_alone(self, members: Mapping[NodeId, Member]) -> bool:
-        """Whether this node knows of others, and of none that lives."""
+        """Whether this node is still joining, or knows other members but none that is alive."""
         own = members.get(self._own)
         if own is not None and own.state is MemberState.JOINING:
             return True
@@ -156,7 +157,7 @@ class EventLog:
         return bool(others - {MemberState.LEFT}) and MemberState.ALIVE not in others
 
     def peer(self, event: PeerEvent) -> Event | None:
-        """What there is to tell now that a peer of the data plane is so."""
+        """Return the event for the new state of a data plane peer, if any."""
         if event.state is PeerState.RESTARTED:
             text = f"{event.peer} restarted: data in flight to or from it is lost"
             return Event("peer_restarted", text, node=event.peer)
@@ -171,9 +172,9 @@ class EventLog:
         now: float,
         sources: Mapping[str, str] = MappingProxyType({}),
     ) -> Iterator[Event]:
-        """What there is to tell of one kind of :data:`REFUSALS`, given all counts by reason.
+        """Yield the due events of one kind of :data:`REFUSALS`, given the total counts by reason.
 
-        ``sources`` are where the last one of each reason came from.
+        ``sources`` has the most recent source address for each reason.
         """
         words = REFUSALS[kind]
         for reason, count in self._due(kind, counts, now):
@@ -196,7 +197,7 @@ class EventLog:
         if state is MemberState.ALIVE:
             return self._alive(before, member) if addr is not None else None
         if before is None or state is MemberState.JOINING or state is before.state:
-            return None  # told already, not yet worth it, or long gone when this node came
+            return None  # already reported, still joining, or gone before this node joined
         word, text = FATES[state]
         return _of(member, word, f"{node} {text} ({before.addr})", before.addr)
 

@@ -1,4 +1,4 @@
-"""What the data connections tell of the other nodes. Pure."""
+"""Liveness evidence about other nodes, from the data connections. Pure."""
 
 from __future__ import annotations
 
@@ -12,16 +12,16 @@ ASKED_S: Final = 60.0
 
 
 class Evidence:
-    """Finds out of whom there was a sign of life since the last look."""
+    """Detects the peers that have shown activity since the last poll."""
 
     def __init__(self) -> None:
         self._heard_at: dict[NodeId, float] = {}
 
     def look(self, *heard_at: Mapping[NodeId, float]) -> list[NodeId]:
-        """Whom has been heard of since the last call.
+        """Return the peers heard from since the last call.
 
-        ``heard_at`` is when something last came from each peer, as each end of the fabric
-        knows it.
+        ``heard_at`` has the time of each peer's last traffic, as seen by the sender and the
+        receiver.
         """
         latest: dict[NodeId, float] = {}
         for each in heard_at:
@@ -33,17 +33,17 @@ class Evidence:
 
 
 class Silent:
-    """Finds out whom to ask for a sign of life over another way, as the gossip does not hear them.
+    """Selects the peers to probe over another channel because gossip does not hear from them.
 
-    Who was once suspected is asked for a while: else it would be again as soon as the last answer
-    counts no more.
+    A suspected peer is probed for a while; otherwise it would be suspected again as soon as its
+    last response expires.
     """
 
     def __init__(self) -> None:
         self._asked_until: dict[NodeId, float] = {}
 
     def look(self, members: Iterable[Member], now: float) -> list[NodeId]:
-        """Whom to ask at ``now``."""
+        """Return the peers to probe at ``now``."""
         for member in members:
             if member.state is MemberState.SUSPECT:
                 self._asked_until[member.node] = now + ASKED_S

@@ -1,4 +1,4 @@
-"""State file: the incarnation of a node, so that its next life has a higher one."""
+"""State file: persists a node's incarnation, so that it increases across restarts."""
 
 from __future__ import annotations
 
@@ -11,24 +11,24 @@ from laminar.model import Incarnation
 
 
 class IncarnationFile:
-    """Keeps the incarnation of a node in a file, so that the next life has a higher one.
+    """Stores a node's incarnation in a file, so that the next one is higher.
 
-    Whatever becomes of the clock. The file holds one number.
+    This holds even if the clock moves back. The file contains one number.
     """
 
     def __init__(self, path: str | Path) -> None:
-        """Raises :class:`~laminar.errors.ConfigError` when the file is no such one."""
+        """Raises :class:`~laminar.errors.ConfigError` if the file is unreadable or invalid."""
         self._path = Path(path)
         self._last = self._read()
 
     def begin(self, wall_ns: int) -> Incarnation:
-        """The incarnation of a life that begins at ``wall_ns``; it is on disk on return."""
+        """Persist and return the incarnation of a process that starts at ``wall_ns``."""
         incarnation = Incarnation(max(wall_ns, self._last + 1))
         self.note(incarnation)
         return incarnation
 
     def note(self, incarnation: int) -> None:
-        """This life has that incarnation now.
+        """Persist ``incarnation`` if it is higher than the stored one.
 
         Raises :class:`~laminar.errors.ConfigError` when the file cannot be written.
         """

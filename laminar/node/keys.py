@@ -15,7 +15,7 @@ from laminar.security import keyring_file
 from laminar.security.keyring import Keyring
 
 KEYS_KEY: Final = "node:keys"
-"""Where the KV holds the ids of a node's keys, that of the one which seals first."""
+"""The KV key that holds a node's key ids, primary key first."""
 
 LOOK_INTERVAL_S: Final = 1.0
 
@@ -23,13 +23,13 @@ logger: Final = logging.getLogger(__name__)
 
 
 class NodeKeys:
-    """The one ring that gossip and data share, so that a key is replaced for both at once."""
+    """The keyring shared by gossip and data, so that a key is replaced for both at once."""
 
     def __init__(self, config: NodeConfig) -> None:
-        """Raises :class:`~laminar.errors.ConfigError` when the file is no keyring."""
+        """Raises :class:`~laminar.errors.ConfigError` if the file is not a valid keyring."""
         self._file: Reloadable[Keyring] | None = None
         self.ring: Keyring | None = None
-        """``None`` when nobody is asked for a key."""
+        """``None`` if no keys are configured."""
         if (path := config.keys_file) is not None:
             self._file = Reloadable([path], lambda: keyring_file.load(path))
             self.ring = Keyring(self._file.value.keys)
@@ -37,11 +37,11 @@ class NodeKeys:
             self.ring = Keyring(config.shuffle.keys)
 
     def statistics(self) -> ReloadStatistics | None:
-        """A snapshot of the file, if there is one."""
+        """The reload counters of the key file, if there is one."""
         return None if self._file is None else self._file.statistics()
 
     async def follow(self, kv: ClusterKv) -> None:
-        """Take over what the file holds when it changes, and tell ``kv``, until cancelled."""
+        """Reload the file when it changes and publish the key ids in ``kv``, until cancelled."""
         if self.ring is None:
             return
         published = trouble = ""
@@ -55,8 +55,8 @@ class NodeKeys:
                     await kv.write(KEYS_KEY, ids)
                     published = ids
                 except NodeIdTakenError:
-                    return  # the node itself says so
-                except LaminarError as error:  # tried again at the next look
+                    return  # the node itself reports this
+                except LaminarError as error:  # retried at the next poll
                     if str(error) != trouble:
                         trouble = str(error)
                         logger.warning("cannot publish this node's key ids: %s", trouble)

@@ -1,4 +1,4 @@
-"""Membership without gossip: a KV tells where the nodes are, and the control bus who lives."""
+"""Membership without gossip: addresses come from a KV, and liveness from the control bus."""
 
 from __future__ import annotations
 
@@ -22,14 +22,14 @@ from laminar.watching import Watchers
 class KvMembership:
     """The members of a cluster whose discovery is a KV: etcd, a fixed list, or an engine's own.
 
-    Whoever publishes ``shuffle:addr`` is a member, and alive while the bus is connected to it;
-    :mod:`laminar.node.member_table` has the rules.
+    A node that publishes ``shuffle:addr`` is a member, and is alive while the bus is connected to
+    it; :mod:`laminar.node.member_table` has the rules.
     """
 
     def __init__(
         self, kv: ClusterKv, incarnation: Incarnation, bus: Bus, config: GossipConfig
     ) -> None:
-        """``incarnation`` is that of this node; of ``config`` only times are used."""
+        """``incarnation`` is this node's; only the timing settings of ``config`` are used."""
         self._kv = kv
         self._incarnation = incarnation
         self._bus = bus
@@ -65,13 +65,13 @@ class KvMembership:
         return self._watchers.watch(self._table.members)
 
     def reachable(self, node: NodeId, incarnation: int = 0) -> None:
-        """Nothing new: there is a connection to see that."""
+        """No-op: the bus connection already provides this evidence."""
 
     def unreachable(self, node: NodeId, incarnation: int = 0) -> None:
-        """Nothing new: there is a connection to see that."""
+        """No-op: the bus connection already provides this evidence."""
 
     async def wait_stopped(self) -> LaminarError:
-        """Never returns: nobody takes a node's place in a KV."""
+        """Never returns: KV discovery does not evict a node."""
         await anyio.sleep_forever()
         raise ClosedError("KV discovery never stops a node")
 
@@ -80,7 +80,7 @@ class KvMembership:
             async for event in events:
                 node, addr, now = event.node, event.value, anyio.current_time()
                 if event.key != SHUFFLE_ADDR_KEY or addr is None:
-                    continue  # its connection, if there is one, tells why
+                    continue  # the bus connection, if any, shows whether it left or died
                 if node == self._kv.local_node:
                     self._table.connected(node, addr, self._incarnation, now)
                 else:

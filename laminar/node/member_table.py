@@ -1,12 +1,12 @@
 """Member table and failure detector of a node that does not gossip. Pure.
 
-What it goes by is its own connections, one to each member::
+It relies on the node's own connections, one to each member::
 
     JOINING ──connected──▶ ALIVE ──lost──▶ SUSPECT ──suspicion──▶ DEAD ──forget_s──▶ ∅
        └─────suspicion─────▶ DEAD  ──goodbye──▶ LEFT ──forget_s──▶ ∅
 
-``connected`` leads to ALIVE from everywhere, and no time counts against who is ``busy``. The states
-are those of the gossip, and so is the time that a suspect has to show itself.
+``connected`` leads to ALIVE from any state, and the timeout does not run while a member is
+``busy``. The states and the suspicion timeout are the same as with gossip.
 """
 
 from __future__ import annotations
@@ -22,12 +22,12 @@ UNKNOWN = Incarnation(0)
 
 
 class MemberTable:
-    """How all members are. ``now`` is seconds of any clock that does not go back."""
+    """The state of all members. ``now`` is in seconds of any monotonic clock."""
 
     def __init__(self, config: GossipConfig) -> None:
         self.members: dict[NodeId, Member] = {}
         self._since: dict[NodeId, float] = {}
-        """When each became what it is."""
+        """When each member entered its current state."""
         self._looked: float | None = None
         self._interval_s = config.interval_s
         self._suspicion_s = config.suspicion_intervals_max * config.interval_s
@@ -35,12 +35,12 @@ class MemberTable:
         self._changed: dict[NodeId, Member] = {}
 
     def take_changed(self) -> list[Member]:
-        """Those who changed since the last call, but those who were forgotten."""
+        """Return the members that changed since the last call; removals are not reported."""
         changed, self._changed = self._changed, {}
         return list(changed.values())
 
     def published(self, node: NodeId, addr: str, now: float) -> None:
-        """``node`` is said to be at ``addr``."""
+        """Record that ``node`` has published the address ``addr``."""
         known = self.members.get(node)
         if known is None:
             self._become(Member(node, UNKNOWN, MemberState.JOINING, addr), now)
@@ -50,7 +50,7 @@ class MemberTable:
     def connected(
         self, node: NodeId, addr: str | None, incarnation: Incarnation, now: float
     ) -> None:
-        """There is a connection to ``node``, in that life; ``addr`` is where, if that is news."""
+        """Record a connection to this ``incarnation`` of ``node``, and its ``addr`` if given."""
         if addr is None and node in self.members:
             addr = self.members[node].addr
         self._become(Member(node, incarnation, MemberState.ALIVE, addr), now)
@@ -62,22 +62,22 @@ class MemberTable:
             self._become(replace(known, state=MemberState.SUSPECT), now)
 
     def busy(self, node: NodeId, now: float) -> None:
-        """The host of ``node`` answers, and its process is too busy to: it is no reason to die."""
+        """Restart the timeout of ``node``: its host responds, but its process is busy."""
         known = self.members.get(node)
         if known is not None and known.state in (MemberState.JOINING, MemberState.SUSPECT):
             self._since[node] = now
 
     def left(self, node: NodeId, now: float) -> None:
-        """``node`` said goodbye."""
+        """Record that ``node`` left gracefully."""
         known = self.members.get(node)
         if known is not None:
             self._become(replace(known, state=MemberState.LEFT), now)
 
     def look(self, now: float) -> None:
-        """Draw conclusions from silence. To be called once per interval.
+        """Apply the timeouts. Call it once per interval.
 
-        A call that comes late counts no silence for the time it was late: what others said while
-        this process was busy has yet to be read.
+        The delay of a late call does not count as silence: messages that arrived while this process
+        was busy are still unread.
         """
         if self._looked is not None and now - self._looked > 2 * self._interval_s:
             late_s = now - self._looked - self._interval_s

@@ -1,4 +1,4 @@
-"""How a node knows of the others: what the gossip, a fixed list and etcd have in common."""
+"""The membership interface shared by gossip, static peers and etcd."""
 
 from __future__ import annotations
 
@@ -29,10 +29,10 @@ class Membership(Protocol):
         """Follow the members, beginning with those that are known."""
 
     def reachable(self, node: NodeId, incarnation: int = 0) -> None:
-        """``node`` was just heard of over a data connection, in this life if that is known."""
+        """Report traffic from ``node`` on a data connection; ``incarnation`` is 0 if unknown."""
 
     def unreachable(self, node: NodeId, incarnation: int = 0) -> None:
-        """``node`` could just not be reached over a data connection; likewise."""
+        """Report a failed data connection to ``node``; ``incarnation`` is 0 if unknown."""
 
     async def wait_stopped(self) -> LaminarError:
-        """Wait until this node is no member any more against its will; return why."""
+        """Wait until this node is evicted from the cluster, and return the reason."""

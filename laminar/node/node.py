@@ -106,7 +106,7 @@ class Node:
         self._etcd: EtcdKv | None = None
         self._admin: Admin | None = None
         self.jobs: dict[str, Callable[[], JobStatistics]] = {}
-        """What tells :meth:`statistics` of the jobs that this node supervises, by name."""
+        """Callbacks for :meth:`statistics`, one per job that this node supervises, by name."""
         self._bus: Bus | None = None
         self._control_plane: ControlPlane | None = None
         self._sender: ShuffleSender | None = None
@@ -118,7 +118,7 @@ class Node:
         self._error: LaminarError | None = None
         self._began = 0.0
 
-    # -- life -----------------------------------------------------------------------------------
+    # -- lifecycle ------------------------------------------------------------------------------
 
     async def __aenter__(self) -> Self:
         """Bind, join, and publish the address.
@@ -171,18 +171,18 @@ class Node:
             await leave(self._tasks_stack, exc)
         finally:
             if self._error is not None and exc is None:
-                exc = self._error  # nobody needs what is unsent
+                exc = self._error  # discard unsent data
             await leave_with(self._stack, exc)
         log(Event("stopped", f"{self.id} has left"))
         if self._error is not None and exc is self._error:
             raise self._error
 
     async def _serve_admin(self) -> None:
-        """Before all else, so that nobody sees a node come and go whose admin address is taken."""
+        """Start the admin server first, so that a bind failure occurs before the node joins."""
         listen = self.config.admin
         if listen is None or listen == "none":
             return
-        from laminar.admin.server import Admin  # an HTTP server: only where one is wanted
+        from laminar.admin.server import Admin  # imported lazily: it loads an HTTP server
 
         admin = Admin(self, listen, config=self.config.admin_server)
         try:
@@ -243,7 +243,7 @@ class Node:
         self._control_plane = await enter(ControlPlane(self.id, config, self._bus, rng, self._stop))
         acceptor.start()
 
-    # -- what users want --------------------------------------------------------------------------
+    # -- public interface -------------------------------------------------------------------------
 
     @property
     def kv(self) -> ClusterKv:
@@ -443,7 +443,7 @@ class Node:
     # -- tasks ------------------------------------------------------------------------------------
 
     async def _follow_stop(self) -> None:
-        """End the block when this node is no member any more."""
+        """Cancel the block when this node is evicted from the cluster."""
         self._stop(await self._require(self._membership).wait_stopped())
 
     def _stop(self, error: LaminarError) -> None:
@@ -451,7 +451,7 @@ class Node:
         self._block.cancel()
 
     async def _follow_members(self) -> None:
-        """Note who is gone, and have sender and state file follow this node's own incarnation."""
+        """Record gone members, and pass this node's incarnation to the sender and state file."""
         async with self.watch_members() as members:
             async for member in members:
                 # The gossip does not list a guest that is gone, so it raises no alert.
@@ -463,7 +463,7 @@ class Node:
                         await anyio.to_thread.run_sync(self._state_file.note, member.incarnation)
 
     def _status(self, logger: EventLogger) -> bytes:
-        """What a probe is told."""
+        """Encode the response to a health probe."""
         members, consensus = (
             self.members().values(),
             self._require(self._control_plane).statistics(),

@@ -1,7 +1,8 @@
-"""Peer tracker: what the connections see of other nodes, for the membership, and the reverse.
+"""Peer tracker: exchanges liveness information between the connections and the membership.
 
-Direct evidence makes the membership quick and sure: who answers lives, whatever others say. And
-only the membership knows who died without ever having connected, or lives elsewhere now.
+Direct evidence makes failure detection fast and accurate: a peer that responds is alive, whatever
+other nodes report. Conversely, only the membership knows that a peer died without ever connecting,
+or has changed its address.
 """
 
 from __future__ import annotations
@@ -45,7 +46,7 @@ class PeerTracker:
         self._silent = Silent()
 
     async def run(self, interval_s: float, stop: Callable[[NodeIdTakenError], None]) -> None:
-        """Go on until cancelled; call ``stop`` when another process has this node's id."""
+        """Run until cancelled; call ``stop`` when another process has this node's id."""
         async with anyio.create_task_group() as tasks:
             tasks.start_soon(self._follow_connections, self._sender.watch_peers())
             tasks.start_soon(self._follow_connections, self._receiver.watch_peers())
@@ -56,13 +57,13 @@ class PeerTracker:
     async def _follow_connections(
         self, watch: AbstractAsyncContextManager[AsyncIterator[PeerEvent]]
     ) -> None:
-        """Tell the membership whom the data plane reached, and whom it could not."""
+        """Report the data plane's successful and failed connections to the membership."""
         membership = self._membership
         connected: set[NodeId] = set()
         async with watch as events:
             async for event in events:
                 peer, state = event.peer, event.state
-                # Who is lost out of a connection that worked was sent away, or went, by a word.
+                # LOST directly after CONNECTED is a deliberate close, not a network failure.
                 by_word = state is PeerState.LOST and peer in connected
                 connected.discard(peer)
                 if state is PeerState.CONNECTED:
@@ -72,7 +73,7 @@ class PeerTracker:
                     membership.unreachable(peer, event.incarnation)
 
     async def _listen(self, interval_s: float) -> None:
-        """Tell the membership of whom the data plane hears, and whom it calls in vain."""
+        """Periodically report the data plane's traffic and failed dials to the membership."""
         membership = self._membership
         while True:
             await anyio.sleep(interval_s)
@@ -84,10 +85,10 @@ class PeerTracker:
                 membership.unreachable(peer)
             silent = self._silent.look(membership.members().values(), anyio.current_time())
             for peer in self._bus.ask(peer for peer in silent if peer not in in_vain):
-                membership.reachable(peer)  # busy, to the point that not even a thread gets on
+                membership.reachable(peer)  # its host responds, even if all its threads are stalled
 
     async def _follow_addresses(self, stop: Callable[[NodeIdTakenError], None]) -> None:
-        """Tell the bus who is there, and the sender who is elsewhere than it was."""
+        """Pass published addresses to the bus, and address changes to the sender."""
         published = False
         async with self._membership.kv.watch(SHUFFLE_ADDR_KEY) as events:
             async for event in events:
@@ -99,13 +100,13 @@ class PeerTracker:
                 self._bus.join(event.node, event.value)
                 self._sender.peer_moved(event.node, event.value)
                 if event.node == self._own:
-                    # What the last life left does not count.
+                    # Ignore an address left over from the previous incarnation.
                     published = published or event.value == self._addr
                     if published and event.value != self._addr:
                         stop(_taken(self._own, event.value))
 
     async def _follow_lives(self) -> None:
-        """Tell both ends of the fabric whose last life is over.
+        """Notify the sender and receiver when a peer's incarnation ends.
 
         Exchanges wait for inputs that never connected: only the membership knows that they died.
         """
@@ -115,7 +116,7 @@ class PeerTracker:
                 self._tell_of_life(member, lives)
 
     def _tell_of_life(self, member: Member, lives: dict[NodeId, Incarnation]) -> None:
-        """``lives`` are those of the members that were alive until now, 0 if not known."""
+        """``lives`` has the incarnation of each member that was alive until now; 0 if unknown."""
         before = lives.pop(member.node, None)
         if member.state.gone:
             self._receiver.peer_died(member.node, member.incarnation)

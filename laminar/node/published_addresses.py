@@ -1,4 +1,4 @@
-"""Where nodes that find each other in etcd say they are, read without being one of them."""
+"""Reads the addresses that nodes publish in etcd, without joining the cluster."""
 
 from __future__ import annotations
 
@@ -11,11 +11,11 @@ from laminar.model import NodeId
 
 
 async def published(config: EtcdConfig) -> dict[NodeId, str]:
-    """The ``shuffle:addr`` of every node below the prefix, as it is. Writes nothing.
+    """Return the raw ``shuffle:addr`` of every node under the prefix. Writes nothing.
 
     Raises :class:`~laminar.errors.KvUnavailableError`, :class:`~laminar.errors.KvRefusedError`
     and :class:`~laminar.errors.ProtocolError` as :class:`~laminar.cluster.etcd.EtcdKv` does, and
-    :class:`~laminar.errors.ConfigError` where the extra ``etcd`` is not installed.
+    :class:`~laminar.errors.ConfigError` if the ``etcd`` extra is not installed.
     """
     try:
         from laminar.cluster.etcd.client import EtcdClient

@@ -1,4 +1,4 @@
-"""A :class:`NodeConfig` from a TOML file, the environment and what the caller adds.
+"""Loads a :class:`NodeConfig` from a TOML file, the environment and the caller's overrides.
 
 The file has the names of :class:`NodeConfig` and of the configurations within it::
 
@@ -13,7 +13,8 @@ The file has the names of :class:`NodeConfig` and of the configurations within i
 
 The environment has the same names in capitals, joined by underscores: ``LAMINAR_SEEDS``,
 ``LAMINAR_SHUFFLE_WINDOW_BYTES``, ``LAMINAR_SHUFFLE_TLS_KEY``. Lists are separated by commas, and
-``LAMINAR_PEERS`` is ``a=host:port,b=host:port``. It beats the file, and the caller beats both.
+``LAMINAR_PEERS`` is ``a=host:port,b=host:port``. The environment overrides the file, and the caller
+overrides both.
 """
 
 from __future__ import annotations
@@ -45,7 +46,7 @@ _FILES: Final = (
     ("shuffle", "tls", "key"),
     ("shuffle", "tls", "ca"),
 )
-"""Settings that are paths, in a file relative to the file's own folder."""
+"""Settings that are paths. In a TOML file they are relative to that file's folder."""
 
 
 class _Setting(NamedTuple):
@@ -137,7 +138,7 @@ def _read_environment(environ: Mapping[str, str]) -> Iterator[tuple[_Setting, ob
 
 
 def _split(text: str, kind: Any) -> object:
-    """Text as what a file would have for a setting of that type."""
+    """Parse an environment value into the list or table that a file would have for ``kind``."""
     origin = getattr(kind, "__origin__", None)
     parts = [part.strip() for part in text.split(",") if part.strip()]
     if origin is tuple:
@@ -158,7 +159,7 @@ def _settings(kind: type, at: tuple[str, ...] = ()) -> Iterator[_Setting]:
 
 
 def _section(hint: Any) -> type | None:
-    """The dataclass that ``hint`` is, or may be."""
+    """The dataclass in the type ``hint``, which may be optional."""
     for kind in (hint, *get_args(hint)):
         if isinstance(kind, type) and is_dataclass(kind):
             return kind

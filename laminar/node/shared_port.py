@@ -1,4 +1,4 @@
-"""One port for both: TCP for data, and UDP for gossip."""
+"""Binds one port for both TCP (data) and UDP (gossip)."""
 
 from __future__ import annotations
 
@@ -13,16 +13,16 @@ from laminar.net.stream import Listener, Network
 T = TypeVar("T")
 
 PORT_ATTEMPTS: Final = 8
-"""How many ports are tried for one that is free for TCP and UDP, when any will do."""
+"""Maximum attempts to find an ephemeral port that is free for both TCP and UDP."""
 
 
 async def open_at_one_port(
     listen: str, stack: AsyncExitStack, parts: Callable[[int], Awaitable[T]]
 ) -> T:
-    """Have ``parts`` enter all that listens at ``listen`` into ``stack``; what it returns.
+    """Call ``parts`` to bind all listeners at ``listen`` into ``stack``, and return its result.
 
-    With a port of the system's choice it is called again, with the number of the attempt from 0,
-    until one is free for all. Raises :class:`~laminar.errors.StreamBrokenError` when none is.
+    With port 0 it is retried, with the attempt number from 0, until a port is free for all of them.
+    Raises :class:`~laminar.errors.StreamBrokenError` if none is.
     """
     _, port = parse_addr(listen)
     attempt = 0
@@ -37,14 +37,14 @@ async def open_at_one_port(
 
 
 class Listening:
-    """A network that listens already, with a listener of another one."""
+    """Wraps a network with a listener that is already bound."""
 
     def __init__(self, network: Network, listener: Listener) -> None:
         self._listener = listener
         self.connect = network.connect
 
     async def listen(self, addr: str) -> Listener:
-        """The listener, whatever the address."""
+        """Return the bound listener, ignoring ``addr``."""
         return self._listener
 
 

@@ -1,4 +1,4 @@
-"""Status report: how one node sees its cluster, as it answers a health probe."""
+"""Status report: a node's view of its cluster, sent in response to a health probe."""
 
 from __future__ import annotations
 
@@ -14,12 +14,12 @@ from laminar.errors import ProtocolError
 
 @dataclass(frozen=True, slots=True)
 class Status:
-    """What one node says."""
+    """The status that one node reports."""
 
     members: tuple[Member, ...]
-    """All that it knows, itself included."""
+    """All members that it knows, including itself."""
     refused: tuple[str, ...] = ()
-    """What it refused since it started, and why, in words."""
+    """Descriptions of what it has refused since it started, and why."""
     voters: tuple[str, ...] = ()
     """The voters in its configuration."""
     consensus: ConsensusStatistics | None = None
@@ -29,7 +29,7 @@ class Status:
 
 
 def encode(status: Status) -> bytes:
-    """As JSON."""
+    """Encode ``status`` as JSON."""
     return msgspec.json.encode(status)
 
 
