@@ -1,4 +1,4 @@
-"""Checks that all settings share, and the constants they are written with."""
+"""Validation helpers and constants shared by all settings."""
 
 from __future__ import annotations
 
@@ -17,32 +17,34 @@ MIB = 1024 * KIB
 GIB = 1024 * MIB
 CHANNELS_MAX = 1024
 ABORTED_CHECKPOINTS_MAX = 1024
-"""Most aborted checkpoints that an aligner remembers one by one before it sees a newer one."""
+"""Maximum aborted checkpoints that an aligner tracks individually before it sees a newer one."""
 
 CHECKPOINTS_AHEAD_MAX = 16
-"""How far ids of checkpoints under way are ahead of the last recorded one, at most. Who takes over
-begins behind them, so that none is used twice."""
+"""Maximum lead of an in-flight checkpoint id over the last recorded one.
+
+A new coordinator skips this many ids, so that none is reused.
+"""
 
 WORKERS_MAX = 256
-"""Most workers that a job takes by itself, and most of a streaming job."""
+"""Maximum for a job's default worker count, and for the workers of a streaming job."""
 
 KEYS_MAX = 8
 KEY_BYTES_MIN = 16
 KEY_BYTES_MAX = 64
 KEY_BYTES_TYPICAL = 32
-"""As many as new keys have."""
+"""The size of generated keys."""
 
 KEYRING_FILE_BYTES_MAX = 16 * KIB
 
 ADMIN_ADDR = "127.0.0.1:7947"
-"""Where a node's admin server listens unless something else is said."""
+"""The default address of a node's admin server."""
 
 Compression = Literal["lz4", "zstd"]
 
 Validation = Literal["full", "layout"]
 
 _LIMITS = ("_bytes", "_max", "_s", "_threshold")
-"""How the names of numbers end."""
+"""Name suffixes of the numeric settings."""
 
 
 def check_keys(keys: object) -> None:
@@ -65,7 +67,7 @@ def check_positive(config: DataclassInstance) -> None:
     """Raise :class:`~laminar.errors.ConfigError` unless all limits are greater than 0."""
     for limit in fields(config):
         value = getattr(config, limit.name)
-        if limit.name.endswith(_LIMITS) and not value > 0:  # nor is NaN
+        if limit.name.endswith(_LIMITS) and not value > 0:  # also rejects NaN
             raise ConfigError(f"{limit.name} must be greater than 0, got {value!r}")
 
 

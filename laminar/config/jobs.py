@@ -54,7 +54,7 @@ class JobConfig:
 
     def __post_init__(self) -> None:
         check_positive(self)
-        # The last checkpoint of all, and one before others take over, wait for no other.
+        # The final checkpoint, and the one before new nodes join, are exempt from this limit.
         if self.checkpoints_in_flight_max > CHECKPOINTS_AHEAD_MAX - 2:
             raise ConfigError(
                 f"checkpoints_in_flight_max must be at most {CHECKPOINTS_AHEAD_MAX - 2}, "

@@ -1,4 +1,4 @@
-"""Passwords and tokens that a setting names by their file."""
+"""Reads passwords and tokens from the files that settings name."""
 
 from __future__ import annotations
 
