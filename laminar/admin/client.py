@@ -1,4 +1,4 @@
-"""Asking a node's admin server: what the commands for operators are made of."""
+"""The HTTP client for a node's admin server, used by the operator commands."""
 
 from __future__ import annotations
 
@@ -21,11 +21,11 @@ from laminar.net.address import parse_addr
 
 CONNECT_TIMEOUT_S: Final = 5.0
 ANSWER_TIMEOUT_S: Final = 30.0
-"""Longest time that a node may say nothing; a watch has a heartbeat more often than that."""
+"""Read timeout; a watch sends heartbeats more often than this."""
 
 ANSWER_BYTES_MAX: Final = 1 << 28
 LINE_BYTES_MAX: Final = 1 << 26
-"""Most bytes of one change in a watch; that of a whole metadata store is the largest."""
+"""Maximum size of one watch event; the largest is a complete metadata store."""
 
 
 class AdminClient:
@@ -36,10 +36,10 @@ class AdminClient:
         async with AdminClient("127.0.0.1:7947") as admin:
             members = await admin.get("/members")
 
-    Everything raises :class:`~laminar.errors.PeerUnreachableError` when nobody answers,
-    :class:`~laminar.errors.AdminRefusedError` when the node says no,
-    :class:`~laminar.errors.PeerLostError` when it hangs up within an answer, and
-    :class:`~laminar.errors.ProtocolError` when what answers is no Laminar node.
+    All calls raise :class:`~laminar.errors.PeerUnreachableError` if the connection fails,
+    :class:`~laminar.errors.AdminRefusedError` if the node rejects the request,
+    :class:`~laminar.errors.PeerLostError` if it disconnects during a response, and
+    :class:`~laminar.errors.ProtocolError` if the server is not a Laminar node.
     """
 
     def __init__(self, addr: str, *, token: str | None = None) -> None:
@@ -71,7 +71,7 @@ class AdminClient:
             await self._session.close()
 
     async def get(self, path: str, **parameters: str) -> Any:
-        """What the node answers to a GET of ``path``, from JSON."""
+        """Return the decoded JSON response to a GET of ``path``."""
         async with self._asking(path, parameters) as response:
             return _decode(await self._body(response))
 
@@ -81,7 +81,7 @@ class AdminClient:
             return await self._body(response)
 
     async def change(self, method: str, path: str, body: bytes = b"", **parameters: str) -> Any:
-        """What the node answers when asked to ``PUT`` or ``DELETE`` something."""
+        """Send a ``PUT`` or ``DELETE`` request, and return the decoded JSON response."""
         async with self._asking(path, parameters, method, body) as response:
             return _decode(await self._body(response))
 
@@ -89,7 +89,7 @@ class AdminClient:
     async def watch(
         self, path: str, method: str = "GET", /, **parameters: str
     ) -> AsyncIterator[AsyncIterator[Any]]:
-        """The lines that the node answers with as they come, or its events, each from JSON."""
+        """Stream the response's lines or server-sent events, each decoded from JSON."""
         async with self._asking(path, parameters, method) as response:
             yield self._lines(response)
 
@@ -137,7 +137,7 @@ class AdminClient:
             *lines, last = rest.split(b"\n")
             rest = bytearray(last)
             for line in lines:
-                if line.strip(b":"):  # else a sign of life
+                if line.strip(b":"):  # otherwise a heartbeat
                     yield _decode(line.removeprefix(b"data: "))
             if len(rest) > LINE_BYTES_MAX:
                 raise _stranger("an unterminated line")

@@ -1,4 +1,4 @@
-"""What can be asked and changed of that on which the whole cluster agrees."""
+"""Admin routes for the metadata store and its voters."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ class ControlPlaneRoutes:
         self._node, self._watchers = node, watchers
 
     def table(self) -> list[web.RouteDef]:
-        """Which path leads where."""
+        """The route table."""
         return [
             web.get("/metadata", self.scan, allow_head=False),
             web.get("/metadata/{key:.+}", self.get, allow_head=False),
@@ -48,7 +48,7 @@ class ControlPlaneRoutes:
         return json_response(item)
 
     async def change(self, request: web.Request) -> web.Response:
-        """Set or delete it; with ``?revision`` only if it has that one."""
+        """Set or delete a key; with ``?revision``, only if the key is at that revision."""
         parameters = parameters_of(request, "revision")
         key = request.match_info["key"]
         value = await request.read() if request.method == "PUT" else None

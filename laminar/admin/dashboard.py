@@ -21,36 +21,37 @@ from laminar.errors import ClosedError
 from laminar.watching import Watcher
 
 INTERVAL_S: Final = 1.0
-"""Whoever watches gets an overview so often."""
+"""Interval between the overviews sent to each watcher."""
 
 GOODBYE_S: Final = 1.0
-"""Longest time that the end waits for those who watch to have heard of it."""
+"""Maximum wait at shutdown for watchers to receive the final overview."""
 
 PAGE: Final = "dashboard.html"
 
 
 class Dashboard:
-    """Shows what ``look`` finds, which raises a :class:`~laminar.errors.LaminarError` if nothing.
+    """Serves the activity that ``look`` samples.
 
-    Nothing is looked at while nobody watches, unless somebody calls :meth:`record`.
+    ``look`` raises a :class:`~laminar.errors.LaminarError` if there is none. Without watchers, only
+    :meth:`record` takes a sample.
     """
 
     def __init__(self, look: Callable[[], Activity]) -> None:
         self._look = look
         self._recorder = Recorder()
         self._latest: Overview | None = None
-        """What all who watch are shown until it is time to look again."""
+        """The overview shared by all watchers until the next refresh."""
         self._watchers: set[Watcher[Overview]] = set()
         self._timer: asyncio.TimerHandle | None = None
         self._left = anyio.Event()
 
     def record(self) -> Overview:
-        """Look now, and remember it."""
+        """Take a sample now, and add it to the history."""
         self._latest = self._recorder.add(self._look())
         return self._latest
 
     async def end(self) -> None:
-        """Let all who watch see the last of it."""
+        """Send the final overview to all watchers."""
         self._refresh()
         with anyio.move_on_after(GOODBYE_S):
             while self._watchers:
@@ -58,7 +59,7 @@ class Dashboard:
                 await self._left.wait()
 
     def table(self, watchers: Watchers) -> list[web.RouteDef]:
-        """The routes of a server that has nothing else."""
+        """The routes of a server that serves only the dashboard."""
 
         async def page(_: web.Request) -> web.Response:
             return self.page()
@@ -89,7 +90,7 @@ class Dashboard:
 
     @asynccontextmanager
     async def _watch(self) -> AsyncIterator[AsyncIterator[Overview]]:
-        self.record()  # if there is nothing to see, the answer says why
+        self.record()  # if sampling fails, the error becomes the response
         told: Overview | None = None
 
         def take() -> Overview | None:
@@ -110,7 +111,7 @@ class Dashboard:
             self._left.set()
 
     def _refresh(self) -> None:
-        """It is time to look again, for as long as anybody watches."""
+        """Invalidate the overview and wake the watchers; repeats while there are any."""
         if self._timer is not None:
             self._timer.cancel()
         self._timer = None
@@ -123,7 +124,7 @@ class Dashboard:
 
 @cache
 def _page() -> tuple[str, str]:
-    """The page, and the policy by which browsers run and apply only what is in it."""
+    """The page, and a Content Security Policy that allows only its inline scripts and styles."""
     text = (files("laminar.admin") / PAGE).read_text("utf-8")
     sources = {
         tag: " ".join(

@@ -21,7 +21,7 @@ class NodeCollector(Collector):
         self._snapshot = snapshot
 
     def collect(self) -> Iterator[Family]:
-        """All metrics of the node. Those of which there is nothing have no samples."""
+        """Yield all metrics of the node. Metrics without data have no samples."""
         node = self._snapshot()
         for metric in METRICS:
             kind = CounterMetricFamily if metric.is_counter else GaugeMetricFamily
@@ -42,6 +42,6 @@ class Exposition:
         GCCollector(registry=self._registry)
 
     def text(self, accept: str) -> tuple[bytes, str]:
-        """What to answer to that ``Accept`` header, and the type of it."""
+        """Return the body and content type for the ``Accept`` header ``accept``."""
         encode, content_type = choose_encoder(accept)
         return encode(self._registry), content_type

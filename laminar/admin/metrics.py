@@ -1,7 +1,7 @@
 """Prometheus metrics: one table, each row read off a snapshot of the node.
 
 Pure. They are what graphs and alerts need; ``/statistics`` has every number. Counters end in
-``_total``, and begin anew when the session or channel that they count does.
+``_total``, and reset when the session or channel that they count restarts.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Who may ask, and how an error looks: around every request."""
+"""Middleware for every request: authorization and JSON error responses."""
 
 from __future__ import annotations
 
@@ -18,25 +18,25 @@ Handler: TypeAlias = Callable[[web.Request], Awaitable[web.StreamResponse]]
 
 
 def json_response(value: object, status: int = 200) -> web.Response:
-    """``value``, of dataclasses, enums and what JSON has, as an answer."""
+    """A JSON response with ``value``, which may contain dataclasses and enums."""
     body = msgspec.json.encode(value, enc_hook=_plain) + b"\n"
     return web.Response(body=body, status=status, content_type="application/json")
 
 
 def error_response(status: int, reason: str) -> web.Response:
-    """An answer that says what is wrong."""
+    """A JSON error response."""
     return json_response({"error": reason}, status)
 
 
 def _plain(value: object) -> object:
-    """What JSON has, of what it has not."""
+    """Encoder hook: convert any mapping to a ``dict``."""
     if isinstance(value, Mapping):
         return dict(value)
     raise NotImplementedError(f"{type(value).__name__} is not JSON serializable")
 
 
 _FORWARDED: Final = {"forwarded", "via", "x-forwarded-for"}
-"""Headers of a request that comes from elsewhere, whatever its connection says."""
+"""Headers that mark a proxied request, which may be remote despite a loopback connection."""
 
 
 def guard(*, local: bool, token_file: str | None = None) -> Middleware:
@@ -98,7 +98,7 @@ def _check_token(request: web.Request, token_file: str) -> None:
 
 
 def is_loopback_host(host: str) -> bool:
-    """Whether ``host``, as in a ``Host`` header, is this machine by a name that cannot lie."""
+    """Whether the ``Host`` header ``host`` is ``localhost`` or a literal loopback address."""
     name, _, port = host.rpartition(":")
     if not name or not port.isdigit():
         name = host

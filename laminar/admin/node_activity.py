@@ -1,4 +1,4 @@
-"""What a node's statistics say to its dashboard. Pure."""
+"""Converts a node's statistics to the activity shown on its dashboard. Pure."""
 
 from __future__ import annotations
 
@@ -13,11 +13,11 @@ from laminar.model import NodeId
 from laminar.shuffle.statistics import ChannelStatistics
 
 FULL: Final = 0.8
-"""A window is full when so much of it is used: the next batch may have no room."""
+"""Fraction in use at which a window counts as full: the next batch may not fit."""
 
 
 def node_activity(node: NodeStatistics) -> Activity:
-    """What goes on at a node, and with the others as it sees them."""
+    """The activity of a node, and of its peers as it sees them."""
     names = sorted({*node.members, *node.sender.peers, *node.receiver.peers, node.node})
     sent = {peer: link.bytes_sent for peer, link in node.sender.peers.items()}
     received = {

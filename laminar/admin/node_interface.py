@@ -20,7 +20,7 @@ from laminar.model import NodeId
 
 
 class ServedNode(Protocol):
-    """What is served. :class:`~laminar.Node` is one, and says what each of these is."""
+    """The node that is served. :class:`~laminar.Node` implements and documents these members."""
 
     id: NodeId
 

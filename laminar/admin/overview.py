@@ -1,7 +1,7 @@
 """Overview: what the dashboard and ``laminar top`` show of a node or of a run. Pure.
 
-Snapshots have totals. An :class:`Activity` is what one of them says; a :class:`Recorder` compares
-it with those before it, and answers how fast, who waits for whom, and what is wrong.
+Snapshots hold cumulative totals. An :class:`Activity` summarizes one snapshot; a :class:`Recorder`
+compares it with earlier ones to derive rates, backpressure and findings.
 """
 
 from __future__ import annotations
@@ -17,10 +17,10 @@ from laminar.errors import NAMED_MAX
 Unit: TypeAlias = Literal["rows", "bytes"]
 
 RECENT_S: Final = 5.0
-"""Rates of now, and shares of the time, are of the last seconds."""
+"""The window over which current rates and wait fractions are computed."""
 
 HISTORY_MAX: Final = 120
-"""So many points are kept of the whole time; when there are more, every other one goes."""
+"""Maximum points in the history; beyond that, every other point is dropped."""
 
 WORKERS_MAX: Final = 64
 WAITS_MAX: Final = 128
@@ -28,18 +28,18 @@ BARS_MAX: Final = 128
 
 WAIT_SHOWN: Final = 0.02
 WAIT_NOTABLE: Final = 0.2
-"""Who waits for so much of the time is held up."""
+"""Fraction of time spent waiting that is reported as backpressure."""
 
 SKEW_NOTABLE: Final = 2.0
-"""A partition of so many times the average is named,"""
+"""A partition of this multiple of the average size is reported as skewed."""
 
 SKEW_ROWS_MIN: Final = 100
-"""unless that is fewer rows: then it is chance."""
+"""Minimum average rows per partition for a skew report; below it, skew is noise."""
 
 
 @dataclass(frozen=True, slots=True)
 class Figure:
-    """A number that has a name."""
+    """A named quantity."""
 
     name: str
     value: int
@@ -53,96 +53,96 @@ class Worker:
     name: str
     state: str
     figures: tuple[Figure, ...] = ()
-    """The same ones for all."""
+    """The same set of figures for every worker."""
 
 
 @dataclass(frozen=True, slots=True)
 class Wait:
-    """Somebody has rows for somebody whose window is full."""
+    """Backpressure: ``who`` has rows for ``whom``, whose window is full."""
 
     who: str
     whom: str
     share: float
-    """Of the time, 0 to 1."""
+    """The fraction of time spent waiting, 0 to 1."""
 
 
 @dataclass(frozen=True, slots=True)
 class Headline:
-    """Is it running, and how long yet."""
+    """The overall state and progress."""
 
     title: str
     state: str
     seconds: float
-    """Since it began."""
+    """Elapsed time."""
     read: float | None = None
-    """How much of the input is read, 0 to 1; None where there is no end to it, or it is unknown."""
+    """The fraction of the input read, 0 to 1; None if its size is unbounded or unknown."""
     written: float | None = None
     left_s: float | None = None
     """Estimated seconds until it is done."""
     ended: bool = False
-    """Nothing more will be told."""
+    """Whether this is the final update."""
 
 
 @dataclass(frozen=True, slots=True)
 class Activity:
-    """What a snapshot says."""
+    """The summary of one snapshot."""
 
     headline: Headline
     totals: tuple[Figure, ...]
     workers: tuple[Worker, ...]
     waited_s: Mapping[tuple[str, str], float] = field(default_factory=dict)
-    """For how long, in sum, who has waited for whom."""
+    """Cumulative wait time, by sender and receiver."""
     waits: tuple[Wait, ...] = ()
-    """Where that is not counted, but can be seen now."""
+    """Current waits for which there is no cumulative counter."""
     partition_rows: Sequence[int] = ()
     notes: tuple[str, ...] = ()
-    """What has happened, a line each."""
+    """Notable events, one line each."""
 
 
 @dataclass(frozen=True, slots=True)
 class Series:
-    """A total, and how it came about."""
+    """A total and its rate over time."""
 
     total: Figure
     rate: float
-    """A second, now; of what has ended, on average."""
+    """The current rate per second; once the run has ended, the average."""
     rates: tuple[float, ...]
-    """A second, over the whole time: between each two of :attr:`Overview.times`."""
+    """The rate per second between each two consecutive :attr:`Overview.times`."""
 
 
 @dataclass(frozen=True, slots=True)
 class Partitions:
-    """How even the partitions are."""
+    """The distribution of rows over partitions."""
 
     count: int
     rows: int
     largest: int
-    """The number of the largest one."""
+    """The index of the largest partition."""
     largest_rows: int
     bars: tuple[int, ...]
-    """Rows of each partition; where there are very many, of the largest one among neighbours."""
+    """Rows per partition; with very many partitions, the maximum of each group of neighbours."""
 
 
 @dataclass(frozen=True, slots=True)
 class Overview:
-    """All that is shown."""
+    """Everything that the dashboard displays."""
 
     headline: Headline
     findings: tuple[str, ...]
-    """Who is slow, and why; and what has happened."""
+    """Notable events, bottlenecks and skew."""
     times: tuple[float, ...]
     """Seconds since the beginning."""
     series: tuple[Series, ...]
     workers: tuple[Worker, ...]
     workers_hidden: int
-    """There are more than are shown: those that others wait for come first."""
+    """The number of workers omitted; those that others wait for most are kept."""
     waits: tuple[Wait, ...]
     """Longest first."""
     partitions: Partitions | None
 
 
 class Recorder:
-    """Makes overviews, and remembers what that takes."""
+    """Builds overviews, and keeps the history that they need."""
 
     def __init__(self) -> None:
         self._first: Activity | None = None
@@ -151,13 +151,13 @@ class Recorder:
         self._step_s = 1.0
 
     def add(self, activity: Activity) -> Overview:
-        """What there is to say of ``activity``, which comes after all the others."""
+        """Record ``activity``, the newest sample, and return its overview."""
         now = activity.headline.seconds
         while len(self._recent) > 1 and self._recent[1].headline.seconds <= now - RECENT_S:
             self._recent.popleft()
         self._recent.append(activity)
         self._first = self._first or activity
-        if activity.headline.ended:  # what counts now is how it went all the time
+        if activity.headline.ended:  # report averages over the whole run
             self._recent = deque([self._first, activity])
         self._remember(now, {total.name: total.value for total in activity.totals})
         waits = self._waits(activity)
@@ -207,7 +207,7 @@ class Recorder:
 
 
 def _rate(growth: float, seconds: float) -> float:
-    """A second. What counts may begin anew, and then nothing is known."""
+    """The rate per second; 0 if the counter was reset."""
     return max(0.0, growth / seconds) if seconds > 0 else 0.0
 
 
@@ -221,7 +221,7 @@ def _most_notable(workers: Sequence[Worker], waits: Sequence[Wait]) -> tuple[Wor
 
 
 def _sums(waits: Sequence[Wait]) -> Counter[str]:
-    """For how much of the time others wait for each one."""
+    """For each worker, the summed fractions of time that others wait for it."""
     sums: Counter[str] = Counter()
     for wait in waits:
         sums[wait.whom] += wait.share  # type: ignore[assignment] # a Counter adds up floats, too
@@ -245,7 +245,7 @@ def _partitions(rows: Sequence[int]) -> Partitions | None:
 
 
 def _delays(waits: Sequence[Wait], workers: Sequence[Worker]) -> Iterator[str]:
-    """Who holds others up: the one at the end of the chain, which does not wait itself."""
+    """Report the bottleneck: the worker at the end of the wait chain."""
     held_up = _sums(waits)
     waiting = {wait.who: wait.share for wait in reversed(waits)}
     notable = [wait for wait in waits if wait.share >= WAIT_NOTABLE]

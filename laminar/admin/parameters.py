@@ -1,4 +1,4 @@
-"""Parameters of a request: what follows the ``?``."""
+"""Parsing of query parameters."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ _DIGITS_MAX: Final = 18
 
 
 def parameters_of(request: web.Request, *known: str) -> dict[str, str]:
-    """Those of ``request``, none of them unknown or twice."""
+    """Return the query parameters of ``request``, rejecting unknown ones."""
     for name in request.query:
         if name not in known:
             takes = f"expected {' and '.join(known)}" if known else "this route has no parameters"
@@ -20,7 +20,7 @@ def parameters_of(request: web.Request, *known: str) -> dict[str, str]:
 
 
 def flag(parameters: Mapping[str, str], name: str) -> bool:
-    """``?watch`` and ``?watch=1``, but not ``?watch=0``."""
+    """Parse a boolean parameter: ``?watch`` and ``?watch=1`` are true, ``?watch=0`` is false."""
     value = parameters.get(name, "0").lower()
     if value not in ("", "0", "1", "false", "true"):
         raise web.HTTPBadRequest(reason=f"{name} must be 0 or 1, got {value!r}")
@@ -28,7 +28,7 @@ def flag(parameters: Mapping[str, str], name: str) -> bool:
 
 
 def number(parameters: Mapping[str, str], name: str, default: str = "") -> int:
-    """``?revision=7``."""
+    """Parse a non-negative integer parameter, such as ``?revision=7``."""
     text = parameters.get(name, default)
     if not text.isascii() or not text.isdigit() or len(text) > _DIGITS_MAX:
         raise web.HTTPBadRequest(reason=f"{name} must be a number, got {text!r}")

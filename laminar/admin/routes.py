@@ -1,4 +1,4 @@
-"""What can be asked, and the answers."""
+"""The routes and handlers of a node's admin server."""
 
 from __future__ import annotations
 
@@ -52,7 +52,7 @@ class Routes:
         self._dashboard = Dashboard(lambda: node_activity(node.statistics()))
 
     def table(self) -> list[web.RouteDef]:
-        """Which path leads where."""
+        """The route table."""
         return [
             web.get("/", self.index, allow_head=False),
             web.get("/events", self.events, allow_head=False),

@@ -1,4 +1,4 @@
-"""``Admin``: a node's HTTP server for operators, and what it has in common with that of a run."""
+"""``Admin``: a node's HTTP server for operators, and the base class shared with a run's server."""
 
 from __future__ import annotations
 
@@ -29,11 +29,11 @@ _BUSY: Final = (
 
 
 Table: TypeAlias = Callable[[Watchers], Iterable[web.RouteDef]]
-"""Makes the routes of a server, which has these watchers."""
+"""Builds the routes of a server, given its watchers."""
 
 
 def _is_our_fault(record: logging.LogRecord) -> bool:
-    """A malformed request gets its answer; with a traceback for each, anybody could fill a log."""
+    """Drop the tracebacks of malformed requests, with which any client could flood the log."""
     return not (record.exc_info and isinstance(record.exc_info[1], HttpProcessingError))
 
 
@@ -42,15 +42,16 @@ _log.addFilter(_is_our_fault)
 
 
 class HttpServer:
-    """Serves to this machine only, unless its configuration says otherwise.
+    """An HTTP server that listens only on loopback unless its configuration allows more.
 
     It runs on asyncio, with or without uvloop.
     """
 
     def __init__(self, listen: str, table: Table, shown: str, config: AdminConfig) -> None:
-        """Prepare to serve at ``listen`` (``host:port``; port 0 is chosen) what ``shown`` names.
+        """Prepare to serve at ``listen`` (``host:port``; port 0 lets the system choose).
 
-        Raises :class:`~laminar.errors.ConfigError` when that is no address.
+        ``shown`` describes the exposed data in error messages. Raises
+        :class:`~laminar.errors.ConfigError` for an invalid address.
         """
         parse_addr(listen)
         if config.token_file is not None:
@@ -65,11 +66,11 @@ class HttpServer:
         self._local_addr = ""
 
     async def __aenter__(self) -> Self:
-        """Begin to serve.
+        """Start serving.
 
-        Raises :class:`~laminar.errors.StreamBrokenError` when the address cannot be bound, and
-        :class:`~laminar.errors.ConfigError` when other machines can reach it and nothing allows
-        that, or the event loop is not asyncio's.
+        Raises :class:`~laminar.errors.StreamBrokenError` if the address cannot be bound, and
+        :class:`~laminar.errors.ConfigError` for a non-loopback address without ``allow_remote``, or
+        an event loop other than asyncio.
         """
         if self._runner is not None:
             raise ClosedError("an HTTP server can be entered only once")
@@ -104,7 +105,7 @@ class HttpServer:
 
     @property
     def local_addr(self) -> str:
-        """Where it listens, ``host:port``."""
+        """The listening address, ``host:port``."""
         if self._server is None:
             raise ClosedError("an HTTP server must be used inside its `async with` block")
         return self._local_addr
@@ -158,7 +159,7 @@ class Admin(HttpServer):
 
 
 class _TurnedAway(asyncio.Protocol):
-    """A connection too many."""
+    """Rejects a connection beyond ``connections_max`` with a 503 response."""
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         stream = cast("asyncio.WriteTransport", transport)  # uvloop's has no such base

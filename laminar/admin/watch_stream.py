@@ -1,4 +1,4 @@
-"""Those who follow a node's changes over HTTP, each in JSON: as lines, or as server-sent events."""
+"""Streams a node's changes to HTTP watchers, as JSON lines or server-sent events."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ T = TypeVar("T")
 
 
 class Framing(NamedTuple):
-    """How one change is told from the next."""
+    """The delimiters and heartbeat of an event stream."""
 
     content_type: str
     before: bytes
@@ -30,10 +30,10 @@ EVENTS: Final = Framing("text/event-stream", b"data: ", b"\n\n", b":\n\n")
 
 
 class Watchers:
-    """The requests that follow something now.
+    """The active watch requests.
 
-    What waits for a slow one is one event for each key, as with every watch of a node, beside
-    what the connection buffers. One that takes nothing at all is hung up on.
+    As with every watch of a node, at most one event per key is queued for a slow watcher, in
+    addition to the connection's buffers. A watcher that stops reading is disconnected.
     """
 
     def __init__(self, config: AdminConfig) -> None:
@@ -41,7 +41,7 @@ class Watchers:
         self._scopes: set[anyio.CancelScope] = set()
 
     def __len__(self) -> int:
-        """How many there are."""
+        """The number of active watchers."""
         return len(self._scopes)
 
     async def serve(
@@ -50,7 +50,7 @@ class Watchers:
         watch: AbstractAsyncContextManager[AsyncIterator[T]],
         framing: Framing = LINES,
     ) -> web.StreamResponse:
-        """Answer ``request`` with every change that ``watch`` tells, until either side goes."""
+        """Stream the changes of ``watch`` in response to ``request``, until either side closes."""
         if len(self._scopes) >= self._config.watchers_max:
             raise web.HTTPServiceUnavailable(
                 reason=f"the limit of {self._config.watchers_max} watchers is reached"
@@ -72,7 +72,7 @@ class Watchers:
         return response
 
     def close(self) -> None:
-        """End all answers."""
+        """End all watch responses."""
         for scope in self._scopes:
             scope.cancel()
 
@@ -90,7 +90,7 @@ class Watchers:
                     change = msgspec.json.encode(await anext(changes))
                     line = framing.before + change + framing.after
                 except (ClosedError, StopAsyncIteration):
-                    return  # the node was closed, or there is nothing more
+                    return  # the node was closed, or the stream has ended
             with anyio.move_on_after(self._config.watch_stall_s) as patience:
                 await response.write(line)
             if patience.cancelled_caught:
