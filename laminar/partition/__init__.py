@@ -1,1 +1,1 @@
-"""Partitioning: which vnode a row belongs to, which node a vnode, and the split of a batch."""
+"""Partitioning: maps rows to vnodes and vnodes to nodes, and splits batches accordingly."""

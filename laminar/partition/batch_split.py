@@ -67,7 +67,7 @@ def _slices(batch: pa.RecordBatch, cuts: Sequence[int]) -> list[pa.RecordBatch]:
 
 
 def _may_be_shared(batch: pa.RecordBatch) -> bool:
-    """Whether slices of ``batch`` can be handed on: it is no small window on a large parent."""
+    """Whether ``batch`` can be sliced without a copy: it is not a small view of a large parent."""
     if not all(is_plain(field.type) for field in batch.schema):
         return False
     return batch.get_total_buffer_size() <= 2 * batch.nbytes + _SLACK_BYTES

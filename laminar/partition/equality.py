@@ -1,4 +1,4 @@
-"""Equality of key values, row by row: what has equal hashes by the contract, and really is equal.
+"""Row-wise equality of key values, consistent with the hash contract.
 
 As in :mod:`laminar.partition.hashing`, a null equals a null, NaN equals NaN and −0.0 equals 0.0,
 also within lists and structs; dictionaries and run ends stand for their values. Both sides have
@@ -22,7 +22,7 @@ Positions: TypeAlias = npt.NDArray[np.int64]
 
 
 def equal_values(one: pa.Array[Any], other: pa.Array[Any]) -> Flags:
-    """Which values of ``one`` equal those of ``other`` at the same place: ``bool[n]``."""
+    """Compare ``one`` and ``other`` element-wise: ``bool[n]``."""
     one, other = _plain(one), _plain(other)
     if pat.is_null(one.type):
         return np.ones(len(one), np.bool_)
@@ -34,7 +34,7 @@ def equal_values(one: pa.Array[Any], other: pa.Array[Any]) -> Flags:
 
 
 def _equal(one: Any, other: Any, both: Flags) -> Flags:
-    """The same for rows that are valid in ``both``; elsewhere anything."""
+    """Compare the rows that are valid in ``both``; the result for other rows is undefined."""
     kind = one.type
     if pat.is_struct(kind):
         equal = np.ones(len(one), np.bool_)
@@ -46,7 +46,7 @@ def _equal(one: Any, other: Any, both: Flags) -> Flags:
         return (values == others) | (np.isnan(values) & np.isnan(others))  # type: ignore[no-any-return]
     if kind.num_fields:
         return _equal_lists(one, other, both)
-    if pat.is_decimal(kind):  # pyarrow compares not all scales
+    if pat.is_decimal(kind):  # pyarrow cannot compare all scales
         one, other = _as_bytes(one), _as_bytes(other)
     return pc.equal(one, other).fill_null(False).to_numpy(zero_copy_only=False)  # type: ignore[no-any-return]
 
@@ -63,7 +63,7 @@ def _equal_lists(one: Any, other: Any, both: Flags) -> Flags:
 
 
 def _items(array: Any) -> tuple[Positions, Positions]:
-    """Where in ``array.values`` the items of each row start, and how many they are."""
+    """The start offset in ``array.values`` and the item count of each row."""
     if pat.is_fixed_size_list(array.type):
         size = array.type.list_size
         return (np.arange(len(array)) + array.offset) * size, np.full(len(array), size)
@@ -80,7 +80,7 @@ def _as_bytes(array: Any) -> Any:
 
 
 def _plain(array: Any) -> Any:
-    """The values that an array of extensions, dictionary indices or runs stands for."""
+    """Decode an extension, dictionary or run-end-encoded array to its plain values."""
     if isinstance(array.type, pa.BaseExtensionType):
         return _plain(array.storage)
     if pat.is_dictionary(array.type) or pat.is_run_end_encoded(array.type):

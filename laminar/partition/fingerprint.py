@@ -100,7 +100,7 @@ class Agreement:
 
 
 def fingerprint(partitioner: Partitioner) -> Fingerprint:
-    """What is known of ``partitioner`` before it has seen rows."""
+    """The fingerprint of ``partitioner`` without the key types that are learned from rows."""
     return {name: _short(str(value)) for name, value in _describe(partitioner)}
 
 

@@ -1,13 +1,13 @@
-"""Picks rows out of Arrow arrays of any layout, into buffers that hold only those rows.
+"""Gathers rows from Arrow arrays of any layout into buffers that hold only those rows.
 
 pyarrow's own ``take`` does most of it. It has no kernel for views (``string_view``,
 ``binary_view``) and run-end-encoded arrays, alone or nested, and for list views it keeps all
 items of the source alive; those are rebuilt here. The type of an array, with the metadata
 and nullability of the fields inside, never changes.
 
-A view array is 16 bytes a row, with the value inside when it has 12 bytes or fewer and a
-reference into shared data otherwise. Picking rows moves the 16 bytes; :func:`compact` then
-leaves behind the data that no row refers to, which would travel with every slice.
+A view array has 16 bytes per row: values of up to 12 bytes are inline, and longer ones reference
+shared data buffers. Gathering moves the 16 bytes; :func:`compact` then drops the unreferenced data,
+which would otherwise be sent with every slice.
 """
 
 from __future__ import annotations
@@ -47,7 +47,7 @@ def gather(array: pa.Array[Any], positions: Positions) -> pa.Array[Any]:
 
 
 def gather_rows(batch: pa.RecordBatch, positions: Positions) -> pa.RecordBatch:
-    """The rows of ``batch`` at ``positions``, as :func:`gather` has them."""
+    """The rows of ``batch`` at ``positions``; see :func:`gather`."""
     if batch.num_columns and all(is_plain(field.type) for field in batch.schema):
         taken: pa.RecordBatch = _take(batch, positions)  # all columns in one call
         return taken
@@ -60,8 +60,8 @@ def gather_parts(
 ) -> list[pa.Array[Any]]:
     """The rows at ``positions[cuts[i] : cuts[i + 1]]`` for each ``i``.
 
-    The parts are slices of one taken array where a slice carries only its own rows when it
-    is sent, and arrays of their own otherwise.
+    The parts are slices of one gathered array if a slice serializes only its own rows, and separate
+    arrays otherwise.
     """
     if is_plain(array.type):
         taken = gather(array, positions)
@@ -77,7 +77,7 @@ def is_view(kind: pa.DataType) -> bool:
 
 
 def is_plain(kind: pa.DataType) -> bool:
-    """Whether pyarrow's ``take`` handles ``kind``, and with buffers of the result's own."""
+    """Whether pyarrow's ``take`` supports ``kind`` and copies the result into new buffers."""
     if isinstance(kind, pa.BaseExtensionType):
         return is_plain(kind.storage_type)
     if is_view(kind) or pat.is_run_end_encoded(kind):
@@ -89,17 +89,17 @@ def is_plain(kind: pa.DataType) -> bool:
 
 
 def compact(array: pa.Array[Any]) -> pa.Array[Any]:
-    """A view array without the data its rows do not refer to; itself when that is little."""
+    """Drop the unreferenced data of a view array; return it unchanged if there is little."""
     return _packed(array) if is_loose_view(array) else array
 
 
 def is_loose_view(array: pa.Array[Any]) -> bool:
-    """Whether a view array holds clearly more data than its rows have, each by itself."""
+    """Whether a view array's data buffers are over 10% larger than the sum of its values."""
     data = array.buffers()[2:]
     if not data:
         return False
     held = sum(buffer.size for buffer in data if buffer is not None)
-    return held * 10 > _value_bytes(array) * 11  # to copy for less than that is not worth it
+    return held * 10 > _value_bytes(array) * 11  # a smaller saving is not worth a copy
 
 
 def used_items(array: Any) -> npt.NDArray[np.bool_]:
@@ -114,7 +114,7 @@ def used_items(array: Any) -> npt.NDArray[np.bool_]:
 
 
 def _list_view_ranges(array: Any) -> tuple[Positions, Positions]:
-    """Where the items of each row start, and how many they are; a null has none."""
+    """The start offset and item count of each row; a null has no items."""
     starts = array.offsets.to_numpy().astype(np.int64)
     lengths = array.sizes.to_numpy().astype(np.int64)
     if array.null_count:  # offsets and sizes of a null mean nothing
@@ -124,9 +124,9 @@ def _list_view_ranges(array: Any) -> tuple[Positions, Positions]:
 
 
 def no_rows(kind: Any) -> pa.Array[Any]:
-    """An array of ``kind`` with no rows, and no memory to speak of.
+    """An empty array of ``kind`` with minimal buffers.
 
-    Not by ``pa.nulls``, which crashes on extensions of unions and on unions without members.
+    Avoids ``pa.nulls``, which crashes on extensions of unions and on unions without members.
     """
     if isinstance(kind, pa.BaseExtensionType):
         return pa.ExtensionArray.from_storage(kind, no_rows(kind.storage_type))
@@ -148,9 +148,9 @@ def no_rows(kind: Any) -> pa.Array[Any]:
 
 
 def null_row(kind: Any) -> pa.Array[Any]:
-    """An array of ``kind`` with a single null; of a union, a null of its first member.
+    """An array of ``kind`` with a single null; for a union, a null of its first member.
 
-    Not by ``pa.nulls``, which goes wrong where :func:`no_rows` says.
+    Avoids ``pa.nulls`` for the reason given in :func:`no_rows`.
     """
     if isinstance(kind, pa.BaseExtensionType):
         return pa.ExtensionArray.from_storage(kind, null_row(kind.storage_type))
@@ -179,11 +179,11 @@ def null_row(kind: Any) -> pa.Array[Any]:
 
 
 def decoded(array: Any) -> pa.Array[Any]:
-    """The values that an array of dictionary indices or of runs stands for."""
+    """Decode a dictionary or run-end-encoded array."""
     if pat.is_run_end_encoded(array.type):
         places = np.arange(len(array)) + array.offset
         return gather(array.values, np.searchsorted(array.run_ends, places, "right"))
-    # A copy: pyarrow cannot append to some that came from other libraries.
+    # Copy first: pyarrow cannot concatenate some dictionaries imported from other libraries.
     values = gather(array.dictionary, np.arange(len(array.dictionary)))
     values = pa.concat_arrays([values, null_row(values.type)])
     valid, positions = valid_rows(array.indices), array.indices.fill_null(0).to_numpy()
@@ -199,7 +199,7 @@ def _view_parts(array: pa.Array[Any], cuts: Sequence[int]) -> list[pa.Array[Any]
 
 
 def _packed(array: pa.Array[Any]) -> pa.Array[Any]:
-    """A view array with nothing but the values of its rows, laid end to end in new memory."""
+    """Copy the values of a view array into a contiguous buffer, without unreferenced data."""
     if _is_short(array):
         return _without_data(array)
     if _value_bytes(array) > _INT32_MAX:  # more than one buffer can hold
@@ -224,12 +224,12 @@ def _value_bytes(array: pa.Array[Any]) -> int:
 
 
 def _is_short(array: pa.Array[Any]) -> bool:
-    """Whether all values of a view array are within their views."""
+    """Whether all values of a view array are inline."""
     return int(_value_lengths(array).max(initial=0)) <= _VIEW_INLINE_BYTES_MAX
 
 
 def _without_data(array: pa.Array[Any]) -> pa.Array[Any]:
-    """A view array whose rows refer to nothing, without its data buffers."""
+    """Drop the data buffers of a view array whose values are all inline."""
     bare: pa.Array[Any] = pa.Array.from_buffers(
         array.type, len(array), array.buffers()[:2], array.null_count, array.offset
     )
@@ -239,8 +239,8 @@ def _without_data(array: pa.Array[Any]) -> pa.Array[Any]:
 def array_of(values: npt.NDArray[Any]) -> Any:
     """``values`` as an Arrow array, without a copy.
 
-    Not by ``pa.array``, which imports pandas where that is installed, to see whether it was
-    given a series: half a second for every worker process.
+    Avoids ``pa.array``, which imports pandas, if installed, to check for a series. That costs every
+    worker process half a second.
     """
     kind = pa.from_numpy_dtype(values.dtype)
     return pa.Array.from_buffers(kind, len(values), [None, buffer_of(values)])
@@ -336,7 +336,7 @@ def _gather_fixed_size_list(array: Any, positions: Positions) -> pa.Array[Any]:
 
 
 def _gather_list_view(array: Any, positions: Positions) -> pa.Array[Any]:
-    """Items that several rows share stay shared; those that none refers to are left behind."""
+    """Items shared by several rows stay shared; unreferenced items are dropped."""
     picked = _picked_views(array, positions)
     used = used_items(picked)
     moved = np.append(0, np.cumsum(used))
@@ -352,7 +352,7 @@ def _gather_list_view(array: Any, positions: Positions) -> pa.Array[Any]:
 
 
 def _picked_views(array: Any, positions: Positions) -> Any:
-    """The list views at ``positions``, of all the items of ``array``."""
+    """The list views at ``positions``, still backed by all items of ``array``."""
     validity, _ = _validity(array, positions)
     taken = [array.offsets.to_numpy()[positions], array.sizes.to_numpy()[positions]]
     buffers = [validity, *map(buffer_of, taken)]
@@ -360,7 +360,7 @@ def _picked_views(array: Any, positions: Positions) -> Any:
 
 
 def _gather_run_end_encoded(array: Any, positions: Positions) -> pa.Array[Any]:
-    """Find the run of each row; neighbours from one run become one run again."""
+    """Find the run of each row, and merge adjacent rows of the same run."""
     ends = array.run_ends.to_numpy()
     runs = np.searchsorted(ends, positions + array.offset, side="right")
     starts = np.flatnonzero(np.diff(runs, prepend=-1))
@@ -371,7 +371,7 @@ def _gather_run_end_encoded(array: Any, positions: Positions) -> pa.Array[Any]:
 
 def _gather_union(array: Any, positions: Positions) -> pa.Array[Any]:
     kind = array.type
-    # Not array.type_codes and array.offsets: of a slice, they are those of its parent.
+    # Avoid array.type_codes and array.offsets: they ignore the offset of a slice.
     codes = np.frombuffer(array.buffers()[1], np.int8)[positions + array.offset]
     if kind.mode == "sparse":
         children = [gather(array.field(index), positions) for index in range(kind.num_fields)]
@@ -396,7 +396,7 @@ _Rebuilder: TypeAlias = Callable[[Any, Positions], "pa.Array[Any]"]
 
 
 def _rebuilder(kind: pa.DataType) -> _Rebuilder:
-    """What picks rows of a type that is neither plain nor a view."""
+    """The gather function for a type that is neither plain nor a view."""
     if isinstance(kind, pa.BaseExtensionType):
         return _gather_extension
     if pat.is_struct(kind):

@@ -69,7 +69,7 @@ class HashPartitioner:
             else _checked_placement(placement, vnodes, len(self.nodes))
         )
         # The rank of a vnode in the order (node, vnode), and the first rank of each node.
-        # As narrow as can be: sorts of up to 16 bits are radix sorts.
+        # The narrowest type is fastest: numpy uses a radix sort for up to 16 bits.
         by_node = np.argsort(self.placement, kind="stable")
         self._ranks = np.empty(vnodes, np.min_scalar_type(vnodes - 1))
         self._ranks[by_node] = np.arange(vnodes)

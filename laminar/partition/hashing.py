@@ -1,8 +1,8 @@
 """The hash contract: key columns to 64-bit hashes to vnodes, the same on every machine.
 
-Two nodes that disagree about one hash send equal keys to different places, so what is
-computed here is a promise, named by :data:`HASH_VERSION`. Any change of a value, a family or
-a constant makes a new version; ``docs/design/partitioning.md`` states the contract in full.
+Two nodes that disagree about a hash send equal keys to different nodes, so these values are a
+stable contract, versioned by :data:`HASH_VERSION`. Changing any value, family or constant requires
+a new version; ``docs/design/partitioning.md`` states the contract in full.
 
 The rule behind it: **equal values hash equally, however Arrow lays them out.** Values fall
 into families (integers, floats, decimals, instants, …); widths, units, scales, offsets,
@@ -29,7 +29,7 @@ HASH_VERSION: Final = 1
 """Version of the contract. Nodes with different versions must not share an exchange."""
 
 VNODES_MAX: Final = 131_072
-"""Most vnodes a hash can be reduced to."""
+"""Maximum number of vnodes."""
 
 Hashes: TypeAlias = npt.NDArray[np.uint64]
 VNodes: TypeAlias = npt.NDArray[np.uint32]
@@ -59,7 +59,7 @@ _DAY_NANOSECONDS: Final = 86_400 * 10**9
 
 _PRIME: Final = 2**61 - 1
 _PRIME_U64: Final = np.uint64(_PRIME)
-_INT64_DIGITS: Final = 18  # a decimal of so many digits fits its lowest 64-bit word
+_INT64_DIGITS: Final = 18  # up to this precision, a decimal fits its lowest 64-bit word
 
 
 def hash_columns(columns: Sequence[pa.Array[Any]]) -> Hashes:
@@ -109,10 +109,10 @@ def vnodes_of(hashes: Hashes, vnodes: int) -> VNodes:
 
 
 def check_key_type(key_type: pa.DataType, name: str = "") -> None:
-    """Raise :class:`UnsupportedKeyError` when the contract has no place for ``key_type``.
+    """Raise :class:`UnsupportedKeyError` if the contract does not cover ``key_type``.
 
-    Outside are maps, unions and calendar intervals, alone or nested: the equality of their
-    values is not settled. ``name`` is the column to name in the message.
+    Maps, unions and calendar intervals, alone or nested, are excluded because their equality is not
+    well defined. ``name`` is the column to name in the message.
     """
     try:
         for inner in _inner_types(key_type):
@@ -146,10 +146,10 @@ def _combine(hashes: Hashes, more: Hashes) -> None:
 
 
 def raw_values(array: pa.Array[Any], dtype: npt.DTypeLike, width: int = 1) -> npt.NDArray[Any]:
-    """The data buffer as ``dtype[len(array) * width]``, whatever the nulls hide. No copy."""
+    """A view of the data buffer as ``dtype[len(array) * width]``; null slots are undefined."""
     data: Any = array.buffers()[1]
     count = len(array) * width
-    if data is None:  # Arrow may leave the buffer out when there is nothing in it
+    if data is None:  # Arrow may omit an empty buffer
         return np.zeros(count, dtype)
     offset = array.offset * width * np.dtype(dtype).itemsize
     values: npt.NDArray[Any] = np.frombuffer(data, dtype, count, offset)
@@ -201,8 +201,8 @@ def _hash_float(array: pa.Array[Any]) -> Hashes:
 def _hash_ticks(ticks: npt.NDArray[Any], nanoseconds: int, family: np.uint64) -> Hashes:
     """Hash signed ``ticks`` of ``nanoseconds`` each by their nanoseconds modulo 2**64.
 
-    The product may wrap: equal instants still agree, and two different ones of one unit that
-    meet are 2**61 microseconds (73,000 years) apart, in coarser units more.
+    The product may wrap: equal instants still hash equally, and colliding instants of one unit are
+    2**61 microseconds (73,000 years) apart, or more in coarser units.
     """
     words = ticks.astype(np.int64).view(np.uint64)
     if nanoseconds != 1:
@@ -304,10 +304,10 @@ def _hash_bytes(array: pa.Array[Any]) -> Hashes:
 
 
 def _hash_dictionary(array: Any) -> Hashes:
-    """Hash the dictionary once and look the rows up in it, or only what the rows use of it."""
+    """Hash the dictionary and index into it; if it outnumbers the rows, hash only used entries."""
     dictionary, indices = array.dictionary, array.indices
     positions = raw_values(indices, indices.type.to_pandas_dtype()).astype(np.int64)
-    np.clip(positions, 0, max(0, len(dictionary) - 1), out=positions)  # a null hides anything
+    np.clip(positions, 0, max(0, len(dictionary) - 1), out=positions)  # nulls have any index
     if len(dictionary) > len(array):
         return hash_array(gather(dictionary, positions))
     return np.append(hash_array(dictionary), _NULL)[positions]
@@ -361,10 +361,10 @@ def _hash_items(items: pa.Array[Any], lengths: npt.NDArray[np.int64]) -> Hashes:
 
 
 def _reduce_items(hashes: Hashes, lengths: npt.NDArray[np.int64]) -> Hashes:
-    """Sum item hashes, each mixed with its place in the row, and add the row's length.
+    """Sum item hashes, each mixed with its position in the row, and add the row's length.
 
-    Running sums wrap, and differences of them come out right all the same, so that empty
-    rows need no case of their own.
+    Differences of prefix sums are correct despite wraparound, and need no special case for empty
+    rows.
     """
     stops = np.cumsum(lengths)
     places = np.arange(1, len(hashes) + 1) - np.repeat(stops - lengths, lengths)

@@ -35,7 +35,7 @@ class RoundRobinPartitioner:
         self.next = start
 
     def check(self, schema: pa.Schema) -> None:
-        """Any schema will do."""
+        """Accept any schema."""
 
     def split(self, batch: pa.RecordBatch) -> Parts:
         """See :class:`~laminar.partition.partitioner.Partitioner`."""
@@ -56,7 +56,7 @@ class BroadcastPartitioner:
         self.nodes = checked_nodes(nodes)
 
     def check(self, schema: pa.Schema) -> None:
-        """Any schema will do."""
+        """Accept any schema."""
 
     def split(self, batch: pa.RecordBatch) -> Parts:
         """The batch itself for every node."""
@@ -70,7 +70,7 @@ class SinglePartitioner:
         self.nodes = (node_id(node),)
 
     def check(self, schema: pa.Schema) -> None:
-        """Any schema will do."""
+        """Accept any schema."""
 
     def split(self, batch: pa.RecordBatch) -> Parts:
         """The batch itself."""

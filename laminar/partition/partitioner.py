@@ -1,4 +1,4 @@
-"""What all partitioners share: the protocol, and the checks of nodes and key columns."""
+"""The partitioner protocol, and validation of nodes and key columns."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ class Partitioner(Protocol):
 
 
 def checked_nodes(nodes: Sequence[str]) -> tuple[NodeId, ...]:
-    """``nodes`` as ids; raises :class:`ConfigError` when there is none or one twice."""
+    """``nodes`` as ids; raises :class:`ConfigError` if empty or if it has duplicates."""
     if isinstance(nodes, str):
         raise ConfigError(f"nodes must be a list of ids; write [{nodes!r}]")
     ids = tuple(map(node_id, nodes))
@@ -44,7 +44,7 @@ def checked_nodes(nodes: Sequence[str]) -> tuple[NodeId, ...]:
 
 
 def key_names(columns: Sequence[str]) -> tuple[str, ...]:
-    """``columns`` as a key; raises :class:`ConfigError` when they are none."""
+    """``columns`` as a key; raises :class:`ConfigError` if empty or if it has duplicates."""
     if isinstance(columns, str):
         raise ConfigError(f"columns must be a list of names; write [{columns!r}]")
     names = tuple(columns)
@@ -56,7 +56,7 @@ def key_names(columns: Sequence[str]) -> tuple[str, ...]:
 
 
 def column_index(schema: pa.Schema, column: str) -> int:
-    """Where ``column`` is; raises :class:`UnsupportedKeyError` unless there is exactly one."""
+    """The index of ``column``; raises :class:`UnsupportedKeyError` if missing or ambiguous."""
     indices = schema.get_all_field_indices(column)
     if len(indices) != 1:
         found = f"ambiguous, found {len(indices)} times" if indices else "not found"

@@ -1,8 +1,8 @@
 """Decides which node owns which vnode, the same on every machine.
 
 Rendezvous hashing (Thaler, Ravishankar 1998): every node scores every vnode, the highest
-score owns it. Hence the invariant: **a vnode moves only from a node that left or to a node
-that came**, and the order in which nodes are listed never matters.
+score owns it. Hence the invariant: **a vnode moves only from a node that left or to a node that
+joined**, and the order in which nodes are listed never matters.
 """
 
 from __future__ import annotations
@@ -40,7 +40,7 @@ def place(vnodes: int, nodes: Sequence[NodeId]) -> Placement:
     placement = np.zeros(vnodes, np.intp)
     best = np.zeros(vnodes, np.uint64)
     spread = mix64(np.arange(1, vnodes + 1, dtype=np.uint64) * _GOLDEN)
-    # From the smallest id on, so that it keeps a vnode when scores are equal.
+    # In ascending order of id, so that the smaller id wins a tie.
     for index in sorted(range(len(nodes)), key=nodes.__getitem__):
         scores = mix64(spread ^ _seed(nodes[index]))
         wins = scores > best

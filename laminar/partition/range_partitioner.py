@@ -117,7 +117,7 @@ class RangePartitioner:
     def _places(
         self, columns: Sequence[pa.Array[Any]]
     ) -> tuple[npt.NDArray[np.int64], npt.NDArray[np.int64]]:
-        """Numbers that compare like the keys: of the boundaries, and of the rows."""
+        """Order-preserving ranks of the keys: those of the boundaries, and those of the rows."""
         ranks = [
             _ranks(pa.concat_arrays([bound, column]), order, self.nulls)
             for bound, column, order in zip(self._bounds, columns, self.by.values(), strict=True)
@@ -128,7 +128,7 @@ class RangePartitioner:
 
 
 def _first_rows(places: npt.NDArray[np.int64], nodes: int) -> list[int]:
-    """Where in the sorted ``places`` each node but the first begins."""
+    """The start index in the sorted ``places`` of each node but the first."""
     starts = np.flatnonzero(np.diff(places, prepend=places[0] - 1))  # of each distinct key
     firsts: list[int] = []
     begin = 0
@@ -143,17 +143,17 @@ def _first_rows(places: npt.NDArray[np.int64], nodes: int) -> list[int]:
 
 
 def _combined(ranks: Sequence[npt.NDArray[np.int64]]) -> npt.NDArray[np.int64]:
-    """One number per row that compares like the row's ranks from left to right."""
+    """Combine per-column ranks into one rank per row, in lexicographic order."""
     whole = ranks[0]
     for more in ranks[1:]:
-        # Dense ranks again, lest the product outgrows 64 bits.
+        # Re-rank densely so that the product does not overflow 64 bits.
         pairs = whole * (int(more.max(initial=0)) + 1) + more
         whole = np.unique(pairs, return_inverse=True)[1].astype(np.int64)
     return whole
 
 
 def _ranks(column: pa.Array[Any], order: Order, nulls: Nulls) -> npt.NDArray[np.int64]:
-    """Numbers that compare like the values of ``column``, equal ones being equal."""
+    """Dense ranks of the values of ``column``; equal values have equal ranks."""
     if pat.is_null(column.type):
         return np.zeros(len(column), np.int64)
     keys: Any = [("", order, nulls)]
