@@ -1,7 +1,7 @@
 """Acceptor: the listener of a node, its accept loop, and the server side of the handshake.
 
-Invariant: nobody is handed on who has not shown who it is, and whatever is wrong with one
-connection ends that one only. What a connection is for decides who takes it.
+Invariant: a connection reaches a handler only after a successful handshake, and an error on one
+connection affects no other. The connection's purpose selects its handler.
 """
 
 from __future__ import annotations
@@ -50,7 +50,7 @@ _log = logging.getLogger(__name__)
 
 
 class Accepted:
-    """A connection whose peer has shown who it is. Whoever takes it closes it."""
+    """A connection that has passed the handshake. The handler that takes it must close it."""
 
     def __init__(
         self,
@@ -66,11 +66,11 @@ class Accepted:
         self.stream = stream
         self.decoder = decoder
         self.prefaced = prefaced
-        """Turns the first frame that is sent to the peer into the first bytes."""
+        """Prepends the preface to a frame, unless the preface has already been sent."""
         self._admission: Admission | None = admission
 
     def close(self) -> None:
-        """Hang up, and make room for another connection. Closing twice is harmless."""
+        """Close the connection and release its admission slot. Idempotent."""
         self.stream.close()
         if self._admission is not None:
             self._admission.left()
@@ -83,12 +83,11 @@ refuse it."""
 
 
 class Acceptor:
-    """Listens at one address in its block, and lets peers in from :meth:`start` on.
+    """Listens at one address within its block, and accepts connections after :meth:`start`.
 
-    :attr:`handlers` are to be set before that. Entering raises
-    :class:`~laminar.errors.StreamBrokenError` when the address cannot be bound, and
-    :class:`~laminar.errors.ConfigError` when other machines can reach it and nothing asks them who
-    they are.
+    Set :attr:`handlers` before starting. Entering raises :class:`~laminar.errors.StreamBrokenError`
+    if the address cannot be bound, and :class:`~laminar.errors.ConfigError` if other machines could
+    connect without authentication.
     """
 
     def __init__(
@@ -104,7 +103,7 @@ class Acceptor:
         parse_addr(addr)
         self.handlers: dict[Purpose, Handler] = {}
         self.status: Callable[[], bytes] = bytes
-        """What a probe is told beside the id of this node."""
+        """Returns the status that is sent to a probe along with this node's id."""
         self.drops: Counter[str] = Counter()
         """Connections that were refused, by reason."""
         self.accept_failures = 0
@@ -138,12 +137,12 @@ class Acceptor:
         await leave(self._stack, exc)
 
     def start(self) -> None:
-        """Let peers in. Those who came before have waited."""
+        """Start accepting connections, including those already in the listen backlog."""
         if self._listener is not None:
             self._tasks.start_soon(self._accept_loop, self._listener, self._tasks)
 
     def stop(self) -> None:
-        """Let nobody in any more. Those who are in stay."""
+        """Stop accepting connections. Established ones stay open."""
         if self._listener is not None:
             self._listener.close()
 
@@ -158,11 +157,11 @@ class Acceptor:
 
     @property
     def certificates(self) -> ReloadStatistics | None:
-        """About this node's certificate, with TLS."""
+        """Reload counters of this node's certificate files; ``None`` without TLS."""
         return self._tls.statistics() if self._tls else None
 
     def _check_exposure(self, addr: str) -> None:
-        """Nobody listens to the world by accident."""
+        """Reject an unauthenticated non-loopback address unless it is explicitly allowed."""
         config = self._config
         asks = self._keyring is not None or config.authenticated
         if not asks and not config.allow_unauthenticated and reaches_beyond_loopback(addr):
@@ -191,7 +190,7 @@ class Acceptor:
             tasks.start_soon(self._introduce, stream, admission)
 
     async def _introduce(self, stream: ByteStream, admission: Admission) -> None:
-        """Shake hands, and hand the connection on if nothing is wrong with it."""
+        """Run the handshake, and close the connection unless a handler takes it."""
         taken = False
         try:
             taken = await self._greet(stream, admission)
@@ -202,7 +201,7 @@ class Acceptor:
                 admission.left()
 
     async def _greet(self, stream: ByteStream, admission: Admission) -> bool:
-        """Whether somebody has taken the connection; if not the reason is counted."""
+        """Run the handshake and return whether a handler took the connection; count rejections."""
         keys = () if self._keyring is None else self._keyring.keys
         nonce = self._rng.randbytes(NONCE_BYTES)
         greeting = ServerHandshake(self._local, self._config, keys, nonce)
@@ -231,7 +230,7 @@ class Acceptor:
         except StreamError:
             self.drops["handshake"] += 1
         except Exception:  # noqa: BLE001 - logged
-            # A mistake of ours, or in certificates or keys: no reason to serve nobody else.
+            # A bug, or a problem with certificates or keys, must not stop the accept loop.
             self.drops["internal"] += 1
             _log.exception("a connection failed unexpectedly in its handshake")
         return False

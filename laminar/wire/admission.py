@@ -1,6 +1,6 @@
-"""How many strangers a receiver lets in, and how fast: decided before a byte of them is read.
+"""Admission control: limits the number and rate of connections before any byte is read.
 
-Pure; the driver is :mod:`laminar.shuffle.receiver`.
+Pure; the driver is :mod:`laminar.wire.acceptor`.
 """
 
 from __future__ import annotations
@@ -9,7 +9,7 @@ from laminar.config import ShuffleConfig
 
 
 class TokenBucket:
-    """Lets ``rate_per_s`` through on average, and after a pause those of one second at once."""
+    """A token bucket that allows ``rate_per_s`` on average, with a burst of one second's worth."""
 
     def __init__(self, rate_per_s: float, now: float) -> None:
         self._rate_per_s = rate_per_s
@@ -18,7 +18,7 @@ class TokenBucket:
         self._filled_at = now
 
     def take(self, now: float) -> bool:
-        """Whether one more may pass at ``now`` (seconds, never running backwards)."""
+        """Take a token at ``now`` (monotonic seconds); return whether one was available."""
         gained = (now - self._filled_at) * self._rate_per_s
         self._tokens = min(self._tokens_max, self._tokens + gained)
         self._filled_at = now
@@ -34,14 +34,14 @@ class Admission:
     def __init__(self, config: ShuffleConfig, now: float) -> None:
         self.connections = 0
         self.handshakes = 0
-        """Those of the connections that are busy introducing themselves."""
+        """Number of connections that are still in the handshake."""
         self._config = config
         self._bucket = TokenBucket(config.handshakes_per_s, now)
 
     def refusal(self, now: float) -> str | None:
-        """Let one more connection in, or the reason why not.
+        """Admit a connection and return ``None``, or return the reason for rejecting it.
 
-        One that came in is to be reported to :meth:`introduced` and then to :meth:`left`.
+        For an admitted connection, call :meth:`introduced` and then :meth:`left`.
         """
         if self.connections >= self._config.connections_max:
             return "connections"
@@ -54,9 +54,9 @@ class Admission:
         return None
 
     def introduced(self) -> None:
-        """A connection's handshake is over, whatever came of it."""
+        """Record that a handshake has ended, successfully or not."""
         self.handshakes -= 1
 
     def left(self) -> None:
-        """A connection is closed."""
+        """Record that a connection has closed."""
         self.connections -= 1

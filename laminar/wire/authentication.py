@@ -1,17 +1,17 @@
-"""The proof, on both sides of a new connection, of a key that all nodes of a cluster share.
+"""Mutual challenge-response authentication of a new connection with a shared cluster key.
 
 ::
 
     sender   → receiver   Hello      a nonce, and the ids of the keys it has
     receiver → sender     Challenge  a nonce, the id of the key to use, the receiver's proof
     sender   → receiver   Proof      the sender's proof
-    receiver → sender     Welcome    the first word about the session
+    receiver → sender     Welcome    the session state, sent only after authentication
 
-A proof is the HMAC-SHA256 (RFC 2104) of the transcript: all that both sides have said, their
-nonces among it, behind the role of the one who proves. So a proof fits no other connection, no
-other node, round or protocol version, and cannot be sent back to the one it came from.
+A proof is the HMAC-SHA256 (RFC 2104) of the prover's role followed by the transcript: everything
+both sides have sent, including their nonces. A proof therefore cannot be replayed for another
+connection, node, round or protocol version, nor reflected to its author.
 
-Pure: the drivers bring the nonces. See ``docs/design/security.md`` for what this is good for.
+Pure: the drivers supply the nonces. See ``docs/design/security.md`` for the threat model.
 """
 
 from __future__ import annotations
@@ -39,16 +39,16 @@ def keyring_of(config: ShuffleConfig, keyring: Keyring | None) -> Keyring | None
 
 @dataclass(frozen=True, slots=True)
 class Transcript:
-    """What was said before the proofs, as it was on the wire."""
+    """The handshake data that precedes the proofs, as sent on the wire."""
 
     sender_preface: bytes
     receiver_preface: bytes
     hello: bytes
     """The body of the ``Hello`` frame: cluster, node, incarnation, round, nonce, key ids."""
     node: NodeId
-    """The receiver's."""
+    """The receiver's node id."""
     nonce: bytes
-    """The receiver's."""
+    """The receiver's nonce."""
     key_id: bytes
 
     def proof(self, role: Role, key: bytes) -> bytes:
@@ -83,7 +83,7 @@ class Prover:
 
     @property
     def key_ids(self) -> tuple[bytes, ...]:
-        """What to offer, in order of preference."""
+        """The key ids to offer, in order of preference."""
         return tuple(self._keys)
 
     def answer(
@@ -91,7 +91,7 @@ class Prover:
     ) -> Proof:
         """Check the receiver's proof, and give the sender's.
 
-        Raises :class:`~laminar.errors.ProtocolError` when the receiver has not the key.
+        Raises :class:`~laminar.errors.ProtocolError` if the receiver does not have the key.
         """
         key = self._keys.get(challenge.key_id)
         if key is None:
@@ -122,9 +122,9 @@ class Challenger:
         self._transcript: Transcript | None = None
 
     def challenge(self, hello: Hello, body: bytes, receiver_preface: bytes) -> Challenge:
-        """The answer to ``hello``, of which ``body`` is what was received.
+        """Return the challenge for ``hello``, whose raw frame body is ``body``.
 
-        Raises :class:`~laminar.errors.ProtocolError` when it offers no key of this side.
+        Raises :class:`~laminar.errors.ProtocolError` if it offers no known key.
         """
         chosen = next((offered for offered in hello.key_ids if offered in self._keys), None)
         if chosen is None:

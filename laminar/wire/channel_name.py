@@ -1,7 +1,7 @@
-"""Channel names: an exchange's channel is called after its name and, but for the first, its epoch.
+"""Channel names: an exchange's channel is its name, plus a suffix for any epoch after the first.
 
-``orders`` is epoch 0 of the exchange of that name, ``orders@7`` its epoch 7. So two epochs are two
-channels everywhere, and nothing of one can get into the other.
+``orders`` is epoch 0 of the exchange of that name, and ``orders@7`` is its epoch 7. Each epoch is
+thus a separate channel, and data cannot leak between epochs.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ _WITH_EPOCH = re.compile(r"(.+)@([1-9][0-9]{0,19})", re.DOTALL | re.ASCII)
 def channel_of(name: str, epoch: int) -> str:
     """The channel of the exchange ``name`` in ``epoch``.
 
-    Raises :class:`~laminar.errors.ConfigError` when there is none.
+    Raises :class:`~laminar.errors.ConfigError` for an invalid name or epoch.
     """
     check_channel_name(name)
     if _WITH_EPOCH.fullmatch(name):

@@ -1,4 +1,4 @@
-"""Last words to a peer, before its connection is closed."""
+"""The CLOSE frame, sent to a peer before its connection is closed."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ RECEIVER_DONE: Final = "the receiver is done"
 """Marks an orderly close. Peers compare it, so it must not change."""
 
 LAST_FRAME_TIMEOUT_S: Final = 1.0
-"""Longest time that a peer is given to listen."""
+"""Timeout for sending the final frame."""
 
 
 def close_frame(reason: str) -> bytes:
@@ -25,9 +25,9 @@ def close_frame(reason: str) -> bytes:
 
 
 async def tell(stream: ByteStream, goodbye: bytes) -> None:
-    """Send the last words to the peer, if it listens."""
+    """Send the final frame to the peer, on a best-effort basis."""
     with anyio.move_on_after(LAST_FRAME_TIMEOUT_S):
         try:
             await stream.send_vectored([goodbye])
         except StreamError:
-            return  # it will find out by the end of the stream
+            return  # the peer will see the end of the stream instead

@@ -1,7 +1,7 @@
 """Codec of the control frames' bodies: MessagePack, checked by the types in :mod:`.messages`.
 
-What arrives comes from a stranger: whatever is missing, of another type or out of range is a
-:class:`~laminar.errors.ProtocolError` with the reason ``control``. Unknown fields are passed over.
+The input is untrusted: a missing, mistyped or out-of-range field raises
+:class:`~laminar.errors.ProtocolError` with the reason ``control``. Unknown fields are ignored.
 """
 
 from __future__ import annotations
@@ -82,7 +82,7 @@ class _Close(msgspec.Struct):
 
 
 def _decoder(kind: type[T]) -> Callable[[bytes], T]:
-    """A function that makes a ``kind`` of what :func:`encode` made of it."""
+    """Return a function that decodes and validates a ``kind`` produced by :func:`encode`."""
 
     def decode(body: bytes) -> T:
         try:
@@ -95,7 +95,7 @@ def _decoder(kind: type[T]) -> Callable[[bytes], T]:
 
 
 def encode(message: object) -> bytes:
-    """The body of the frame that is called like the message."""
+    """Encode ``message`` as the body of the frame of the same name."""
     packed: bytes = msgpack.packb(msgspec.to_builtins(message, builtin_types=(bytes,)))
     return packed
 
@@ -238,7 +238,7 @@ def decode_timestamp(body: bytes) -> int:
 
 
 def _index(what: str, value: int, maximum: int = U64_MAX) -> int:
-    """A number of the caller's, of any integer type, as a plain one."""
+    """Convert a caller's integer of any type to ``int``, and check its range."""
     try:
         number = operator.index(value)
     except TypeError as error:

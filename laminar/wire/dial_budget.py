@@ -1,8 +1,8 @@
-"""Dial budget: how long a peer is dialled in vain before it counts as lost. Pure.
+"""Dial budget: how long connection attempts may fail before a peer counts as lost. Pure.
 
-Invariant: neither a busy peer nor a pause of this very process makes a peer lost. The operating
-system accepts connections for a process whose event loop is blocked, so one that accepts and then
-says nothing has more time than one that is not there.
+Invariant: neither a busy peer nor a pause of the local process causes a peer to be lost. The kernel
+accepts connections for a process whose event loop is blocked, so a peer that accepts but does not
+respond gets more time than an unreachable one.
 """
 
 from __future__ import annotations
@@ -16,18 +16,18 @@ class DialBudget:
     def __init__(self, config: ShuffleConfig) -> None:
         self._config = config
         self.attempt_s = config.dial_timeout_s
-        """How long the next attempt may take; longer each time for a busy peer, to whom each one
-        that was given up is work to come."""
+        """Timeout of the next attempt. It doubles for a busy peer, because each abandoned attempt
+        adds to that peer's backlog."""
         self.accepted = False
-        """Whether the peer's host has accepted the newest attempt, and the peer said nothing yet.
-        :func:`~laminar.wire.dialler.attempt` and who dials in its block keep it up to date."""
+        """Whether the peer's host accepted the latest attempt and the peer has not responded yet.
+        Maintained by :func:`~laminar.wire.dialler.attempt` and the code that dials in its block."""
         self._absent_s = config.reconnect_timeout_s
         self._busy_s = config.busy_timeout_s
 
     def failed(self, seconds: float, *, silent: bool) -> None:
-        """An attempt took so long in vain; the peer may have been ``silent`` to the end.
+        """Record an attempt that failed after ``seconds``; ``silent`` means that it timed out.
 
-        What took longer than an attempt may did so because this process was paused.
+        Time beyond the attempt's timeout is due to a local pause, and is not charged.
         """
         self.accepted = self.accepted and silent
         self.spend(min(seconds, self.attempt_s))
@@ -35,7 +35,7 @@ class DialBudget:
             self.attempt_s *= 2
 
     def spend(self, seconds: float) -> None:
-        """So much more time has gone, in an attempt or in the pause after it."""
+        """Charge ``seconds`` spent in an attempt or in the backoff after it."""
         if self.accepted:
             self._busy_s -= seconds
         else:
@@ -43,12 +43,12 @@ class DialBudget:
 
     @property
     def busy(self) -> bool:
-        """Whether the peer is there, as far as its host tells, and merely too busy to answer."""
+        """Whether the peer's host accepts connections and the busy timeout has not expired."""
         return self.accepted and self._busy_s > 0
 
     @property
     def exceeded_s(self) -> float | None:
-        """The time limit that is over, if one is: it is time to give up."""
+        """The timeout that has expired, or ``None`` while dialling may continue."""
         if self._absent_s <= 0:
             return self._config.reconnect_timeout_s
         return self._config.busy_timeout_s if self._busy_s <= 0 else None

@@ -1,4 +1,4 @@
-"""Dialler: connects to the acceptor of another node and shakes hands, for anything but data."""
+"""Dialler: connects to another node's acceptor and handshakes, for non-data connections."""
 
 from __future__ import annotations
 
@@ -31,19 +31,19 @@ from laminar.wire.probe import NO_LIFE
 
 @dataclass(frozen=True, slots=True)
 class Dialled:
-    """A connection whose peer has shown who it is, and has let this side in."""
+    """An outgoing connection that has completed the handshake."""
 
     stream: ByteStream
     decoder: FrameDecoder
     incarnation: Incarnation
-    """The peer's; none when it was only probed."""
+    """The peer's incarnation; ``NO_LIFE`` for a probe."""
     frames: list[Frame]
-    """What came with its welcome."""
+    """Frames that were received along with the handshake response."""
 
 
 @contextmanager
 def attempt(budget: DialBudget) -> Iterator[None]:
-    """Connect to the peer of ``budget`` in this block: it has the time that an attempt may take."""
+    """Run one connection attempt under the timeout of ``budget``, and charge it on failure."""
     budget.accepted, began = False, anyio.current_time()
     try:
         with anyio.fail_after(budget.attempt_s):
@@ -55,7 +55,7 @@ def attempt(budget: DialBudget) -> Iterator[None]:
 
 
 def trouble(error: Exception, budget: DialBudget) -> str:
-    """Why the newest attempt failed, in words."""
+    """Describe why the latest attempt failed."""
     if isinstance(error, TimeoutError):
         return "it accepted the connection but did not respond" if budget.accepted else "no answer"
     return str(error) or repr(error)
@@ -72,7 +72,7 @@ class Dialler:
         keyring: Keyring | None,
         network: Network | None,
     ) -> None:
-        """Raises :class:`~laminar.errors.ConfigError` when the files of TLS cannot be used."""
+        """Raises :class:`~laminar.errors.ConfigError` if the TLS files cannot be loaded."""
         self._local = local
         self._incarnation = incarnation
         self._config = config
@@ -82,9 +82,9 @@ class Dialler:
             self._network = TlsNetwork(self._network, config.tls)
 
     async def dial(self, peer: NodeId, addr: str, purpose: Purpose, budget: DialBudget) -> Dialled:
-        """Make one attempt at a new connection to ``peer`` at ``addr``, in time.
+        """Make one attempt, limited by ``budget``, to connect to ``peer`` at ``addr``.
 
-        Raises a :class:`~laminar.errors.RemoteError` when there is none.
+        Raises a :class:`~laminar.errors.RemoteError` on failure.
         """
         try:
             with attempt(budget):

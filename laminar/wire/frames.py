@@ -23,7 +23,7 @@ from laminar.errors import ProtocolError
 PREFACE = struct.Struct("<4sHH")
 MAGIC = b"LMNR"
 _TLS = (b"\x15\x03", b"\x16\x03")
-"""How an alert and a handshake of TLS begin."""
+"""The first bytes of a TLS alert record and of a TLS handshake record."""
 VERSION_MIN = 1
 VERSION_MAX = 2
 """Version 2 adds the FINGERPRINT frame and the VNODE flag."""
@@ -32,14 +32,14 @@ HEADER = struct.Struct("<IBBHQ")
 HEADER_BYTES = HEADER.size
 
 GREETING_BODY_BYTES_MAX = 4 * 1024
-"""Largest frame of a peer that has not introduced itself yet."""
+"""Largest frame body accepted before the handshake completes."""
 
 CONTROL_BODY_BYTES_MAX = 256 * 1024
 """Largest frame that is not data: a ``Welcome`` that names every channel, or a status."""
 
 SCRATCH_BYTES = 256 * 1024
-"""Size of the buffer that small frames are parsed in. It is mapped: of a connection that carries
-little it takes little memory, and there may be thousands."""
+"""Size of the buffer in which small frames are parsed. It is memory-mapped, so a low-traffic
+connection touches few pages; there may be thousands of connections."""
 
 DIRECT_BYTES_MIN = SCRATCH_BYTES // 4
 """A larger frame that is not yet complete gets memory of its own."""
@@ -114,8 +114,8 @@ def encode_preface() -> bytes:
 def negotiate(preface: bytes) -> int:
     """The newest protocol version that both sides speak.
 
-    Raises :class:`~laminar.errors.ProtocolError` when ``preface`` is not one of this
-    protocol, or the two ranges do not meet.
+    Raises :class:`~laminar.errors.ProtocolError` if ``preface`` belongs to another protocol, or the
+    version ranges do not overlap.
     """
     magic, low, high = PREFACE.unpack(preface)
     if magic != MAGIC:
@@ -139,7 +139,7 @@ def encode_frame(
 
 
 Admit: TypeAlias = Callable[[int, int], None]
-"""Called with (channel, length) before memory is taken for a large DATA body; may raise."""
+"""Called with (channel, length) before a large DATA body is allocated; may raise."""
 
 
 class FrameDecoder:
@@ -165,13 +165,13 @@ class FrameDecoder:
         self._announced: tuple[tuple[int, int, int, int], int] | None = None
         """Header and length of a large body that begins in the scratch."""
         self._body: tuple[tuple[int, int, int, int], pa.Buffer, memoryview] | None = None
-        """Header, memory and its view of a large body under way. Behind it is room for a header."""
+        """Header, buffer and view of an incomplete large body, with room for the next header."""
         self._rest = _NOTHING
-        """Of that memory, what is yet to be received."""
+        """The part of that buffer that is not yet filled."""
         self._error: ProtocolError | None = None
 
     def open_for_data(self, admit: Admit, data_bytes_max: int) -> None:
-        """The handshake is over: larger frames may come, if ``admit`` lets them."""
+        """Raise the size limits after the handshake; large DATA bodies must pass ``admit``."""
         self._admit = admit
         self.data_bytes_max = data_bytes_max
         self.control_bytes_max = CONTROL_BODY_BYTES_MAX
@@ -179,9 +179,9 @@ class FrameDecoder:
     def buffer(self) -> memoryview:
         """Where the next received bytes belong; never empty.
 
-        Raises :class:`~laminar.errors.ProtocolError` when a large body begins that is not
-        admitted, or when a frame that may not be followed good ones: only now, when all frames
-        before it have been acted on.
+        Raises :class:`~laminar.errors.ProtocolError` if a large body is not admitted, or an invalid
+        frame followed valid ones. The error is deferred to this call so that all earlier frames are
+        processed first.
         """
         if self._error is not None:
             raise self._error
@@ -201,10 +201,10 @@ class FrameDecoder:
         return self._body is None and self._start == self._end
 
     def received(self, count: int) -> list[Frame]:
-        """Take note of ``count`` bytes received into :meth:`buffer`; return finished frames.
+        """Process ``count`` bytes received into :meth:`buffer`; return the complete frames.
 
-        Raises :class:`~laminar.errors.ProtocolError` on a frame that may not be; the
-        decoder is of no use afterwards.
+        Raises :class:`~laminar.errors.ProtocolError` for an invalid frame, after which the decoder
+        is unusable.
         """
         if self._body is not None:
             self._rest = self._rest[count:]
@@ -217,7 +217,7 @@ class FrameDecoder:
     def _end_body(
         self, header: tuple[int, int, int, int], body: pa.Buffer, view: memoryview
     ) -> list[Frame]:
-        """The large body is complete, and what came behind it is of the next frame."""
+        """Finish the large body; any bytes after it belong to the next frame."""
         length = len(body) - HEADER_BYTES
         ahead = HEADER_BYTES - len(self._rest)
         self._scratch[:ahead] = view[length : length + ahead]
@@ -232,7 +232,7 @@ class FrameDecoder:
         data_bytes_max, control_bytes_max = self.data_bytes_max, self.control_bytes_max
         unpack = HEADER.unpack_from
         append = frames.append
-        new = tuple.__new__  # half the price of calling the named tuple
+        new = tuple.__new__  # twice as fast as calling the named tuple
         while end - start >= HEADER_BYTES:
             length, kind, flags, channel, sequence = unpack(scratch, start)
             body = start + HEADER_BYTES
@@ -256,7 +256,7 @@ class FrameDecoder:
         """Move the beginning of a large body, at the front of the scratch, to its own memory."""
         if header[0] == Kind.DATA:
             self._admit(header[2], length)
-        # With room for the next header, a run of large frames takes one call of the system each.
+        # With room for the next header, consecutive large frames take one system call each.
         body = pa.allocate_buffer(length + HEADER_BYTES)
         view = memoryview(body).cast("B")
         beginning = self._scratch[self._start + HEADER_BYTES : self._end]
@@ -267,7 +267,7 @@ class FrameDecoder:
 
 
 def _refusal(kind: int, length: int, bytes_max: int) -> ProtocolError:
-    """Why a frame may not be."""
+    """The error for a frame of unknown kind or excessive size."""
     if kind not in KIND_NAMES:
         return ProtocolError("kind", f"unknown frame kind {kind}")
     return ProtocolError(

@@ -1,6 +1,6 @@
-"""Handshake: both sides of it, until each knows who the other one is. Pure.
+"""Handshake: the client and server state machines, up to mutual identification. Pure.
 
-What follows is the session's: see ``docs/design/wire.md``. The driver is
+The session handles everything after that: see ``docs/design/wire.md``. The driver is
 :mod:`laminar.wire.handshake_driver`.
 """
 
@@ -27,7 +27,7 @@ from laminar.wire.messages import Challenge, Hello, Purpose
 
 
 class ClientHandshake:
-    """One connection until the receiver has let this side in.
+    """The client side of one connection's handshake.
 
     ``nonce`` is never used twice; without keys it is not used at all.
     """
@@ -65,7 +65,7 @@ class ClientHandshake:
 
 
 class ServerHandshake:
-    """One connection until its peer has introduced itself.
+    """The server side of one connection's handshake.
 
     ``nonce`` is never used twice; without keys it is not used at all.
     """
@@ -87,18 +87,18 @@ class ServerHandshake:
         self._hello: Hello | None = None
 
     def on_preface(self, preface: bytes) -> None:
-        """Take in the first bytes.
+        """Process the peer's preface.
 
-        Raises :class:`~laminar.errors.ProtocolError` when they are not of this protocol.
+        Raises :class:`~laminar.errors.ProtocolError` if it is invalid or incompatible.
         """
         self.version = negotiate(preface)
         if self._keys:
             self._challenger = Challenger(self._keys, self._nonce, self._local, preface)
 
     def on_frame(self, frame: Frame) -> bytes | Hello:
-        """What to reply; or, at the end, the ``Hello`` of a peer that is who it says it is.
+        """Return the reply to send, or the peer's ``Hello`` once the peer is verified.
 
-        Raises :class:`~laminar.errors.ProtocolError` when it may not come in.
+        Raises :class:`~laminar.errors.ProtocolError` if the peer is rejected.
         """
         if self._hello is None:
             return self._on_hello(_body(frame, Kind.HELLO, "Hello"))
@@ -127,7 +127,7 @@ class ServerHandshake:
         return hello
 
     def prefaced(self, frame: bytes) -> bytes:
-        """``frame`` to the peer, behind the preface if that was not sent yet."""
+        """Prepend the preface to ``frame``, unless it has already been sent."""
         preface = self._preface if self._preface_due else b""
         self._preface_due = False
         return preface + frame

@@ -1,4 +1,4 @@
-"""Handshake driver: reads, replies, and decides nothing."""
+"""Handshake driver: performs the I/O for the handshake state machines."""
 
 from __future__ import annotations
 
@@ -16,10 +16,10 @@ from laminar.wire.messages import NONCE_BYTES, Hello, Purpose
 async def introduce(
     stream: ByteStream, hello: Hello, keys: Sequence[bytes]
 ) -> tuple[list[Frame], FrameDecoder]:
-    """Say ``hello``, with proof of one of ``keys``; the first frames that answer it.
+    """Send ``hello``, authenticate with one of ``keys``, and return the first response frames.
 
-    They begin with a ``CLOSE`` when the receiver does not let this side in. The caller limits the
-    time. Raises :class:`~laminar.errors.ProtocolError` and :class:`~laminar.errors.StreamError`.
+    The first is a ``CLOSE`` if the receiver rejects the connection. The caller sets the timeout.
+    Raises :class:`~laminar.errors.ProtocolError` and :class:`~laminar.errors.StreamError`.
     """
     introduction = ClientHandshake(hello, keys, secrets.token_bytes(NONCE_BYTES))
     await stream.send_vectored([encode_preface(), introduction.frame])
@@ -66,10 +66,10 @@ def _no_data(channel: int, length: int) -> None:
 async def receive_hello(
     stream: ByteStream, greeting: ServerHandshake
 ) -> tuple[Hello, FrameDecoder]:
-    """Let the peer introduce itself; the decoder goes on where its introduction ended.
+    """Run the server handshake; return the ``Hello``, and the decoder for subsequent frames.
 
-    The caller limits the time. Raises :class:`~laminar.errors.ProtocolError` when the peer may
-    not come in, and :class:`~laminar.errors.StreamError`.
+    The caller sets the timeout. Raises :class:`~laminar.errors.ProtocolError` if the peer is
+    rejected, and :class:`~laminar.errors.StreamError`.
     """
     greeting.on_preface(await receive_exactly(stream, PREFACE.size))
     decoder = FrameDecoder(_nothing_yet)

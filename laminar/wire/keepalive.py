@@ -1,17 +1,17 @@
-"""Keepalive rules: when a silent connection is asked for a sign of life, and when it is given up.
+"""Keepalive rules: when to ping an idle connection, and when to declare it dead.
 
 Pure; :mod:`laminar.wire.watchdog` drives it, on both sides of every connection.
 
-Invariant: a peer that is merely busy keeps its connection. The event loop of a process that
-computes answers nothing, for minutes maybe, but the operating system of its host acknowledges what
-arrives all the same. A host that is gone, or behind a cut cable, does not; that is what
-``timeout_s`` is for. (A process that died needs neither: its system ends its connections.)
+Invariant: a peer that is merely busy keeps its connection. A CPU-bound process may not respond for
+minutes, but its kernel still acknowledges incoming data. A host that is down or partitioned does
+not, which ``timeout_s`` detects. (A dead process needs no timeout: its kernel closes its
+connections.)
 
-So each side looks once per interval whether anything arrived. If not it sends a ``Ping``, which
-the other process answers whatever its consumer does, and the other host in any case.
+Each side checks once per interval whether anything has arrived. If not, it sends a ``Ping``, which
+the peer process answers regardless of its consumer, and the peer host acknowledges in any case.
 
-A look that comes late, as one's own process was busy, counts no silence for the time it was late:
-what arrived meanwhile waits unread in the kernel.
+If a check is late because the local process was busy, the delay does not count as silence: data
+that arrived meanwhile is still unread in the kernel.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ from math import inf
 
 
 class Verdict(Enum):
-    """What is to be done about a connection."""
+    """The result of a keepalive check."""
 
     FINE = "fine"
     PING = "ping"
@@ -29,11 +29,11 @@ class Verdict(Enum):
 
 
 class Keepalive:
-    """The silence of one connection, in seconds of any clock that does not go back.
+    """Tracks the idle time of one connection, in seconds of any monotonic clock.
 
-    It is given up after more than ``timeout_s``, and at most ``timeout_s + 2 * interval_s``, in
-    which nothing came from the other host, or ``busy_timeout_s`` in which its process said
-    nothing, not counting the time in which nobody looked.
+    The connection is declared dead once the peer host has been silent for more than ``timeout_s``
+    (at most ``timeout_s + 2 * interval_s``), or the peer process for ``busy_timeout_s``. Time by
+    which a check is late does not count.
     """
 
     def __init__(
@@ -41,9 +41,9 @@ class Keepalive:
     ) -> None:
         self.interval_s = interval_s
         self.heard = True
-        """Set by whoever receives something; cheaper than to ask for the time."""
+        """Set by the reader on every receive, which is cheaper than reading the clock."""
         self.cause = ""
-        """Why the connection was given up, if it was."""
+        """Why the connection was declared dead; empty otherwise."""
         self._heard_at = now
         self._heard_since_look = False
         self._timeout_s = timeout_s
@@ -54,13 +54,13 @@ class Keepalive:
 
     @property
     def dead(self) -> bool:
-        """Whether the connection was given up."""
+        """Whether the connection was declared dead."""
         return bool(self.cause)
 
     def look(self, now: float, *, host_heard: bool = False) -> Verdict:
-        """What to do at ``now``; to be called once per interval.
+        """Check the connection at ``now``; call this once per interval.
 
-        ``host_heard`` is whether the other host has sent anything since the last call, be it an
+        ``host_heard`` is whether the peer host has sent anything since the last call, even just an
         acknowledgement.
         """
         elapsed, self._looked = now - self._looked, now
@@ -79,9 +79,9 @@ class Keepalive:
         return Verdict.DEAD if self.dead else Verdict.PING
 
     def heard_at(self, now: float) -> float:
-        """When something was last heard, as far as is known at ``now``.
+        """The time of the last received data, as known at ``now``.
 
-        What was heard since the last time somebody asked or looked counts as heard just now.
+        Data received since the previous call or check is timestamped ``now``.
         """
         if self.heard:
             self.heard = False

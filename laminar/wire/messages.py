@@ -1,12 +1,12 @@
-"""What travels between a sender and a receiver.
+"""The messages exchanged between a sender and a receiver.
 
-``Data``, ``Barrier``, ``Watermark`` and ``End`` belong to a channel and arrive in the order
-they were sent. The others belong to the connection: users
-meet ``Close``, which says that a peer left on purpose; the rest are the handshake.
+``Data``, ``Barrier``, ``Watermark`` and ``End`` belong to a channel and arrive in the order they
+were sent. The others belong to the connection: users see ``Close``, which reports a graceful
+disconnect, and the rest make up the handshake.
 
-Messages are values: nobody changes one. Those of channels are not declared frozen because
-that makes each four times as expensive to construct, which small messages would feel. Those of the
-handshake come from strangers, so their types say all that :mod:`.control` checks.
+Treat messages as immutable. Channel messages are not declared frozen because that makes
+construction four times as slow, which matters for small messages. Handshake messages are untrusted
+input, so their types declare every constraint that :mod:`.control` checks.
 """
 
 from __future__ import annotations
@@ -101,11 +101,11 @@ class Purpose(IntEnum):
     BUS = 1
     """Messages of the control bus, both ways."""
     PROBE = 2
-    """To ask for the receiver's status once; nor does this."""
+    """A single status request; starts no session."""
 
 
 Unsigned: TypeAlias = Annotated[int, Meta(ge=0)]
-"""Of 64 bits: MessagePack has no larger ones."""
+"""An unsigned 64-bit integer; MessagePack enforces the upper bound."""
 Positive: TypeAlias = Annotated[int, Meta(ge=1)]
 Name: TypeAlias = Annotated[NodeId, Meta(pattern=rf"^[!-~]{{1,{NODE_ID_LENGTH_MAX}}}\Z")]
 Nonce: TypeAlias = Annotated[bytes, Meta(min_length=NONCE_BYTES, max_length=NONCE_BYTES)]
@@ -127,7 +127,7 @@ class Hello(Struct, frozen=True, omit_defaults=True, rename={"key_ids": "keys"})
     """The keys that the sender has, in order of preference."""
     purpose: Purpose = Purpose.DATA
     session: Positive = 1
-    """The round that began this session; the sender has given up those before it."""
+    """The round that began this session; the sender has abandoned all earlier sessions."""
 
     def __post_init__(self) -> None:
         if bool(self.nonce) != bool(self.key_ids):
@@ -143,7 +143,7 @@ class Challenge(Struct, frozen=True, rename={"key_id": "key"}):
     key_id: KeyId
     """The key that both are to use."""
     proof: KeyProof
-    """That the receiver has the key."""
+    """Proof that the receiver has the key."""
 
 
 class Proof(Struct, frozen=True):
@@ -158,14 +158,14 @@ class Welcome(Struct, frozen=True, rename={"window_bytes": "window", "control_fr
     node: Name
     incarnation: Annotated[Incarnation, Meta(ge=0)]
     window_bytes: Positive
-    """How much of each channel's data the receiver is willing to hold."""
+    """The receiver's window per channel, in bytes of data."""
     control_frames: Positive
-    """How many control frames of each channel the receiver is willing to hold."""
+    """The receiver's limit on unconsumed control frames per channel."""
     since: Positive
-    """The round of the connection with which the session began there: by this, and the receiver's
-    incarnation, the sender sees whether the receiver still has what it got before."""
+    """The round in which the receiver's side of the session began. With the incarnation, it tells
+    the sender whether the receiver still has the frames that it received earlier."""
     channels: Mapping[str, tuple[Unsigned, Unsigned]]
-    """Of every channel of this session: the last sequence numbers received and consumed."""
+    """The last received and last consumed sequence numbers of each channel of this session."""
 
 
 ChannelMessage: TypeAlias = Data | Barrier | Watermark | End

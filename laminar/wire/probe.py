@@ -1,7 +1,7 @@
-"""Health probe: a handshake with a receiver that begins no session, and the status it answers.
+"""Health probe: a handshake that starts no session and returns the receiver's status.
 
-A ``Hello`` says that it is one. Who may come in is told so by a ``Status`` that names the
-receiver, followed by as many as it takes for what that has to tell, and a ``Close``.
+The ``Hello`` marks the connection as a probe. An accepted probe gets a ``Status`` frame with the
+receiver's id, as many more as the status payload needs, and a ``Close``.
 """
 
 from __future__ import annotations
@@ -29,11 +29,11 @@ from laminar.wire.messages import Hello, Purpose
 STATUS_BYTES_MAX: Final = 16 * 1024 * 1024
 
 NO_LIFE: Final = Incarnation(0)
-"""Whoever probes need not be a node."""
+"""The incarnation of a prober, which need not be a node."""
 
 
 def answer_probe(node: NodeId, status: bytes) -> bytes:
-    """The frames that answer a probe of ``node`` which may come in."""
+    """The frames with which ``node`` answers an accepted probe."""
     parts = range(0, len(status), CONTROL_BODY_BYTES_MAX)
     bodies = [node.encode(), *(status[at : at + CONTROL_BODY_BYTES_MAX] for at in parts)]
     frames = [encode_frame(Kind.STATUS, body) for body in bodies]
@@ -46,7 +46,7 @@ class Prober:
     def __init__(
         self, local: NodeId, cluster: str, keys: Sequence[bytes], network: Network, timeout_s: float
     ) -> None:
-        """``local`` introduces itself with ``keys``, all of them valid; each step has its time."""
+        """Authenticate as ``local`` with any of ``keys``; ``timeout_s`` applies to each step."""
         self._local = local
         self._cluster = cluster
         self._keys = keys
@@ -54,11 +54,11 @@ class Prober:
         self._timeout_s = timeout_s
 
     async def probe(self, addr: str) -> tuple[NodeId, bytes]:
-        """Ask the receiver at ``addr`` (``host:port``) who it is and for its status.
+        """Return the id and status of the receiver at ``addr`` (``host:port``).
 
-        Raises :class:`~laminar.errors.StreamBrokenError` when nobody accepts a connection there,
-        :class:`~laminar.errors.StreamUntrustedError` and :class:`~laminar.errors.ProtocolError`
-        when the handshake fails, and :class:`~laminar.errors.ConfigError` when ``addr`` is none.
+        Raises :class:`~laminar.errors.StreamBrokenError` if the connection fails,
+        :class:`~laminar.errors.StreamUntrustedError` or :class:`~laminar.errors.ProtocolError` if
+        the handshake fails, and :class:`~laminar.errors.ConfigError` if ``addr`` is invalid.
         """
         try:
             with anyio.fail_after(self._timeout_s):
@@ -107,6 +107,6 @@ class Prober:
 
 
 def _refusal(said: str) -> ProtocolError:
-    """The receiver's last words are the reason and the detail of an error there."""
+    """Rebuild the receiver's error from its CLOSE reason, formatted as ``reason: detail``."""
     reason, colon, detail = said.partition(": ")
     return ProtocolError(reason, detail) if colon else ProtocolError("refused", said)

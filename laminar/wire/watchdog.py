@@ -1,4 +1,4 @@
-"""Keepalive watchdog: the task beside each connection that drives the keepalive's rules."""
+"""Keepalive watchdog: the per-connection task that drives the keepalive rules."""
 
 from __future__ import annotations
 
@@ -23,11 +23,11 @@ class Watchdog:
             config.keepalive_interval_s, config.keepalive_timeout_s, now, config.busy_timeout_s
         )
         self._host_heard = False
-        """Whether the other host was heard since the last look."""
+        """Whether the peer host has sent anything since the last check."""
         self._host_heard_at = now
 
     def heard(self) -> None:
-        """Something arrived."""
+        """Record that data has arrived."""
         self._keepalive.heard = True
 
     def heard_at(self, now: float) -> float:
@@ -35,19 +35,19 @@ class Watchdog:
         return self._keepalive.heard_at(now)
 
     def alive_at(self, now: float) -> float:
-        """When the other side last showed that it lives, be it by its operating system only.
+        """When the peer last showed liveness, counting acknowledgements from its kernel.
 
-        That one speaks for the process: it ends the connections of one that died.
+        Those imply a live process, because the kernel closes the connections of a dead one.
         """
         heard = self._stream.host_heard()
-        # Where the system does not tell, it ends the connection itself.
+        # If the OS cannot report this, it times out the connection itself.
         self._host_heard = self._host_heard or heard is not False
         if heard:
             self._host_heard_at = now
         return max(self._host_heard_at, self.heard_at(now))
 
     async def keep(self) -> None:
-        """Ping when it is silent; close the stream when it is dead, and return."""
+        """Ping while the connection is idle; close the stream and return once it is dead."""
         while True:
             await anyio.sleep(self._keepalive.interval_s)
             now = anyio.current_time()
@@ -57,14 +57,14 @@ class Watchdog:
             if verdict is Verdict.PING:
                 self._ping()
             elif verdict is Verdict.DEAD:
-                self._stream.close()  # the reader hears of it, and ends the connection
+                self._stream.close()  # the reader then fails and ends the connection
                 return
 
     def cause(self, error: StreamError) -> StreamError:
-        """Why the connection ended: ``error``, unless it was closed here for its silence."""
+        """Why the connection ended: ``error``, unless the keepalive timed out and closed it."""
         return StreamBrokenError(self._keepalive.cause) if self.dead else error
 
     @property
     def dead(self) -> bool:
-        """Whether the connection was given up for its silence."""
+        """Whether the keepalive has timed out."""
         return self._keepalive.dead
