@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from importlib import import_module
 
-TYPE_CHECKING = False  # type checkers take it for True; importing typing takes time
+TYPE_CHECKING = False  # type checkers treat it as True; avoids the cost of importing typing
 if TYPE_CHECKING:
     from laminar.shuffle.exchange import Exchange
     from laminar.shuffle.receiver import ShuffleReceiver

@@ -1,6 +1,6 @@
-"""Barrier alignment: many inputs become one stream in which a checkpoint is one moment.
+"""Barrier alignment: merges many inputs into one stream with a consistent cut per checkpoint.
 
-Pure: what arrives goes in, what may be processed comes out. The driver is
+Pure: takes received items and returns those that may be processed. The driver is
 :class:`~laminar.shuffle.exchange.Exchange`; see ``docs/design/alignment.md``. The algorithm is
 that of Carbone et al., "Lightweight Asynchronous Snapshots for Distributed Dataflows" (2015).
 """
@@ -38,18 +38,18 @@ class Superseded:
 
 
 AlignedMessage: TypeAlias = ChannelMessage | SchemaChanged | Superseded
-"""What comes out."""
+"""A message that the aligner emits."""
 
 Aligned: TypeAlias = tuple[NodeId | None, AlignedMessage]
-"""A message, and the input it is of: ``None`` when it stands for all of them."""
+"""A message and its input, or ``None`` if it applies to all inputs."""
 
 
 Held: TypeAlias = deque[tuple[Item, int]]
-"""Items that wait for their turn, each with its size."""
+"""Queued items, each with its size."""
 
 
 class _Input(Generic[Item]):
-    """One life of an input, which counts as soon as it is among the live ones."""
+    """The state of one incarnation of an input; it takes part in alignment once it is live."""
 
     __slots__ = (
         "blocked",
@@ -69,15 +69,15 @@ class _Input(Generic[Item]):
         self.blocked = False
         """Whether it has delivered the barrier that is being aligned."""
         self.leaving = False
-        """Whether the last item of it is held already."""
+        """Whether its final item is already queued."""
         self.delivered = -1
         """The newest checkpoint it has delivered a barrier of."""
         self.overtaken = -1
-        """The newest checkpoint whose barrier came out before this input had delivered it."""
+        """The newest checkpoint whose barrier was emitted before this input delivered it."""
         self.watermark: int | None = None
 
     def hold(self, item: Item, size: int, last: bool) -> None:
-        """Keep ``item`` until its turn."""
+        """Queue ``item``."""
         self.held.append((item, size))
         self.held_bytes += size
         self.leaving = last
@@ -106,7 +106,7 @@ class BarrierAligner(Generic[Item]):
         self._channel = channel
         self._live = {peer: _Input[Item](peer) for peer in sorted(self.inputs)}
         self._returned: dict[NodeId, _Input[Item]] = {}
-        """The newest life of inputs that are gone, or about to leave."""
+        """The newest incarnation of each input that has left or is about to leave."""
         self._dismissed: set[NodeId] = set()
         self._runnable: OrderedDict[NodeId, _Input[Item]] = OrderedDict()
         """Inputs that may have an item to process now."""
@@ -115,9 +115,9 @@ class BarrierAligner(Generic[Item]):
         self._since = 0.0
         self._blocked = 0
         self._over = -1
-        """All checkpoints up to this one are over."""
+        """All checkpoints up to and including this one are finished."""
         self._aborted: set[CheckpointId] = set()
-        """Aborted ones that are newer than those that are over."""
+        """Aborted checkpoints newer than ``_over``."""
         self._watermark: int | None = None
         self._longest_wait_s = 0.0
         self._counts: Counter[str] = Counter()
@@ -133,7 +133,7 @@ class BarrierAligner(Generic[Item]):
         """Whether all inputs are finished and nothing more will be emitted."""
         return not self._live
 
-    # -- what arrives --------------------------------------------------------------------
+    # -- queueing ------------------------------------------------------------------------
 
     def put(self, peer: NodeId, item: Item, size: int = 0, *, last: bool = False) -> bool:
         """Queue ``item`` of ``size`` bytes; return ``False`` if it is rejected.
@@ -149,12 +149,12 @@ class BarrierAligner(Generic[Item]):
         return True
 
     def _put_aside(self, peer: NodeId, item: Item, size: int, last: bool) -> bool:
-        """Keep what comes of no live input, if its peer may become one."""
+        """Queue an item from a peer that is not a live input, if it may be readmitted."""
         if peer not in self.inputs or peer in self._dismissed:
             self._drops["departed" if peer in self.inputs else "stranger"] += 1
             return False
         source = self._returned.get(peer)
-        if source is None or source.leaving:  # whatever waited is of a life before this one
+        if source is None or source.leaving:  # anything queued is from an earlier incarnation
             self._drop(source)
             source = self._returned[peer] = _Input(peer)
         source.hold(item, size, last)
@@ -176,7 +176,7 @@ class BarrierAligner(Generic[Item]):
             return peer, item
         return None
 
-    # -- what it means -------------------------------------------------------------------
+    # -- processing ----------------------------------------------------------------------
 
     def process(self, peer: NodeId, message: ChannelMessage, now: float) -> list[Aligned]:
         """Process ``message`` from ``peer`` at ``now`` (seconds), and return what to emit."""
@@ -264,7 +264,7 @@ class BarrierAligner(Generic[Item]):
         self._aborted.add(checkpoint_id)
         if len(self._aborted) <= ABORTED_CHECKPOINTS_MAX:
             return []
-        # What is older than so many others has no hope; one number stands for all of them.
+        # Bound the set: treat the oldest aborted checkpoint and all earlier ones as finished.
         oldest = min(self._aborted)
         events = self._supersede(oldest, now)
         self._pass(oldest)
@@ -347,7 +347,7 @@ class BarrierAligner(Generic[Item]):
         return events + self._complete(now)
 
     def _supersede(self, by: CheckpointId, now: float) -> list[Aligned]:
-        """No checkpoint before ``by`` can be aligned any more."""
+        """Abandon all checkpoints before ``by``."""
         current = self._current
         events: list[Aligned] = []
         if current is not None and current.barrier.checkpoint_id < by:
@@ -358,7 +358,7 @@ class BarrierAligner(Generic[Item]):
         return events
 
     def _complete(self, now: float) -> list[Aligned]:
-        """The barrier, if every live input has delivered it."""
+        """Emit the barrier if every live input has delivered it."""
         barrier = self._current
         if barrier is None or self._blocked < len(self._live):
             return []
@@ -368,7 +368,7 @@ class BarrierAligner(Generic[Item]):
         return [(None, barrier)]
 
     def _close(self, now: float) -> None:
-        """Whatever became of the current checkpoint, nobody waits for it any more."""
+        """End the current alignment, whatever its outcome, and unblock all inputs."""
         if self._current is None:
             return
         self._current = None
@@ -380,7 +380,7 @@ class BarrierAligner(Generic[Item]):
                 self._runnable[source.peer] = source
 
     def _pass(self, number: CheckpointId) -> None:
-        """All checkpoints up to ``number`` are over."""
+        """Mark all checkpoints up to and including ``number`` as finished."""
         self._over = max(self._over, number)
         if self._aborted:
             self._aborted = {aborted for aborted in self._aborted if aborted > self._over}
@@ -388,7 +388,7 @@ class BarrierAligner(Generic[Item]):
     # -- watermarks ----------------------------------------------------------------------
 
     def _advance(self) -> list[Aligned]:
-        """The watermark, if it has grown."""
+        """Emit the watermark if it has advanced."""
         lowest: int | None = None
         for source in self._live.values():
             mark = source.watermark

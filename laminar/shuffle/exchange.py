@@ -81,7 +81,7 @@ class Exchange:
         self.name = name
         self.epoch = epoch
         self.channel = channel = channel_of(name, epoch)
-        """The name and epoch in one, as its messages and all statistics have it."""
+        """The name and epoch combined, as used in messages and statistics."""
         self.closed = False
         sources = partitioner.nodes if inputs is None else inputs
         self._aligner: BarrierAligner[Item] = BarrierAligner(sources, channel)
@@ -96,7 +96,7 @@ class Exchange:
         self._local = LocalLane(local, self._inbox, sender.config)
         self._output = ExchangeOutput(channel, sender, self._local, partitioner, self._agreement)
         self._events: deque[Aligned] = deque()
-        """What has come out and was not delivered yet."""
+        """Events that the aligner has emitted and that are not yet delivered."""
         self._stranger_told = False
         self._stall_logged: float | None = None
         """The start of the last alignment that was logged as stalled."""
@@ -107,9 +107,9 @@ class Exchange:
 
     async def __aenter__(self) -> Self:
         try:
-            await self._output.open({})  # nodes in an earlier epoch hear of it at once
+            await self._output.open({})  # notifies nodes in an earlier epoch immediately
         except BaseException:
-            await self.aclose()  # nobody else would
+            await self.aclose()  # __aexit__ will not run
             raise
         return self
 
@@ -236,7 +236,7 @@ class Exchange:
         """
         number = CheckpointId(checkpoint_id)
         config = self._sender.config
-        with suppress(ClosedError):  # then nobody needs the barrier
+        with suppress(ClosedError):  # a closed exchange needs no barrier
             while not self.closed:
                 while not self._inbox.empty:
                     self._fetch()
@@ -339,7 +339,7 @@ class Exchange:
         return event
 
     def _watch_alignment(self) -> float:
-        """Log an alignment that has stalled, once; return when to look again."""
+        """Log a stalled alignment once; return the time of the next check."""
         since, after_s = self._aligner.aligning_since, self._sender.config.stall_warning_s
         if since is None or since == self._stall_logged:
             return inf
@@ -373,7 +373,7 @@ class Exchange:
         return self._events.popleft()
 
     def _fetch(self) -> None:
-        """Hand what arrived to the aligner."""
+        """Move the next item from the inbox to the aligner."""
         item = self._inbox.fetch()
         if item is None:
             return
@@ -389,15 +389,15 @@ class Exchange:
             )
 
     def _refuse(self, item: Item) -> bool:
-        """Consume ``item`` without a word; whether it is something that was sent."""
-        with suppress(RemoteError):  # of somebody who is no input (any more)
+        """Consume and discard ``item``; return whether it was a channel message."""
+        with suppress(RemoteError):  # from a peer that is not, or no longer, an input
             envelope = self._inbox.open(item)
             return envelope is not None and not isinstance(envelope[1], Close)
         return False
 
     def _consume(self, peer: NodeId, item: Item) -> Aligned | None:
-        """What comes out now that ``item`` is consumed; more may be left in ``_events``."""
-        if fingerprint := fingerprint_of(item):  # also of a peer that left before this opened
+        """Consume ``item`` and return its event, if any; more may be queued in ``_events``."""
+        if fingerprint := fingerprint_of(item):  # even if the peer left before this opened
             self._check_fingerprint(peer, fingerprint)
         try:
             envelope = self._inbox.open(item)
@@ -431,4 +431,4 @@ class Exchange:
 
     def _wake_when_done(self) -> None:
         if self._aligner.done:
-            self._inbox.wake()  # whoever else iterates
+            self._inbox.wake()  # other iterating tasks must stop too

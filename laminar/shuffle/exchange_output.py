@@ -48,7 +48,7 @@ class ExchangeOutput:
         self.channel = channel
         self.closed = False
         self.failure: BaseException | None = None
-        """What the exchange has failed with."""
+        """The error that failed the exchange."""
         self._drop = False
         self._sender = sender
         self._local = local
@@ -61,7 +61,7 @@ class ExchangeOutput:
         self._dismissed: set[NodeId] = set()
         """Nodes to which nothing is sent."""
         self._unopened = dict.fromkeys(n for n in self._nodes if n != sender.local_id)
-        """Nodes that have yet to hear of the channel, in a fixed order."""
+        """Nodes to which the channel is not yet open, in a fixed order."""
         self._without_schema = set(self._nodes)
         """Nodes that were sent no batch yet."""
 
@@ -73,7 +73,7 @@ class ExchangeOutput:
 
     @property
     def reason(self) -> str:
-        """The failure as peers are told it; empty without one."""
+        """The failure as reported to peers; empty without one."""
         text = "" if self.failure is None else f"{type(self.failure).__name__}: {self.failure}"
         return text.encode(errors="backslashreplace").decode()  # paths may hold surrogates
 
@@ -87,7 +87,7 @@ class ExchangeOutput:
             raise self.failure or ClosedError(f"exchange {self.channel!r} is closed")
 
     def closed_by_peer(self, error: ChannelClosedError) -> None:
-        """A peer accepts nothing more."""
+        """Record that a peer has closed the channel."""
         if error.peer not in self._dismissed:
             self._local.refuse(error)
 
@@ -98,7 +98,7 @@ class ExchangeOutput:
         self._open_again(node)
 
     def dismiss(self, node: NodeId) -> None:
-        """Drop whatever is for ``node``."""
+        """Drop all queued and future data for ``node``."""
         if node in self._nodes:
             self._dismissed.add(node)
             self._local.refusals.pop(node, None)
@@ -127,7 +127,7 @@ class ExchangeOutput:
         remote = [part for node, part in parts if node != local]
         if remote:
             check_carried(schema)
-        # What all get is encoded once for all.
+        # Encode a broadcast batch only once.
         shared = len(remote) > 1 and all(part is remote[0] for part in remote)
         same = self._shared.encode(remote[0]) if shared else None
         return [
@@ -147,9 +147,9 @@ class ExchangeOutput:
     async def _send_all(
         self, messages: Sequence[tuple[NodeId, Sendable]]
     ) -> dict[NodeId, LaminarError]:
-        """Send each message to its node. All are tried; return why some failed.
+        """Send each message to its node, trying all of them; return the failures by node.
 
-        Nothing is sent to nodes that were dismissed, nor is it a failure.
+        Dismissed nodes are skipped and do not count as failures.
         """
         if self._slice.over():
             await self._slice.renew()
@@ -157,7 +157,7 @@ class ExchangeOutput:
         try:
             failures = await self._try_all(messages)
         finally:
-            if self.closed:  # meanwhile
+            if self.closed:  # closed while sending
                 self._release()
         self.check_open()
         for node in self._dismissed:
@@ -194,7 +194,7 @@ class ExchangeOutput:
         try:
             self._sender.try_send(node, message)
         except (Backpressure, UnknownPeerError):
-            return False  # wait for room, or for the KV to find it
+            return False  # wait for credit, or for the KV lookup
         return True
 
     async def _send_to(self, node: NodeId, message: Sendable) -> None:
@@ -211,7 +211,7 @@ class ExchangeOutput:
     async def open(self, failures: dict[NodeId, LaminarError]) -> None:
         """Open the channel to every node, so that all of them wait for its end.
 
-        Others may be doing the same: opening it twice does no harm.
+        Idempotent, so concurrent calls are safe.
         """
         unopened = list(self._unopened)
         async with anyio.create_task_group() as tasks:
@@ -226,7 +226,7 @@ class ExchangeOutput:
         self._sender._set_fingerprint(node, self.channel, self._agreement.own)
 
     def _open_again(self, node: NodeId) -> None:
-        """The next life of ``node`` has to know of the channel before anything is sent on it."""
+        """Reopen the channel before the next send, for the next incarnation of ``node``."""
         if node in self._nodes:
             self._unopened[node] = None
             self._without_schema.add(node)

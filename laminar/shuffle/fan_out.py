@@ -1,4 +1,4 @@
-"""Doing one thing for many: all are tried, and the failures reported together."""
+"""Fan-out helpers: run an action for every target, and report the failures together."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ Key = TypeVar("Key", bound=str)
 async def collect(
     failures: dict[Key, LaminarError], key: Key, action: Callable[[], Awaitable[None]]
 ) -> None:
-    """Run ``action``; keep the error of this package that it raises under ``key``."""
+    """Run ``action``, and record a ``LaminarError`` that it raises under ``key``."""
     try:
         await action()
     except LaminarError as error:
@@ -21,12 +21,12 @@ async def collect(
 
 
 def raise_failures(what: str, failures: Mapping[Key, LaminarError]) -> None:
-    """Raise what :func:`combined` makes of ``failures``, if there are any."""
+    """Raise the :func:`combined` error of ``failures``, if there are any."""
     if failures:
         raise combined(what, failures)
 
 
 def combined(what: str, failures: Mapping[Key, LaminarError]) -> LaminarError:
-    """The only failure as it is, also when it is that of several; else a ``FanOutError``."""
+    """Return the failure itself if all have the same message, and otherwise a ``FanOutError``."""
     distinct = {str(error): error for error in failures.values()}
     return next(iter(distinct.values())) if len(distinct) == 1 else FanOutError(what, failures)

@@ -1,4 +1,4 @@
-"""Messages from a node to itself: they never touch a socket, and are bounded all the same."""
+"""Loopback: messages from a node to itself bypass the network but are still flow-controlled."""
 
 from __future__ import annotations
 
@@ -22,16 +22,16 @@ class LocalInbox(Protocol):
 
 
 class LocalLane:
-    """A bounded way into an inbox of this process, first come first served.
+    """A bounded FIFO channel into an inbox of this process.
 
-    As on the wire, data is bounded by ``window_bytes`` and what has no size, such as a barrier,
-    by ``control_frames``: so a barrier never waits for the rows before it to be consumed.
+    As on the wire, data is bounded by ``window_bytes`` and control messages, such as barriers, by
+    ``control_frames``, so a barrier never waits for earlier rows to be consumed.
     """
 
     def __init__(self, node: NodeId, inbox: LocalInbox, config: ShuffleConfig) -> None:
         self.node = node
         self.refusals: dict[str, ChannelClosedError] = {}
-        """Peers that take nothing more: nobody waits for room then, as there may never be any."""
+        """Peers that closed the channel. If any, a blocked send fails, as it might never resume."""
         self._inbox = inbox
         self._window_bytes = config.window_bytes
         self._control_frames = config.control_frames_max
@@ -40,13 +40,13 @@ class LocalLane:
         self._held_control = 0
         self._waiting = 0
         self._wanted_bytes = 0
-        """Of the message that did not find room last."""
+        """The size of the last batch that did not fit the window."""
         self._ended = self._closed = False
         self._turn = anyio.Lock()
         self._room = anyio.Event()
 
     def offer(self, message: ChannelMessage) -> bool:
-        """Hand ``message`` over, if there is room for it and nobody waits.
+        """Queue ``message`` if it fits the window and no other sender is waiting.
 
         Raises :class:`~laminar.errors.ChannelEndedError` when an ``End`` came before it, and
         :class:`~laminar.errors.ClosedError` when the lane is closed.
@@ -54,9 +54,9 @@ class LocalLane:
         return not self._waiting and self._hand_over(message)
 
     async def send(self, message: ChannelMessage) -> None:
-        """Hand ``message`` over, waiting for room behind those who came before.
+        """Queue ``message``, waiting for credit in FIFO order.
 
-        Raises as :meth:`offer` does, and when there is no room the first of :attr:`refusals`.
+        Raises as :meth:`offer` does, or the first of :attr:`refusals` if the window is full.
         """
         self._waiting += 1
         try:
@@ -71,18 +71,18 @@ class LocalLane:
             self._waiting -= 1
 
     def refuse(self, refusal: ChannelClosedError) -> None:
-        """A peer takes nothing more."""
+        """Record that a peer has closed the channel."""
         self.refusals[refusal.peer] = refusal
         self._room.set()
 
     def close(self) -> None:
-        """Nobody takes anything any more: whoever sends, or waits for room, gets an error."""
+        """Close the lane: pending and later sends raise an error."""
         self._closed = True
         self._room.set()
 
     @property
     def is_short(self) -> bool:
-        """Whether somebody waits for room, and there is not enough yet."""
+        """Whether a sender is waiting and the window is still too full for it."""
         return self._waiting > 0 and (
             (self._held_bytes > 0 and self._held_bytes + self._wanted_bytes > self._window_bytes)
             or self._held_control >= self._control_frames

@@ -1,11 +1,11 @@
-"""Unaligned barriers: one comes out in front of the rows that it has overtaken on its way.
+"""Unaligned barriers: a barrier is emitted ahead of the queued rows that it overtakes.
 
-Invariant: the rows in front of a barrier are either consumed when it comes out, or in the list that
-comes with it. They stay where they are, and come out behind it.
+Invariant: when a barrier is emitted, every row that preceded it is either consumed or in the list
+returned with it. Those rows stay queued, and are emitted after the barrier.
 
-A barrier needs no room for data, so it arrives soon after it was sent. What may keep it from being
-sent is a call to send rows, which waits for room. Such a sender gets the room of the oldest rows
-before they are consumed: as much as it takes, and no more than one window in all.
+A barrier needs no data credit, so it arrives soon after it is sent. However, an earlier send that
+is waiting for credit can delay it. Such a sender gets the credit of its oldest rows before they are
+consumed: as much as it needs, up to one window in total.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ from laminar.shuffle.inbound.inbox import Item, barrier_in, free, is_free, is_sh
 from laminar.wire.messages import Barrier, Data, End
 
 Overtaken: TypeAlias = tuple[list[Aligned], list[pa.RecordBatch]]
-"""What comes out, and the rows that it has overtaken."""
+"""The events to emit, and the rows that the barrier overtook."""
 
 
 def overtake(
@@ -31,10 +31,10 @@ def overtake(
     window_bytes: int,
     now: float,
 ) -> Overtaken | None:
-    """Let the barrier of ``checkpoint_id`` out if all inputs have sent it; ``None`` when not yet.
+    """Emit the barrier of ``checkpoint_id`` if all inputs have sent it; otherwise return ``None``.
 
-    Nothing comes of one that is over, or cannot be let out because something in front of it cannot
-    be read. ``frame_bytes`` is the size of the frames that senders may be waiting to send.
+    The result is empty if the checkpoint is finished, or an item before the barrier cannot be
+    decoded. ``frame_bytes`` is the size of the frames that senders may be waiting to send.
     """
     waiting = aligner.undelivered(checkpoint_id)
     if waiting is None:
@@ -50,13 +50,13 @@ def overtake(
         batches: list[pa.RecordBatch] = []
         for held, (index, _) in zip(waiting.values(), found, strict=True):
             batches += _rows_before(held, index)
-    except ProtocolError:  # whoever consumes it hears of it
+    except ProtocolError:  # raised again when the item is consumed
         return [], []
     return aligner.overtake(found[0][1], now), batches
 
 
 def _find(held: Held[Item], checkpoint_id: CheckpointId) -> tuple[int, Barrier] | None:
-    """Where the barrier is in ``held``."""
+    """Find the barrier and its index in ``held``."""
     for index, (item, _) in enumerate(held):
         barrier = barrier_in(item)
         if barrier is not None and barrier.barrier.checkpoint_id == checkpoint_id:
@@ -65,7 +65,7 @@ def _find(held: Held[Item], checkpoint_id: CheckpointId) -> tuple[int, Barrier] 
 
 
 def _rows_before(held: Held[Item], end: int) -> list[pa.RecordBatch]:
-    """The rows in front of ``end``, which stay there."""
+    """Decode the batches before index ``end``, leaving them queued."""
     batches = []
     for index in range(end):
         waiting, size = held[index]
@@ -77,7 +77,7 @@ def _rows_before(held: Held[Item], end: int) -> list[pa.RecordBatch]:
 
 
 def _make_room(held: Held[Item], frame_bytes: int, window_bytes: int) -> None:
-    """Let the sender of ``held`` go on, if it may be waiting for room."""
+    """Return credit early to the sender of ``held``, if it may be blocked."""
     frame_bytes = max([frame_bytes, *(size for _, size in held)])
     freed = 0
     for index, (waiting, size) in enumerate(held):
@@ -86,6 +86,6 @@ def _make_room(held: Held[Item], frame_bytes: int, window_bytes: int) -> None:
                 return
             item, message = read(waiting)
             if isinstance(message, End):
-                return  # a channel whose end is consumed has nobody here any more
+                return  # consuming End early would let the sender reset the channel
             held[index] = free(item), size
         freed += size

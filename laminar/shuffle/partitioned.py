@@ -185,7 +185,7 @@ class PartitionedShuffle:
     def zip(self, *others: PartitionedShuffle) -> Iterator[tuple[int, list[pa.RecordBatchReader]]]:
         """Each local partition with one reader per shuffle, as a join needs them.
 
-        Raises :class:`~laminar.errors.PartitionerMismatchError` unless equal keys meet.
+        Raises :class:`~laminar.errors.PartitionerMismatchError` unless they are co-partitioned.
         """
         inputs = (self, *others)
         agreement = Agreement(self.name, self.name, self._partitioner, sends=False)

@@ -1,4 +1,4 @@
-"""How the peers of a sender or receiver are, and who wants to know."""
+"""Peer events: the connection states of a sender's or receiver's peers, and their watchers."""
 
 from __future__ import annotations
 
@@ -45,7 +45,7 @@ class PeerEvent:
 
 
 class PeerBoard:
-    """The newest state of each peer. Of the dead ones, only the latest are remembered."""
+    """The latest state of each peer. Only the ``dead_max`` most recent dead peers are kept."""
 
     def __init__(self, dead_max: int) -> None:
         self._events: dict[NodeId, PeerEvent] = {}
@@ -53,7 +53,7 @@ class PeerBoard:
         self._dead_max = dead_max
 
     def note(self, peer: NodeId, state: PeerState, reason: str = "", incarnation: int = 0) -> None:
-        """The state of ``peer``, in this life, is now ``state``."""
+        """Record ``state`` for this ``incarnation`` of ``peer``."""
         before = self._events.pop(peer, None)
         deaths = (before.deaths if before else 0) + state.dead
         self._events[peer] = event = PeerEvent(peer, state, reason, deaths, incarnation)
@@ -75,7 +75,7 @@ class PeerBoard:
     async def wait_dead(self, peer: NodeId) -> PeerEvent:
         """Wait until a session of ``peer`` is over; at once if that is its newest state.
 
-        Returns the newest event, which may already tell of the peer's next session.
+        Returns the latest event, which may already describe the peer's next session.
         """
         known = self._events.get(peer)
         seen = known.deaths if known and not known.state.dead else 0

@@ -76,10 +76,10 @@ class ShuffleReceiver:
         self.acceptor = acceptor or Acceptor(
             self.local_id, addr, config=self.config, keyring=keyring, network=network, rng=rng
         )
-        """The listener, which lets peers in."""
+        """The listener, which accepts and authenticates connections."""
         self.acceptor.handlers[Purpose.DATA] = self._take
         if keyring is not None and self.config.validate is None:
-            # Who proves a key of the ring is trusted no less than with keys of the config.
+            # Peers authenticated by the keyring get the same trust as with ``config.keys``.
             self.config = replace(self.config, validate="layout")
         self._advertise = advertise
         self._kv = kv
@@ -88,7 +88,7 @@ class ShuffleReceiver:
         self._peers = Peers(self.config, self._mailbox_of)
         self._connections: dict[NodeId, InboundConnection] = {}
         self._returns: dict[NodeId, anyio.CancelScope] = {}
-        """Of peers whose connection broke: ends the wait for their return."""
+        """The reconnect timer of each disconnected peer; cancelled when it reconnects."""
         self._board = PeerBoard(self.config.peers_max)
         self._drops: Counter[str] = Counter()
         self._tasks: TaskGroup | None = None
@@ -176,7 +176,7 @@ class ShuffleReceiver:
             with anyio.fail_after(limit_s, shield=True):
                 if await kv.read_from(self.local_id, SHUFFLE_ADDR_KEY) == own:
                     await kv.delete(SHUFFLE_ADDR_KEY)
-        except Exception as error:  # noqa: BLE001 - logged: a store that is out keeps nobody here
+        except Exception as error:  # noqa: BLE001 - logged: a KV outage must not block the exit
             why = f"no response within {limit_s:g} s" if isinstance(error, TimeoutError) else error
             _log.warning(
                 "%s has left, but cannot remove its stale address %s from the KV: %s",
@@ -186,7 +186,7 @@ class ShuffleReceiver:
             )
 
     async def _say_goodbye(self) -> None:
-        """Tell every sender how far its consumer is and that this is the end, if it listens."""
+        """Send the final credit and CLOSE to every sender, on a best-effort basis."""
         with anyio.move_on_after(LAST_FRAME_TIMEOUT_S):
             connections = list(self._connections.values())
             for connection in connections:
@@ -343,9 +343,9 @@ class ShuffleReceiver:
     # -- connections ---------------------------------------------------------------------
 
     def _take(self, accepted: Accepted) -> None:
-        """From now on the connection is the current one of its session.
+        """Make the accepted connection the current one of its session.
 
-        Raises :class:`~laminar.errors.ProtocolError` when there can be no session.
+        Raises :class:`~laminar.errors.ProtocolError` if the session is rejected.
         """
         if self._tasks is None or self._tasks.cancel_scope.cancel_called:
             raise ProtocolError("closed", f"{self.local_id} receives nothing")
@@ -355,7 +355,7 @@ class ShuffleReceiver:
             session.attach(hello, self.local_id, self._incarnation, accepted.version)
         )
         if accepted.version == 1 and session.connections == 3 and not session.spoke:
-            # Its HELLO is that of 964ac68, so only its behaviour tells; too weak for a refusal.
+            # Its HELLO matches that of 964ac68, and this heuristic is too weak to reject it.
             self._drops["release"] += 1
             _log.warning(
                 "peer %s disconnects after every handshake; it probably %s",
@@ -375,7 +375,7 @@ class ShuffleReceiver:
         self._tasks.start_soon(self._serve, accepted, connection)
 
     async def _serve(self, accepted: Accepted, connection: InboundConnection) -> None:
-        """One connection until its end, and what that means for the session."""
+        """Run one connection until it ends, and apply the outcome to its session."""
         session = connection.session
         with closing(accepted):
             self._note(session, PeerState.CONNECTED)
@@ -397,7 +397,7 @@ class ShuffleReceiver:
     # -- the end of a session ------------------------------------------------------------
 
     def _tell_superseded(self, session: InboundSession, hello: Hello) -> None:
-        """The peer begins anew: as another process, or because it had given this session up."""
+        """Report that a new session replaced ``session``: the peer restarted or abandoned it."""
         peer = hello.node
         if hello.incarnation == session.incarnation:
             lost = PeerLostError(
@@ -410,13 +410,13 @@ class ShuffleReceiver:
             self._inboxes.tell(session, PeerRestartedError(f"peer {peer} restarted", peer=peer))
 
     async def _await_return(self, session: InboundSession, why: StreamError) -> None:
-        """The connection broke: give the peer time to come back, then report its loss."""
+        """Wait for a disconnected peer to reconnect, and report its loss on timeout."""
         if session.awaiting is None:
             session.awaiting = self._inboxes.awaiting(session.peer, session.incarnation)
         with anyio.CancelScope() as scope:
             self._returns[session.peer] = scope
             await sleep_awake(self.config.reconnect_timeout_s)
-        # Who came back has taken the scope, maybe after the time was over in this very turn.
+        # A reconnection removes the scope, possibly in the same loop iteration as the timeout.
         if self._returns.get(session.peer) is scope:
             del self._returns[session.peer]
             after = f"for {self.config.reconnect_timeout_s:g} s"
@@ -429,7 +429,7 @@ class ShuffleReceiver:
     def _end(
         self, session: InboundSession, state: PeerState, why: str, news: RemoteError | Close
     ) -> None:
-        """The session is over: tell those who have not seen the end of its channels."""
+        """End the session, and notify the consumers of its unfinished channels."""
         if self._peers.forget(session):
             self._note(session, state, why)
             self._inboxes.tell(session, news)

@@ -51,11 +51,11 @@ from laminar.wire.messages import DEFAULT_CHANNEL, Barrier, Data
 _log = logging.getLogger(__name__)
 
 SEND_SLICE_S = 0.01
-"""How long senders go on before the writer gets a turn: small batches are joined meanwhile, and one
-frame of many costs both sides less than many frames."""
+"""How long senders run before yielding to the writer. Small batches are coalesced meanwhile, and
+one large frame costs both sides less than many small ones."""
 
 JOINED_MAX = 1000
-"""So many small batches in a row are joined without a look at the clock: about a millisecond."""
+"""Maximum consecutive small batches coalesced without reading the clock: about a millisecond."""
 
 
 class ShuffleSender:
@@ -92,22 +92,22 @@ class ShuffleSender:
             self._network = self._tls = TlsNetwork(self._network, self.config.tls)
         self._rng = rng or secrets.SystemRandom()
         self.incarnation = Incarnation(time.time_ns() if incarnation is None else incarnation)
-        """Of this process. New sessions begin with it, also when it was replaced by a newer one: a
-        receiver that holds a session of a newer life, from before a clock went back, refuses."""
+        """This process's incarnation, which new sessions use. It may be increased: a receiver
+        that has a session of a higher one, as after a backward clock step, rejects it."""
         self._addresses: dict[NodeId, str] = {}
         self._links: dict[str, Link] = {}
         self.closed_by_peer: dict[str, Callable[[ChannelClosedError], None]] = {}
-        """By channel: who is to hear at once, without sending, that a peer has closed it."""
+        """Callbacks by channel, invoked as soon as a peer closes it, without waiting for a send."""
         self._rounds = 0
-        """The highest of a link that has ended: a peer may remember it, and refuses lower ones."""
+        """The highest round of any ended link; a peer may remember it and reject lower ones."""
         self._board = PeerBoard(self.config.peers_max)
         self._tasks: TaskGroup | None = None
         self.closed = False
         """Whether nothing can be sent any more."""
         self._slice = TimeSlice(SEND_SLICE_S)
-        """Of those who send, who may fill a large window without ever having to wait."""
+        """Makes senders yield, as they could otherwise fill a large window without waiting."""
         self._joined = 0
-        """Batches since the last look at it."""
+        """Batches coalesced since the time slice was last checked."""
         self._stack = AsyncExitStack()
 
     async def __aenter__(self) -> Self:
@@ -181,7 +181,7 @@ class ShuffleSender:
         if link is not None and type(message) is Data and self._joined < JOINED_MAX:
             channel = link.session.channels.get(message.channel) if message.vnode is None else None
             if channel is not None and not channel.waiting and channel.join(message.batch):
-                self._joined += 1  # the writer has been told of the one that it joined
+                self._joined += 1  # the first pending batch has already woken the writer
                 return
         self._joined = 0
         if self._slice.over():
@@ -332,8 +332,8 @@ class ShuffleSender:
             try:
                 await self._resolve(peer)
             except UnknownPeerError:
-                raise  # it is the caller's to mend, at once
-            except Exception as error:  # noqa: BLE001 - the link tries again, and tells in the end
+                raise  # a caller error: fail immediately
+            except Exception as error:  # noqa: BLE001 - the link retries, then reports it
                 _log.debug("cannot resolve the address of %s yet: %r", peer, error)
         return self._links.get(peer) or self._start_link(peer)
 
@@ -360,7 +360,7 @@ class ShuffleSender:
             self.closed_by_peer[channel](error)
 
     async def _run(self, link: Link) -> None:
-        """A link until its end: when the sender closes, or the peer is long gone."""
+        """Run a link until the sender closes or the link expires, then remove it."""
         await link.run()
         self._rounds = max(self._rounds, link.session.round)
         if self._links.get(link.session.peer) is link:
@@ -374,7 +374,7 @@ class ShuffleSender:
         return self._tasks
 
     async def _resolve(self, peer: NodeId) -> str:
-        """The peer's address as it is now: the KV's word before the registered one."""
+        """Resolve the peer's current address; the KV takes precedence over a registered one."""
         if self._kv is not None:
             published = await self._kv.read_from(peer, SHUFFLE_ADDR_KEY)
             if published is not None:
@@ -392,9 +392,9 @@ class ShuffleSender:
                 tasks.start_soon(collect, failures, peer, link.flush)
 
     async def _drain(self) -> dict[str, LaminarError]:
-        """Flush and say goodbye; what could not be delivered comes back as failures.
+        """Flush and close all links; return the delivery failures by peer.
 
-        Nothing is accepted meanwhile: it might be, and then not be sent.
+        New messages are rejected meanwhile, because they might never be sent.
         """
         failures: dict[str, LaminarError] = {}
         self.closed = True
@@ -407,7 +407,7 @@ class ShuffleSender:
         return failures
 
     async def _say_goodbye(self, link: Link, failures: dict[str, LaminarError]) -> None:
-        """Wait until the peer has everything: not for long if it is gone, longer if it is busy."""
+        """Flush and close one link within ``close_timeout_s``, extended while the peer is busy."""
         peer, limit_s = link.session.peer, self.config.close_timeout_s
         flushed = told = False
         while True:
@@ -420,7 +420,7 @@ class ShuffleSender:
             if flushed:
                 return
             if not link.session.outstanding:
-                continue  # it was lost just now, and is told so
+                continue  # the peer was just lost; the next flush reports it
             if not link.busy:
                 why = f": {link.trouble}" if link.trouble and not link.alive else ""
                 failures[peer] = PeerLostError(
@@ -444,7 +444,7 @@ def _is_foreign(message: Sendable) -> bool:
 
 
 def _checked(peer: NodeId, addr: str) -> str:
-    """An address from the KV: if it is nonsense the peer is to blame, and may mend it."""
+    """Validate an address from the KV; an invalid one is the peer's error, and is retried."""
     try:
         parse_addr(addr)
     except ConfigError as error:

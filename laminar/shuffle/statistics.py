@@ -1,4 +1,4 @@
-"""Snapshots of what the fabric has done. Everything that shows numbers reads only these."""
+"""Statistics snapshots of the fabric, the only source for all displayed metrics."""
 
 from __future__ import annotations
 

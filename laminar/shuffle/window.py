@@ -1,8 +1,8 @@
 """The window: one mechanism for backpressure, bounded memory and resume.
 
 Both sides count per channel what was sent and not yet consumed: bytes of DATA bodies, and
-the number of control frames, which have an allowance of their own. The sender keeps exactly
-those frames, and can therefore send again what a lost connection swallowed.
+the number of control frames, which have a separate limit. The sender retains exactly those frames,
+and can therefore retransmit whatever a broken connection lost.
 See ``docs/design/window.md``.
 """
 
@@ -31,7 +31,7 @@ class SentFrame(NamedTuple):
 
 
 _new_frame = tuple.__new__
-"""Makes a named tuple at half the price of calling it."""
+"""Constructs a named tuple in half the time of calling its class."""
 
 
 class SendWindow:
@@ -42,7 +42,7 @@ class SendWindow:
     """
 
     def __init__(self, window_bytes: int, control_frames: int, consumed: int = 0) -> None:
-        """``consumed``: the number behind which the first frame comes."""
+        """``consumed`` is the sequence number before the first frame."""
         self.window_bytes = window_bytes
         self.control_frames = control_frames
         self.next_sequence = consumed + 1
@@ -57,9 +57,9 @@ class SendWindow:
         """Control frames handed to the connection and not yet consumed."""
 
     def has_room(self, charge: int, ahead: int = 0) -> bool:
-        """Whether a DATA body of ``charge`` bytes may be queued, ``ahead`` bytes being first.
+        """Whether a DATA body of ``charge`` bytes may be queued after ``ahead`` pending bytes.
 
-        Alone it always may.
+        Always true if no other data is queued.
         """
         used = self.retained_bytes + ahead
         return used == 0 or used + charge <= self.window_bytes
@@ -69,7 +69,7 @@ class SendWindow:
         return self.retained_control < self.control_frames
 
     def push(self, charge: int, size: int, buffers: Sequence[SendBuffer]) -> None:
-        """Queue the frame with the next sequence number. The caller has asked for room."""
+        """Queue a frame with the next sequence number. The caller must have checked for room."""
         frame = _new_frame(SentFrame, (self.next_sequence, charge, size, buffers))
         self.next_sequence += 1
         self.retained.append(frame)
@@ -84,7 +84,7 @@ class SendWindow:
         if not self.unsent:
             return None
         charge = self.unsent[0].charge
-        # Queued before the peer said how much it is willing to hold, there may be more of it.
+        # Frames queued before the peer advertised its window may exceed it.
         if charge:
             if self.inflight_bytes and self.inflight_bytes + charge > self.window_bytes:
                 return None
@@ -103,8 +103,8 @@ class SendWindow:
     def consume(self, sequence: int) -> None:
         """Release everything up to ``sequence``.
 
-        Raises :class:`~laminar.errors.ProtocolError` when it was never sent. An older
-        sequence number than the last one says nothing new.
+        Raises :class:`~laminar.errors.ProtocolError` if it was never sent. A stale sequence number
+        is ignored.
         """
         if sequence >= self.first_unsent:
             raise ProtocolError("credit", f"frame {sequence} was consumed before it was sent")
@@ -139,10 +139,10 @@ class SendWindow:
 
 
 class ReceiveWindow:
-    """The receiver's half: what was received and not yet consumed, and what the sender knows."""
+    """The receiver's half: tracks unconsumed frames, and the credit reported to the sender."""
 
     def __init__(self, window_bytes: int, control_frames: int, consumed: int = 0) -> None:
-        """``consumed``: the last frame that is not to come here any more."""
+        """``consumed`` is the sequence number before the first expected frame."""
         self.window_bytes = window_bytes
         self.control_frames = control_frames
         self.received = consumed
@@ -165,7 +165,7 @@ class ReceiveWindow:
             )
 
     def receive(self, sequence: int, charge: int) -> bool:
-        """Take note of a frame; ``False`` when it is one that is here already.
+        """Record a received frame; return ``False`` for a duplicate.
 
         Raises :class:`~laminar.errors.ProtocolError` on a gap or when credit is overdrawn.
         """
@@ -184,7 +184,7 @@ class ReceiveWindow:
         return True
 
     def consume(self, charge: int) -> bool:
-        """The user took the oldest frame; ``True`` when the sender should hear of it."""
+        """Consume the oldest frame; return ``True`` if a credit update is due."""
         self.consumed += 1
         if charge:
             self.held_bytes -= charge
@@ -204,7 +204,7 @@ class ReceiveWindow:
         )
 
     def consume_all(self) -> None:
-        """Nobody will take what is here: its room is free."""
+        """Discard all held frames, freeing their credit."""
         self.consumed = self.received
         self.held_bytes = self.held_control = 0
 
@@ -215,11 +215,11 @@ class ReceiveWindow:
 
     @property
     def unreported(self) -> bool:
-        """Whether the sender does not know yet how far the user is."""
+        """Whether any consumed frames have not been reported to the sender."""
         return self.consumed != self._reported
 
     def report(self) -> int:
-        """The sequence number to tell the sender; from now on it counts as told."""
+        """Return the last consumed sequence number, and mark it as reported."""
         self._reported = self.consumed
         self._unreported_bytes = 0
         return self.consumed

@@ -1,9 +1,9 @@
 """Arrow batches as frame bodies, without copying.
 
 Each channel carries one Arrow IPC stream, cut at batch boundaries: the schema travels with the
-first batch, dictionaries when they change or grow. pyarrow writes to and reads from small
-Python file objects here, which hand its buffers on as they are: what goes to the socket is the
-batch's own memory, and what comes out points into the memory it was received into.
+first batch, dictionaries when they change or grow. pyarrow writes to and reads from small Python
+file objects that pass its buffers through: the socket sends the batch's own memory, and a decoded
+batch points into the receive buffer.
 """
 
 from __future__ import annotations
@@ -23,12 +23,12 @@ from laminar.shuffle.arrow.ipc_limits import UNREADABLE, check_carried
 from laminar.shuffle.arrow.known_schema import KnownSchema
 
 SMALL_BUFFER_BYTES = 512
-"""Buffers of this size in the mean are joined: cheaper than so many in the system call's list."""
+"""Buffers up to this mean size are joined: the copy is cheaper than a long vectored write."""
 
 
 FRAME_COLUMNS = 256
-"""Frames of more columns are larger by as much: handling a column of one costs as much as copying
-some kilobytes."""
+"""Above this many columns the frame size grows in proportion: the per-column overhead equals that
+of copying a few kilobytes."""
 
 
 @runtime_checkable
@@ -51,7 +51,7 @@ ArrowData = pa.RecordBatch | pa.Table | SupportsArrowArray | SupportsArrowStream
 
 
 def batches_of(data: ArrowData) -> Iterator[pa.RecordBatch]:
-    """The record batches of anything that speaks Arrow, without copying; at least one.
+    """The record batches of any Arrow-compatible object, without copying; at least one.
 
     Raises ``TypeError`` when ``data`` does not have the Arrow PyCapsule interface.
     """
@@ -63,7 +63,7 @@ def batches_of(data: ArrowData) -> Iterator[pa.RecordBatch]:
         for batch in reader:
             empty = False
             yield batch
-        if empty:  # the schema is worth telling also without rows
+        if empty:  # deliver the schema even without rows
             columns = [no_rows(field.type) for field in reader.schema]
             yield pa.RecordBatch.from_arrays(columns, schema=reader.schema)
     elif isinstance(data, SupportsArrowArray):
@@ -93,7 +93,7 @@ def single_batch(data: ArrowData) -> pa.RecordBatch:
 
 
 def concat(batches: list[pa.RecordBatch]) -> pa.RecordBatch:
-    """One batch of the rows of all; they have the same schema."""
+    """Concatenate batches of the same schema."""
     # The stubs of pyarrow do not know this function yet.
     whole: pa.RecordBatch = pa.concat_batches(batches)  # type: ignore[attr-defined]
     return whole
@@ -107,10 +107,10 @@ class _Sink:
     def __init__(self) -> None:
         self._written: list[bytes | pa.Buffer] = []
         self.write = self._written.append
-        """pyarrow calls it for each buffer, and does not ask for an answer."""
+        """Called by pyarrow for each buffer; the return value is ignored."""
 
     def take(self) -> tuple[list[bytes | pa.Buffer], int]:
-        """Everything written since the last call, as one if it is in small pieces; its bytes."""
+        """Return the buffers written since the last call, joined if small, and their total size."""
         buffers = self._written.copy()
         self._written.clear()
         size = sum(map(len, buffers))
@@ -119,7 +119,7 @@ class _Sink:
         return buffers, size
 
     def flush(self) -> None:
-        """Nothing is held back."""
+        """Do nothing: writes are not buffered."""
 
     def close(self) -> None:
         self.closed = True
@@ -132,11 +132,11 @@ class EncodedBatch(NamedTuple):
     """Whether it starts a new stream."""
     buffers: list[bytes | pa.Buffer]
     size: int
-    """Bytes of the buffers together."""
+    """Total size of the buffers, in bytes."""
 
 
 _new_body = tuple.__new__
-"""Makes a named tuple at half the price of calling it."""
+"""Constructs a named tuple in half the time of calling its class."""
 
 
 class BatchEncoder:
@@ -156,15 +156,15 @@ class BatchEncoder:
 
         Raises :class:`~laminar.errors.BatchTooLargeError` when it exceeds the limit, which
         then is due to its dictionaries, and :class:`~laminar.errors.SchemaError` for a schema
-        that Arrow IPC does not carry as it is. The batch is not part of the stream.
+        that Arrow IPC cannot round-trip. The batch is then not part of the stream.
         """
         writer = self._writer
         starts = writer is None or not self._known.matches(batch.schema)
         if writer is None or starts:
             writer = self._open(batch.schema)
-        # Of no rows, every column may drag the offsets of its parent.
+        # In an empty batch, any column may retain the offsets of its parent.
         columns = self._dragging if batch.num_rows else range(batch.num_columns)
-        self._writer = None  # half a batch must not be followed by another
+        self._writer = None  # a partial write must restart the stream
         try:
             writer.write_batch(trim(batch, columns) if columns else batch)
         finally:
@@ -194,7 +194,7 @@ class BatchEncoder:
 
 
 def _file(handle: object, mode: Literal["r", "w"]) -> pa.PythonFile:
-    """``handle`` as pyarrow sees it; it has the few methods that pyarrow calls."""
+    """Wrap ``handle``, which implements only the methods that pyarrow calls."""
     return pa.PythonFile(cast(io.IOBase, handle), mode)
 
 
@@ -207,7 +207,7 @@ class BatchDecoder:
         self._source = _Source()
         self._reader: pa.ipc.RecordBatchStreamReader | None = None
         self._schema: pa.Schema | None = None
-        """Of the stream, if its batches need nothing else to be read."""
+        """The stream's schema, if its batches can be decoded without dictionaries."""
 
     def decode(self, body: bytes | pa.Buffer, starts_stream: bool) -> pa.RecordBatch:
         """The batch in ``body``; it points into the body's memory.
@@ -229,14 +229,14 @@ class BatchDecoder:
             raise ProtocolError("arrow", f"the batch cannot be read: {error}") from error
         if size != len(body):
             raise ProtocolError("arrow", "trailing bytes after the batch")
-        if batch.num_rows < 0:  # without columns nothing contradicts it
+        if batch.num_rows < 0:  # validation misses this in a batch without columns
             raise ProtocolError("arrow", f"a batch of {batch.num_rows} rows")
         return batch
 
     def _read_next(
         self, body: bytes | pa.Buffer, starts_stream: bool
     ) -> tuple[pa.RecordBatch, int]:
-        """The next batch of the stream, with what it brings along; how many bytes that took."""
+        """Read the next batch and any preceding messages; return it and the bytes consumed."""
         source = self._source
         source.feed(body)
         if starts_stream:
@@ -247,11 +247,11 @@ class BatchDecoder:
             raise ProtocolError("arrow", "a batch arrived before the schema")
         batch = self._reader.read_next_batch()
         size = source.position
-        source.feed(b"")  # lest it keeps the body
+        source.feed(b"")  # release the reference to the body
         return batch, size
 
     def _check_inflated(self, body: bytes | pa.Buffer) -> None:
-        """Before pyarrow allocates what the body says."""
+        """Check the declared decompressed size before pyarrow allocates it."""
         size = inflated_bytes(body)
         if size > self._inflated_bytes_max:
             raise ProtocolError(
@@ -295,7 +295,7 @@ def _open_stream(source: _Source) -> pa.ipc.RecordBatchStreamReader:
 
 
 def _check_field(field: pa.Field[pa.DataType]) -> None:
-    """Refuse what pyarrow reads, and then raises on wherever the column is touched.
+    """Reject a field that pyarrow decodes but that raises when the column is accessed.
 
     Raises ``UnicodeDecodeError`` when a name is not UTF-8, and ``ProtocolError``.
     """
@@ -323,13 +323,13 @@ def size_of(batch: pa.RecordBatch) -> int:
 
 
 def overhead_bytes(batch: pa.RecordBatch) -> int:
-    """The most that a frame body with the schema of ``batch`` takes beside its values."""
-    # What describes each buffer is larger than what pads it, and its head when it is compressed.
+    """An upper bound on the non-value bytes of a frame body with the schema of ``batch``."""
+    # A buffer's metadata is larger than its padding, and than its compression prefix.
     return batch.schema.serialize().size + 3 * size_of(batch.slice(0, 0))
 
 
 def fixed_row_bits(schema: pa.Schema) -> int:
-    """Bits of a row with the validity of its values; 0 unless all rows take the same."""
+    """Bits per row, including validity bits; 0 unless all rows have the same width."""
     bits = 0
     for field in schema:
         if not pa.types.is_primitive(field.type):
@@ -344,7 +344,7 @@ def has_dictionaries(schema: pa.Schema) -> bool:
 
 
 def any_type(kind: pa.DataType, wanted: Callable[[pa.DataType], bool]) -> bool:
-    """Whether ``kind``, or a type it is made of, is a wanted one."""
+    """Whether ``kind``, or any type nested in it, satisfies ``wanted``."""
     if isinstance(kind, pa.BaseExtensionType):
         return any_type(kind.storage_type, wanted)
     if wanted(kind):
@@ -357,7 +357,7 @@ class Piece(NamedTuple):
 
     rows: pa.RecordBatch
     size: int
-    """See :func:`size_of`, which takes its time where there are hundreds of columns."""
+    """Cached :func:`size_of`, which is slow for hundreds of columns."""
 
 
 def split_rows(batch: pa.RecordBatch, target_bytes: int, limit_bytes: int) -> Iterator[Piece]:

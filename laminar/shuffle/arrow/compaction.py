@@ -1,9 +1,8 @@
-"""Cuts batches loose from the larger ones that they are windows on.
+"""Compaction: detaches sliced batches from the buffers of their parents.
 
-A slice of an Arrow array shares its parent's buffers. When it is written, Arrow leaves out
-what lies before and behind the slice, but not everywhere: views and list views keep all the
-data of their parent, dense unions their members, and offsets of no rows all offsets. And as
-long as it is held, the slice keeps the whole parent alive.
+A slice of an Arrow array shares its parent's buffers. The IPC writer omits the data outside the
+slice, with exceptions: views and list views keep all of the parent's data, dense unions their
+children, and empty slices all offsets. A slice also keeps its whole parent in memory.
 """
 
 from __future__ import annotations
@@ -26,19 +25,19 @@ from laminar.partition.gather import (
 )
 
 SLACK_BYTES: Final = 4096
-"""What a column may hold beyond a few times its own rows before they are copied."""
+"""Bytes that a column may retain beyond a multiple of its own size before it is copied."""
 
 PINNED_TIMES_MAX: Final = 4
-"""How often its own size: parts for a few nodes share what they were taken into."""
+"""That multiple; it lets the parts for a few nodes share one gathered buffer."""
 
 _SMALL_BYTES: Final = 64
 
 
 def trim(batch: pa.RecordBatch, columns: Iterable[int] | None = None) -> pa.RecordBatch:
-    """``batch`` with those columns rewritten that would drag more than their rows along.
+    """Rewrite the columns of ``batch`` that would be serialized with more than their own rows.
 
-    ``columns`` are the indices of those that :func:`may_drag`; found out when not given.
-    Itself when there is nothing to trim.
+    ``columns`` are the indices of those that :func:`may_drag`, computed if omitted. Returns
+    ``batch`` itself if there is nothing to trim.
     """
     for index in dragging_columns(batch.schema) if columns is None else columns:
         column = batch.column(index)
@@ -55,7 +54,7 @@ def _trimmed(column: pa.Array[Any]) -> pa.Array[Any]:
 
 
 def unpin(batch: pa.RecordBatch) -> pa.RecordBatch:
-    """``batch`` in memory of a few times its own size at most: itself, or a copy of its rows.
+    """Copy the columns of ``batch`` that retain more than a few times their own size.
 
     A dictionary that a column refers to is shared, not copied.
     """
@@ -91,7 +90,7 @@ def _copied(column: pa.Array[Any]) -> pa.Array[Any]:
         return no_rows(column.type)
     if is_plain(column.type):
         return gather(column, np.arange(len(column)))
-    # What is rebuilt level by level may still share the data of views.
+    # Gathering a nested array may still share the data buffers of views, so copy through IPC.
     schema = pa.schema([pa.field("", column.type)])
     sink = pa.BufferOutputStream()
     with pa.ipc.new_stream(sink, schema) as writer:
@@ -139,7 +138,7 @@ def _drags(array: Any) -> bool:
 
 
 def _children(array: Any) -> list[Any]:
-    """What the rows of ``array`` are made of, without what lies before and behind them."""
+    """The child arrays of ``array``, sliced to the range that its rows refer to."""
     kind = array.type
     if pat.is_fixed_size_list(kind):
         size = kind.list_size

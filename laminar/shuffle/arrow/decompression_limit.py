@@ -1,10 +1,9 @@
-"""How large a compressed body becomes, read before anything is allocated for it.
+"""Computes the decompressed size of a body before any memory is allocated for it.
 
-Arrow compresses each buffer of a batch by itself and puts its full length in front, and pyarrow
-allocates what that says: 17 KB of zstd make half a gigabyte. So the lengths are summed up first.
-What is read here is a small part of the encapsulated message format and of Message.fbs (Arrow
-columnar format, "Serialization and Interprocess Communication"); anything that does not look
-like it is refused.
+Arrow compresses each buffer separately, prefixed with its uncompressed length, and pyarrow
+allocates that length unchecked: 17 KB of zstd can expand to half a gigabyte. This module sums the
+lengths first. It parses a small part of the encapsulated message format and of Message.fbs (Arrow
+columnar format, "Serialization and Interprocess Communication"), and rejects malformed input.
 """
 
 from __future__ import annotations
@@ -18,9 +17,9 @@ from laminar.errors import ProtocolError
 
 CONTINUATION = 0xFFFFFFFF
 DICTIONARY_BATCH, RECORD_BATCH = 2, 3
-"""Of ``MessageHeader``, those that have a body."""
+"""The ``MessageHeader`` types that have a body."""
 STORED = -1
-"""In place of the length of a buffer that did not become smaller."""
+"""The length prefix of a buffer that is stored uncompressed."""
 
 _U8, _U16, _U32 = struct.Struct("<B"), struct.Struct("<H"), struct.Struct("<I")
 _I32, _I64, _BUFFER = struct.Struct("<i"), struct.Struct("<q"), struct.Struct("<qq")
@@ -36,7 +35,7 @@ def inflated_bytes(body: bytes | pa.Buffer, start: int = 0) -> int:
 
 
 def inflated_sizes(body: memoryview, start: int = 0) -> Iterator[int]:
-    """The same message by message; 0 for one that is not compressed."""
+    """The decompressed size of each message; 0 for one that is not compressed."""
     try:
         for message, data in _messages(body, start):
             yield _of_message(message, data)
@@ -55,7 +54,7 @@ def _messages(body: memoryview, start: int) -> Iterator[tuple[_Table, memoryview
             (length,) = _U32.unpack_from(body, start)
             start += _U32.size
         if length == 0:
-            return  # the end of the stream, in Arrow's words
+            return  # Arrow's end-of-stream marker
         metadata = body[start : start + length]
         message = _Table(metadata, _offset(metadata, 0))
         data_bytes = message.i64(3)
@@ -74,7 +73,7 @@ def _of_message(message: _Table, data: memoryview) -> int:
     if batch is not None and kind == DICTIONARY_BATCH:
         batch = batch.table(1)
     if message.has(4):
-        # Where Arrow 0.17 said how a batch is compressed, which pyarrow still understands.
+        # Arrow 0.17 declared compression in custom metadata, and pyarrow still honours that.
         raise ProtocolError("arrow", "a batch with custom metadata")
     if batch is None or not batch.has(3):
         return 0
@@ -95,7 +94,7 @@ def _of_buffer(data: memoryview, offset: int, length: int) -> int:
 
 
 class _Table:
-    """A table of a flatbuffer. Fields are named by their place in the schema."""
+    """A FlatBuffers table. Fields are identified by their index in the schema."""
 
     def __init__(self, data: memoryview, position: int) -> None:
         self._data = data
@@ -105,21 +104,21 @@ class _Table:
         (self._vtable_bytes,) = _U16.unpack_from(data, self._vtable)
 
     def has(self, field: int) -> bool:
-        """Whether the field is there."""
+        """Whether the field is present."""
         return self._place(field) is not None
 
     def u8(self, field: int) -> int:
-        """A byte, 0 when it is not there."""
+        """An unsigned byte, or 0 if absent."""
         place = self._place(field)
         return 0 if place is None else int(_U8.unpack_from(self._data, place)[0])
 
     def i64(self, field: int) -> int:
-        """A signed 64-bit integer, 0 when it is not there."""
+        """A signed 64-bit integer, or 0 if absent."""
         place = self._place(field)
         return 0 if place is None else int(_I64.unpack_from(self._data, place)[0])
 
     def table(self, field: int) -> _Table | None:
-        """Another table."""
+        """A nested table, or ``None`` if absent."""
         place = self._place(field)
         return None if place is None else _Table(self._data, _offset(self._data, place))
 
@@ -145,7 +144,7 @@ class _Table:
 
 
 def _offset(data: memoryview, place: int) -> int:
-    """Where the unsigned offset at ``place`` leads."""
+    """Resolve the unsigned relative offset stored at ``place``."""
     return _inside(data, place + int(_U32.unpack_from(data, place)[0]))
 
 

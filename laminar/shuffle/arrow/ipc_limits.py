@@ -1,7 +1,7 @@
-"""What Arrow IPC, as pyarrow writes and reads it, does not carry.
+"""Types that do not round-trip through pyarrow's Arrow IPC.
 
-Found by writing and reading every combination; each would arrive as another type, or not at
-all. Refusing them at the sender is what keeps the promise that what arrives is what was sent.
+Found by writing and reading every combination; each would arrive as another type, or not at all.
+Rejecting them at the sender guarantees that the received data equals the sent data.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ UNREADABLE = (21, 22)
 
 
 def check_carried(schema: pa.Schema) -> None:
-    """Raise :class:`SchemaError` when a column of ``schema`` would not arrive as it is."""
+    """Raise :class:`SchemaError` if a column of ``schema`` would not round-trip."""
     for field in schema:
         why = _obstacle(field.type)
         if why:
@@ -26,7 +26,7 @@ def check_carried(schema: pa.Schema) -> None:
 
 
 def _obstacle(kind: Any) -> str:
-    """Why ``kind`` is not carried; empty when it is."""
+    """The reason why ``kind`` does not round-trip; empty if it does."""
     if kind.id in UNREADABLE:
         return "pyarrow cannot read such a column; cast it to month_day_nano_interval"
     inner: list[Any] = [kind.field(index).type for index in range(kind.num_fields)]

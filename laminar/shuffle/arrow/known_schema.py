@@ -1,4 +1,4 @@
-"""Schema comparison: whether a batch has the very schema of those before it."""
+"""Schema comparison: whether a batch has exactly the schema of the previous ones."""
 
 from __future__ import annotations
 
@@ -13,9 +13,9 @@ from laminar.errors import SchemaError
 class KnownSchema:
     """A schema that others are compared with, metadata included.
 
-    ``Schema.equals`` alone does not see everything: it takes fixed-size lists of extensions of
-    different lengths for equal, and overlooks metadata within dictionaries. Schemas with such
-    types are compared as they would be written.
+    ``Schema.equals`` alone is insufficient: it treats fixed-size lists of extensions of different
+    lengths as equal, and ignores metadata within dictionaries. Schemas with such types are compared
+    in serialized form.
     """
 
     __slots__ = ("_written", "schema", "subtle")

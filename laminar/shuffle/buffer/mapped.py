@@ -1,8 +1,8 @@
 """Memory-mapped Arrow data, read in windows of rows.
 
-A record batch can be larger than memory. Mapped, it takes none until its rows are looked at,
-and what was looked at is given back window by window: the pages stay in the system's cache,
-which other processes may claim at any time, and count no longer as memory of this one.
+A record batch can be larger than memory. A mapped batch is paged in on access and released window
+by window: the pages stay in the page cache, where the kernel can reclaim them, and no longer count
+towards this process's resident memory.
 """
 
 from __future__ import annotations
@@ -22,18 +22,18 @@ class MappedFile:
         self.buffer: pa.Buffer = pa.py_buffer(self._map)
 
     def release(self) -> None:
-        """Give back the memory of all that was read so far; reading it again is allowed."""
+        """Release all resident pages; the data remains readable."""
         self._map.madvise(mmap.MADV_DONTNEED)
 
     def windows(self, batch: pa.RecordBatch, rows: int) -> Iterator[pa.RecordBatch]:
-        """``batch`` in slices of ``rows`` rows, each checked when it is its turn.
+        """Yield ``batch`` in slices of ``rows`` rows, validating each one lazily.
 
-        Arrow reads corrupt offsets without complaint and then crashes on the first access:
-        raises ``pyarrow.ArrowInvalid`` for them.
+        Raises ``pyarrow.ArrowInvalid`` for corrupt offsets, which Arrow would otherwise accept and
+        then crash on at the first access.
         """
         batch.validate()
         whole = [i for i, field in enumerate(batch.schema) if _has_items(field.type)]
-        for index in whole:  # each slice of theirs would check all items again
+        for index in whole:  # validating each slice would check all child values again
             batch.column(index).validate(full=True)
             self.release()
         flat = batch.select([i for i in range(batch.num_columns) if i not in whole])

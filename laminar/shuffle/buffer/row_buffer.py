@@ -1,10 +1,10 @@
-"""The rows a worker holds until they make a row group, and the choice of what to write next.
+"""Buffers a worker's rows until they fill a row group, and selects the partitions to flush.
 
-Invariant: what is held, counted with the memory it keeps alive, is at most the limit plus
-one batch; and every choice to write frees at least half of what is held. No I/O.
+Invariant: the buffered rows, including the memory they keep alive, take at most the limit plus one
+batch, and every flush frees at least half of that. No I/O.
 
-Batches are held as they arrive, in order of partition, and only remembered as runs of rows: a
-slice costs memory for each of its columns, which of a wide table is more than the rows take.
+Batches are kept as they arrive, sorted by partition, and indexed by row ranges (runs) instead of
+slices: a slice has a per-column overhead, which for a wide table exceeds the size of the rows.
 """
 
 from __future__ import annotations
@@ -18,13 +18,13 @@ from laminar.partition.gather import is_view
 from laminar.shuffle.arrow.codec import concat, size_of
 
 COLUMN_OVERHEAD_BYTES: Final = 512
-"""What Arrow keeps for a column of a batch beside its values."""
+"""Arrow's memory overhead per column of a batch."""
 
 RUN_OVERHEAD_BYTES: Final = 256
-"""What a run takes by itself."""
+"""Memory overhead per run."""
 
 MERGED_BYTES_MAX: Final = 256 << 20
-"""Rows are copied together up to this size: the offsets of text reach to 2 GiB."""
+"""Maximum size of concatenated rows; string offsets are limited to 2 GiB."""
 
 _TEXT_DICTIONARY: Final = pa.dictionary(pa.int32(), pa.string())
 
@@ -40,12 +40,12 @@ class Run(NamedTuple):
 
     @property
     def rows(self) -> pa.RecordBatch:
-        """The rows, in the memory of their batch."""
+        """The rows, as a zero-copy slice of their batch."""
         return self.batch.slice(self.start, self.stop - self.start)
 
 
 class Holding:
-    """Rows by partition; something is due when they reach ``limit_bytes``."""
+    """Buffered rows by partition; a flush is due when they reach ``limit_bytes``."""
 
     def __init__(self, limit_bytes: int) -> None:
         self.limit_bytes = limit_bytes
@@ -55,7 +55,7 @@ class Holding:
 
     @property
     def size_bytes(self) -> int:
-        """What all held rows take, with what Arrow needs for their batches."""
+        """The size of all buffered rows, including overhead."""
         return self._total
 
     @property
@@ -64,7 +64,7 @@ class Holding:
         return max(self._bytes.values(), default=0)
 
     def add(self, batch: pa.RecordBatch, stretches: Iterable[tuple[int, int, int]]) -> None:
-        """Hold ``batch``, whose memory is its own; ``stretches`` are (partition, start, stop)."""
+        """Add ``batch``, which must own its memory; ``stretches`` are (partition, start, stop)."""
         size = size_of(batch) + COLUMN_OVERHEAD_BYTES * batch.num_columns
         row_bytes = size / max(1, batch.num_rows)
         for partition, start, stop in stretches:
@@ -79,10 +79,10 @@ class Holding:
         return list(self._runs.get(partition, ()))
 
     def due(self) -> dict[int, list[Run]]:
-        """Take out what should be written now; empty when everything may stay.
+        """Remove and return the runs to write now; empty below the limit.
 
-        When the limit is reached, all partitions go except those so small that their row
-        groups would be a nuisance.
+        At the limit, all partitions are flushed except those under half the mean size, which would
+        make undersized row groups.
         """
         if self._total < self.limit_bytes:
             return {}
@@ -93,13 +93,13 @@ class Holding:
         return taken
 
     def rest(self) -> dict[int, list[Run]]:
-        """Take out everything."""
+        """Remove and return all runs."""
         taken, self._runs = self._runs, {}
         self._bytes, self._total = {}, 0
         return taken
 
     def _keep(self, runs: list[Run]) -> None:
-        """Hold runs on, but no longer the memory that they share with others."""
+        """Copy ``runs`` and buffer them again, releasing the batches they shared with others."""
         for piece in pieces(runs, MERGED_BYTES_MAX):
             ends = [0]
             for run in piece:
@@ -109,7 +109,7 @@ class Holding:
 
 
 def merged(runs: list[Run]) -> list[pa.RecordBatch]:
-    """The rows of all runs in memory of their own: in one batch, or a few when they are many."""
+    """Copy the rows of all runs into one batch, or several above ``MERGED_BYTES_MAX``."""
     return [_copied(piece) for piece in pieces(runs, MERGED_BYTES_MAX)]
 
 
@@ -147,7 +147,7 @@ def _copied(runs: list[Run]) -> pa.RecordBatch:
 
 
 def sample(groups: Iterable[list[Run]], rows: int) -> pa.Table:
-    """About ``rows`` rows from the beginnings of all groups, in the memory they are in."""
+    """About ``rows`` rows in total from the start of each group, without copying."""
     taken: list[pa.RecordBatch] = []
     groups = list(groups)
     share = -(-rows // max(1, len(groups)))

@@ -1,4 +1,4 @@
-"""A spill file: rows that wait on disk until there is memory for them again."""
+"""Spill file: temporary on-disk storage for rows that do not fit in memory."""
 
 from __future__ import annotations
 
@@ -14,13 +14,13 @@ from laminar.shuffle.buffer.mapped import MappedFile
 
 
 class Spill:
-    """Tables in a file without a name, which the system deletes when nobody uses it any more.
+    """Tables in an anonymous file, which the kernel deletes when its last reference is closed.
 
-    They come back mapped: see :class:`~laminar.shuffle.buffer.mapped.MappedFile`.
+    :meth:`read` maps them: see :class:`~laminar.shuffle.buffer.mapped.MappedFile`.
     """
 
     def __init__(self, folder: Path | None) -> None:
-        self._file = TemporaryFile(dir=folder)  # noqa: SIM115 - open as long as this is there
+        self._file = TemporaryFile(dir=folder)  # noqa: SIM115 - closed by close()
         self._ends = [0]
 
     @property
@@ -51,12 +51,12 @@ class Spill:
         return list(pa.ipc.open_stream(data))
 
     def read(self) -> tuple[MappedFile, Iterator[pa.Table]]:
-        """All tables in order, and the mapping to release what was looked at."""
+        """Return the mapping, for releasing pages already read, and all tables in order."""
         mapped = MappedFile(self._file)
         parts = (mapped.buffer.slice(start, end - start) for start, end in pairwise(self._ends))
         return mapped, (pa.ipc.open_stream(part).read_all() for part in parts)
 
     def close(self) -> None:
-        """Let go of the file; tables that were read stay readable."""
+        """Close the file; tables that were read stay readable."""
         with suppress(OSError):  # closing retries the write of an append that has already raised
             self._file.close()

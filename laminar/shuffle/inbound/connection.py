@@ -1,4 +1,4 @@
-"""The driver of one accepted connection, from its welcome to its end: reads, answers, watches."""
+"""The driver of an accepted connection after its handshake: reader, writer and keepalive."""
 
 from __future__ import annotations
 
@@ -19,13 +19,13 @@ from laminar.wire.watchdog import Watchdog
 _log = logging.getLogger(__name__)
 
 Outcome: TypeAlias = Close | ProtocolError | StreamError
-"""How a connection ended: by a goodbye, by what the peer did wrong, or by itself."""
+"""How a connection ended: a graceful close, a protocol violation or a transport failure."""
 
 
 class InboundConnection:
     """The current connection of a session.
 
-    What the end of it means is the receiver's to say.
+    The receiver decides how the end of the connection affects the session.
     """
 
     def __init__(self, stream: ByteStream, session: InboundSession, welcome: bytes) -> None:
@@ -36,42 +36,42 @@ class InboundConnection:
         """Set when the writer has ended."""
         self._stream = stream
         self._welcome = welcome
-        """The end of the handshake, to be sent first."""
+        """The final handshake frame, which is sent first."""
         self._superseded = False
         self._closing = False
-        """Whether the writer is to say goodbye."""
+        """Whether the writer should send CLOSE and stop."""
         self._writing = False
-        """Whether the writer is in the middle of a call: nobody else may write then."""
+        """Whether a write is in progress; no other task may write during it."""
         self._sleeps: anyio.Event | None = None
 
     # -- the receiver's side -------------------------------------------------------------
 
     def wake(self) -> None:
-        """There may be something to write."""
+        """Wake the writer."""
         if self._sleeps is not None:
             self._sleeps.set()
             self._sleeps = None
 
     def say_goodbye(self) -> None:
-        """Tell the peer how far its consumers are, and that this is the end."""
+        """Send all pending credit, then CLOSE."""
         self.session.owe_all()
         self._closing = True
         self.wake()
 
     def supersede(self) -> None:
-        """A newer connection has taken over the session: take in nothing more."""
+        """Stop receiving, because a newer connection has taken over the session."""
         self._superseded = True
         self._stream.close()
 
     def cut(self) -> None:
-        """Hang up, without a word: the peer may go on with the session on another connection."""
+        """Close without a CLOSE frame, so the peer can resume the session on a new connection."""
         self._stream.close()
 
     async def run(self, decoder: FrameDecoder, drops: Counter[str]) -> Outcome:
-        """Read and write until the connection ends; why it did, counted in ``drops``."""
+        """Run the connection until it ends; return the outcome, and count drops in ``drops``."""
         try:
             outcome = await self._converse(decoder)
-        except Exception as error:  # noqa: BLE001 - told to the consumers, and logged
+        except Exception as error:  # noqa: BLE001 - reported to the consumers, and logged
             _log.exception("the connection of peer %s failed unexpectedly", self.session.peer)
             outcome = ProtocolError("internal", repr(error))
         if self.watchdog.dead:
@@ -104,7 +104,7 @@ class InboundConnection:
         self.wake()
 
     async def _read(self, decoder: FrameDecoder) -> Close:
-        """Receive until the peer says goodbye."""
+        """Receive until the peer sends CLOSE."""
         session, stream, watchdog = self.session, self._stream, self.watchdog
         while True:
             count = await stream.receive_into(decoder.buffer())
@@ -136,7 +136,7 @@ class InboundConnection:
                 replies = self.session.take()
             await self._stream.send_vectored([close_frame(RECEIVER_DONE)])
         except StreamError:
-            self._stream.close()  # the reader hears of it, and ends the connection
+            self._stream.close()  # the reader then fails and ends the connection
         finally:
             self._sleeps = None
             self.closed.set()

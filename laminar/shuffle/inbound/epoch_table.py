@@ -1,7 +1,7 @@
-"""Epoch table: the epoch in which this node is of each exchange, and those that are over.
+"""Epoch table: the current and last closed epoch of each exchange on this node.
 
 Pure. Invariant: a node is in one epoch of an exchange at a time, and only ever enters later ones.
-That is known of every exchange that is open, and of the ``CLOSED_MAX`` closed last.
+This is tracked for all open exchanges and the ``CLOSED_MAX`` most recently closed ones.
 """
 
 from __future__ import annotations
@@ -10,7 +10,7 @@ from laminar.errors import ConfigError
 from laminar.wire.channel_name import split_epoch
 
 CLOSED_MAX = 4096
-"""How many exchanges that were closed are remembered."""
+"""Maximum number of closed exchanges to remember."""
 
 
 class EpochTable:
@@ -22,9 +22,9 @@ class EpochTable:
         """The last epoch of each closed exchange and its failure, if any; oldest first."""
 
     def enter(self, name: str, epoch: int) -> None:
-        """The exchange is open here, in ``epoch``.
+        """Open the exchange in ``epoch``.
 
-        Raises :class:`~laminar.errors.ConfigError` when it is open already, or that epoch is over.
+        Raises :class:`~laminar.errors.ConfigError` if it is already open or that epoch is closed.
         """
         if name in self._open:
             raise ConfigError(
@@ -40,18 +40,18 @@ class EpochTable:
         self._open[name] = epoch
 
     def leave(self, name: str, failure: str = "") -> None:
-        """The exchange, which is open, is closed, and its epoch over."""
+        """Close the current epoch of the exchange, which must be open."""
         self._closed.pop(name, None)
         self._closed[name] = self._open.pop(name), failure
         if len(self._closed) > CLOSED_MAX:
             del self._closed[next(iter(self._closed))]
 
     def current(self, name: str) -> int | None:
-        """In which epoch the exchange is open; ``None`` when it is not."""
+        """The open epoch of the exchange, or ``None`` if it is not open."""
         return self._open.get(name)
 
     def over(self, channel: str) -> str:
-        """Why nothing of ``channel`` is wanted any more; empty when that is not so."""
+        """The reason to reject ``channel`` as stale; empty if its epoch is still valid."""
         name, epoch = split_epoch(channel)
         current = self._open.get(name)
         if current is None:

@@ -1,4 +1,4 @@
-"""Where received frames wait for their consumer."""
+"""Inbox: the queue of received frames for a consumer."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ Envelope: TypeAlias = tuple[NodeId, Message]
 
 
 class _Local(NamedTuple):
-    """A message of this very process."""
+    """A message from the local node."""
 
     lane: LocalLane
     message: ChannelMessage
@@ -39,7 +39,7 @@ class _Gone(NamedTuple):
     peer: NodeId
     news: RemoteError | Close
     life: int
-    """The incarnation that is over; 0 if it is not known."""
+    """The incarnation that ended; 0 if unknown."""
 
 
 class _Arrived(NamedTuple):
@@ -50,31 +50,31 @@ class _Arrived(NamedTuple):
 
 
 class _Read(NamedTuple):
-    """An item that was read before its turn."""
+    """An item that was read ahead."""
 
     item: _Arrived | _Local
     message: ChannelMessage
     consumed: bool
-    """Whether it counts as consumed already: then its room is free."""
+    """Whether it already counts as consumed, so that its credit has been returned."""
 
 
 _Queued: TypeAlias = _Arrived | _Local | _Gone
 Item: TypeAlias = _Queued | _Read
-"""What waits. It is not consumed before it is opened."""
+"""A queued item. It counts as consumed only when it is opened."""
 
 
 class Label(NamedTuple):
-    """What is known of an item before it is opened."""
+    """Metadata that is available before an item is opened."""
 
     peer: NodeId
     size: int
-    """Bytes that it holds of the window."""
+    """Bytes that count against the window."""
     last: bool
-    """Whether nothing follows it in this life of the peer."""
+    """Whether it is the last item from this incarnation of the peer."""
 
 
 def label(item: Item) -> Label:
-    """What is known of ``item`` before it is opened."""
+    """Return the metadata of ``item`` without opening it."""
     if isinstance(item, _Arrived):
         frame = item.frame
         return Label(item.channel.session.peer, len(frame.body), last=frame.kind == Kind.END)
@@ -91,7 +91,7 @@ def fingerprint_of(item: Item) -> Mapping[str, str] | None:
 
 
 _new_arrival = tuple.__new__
-"""Makes a named tuple at half the price of calling it."""
+"""Constructs a named tuple in half the time of calling its class."""
 
 
 class Inbox:
@@ -107,16 +107,16 @@ class Inbox:
         self._touched: set[InboundChannel] = set()
         self._last_touched: InboundChannel | None = None
         self.slice = TimeSlice()
-        """Of those who consume this."""
+        """The time slice shared by this inbox's consumers."""
         self.drops: Counter[str] = Counter()
-        """Channels that broke, by reason."""
+        """Failed channels, by reason."""
         self._closed = closed
-        """Why nothing arrives, if that is so."""
+        """The reason why the inbox is closed; empty while it is open."""
         self.expected: dict[NodeId, int] = {}
-        """Peers that the consumer waits for, also if they never open its channel, and the earliest
-        life of each that it means."""
+        """Peers that the consumer waits for, even if they never open its channel, each with the
+        minimum incarnation expected."""
         self.fingerprints: dict[NodeId, Mapping[str, str]] = {}
-        """Of expected peers, until the consumer has checked them."""
+        """Fingerprints of expected peers that the consumer has not checked yet."""
 
     # -- the receiver's side -------------------------------------------------------------
 
@@ -133,9 +133,9 @@ class Inbox:
             self.wake()
 
     def reset(self, channel: InboundChannel) -> None:
-        """The peer has closed ``channel`` before its end: drop what is here of it.
+        """Drop the queued frames of ``channel``, which the peer closed before its end.
 
-        The consumer hears of it if it waits for that peer, or has seen anything of the channel.
+        The consumer is notified if it expects that peer or has seen any frame of the channel.
         """
         peer, before = channel.session.peer, len(self._queue)
         self._queue = deque(item for item in self._queue if item[0] is not channel)
@@ -148,36 +148,36 @@ class Inbox:
             self.put_gone([channel.name], peer, error, channel.session.incarnation)
 
     def put_local(self, lane: LocalLane, message: ChannelMessage, size: int) -> None:
-        """Queue a message of this very process, of ``size`` bytes."""
+        """Queue a message of ``size`` bytes from the local node."""
         self._queue.append(_Local(lane, message, size))
         self.wake()
 
     def put_gone(
         self, channels: Iterable[str], peer: NodeId, news: RemoteError | Close, life: int = 0
     ) -> None:
-        """Let the consumer of ``channels`` know that ``peer`` is gone, or left on purpose.
+        """Notify the consumer of ``channels`` that ``peer`` was lost, restarted or left.
 
-        It hears of it once, behind what arrived before. ``life`` is the incarnation that is over.
+        The notice is delivered once, after earlier messages. ``life`` is the ended incarnation.
         """
         self.expected.pop(peer, None)
         self._queue.append(_Gone(frozenset(channels), peer, news, life))
         self.wake()
 
     def drop_earlier(self, peer: NodeId, incarnation: int) -> None:
-        """Drop what waits here of lives of ``peer`` before that one, their ends included."""
+        """Drop queued frames and loss notices of ``peer`` from before ``incarnation``."""
         kept = (item for item in self._queue if not _is_earlier(item, peer, incarnation))
         self._queue = deque(kept)
 
     def close(self, why: str) -> None:
-        """Nothing arrives: waiting consumers get :class:`~laminar.errors.ClosedError`.
+        """Close the inbox: waiting consumers get :class:`~laminar.errors.ClosedError`.
 
-        With no reason, ``""``, things do arrive from now on.
+        An empty ``why`` opens it instead.
         """
         self._closed = why
         self.wake()
 
     def split_off(self, name: str, other: Inbox) -> None:
-        """Move what waits here of channels called ``name`` to ``other``."""
+        """Move the queued items of channels called ``name`` to ``other``."""
         kept: deque[_Queued] = deque()
         for item in self._queue:
             if isinstance(item, _Arrived):
@@ -194,13 +194,13 @@ class Inbox:
             self._report_all()
 
     def clear(self) -> None:
-        """Drop all that waits here."""
+        """Drop all queued items."""
         self._queue.clear()
         self._touched.clear()
         self._last_touched = None
 
     def discard(self, unwanted: Callable[[str], bool]) -> None:
-        """Drop what waits here of channels whose names are ``unwanted``."""
+        """Drop the queued items of channels whose names are ``unwanted``."""
         kept: deque[_Queued] = deque()
         for item in self._queue:
             if isinstance(item, _Gone):
@@ -213,7 +213,7 @@ class Inbox:
 
     @property
     def empty(self) -> bool:
-        """Whether nothing waits here."""
+        """Whether the queue is empty."""
         return not self._queue
 
     # -- the consumer's side -------------------------------------------------------------
@@ -223,10 +223,9 @@ class Inbox:
 
         Raises :class:`~laminar.errors.PeerLostError` or
         :class:`~laminar.errors.PeerRestartedError` once for a peer that is gone before its
-        channels ended, :class:`~laminar.errors.ProtocolError` once for a channel on which
-        something came that cannot be read, and nothing behind it, and
-        :class:`~laminar.errors.ClosedError` when the receiver is closed. A cancelled call loses
-        nothing.
+        channels ended, :class:`~laminar.errors.ProtocolError` once for a channel with an
+        undecodable frame, whose later frames are dropped, and :class:`~laminar.errors.ClosedError`
+        when the receiver is closed. A cancelled call loses nothing.
         """
         if self.slice.over():
             await self.slice.renew()
@@ -238,9 +237,9 @@ class Inbox:
             await self.wait()
 
     def drain_available(self) -> list[Envelope]:
-        """Everything that is here now, without waiting.
+        """Return all queued messages, without waiting.
 
-        Raises what :meth:`recv` raises, but only when nothing came before it.
+        Raises as :meth:`recv` does; an error that follows messages is deferred to the next call.
         """
         envelopes: list[Envelope] = []
         while self._queue:
@@ -266,12 +265,12 @@ class Inbox:
         except ClosedError:
             raise StopAsyncIteration from None
 
-    # -- the same in steps, for a consumer that looks before it takes -----------------------
+    # -- recv() in steps, for a consumer that inspects items first -----------------------
 
     def fetch(self) -> Item | None:
-        """The oldest item, which counts as consumed only when it is opened; ``None`` if none.
+        """Dequeue the oldest item, or return ``None``. It is consumed only when it is opened.
 
-        Those of one peer and channel have to be opened in the order they were fetched.
+        Items of one peer and channel must be opened in the order they were fetched.
         """
         while self._queue:
             item = self._queue.popleft()
@@ -280,7 +279,7 @@ class Inbox:
         return None
 
     async def wait(self) -> None:
-        """Wait until something has arrived, or somebody wakes those who wait.
+        """Wait until an item arrives or :meth:`wake` is called.
 
         Raises :class:`~laminar.errors.ClosedError` when the receiver is closed.
         """
@@ -291,7 +290,7 @@ class Inbox:
         await arrival.wait()
 
     def wake(self) -> None:
-        """Let those who wait look again."""
+        """Wake all waiting consumers."""
         if self._arrival is not None:
             self._arrival.set()
             self._arrival = None
@@ -307,7 +306,7 @@ class Inbox:
             return _take_other(item)
         channel, frame = item
         if channel.mailbox is None:
-            return None  # what follows a frame that is lost must not look complete
+            return None  # frames after a lost one would hide the gap
         try:
             message = channel.take(frame, announce=announce)
         except ProtocolError as error:
@@ -323,19 +322,19 @@ class Inbox:
         if not self._queue:
             self._report_all()
         elif channel.session.owing:
-            # Before the next message: so the sender goes on while this consumer does.
+            # Yield before the next message, so that credit is sent and the sender can continue.
             self.slice.end()
         return channel.session.peer, message
 
     def _broken(self, channel: InboundChannel, error: ProtocolError) -> ProtocolError:
-        """What the consumer of ``channel`` is told of it."""
+        """Count the failure of ``channel``, and return the error for its consumer."""
         self.drops[error.reason] += 1
         peer = channel.session.peer
         detail = f"channel {channel.name!r} of peer {peer} failed: {error.detail}"
         return ProtocolError(error.reason, detail, peer=peer)
 
     def _report_all(self) -> None:
-        """The consumer has caught up: let every sender know, lest one waits for credit."""
+        """Return all pending credit once the consumer has caught up, so that no sender stalls."""
         for channel in self._touched:
             if channel.window.unreported:
                 channel.session.owe_credit(channel)
@@ -344,7 +343,7 @@ class Inbox:
 
 
 def _is_earlier(item: _Queued, peer: NodeId, incarnation: int) -> bool:
-    """Whether ``item`` is of a life of ``peer`` before that one."""
+    """Whether ``item`` is from an incarnation of ``peer`` before ``incarnation``."""
     if isinstance(item, _Arrived):
         session = item.channel.session
         return session.peer == peer and session.incarnation < incarnation
@@ -352,7 +351,7 @@ def _is_earlier(item: _Queued, peer: NodeId, incarnation: int) -> bool:
 
 
 def _take_other(item: _Local | _Gone | _Read) -> Envelope | None:
-    """What did not come in a frame, or was read before. Raises what is an error."""
+    """Open a local message, a read-ahead item or a loss notice; raise if it holds an error."""
     if isinstance(item, _Local):
         item.lane.take(item.size)
         return item.lane.node, item.message
@@ -363,7 +362,7 @@ def _take_other(item: _Local | _Gone | _Read) -> Envelope | None:
     return item.peer, item.news
 
 
-# -- reading before its turn what a barrier overtakes ----------------------------------------------
+# -- read-ahead of the items that a barrier overtakes ----------------------------------------------
 
 
 def barrier_in(item: Item) -> Barrier | None:
@@ -376,9 +375,9 @@ def barrier_in(item: Item) -> Barrier | None:
 
 
 def read(item: Item) -> tuple[Item, ChannelMessage | None]:
-    """What is to stand in the place of ``item``, and its message, if it is one.
+    """Read ``item`` ahead; return its replacement in the queue, and its message if it has one.
 
-    Those of one peer and channel have to be read in order. Raises
+    Items of one peer and channel must be read in order. Raises
     :class:`~laminar.errors.ProtocolError`.
     """
     if isinstance(item, _Arrived):
@@ -389,7 +388,7 @@ def read(item: Item) -> tuple[Item, ChannelMessage | None]:
 
 
 def free(item: Item) -> Item:
-    """Let the sender have the room of ``item``, which was :func:`read` and is yet to be taken."""
+    """Return the credit of ``item``, which was :func:`read` but is not yet delivered."""
     if not isinstance(item, _Read) or item.consumed:
         return item
     origin = item.item
@@ -402,12 +401,12 @@ def free(item: Item) -> Item:
 
 
 def is_free(item: Item) -> bool:
-    """Whether its sender has its room already."""
+    """Whether the credit of ``item`` has already been returned."""
     return isinstance(item, _Read) and item.consumed
 
 
 def is_short(item: Item, frame_bytes: int) -> bool:
-    """Whether the sender of ``item`` may be waiting for room for a frame of ``frame_bytes``."""
+    """Whether the sender of ``item`` may be waiting for credit for a frame of ``frame_bytes``."""
     if isinstance(item, _Read):
         item = item.item
     if isinstance(item, _Arrived):
@@ -421,7 +420,7 @@ def _consume(item: _Arrived) -> bool:
 
 
 def _take_read(item: _Read) -> Envelope | None:
-    """What was read before its turn, which has come."""
+    """Deliver an item that was read ahead."""
     origin = item.item
     if isinstance(origin, _Local):
         if not item.consumed:

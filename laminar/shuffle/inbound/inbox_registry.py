@@ -1,7 +1,7 @@
-"""Inbox registry: which inbox a channel goes to, and which consumers hear that a peer is gone.
+"""Inbox registry: routes channels to inboxes, and notifies consumers when a peer is gone.
 
-Invariant: the end of a peer's life is told once, and only to those who had something at stake: who
-has had a channel of it that did not end, and who waited for it while it was there.
+Invariant: the end of a peer's incarnation is reported once, and only to affected consumers: those
+with an unfinished channel from it, and those that expected it while it was connected.
 """
 
 from __future__ import annotations
@@ -22,12 +22,12 @@ class Inboxes:
     """The inboxes of a receiver: one for each channel that was claimed, and one for all others."""
 
     def __init__(self, closed: str) -> None:
-        """``closed`` says why nothing arrives yet."""
+        """``closed`` is the reason why the inboxes are initially closed."""
         self.unclaimed = Inbox(closed)
         self._claimed: dict[str, Inbox] = {}
         self._epochs = EpochTable()
         self._drops: Counter[str] = Counter()
-        """Those of inboxes that are gone."""
+        """Drop counts of removed inboxes."""
         self._closed = closed
 
     def __iter__(self) -> Iterator[Inbox]:
@@ -35,11 +35,11 @@ class Inboxes:
         yield from self._claimed.values()
 
     def of(self, channel: str) -> Inbox:
-        """Where the frames of ``channel`` go."""
+        """The inbox for the frames of ``channel``."""
         return self._claimed.get(channel, self.unclaimed)
 
     def claim(self, channel: str, sessions: Collection[InboundSession]) -> Inbox:
-        """An inbox for ``channel`` alone, with what waits of it and what comes in ``sessions``."""
+        """Return a dedicated inbox for ``channel``, with its queued and future frames."""
         inbox = self._claimed.get(channel)
         if inbox is None:
             inbox = self._claimed[channel] = Inbox(self._closed)
@@ -58,7 +58,7 @@ class Inboxes:
 
     @property
     def drops(self) -> Counter[str]:
-        """Channels that broke, by reason."""
+        """Failed channels, by reason."""
         return sum((inbox.drops for inbox in self), self._drops)
 
     # -- exchanges -----------------------------------------------------------------------
@@ -70,9 +70,9 @@ class Inboxes:
         inputs: Collection[NodeId],
         sessions: Collection[InboundSession],
     ) -> Inbox:
-        """An inbox for the exchange alone, which waits for ``inputs``.
+        """Return a dedicated inbox for the exchange, which expects ``inputs``.
 
-        Earlier epochs of it are over: nothing of them is wanted from any of ``sessions``.
+        Closes the channels of its earlier epochs in all ``sessions``.
         Raises :class:`~laminar.errors.ConfigError` as :meth:`EpochTable.enter` does.
         """
         channel = channel_of(name, epoch)
@@ -84,7 +84,7 @@ class Inboxes:
         self.unclaimed.discard(lambda other: bool(self._epochs.over(other)))
         inbox = self.claim(channel, sessions)
         here = {session.peer: session.incarnation for session in sessions}
-        for peer in inputs:  # who is here is meant, and no life before this one
+        for peer in inputs:  # expect the current incarnation or a later one
             inbox.expected.setdefault(peer, here.get(peer, 0))
         for session in sessions:
             if channel in session.channels:
@@ -96,7 +96,7 @@ class Inboxes:
     def close_exchange(
         self, channel: str, sessions: Collection[InboundSession], failure: str = ""
     ) -> None:
-        """The exchange of ``channel``, which is open, is over: drop what is here of it."""
+        """Close the open exchange of ``channel``, and drop its queued items."""
         self._epochs.leave(split_epoch(channel)[0], failure)
         inbox = self._claimed.pop(channel)
         self._drops += inbox.drops
@@ -107,21 +107,21 @@ class Inboxes:
                 session.channels[channel].close(self._epochs.over(channel))
 
     def tell_closed(self, peer: NodeId, channel: str, error: ChannelClosedError) -> None:
-        """Nothing will come of ``peer`` on ``channel``: whoever waits for that hears of it."""
+        """Notify a consumer that expects ``peer`` that it will send nothing on ``channel``."""
         if self.expects(peer, channel):
             self._claimed[channel].put_gone([channel], peer, error)
 
     def expects(self, peer: str, channel: str) -> bool:
-        """Whether somebody waits for ``peer`` on ``channel``."""
+        """Whether a consumer expects ``peer`` on ``channel``."""
         return channel in self._claimed and peer in self._claimed[channel].expected
 
     def expect(
         self, peer: NodeId, channel: str, incarnation: int, session: InboundSession | None
     ) -> None:
-        """Whoever has claimed ``channel`` waits for ``peer``.
+        """Make the consumer that claimed ``channel`` expect ``peer``.
 
-        What is here of lives before ``incarnation`` is dropped. ``session`` is the newest one of
-        the peer, if there is any.
+        Queued items from before ``incarnation`` are dropped. ``session`` is the peer's newest
+        session, if any.
         """
         inbox = self._claimed[channel]
         here = 0 if session is None else session.incarnation
@@ -131,10 +131,10 @@ class Inboxes:
             session.channels[channel].close(_too_late(peer))
 
     def opened(self, session: InboundSession, channel: str) -> Inbox:
-        """The peer of ``session`` opens ``channel``: where its frames go.
+        """Return the inbox for ``channel``, which the peer of ``session`` is opening.
 
-        Raises :class:`~laminar.errors.ChannelClosedError` when its epoch is over, or its consumer
-        waits for a later life of the peer.
+        Raises :class:`~laminar.errors.ChannelClosedError` if its epoch is closed, or its consumer
+        expects a later incarnation of the peer.
         """
         if reason := self._epochs.over(channel):
             raise ChannelClosedError(reason)
@@ -145,9 +145,10 @@ class Inboxes:
         return inbox
 
     def _tell_ahead(self, session: InboundSession, channel: str) -> None:
-        """Who waits for a peer that went on to the later epoch of ``channel`` waits in vain.
+        """Notify the current epoch's consumer if the peer abandoned it for that of ``channel``.
 
-        A peer has ended an epoch, and then its channel is still here, or left it half-way.
+        A peer that finished the current epoch still has its channel here; one that aborted does
+        not.
         """
         name, epoch = split_epoch(channel)
         current = self._epochs.current(name)
@@ -161,7 +162,7 @@ class Inboxes:
     # -- peers that are gone -------------------------------------------------------------
 
     def awaiting(self, peer: NodeId, life: int) -> frozenset[str]:
-        """The channels whose consumers wait for that life, whether it has opened them or not."""
+        """The channels whose consumers expect incarnation ``life``, opened by it or not."""
         return frozenset(
             name
             for name, inbox in self._claimed.items()
@@ -169,10 +170,10 @@ class Inboxes:
         )
 
     def tell(self, session: InboundSession, news: RemoteError | Close) -> None:
-        """``session`` is over."""
+        """Notify the affected consumers that ``session`` has ended."""
         peer, life = session.peer, session.incarnation
         awaiting = self.awaiting(peer, life)
-        if session.awaiting is not None:  # who came later waits for the next life
+        if session.awaiting is not None:  # later consumers expect the next incarnation
             awaiting &= session.awaiting
         missed: dict[Inbox, list[str]] = {}
         for name, channel in session.channels.items():
@@ -186,9 +187,9 @@ class Inboxes:
     def tell_dead(
         self, peer: NodeId, life: int, session: InboundSession | None, error: RemoteError
     ) -> None:
-        """That life of ``peer`` ended without having opened the channels that somebody waits for.
+        """Report the death of incarnation ``life`` on expected channels that it never opened.
 
-        Of the others its ``session`` will tell, if it does not come back.
+        Opened channels are reported when ``session`` ends, unless the peer reconnects.
         """
         opened = session.channels.keys() if session is not None else ()
         for name in sorted(self.awaiting(peer, life).difference(opened)):

@@ -1,6 +1,6 @@
-"""The receiving half of a session with one peer: order, credit, and what is still to be taken.
+"""The receiving half of a session with one peer: ordering, credit and unconsumed frames.
 
-Pure: frames go in, messages and replies come out. Who accepts, reads and waits is
+Pure: takes frames, and returns messages and replies. The I/O driver is
 :mod:`laminar.shuffle.receiver`.
 """
 
@@ -49,14 +49,14 @@ class Mailbox(Protocol):
         """Keep ``frame`` until the user takes it."""
 
     def reset(self, channel: InboundChannel) -> None:
-        """Drop what is here of ``channel``: the peer has closed it before its end."""
+        """Drop the queued frames of ``channel``, which the peer closed before its end."""
 
     def put_fingerprint(self, channel: InboundChannel) -> None:
         """``channel`` has a new fingerprint."""
 
 
 class InboundChannel:
-    """One named lane from the peer: decodes what the user takes, and counts it."""
+    """One named channel from the peer: decodes frames as they are consumed, and counts them."""
 
     def __init__(
         self, session: InboundSession, name: str, mailbox: Mailbox | None, consumed: int = 0
@@ -67,13 +67,13 @@ class InboundChannel:
         """Where its frames go; ``None`` when it is closed."""
         self.ended = False
         self.closed = ""
-        """Why nothing more of it is wanted: what still comes is dropped, and the peer told so."""
+        """Why it was closed locally; later frames are dropped and the peer is sent STOP."""
         self.fingerprint: Mapping[str, str] | None = None
-        """Of the partitioner that feeds it, if the peer has sent one."""
+        """The fingerprint of the sending partitioner, if the peer has sent one."""
         self.failure = ""
         """Why the peer's exchange failed."""
         self.stop_sent = False
-        """Whether the peer was told so on this connection."""
+        """Whether STOP was sent on the current connection."""
         config = session.config
         self.window = ReceiveWindow(config.window_bytes, config.control_frames_max, consumed)
         self.batches = 0
@@ -105,7 +105,7 @@ class InboundChannel:
             raise
 
     def close(self, reason: str) -> None:
-        """Nobody will take what is here, or still comes: let the peer know."""
+        """Discard buffered and future frames, and notify the peer."""
         if self.window.held or not self.ended:
             self.closed = self.closed or reason
             self.mailbox = None
@@ -114,7 +114,7 @@ class InboundChannel:
 
     @property
     def frames(self) -> int:
-        """How many have come."""
+        """Number of frames received."""
         return self.window.received - self._skipped
 
     def read(self, frame: Frame, *, ahead: bool = False) -> ChannelMessage:
@@ -170,10 +170,10 @@ class InboundChannel:
 
 
 class InboundSession:
-    """What one life of a peer has sent, across as many connections as it took.
+    """The receive state for one incarnation of a peer, across reconnections.
 
-    ``mailbox_of`` names the mailbox of a new channel. It raises
-    :class:`~laminar.errors.ChannelClosedError` when nothing of that channel is wanted.
+    ``mailbox_of`` returns the mailbox of a new channel, or raises
+    :class:`~laminar.errors.ChannelClosedError` to reject the channel.
     """
 
     def __init__(
@@ -182,11 +182,11 @@ class InboundSession:
         self.peer: NodeId = hello.node
         self.incarnation = hello.incarnation
         self.number = hello.session
-        """By which this side knows the session from another one of that life."""
+        """Distinguishes this session from others of the same incarnation."""
         self.config = config
         self.round = 0
         self.since = 0
-        """The round of the first connection, by which the peer knows this session from another."""
+        """The round of the first connection, by which the peer identifies this session."""
         self.channels: dict[str, InboundChannel] = {}
         self.connections = 0
         self.spoke = False
@@ -194,29 +194,29 @@ class InboundSession:
         self.begun = False
         """Whether the peer has opened any channel."""
         self.awaiting: frozenset[str] | None = None
-        """While there is no connection: the channels whose consumers waited for the peer when it
-        broke. Whoever begins to wait now has nothing to lose with this session."""
+        """While disconnected: the channels whose consumers expected the peer when the connection
+        broke. Consumers that start waiting later are unaffected by the loss of this session."""
         self.duplicates = 0
-        """Frames that came again after a reconnect and were dropped."""
+        """Duplicate frames dropped after a reconnection."""
         self.wake: Callable[[], None] = _nobody
         """Tells the driver of the current connection that :meth:`take` has something."""
         self._mailbox_of = mailbox_of
         self._by_number: dict[int, InboundChannel] = {}
         self.owing: dict[str, InboundChannel] = {}
-        """Channels whose consumer has taken enough for the peer to hear of it."""
+        """Channels for which a CREDIT or STOP frame is due."""
         self._resets: list[int] = []
         """Numbers of channels that the peer has closed, to be confirmed."""
         self._pong: int | None = None
         """The newest token to confirm, which confirms those before."""
         self._ping = False
-        """Whether to ask the peer for a sign of life."""
+        """Whether a keepalive PING is due."""
 
     # -- the connection ------------------------------------------------------------------
 
     def attach(
         self, hello: Hello, local: NodeId, incarnation: Incarnation, version: int = VERSION_MAX
     ) -> bytes:
-        """Begin a connection, superseding the one before; the frame that answers ``hello``.
+        """Start a connection, superseding the previous one; return the WELCOME frame.
 
         Raises :class:`~laminar.errors.ProtocolError` when ``hello`` is of an older round
         than a connection that this session has seen.
@@ -248,17 +248,17 @@ class InboundSession:
         return encode_frame(Kind.WELCOME, control.encode_welcome(welcome, version))
 
     def admit(self, number: int, length: int) -> None:
-        """Refuse a large DATA body before memory is taken for it.
+        """Check the credit for a large DATA body before memory is allocated for it.
 
         Raises :class:`~laminar.errors.ProtocolError`.
         """
         self._channel(number).window.check_room(length)
 
     def on_frames(self, frames: Iterable[Frame]) -> Close | None:
-        """Take in frames of the current connection; ``Close`` when the peer says goodbye.
+        """Process frames of the current connection; return ``Close`` if the peer sent one.
 
-        Raises :class:`~laminar.errors.ProtocolError`; what came before the offending frame
-        has been taken in.
+        Raises :class:`~laminar.errors.ProtocolError`; frames before the offending one have been
+        processed.
         """
         by_number = self._by_number
         for frame in frames:
@@ -312,7 +312,7 @@ class InboundSession:
         return None
 
     def _open(self, number: int, name: str, consumed: int) -> None:
-        """A new channel begins behind ``consumed``: the rest went to a life before this one."""
+        """Open a channel; a new one skips frames up to ``consumed``, which predate the session."""
         if number in self._by_number:
             raise ProtocolError("channel", f"channel {number} was opened twice")
         channel = self.channels.get(name)
@@ -362,19 +362,19 @@ class InboundSession:
         return channel
 
     def ping(self) -> None:
-        """Ask the peer for a sign of life."""
+        """Request a keepalive PING."""
         self._ping = True
 
     # -- what the user takes -------------------------------------------------------------
 
     def owe_all(self) -> None:
-        """Tell the peer how far every consumer is: there will be no other opportunity."""
+        """Schedule all unreported credit, before the connection closes."""
         for channel in self._by_number.values():
             if channel.window.unreported:
                 self.owe_credit(channel)
 
     def owe_credit(self, channel: InboundChannel) -> None:
-        """Tell the peer at the next opportunity how far the user of ``channel`` is."""
+        """Schedule a report of the consumer's position on ``channel``."""
         self.owing[channel.name] = channel
         self.wake()
 
@@ -412,4 +412,4 @@ def _stop(number: int, reason: str) -> bytes:
 
 
 def _nobody() -> None:
-    """No connection yet: what is owed is said in its welcome."""
+    """Do nothing: without a connection, pending credit is reported in the next WELCOME."""

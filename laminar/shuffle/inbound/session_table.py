@@ -1,4 +1,4 @@
-"""Which peers a receiver serves: who may come in, and which connection is the current one.
+"""Session table: admits peers to a receiver, and tracks the current session of each.
 
 Pure; the driver is :mod:`laminar.shuffle.receiver`.
 """
@@ -25,11 +25,11 @@ class Peers:
         self._mailbox_of = mailbox_of
 
     def greet(self, hello: Hello) -> tuple[InboundSession, InboundSession | None]:
-        """The session that ``hello`` belongs to, and the one it puts an end to, if any.
+        """Return the session that ``hello`` belongs to, and the one it supersedes, if any.
 
-        The peer has proven who it is, see :mod:`laminar.wire.handshake`. A newer life of it, or
-        session of the same life, ends the older one. Raises
-        :class:`~laminar.errors.ProtocolError` when the peer may not come in.
+        The peer is already authenticated; see :mod:`laminar.wire.handshake`. A newer incarnation,
+        or a newer session of the same incarnation, ends the older session. Raises
+        :class:`~laminar.errors.ProtocolError` if the peer is rejected.
         """
         current = self.sessions.get(hello.node)
         if current is not None:
@@ -50,7 +50,7 @@ class Peers:
         return session, current
 
     def forget(self, session: InboundSession) -> bool:
-        """Drop ``session``; ``False`` when another one has taken its place already."""
+        """Remove ``session``; return ``False`` if it has already been replaced."""
         if self.sessions.get(session.peer) is not session:
             return False
         del self.sessions[session.peer]

@@ -1,11 +1,10 @@
 """Batches for many peers, encoded once.
 
 The bodies of a channel are one Arrow IPC stream. A shared stream is one that several channels
-carry: each piece of it is encoded once, and the same buffers are queued for every peer. A
-piece needs what came before it in the stream (schema and dictionaries), so a channel takes it
-as it is only when the last body it carries is the piece before. To any other channel goes a
-body that stands for itself, after which it is in step too: the schema and dictionaries that
-it has set are those of the shared stream at that piece.
+carry: each piece of it is encoded once, and the same buffers are queued for every peer. A piece
+depends on the stream's earlier schema and dictionaries, so a channel can reuse it only if its last
+body was the preceding piece. Any other channel gets a self-contained body, which brings it in sync:
+its schema and dictionaries are then those of the shared stream at that piece.
 """
 
 from __future__ import annotations
@@ -37,7 +36,7 @@ class SharedPiece:
         self._config = config
 
     def body_after(self, last: Position | None) -> EncodedBatch:
-        """What a channel carries whose last body was the piece at ``last``, if it was one.
+        """The body for a channel whose previous body was the shared piece at ``last``, if any.
 
         Raises :class:`~laminar.errors.BatchTooLargeError` when the dictionaries do not fit.
         """
@@ -58,7 +57,7 @@ class SharedData(NamedTuple):
 
 
 Sendable: TypeAlias = ChannelMessage | SharedData
-"""What a link takes."""
+"""A message that a link accepts."""
 
 
 def check_message(message: object) -> None:

@@ -1,4 +1,4 @@
-"""One named lane to a peer: small batches wait for company, frames wait to be consumed.
+"""An outbound channel: coalesces small batches, and retains frames until they are consumed.
 
 Pure; see :mod:`laminar.shuffle.outbound.session`.
 """
@@ -31,14 +31,14 @@ from laminar.wire.frames import HEADER, HEADER_BYTES, Flag, Kind, encode_frame
 from laminar.wire.messages import Barrier, End, Watermark
 
 BATCH_OVERHEAD_BYTES = 128
-"""What a waiting batch counts for beyond its buffers, so that empty ones are bounded too."""
+"""Overhead charged per pending batch, so that empty batches are bounded too."""
 
 _NO_SCHEMA = pa.schema([])
 _RecordBatch = pa.RecordBatch
 
 
 class OutboundChannel:
-    """What waits to be coalesced, and the window behind it."""
+    """One channel's coalescing buffer and send window."""
 
     def __init__(self, name: str, number: int, config: ShuffleConfig, window: SendWindow) -> None:
         control.check_channel_name(name)
@@ -47,27 +47,27 @@ class OutboundChannel:
         self.window = window
         self.ended = False
         self.over: LaminarError | None = None
-        """Why the channel is over before its end: something of it was lost, or it was closed."""
+        """The error that terminated the channel before its end: data loss or a close."""
         self.kept = False
-        """Whether a peer that comes back is to hear of it, though nothing was sent."""
+        """Whether to announce the channel to a reconnecting peer even if nothing was sent."""
         self.released = False
-        """Whether it has no users any more: only what was queued before its end is to get there."""
+        """Whether it has no users left, and only data queued before its end remains to deliver."""
         self.announced = False
         """Whether the current connection knows this channel's number."""
         self.fingerprint: Mapping[str, str] = {}
-        """Of the partitioner that feeds this channel, if any."""
+        """The fingerprint of the partitioner that feeds this channel, if any."""
         self.fingerprint_due = False
         """Whether the current connection has yet to carry it."""
         self.known = False
-        """Whether any connection has carried its name: the peer may have it."""
+        """Whether it was announced on any connection, so that the peer may know it."""
         self.scheduled = False
         """Whether the channel is in the session's queue of those with something to send."""
         self.waiting = 0
-        """Senders that wait for room; the driver's, to keep them in order."""
+        """Number of senders waiting for credit; the driver maintains it to keep them in order."""
         self.blocked = Blocked()
-        """How long they wait; the driver's too."""
+        """Their total wait time, also maintained by the driver."""
         self.begins_behind = window.consumed
-        """No frame up to this number was ever one of this channel."""
+        """All frames of this channel have higher sequence numbers than this."""
         self._config = config
         self._encoder = BatchEncoder(config.max_frame_bytes, config.compression)
         self._schemas = SchemaWatch(name, config.schema_change)
@@ -75,28 +75,27 @@ class OutboundChannel:
         self._data_bytes = 0
         self._flush_mark = 1
         self._exposed = 1
-        """Frames before this one may have got to a life of the peer that is over now."""
-        # Batches of one schema that wait for company, and what may still join them.
+        """Frames before this one may have reached a previous incarnation of the peer."""
+        # Batches of one schema that are being coalesced, their size, and its limit.
         self._pending: list[pa.RecordBatch] = []
         self._pending_bytes = 0
         self._pending_bytes_max = 0
         self._schema = _NO_SCHEMA
         self._row_bits = 0
-        """Of a row of that schema, if it is always the same."""
+        """Bits per row of that schema; 0 if rows vary in width."""
         self._known = KnownSchema(_NO_SCHEMA)
         self._company_bytes_max = 0
-        """How much of that schema may be joined."""
+        """Maximum total size of coalesced batches of that schema."""
         self._join_bytes_max = 0
-        """Up to this size batches of it wait for others."""
+        """Maximum size of a single batch that is coalesced."""
         self._in_step_with: Position | None = None
         """The piece of a shared stream that was queued last, if nothing else was since."""
 
     def join(self, batch: pa.RecordBatch) -> bool:
-        """Let a small batch wait with others like it; ``False``, and nothing done, if it cannot.
+        """Coalesce a small batch with the pending ones; return ``False`` if that is impossible.
 
-        The way of most small batches, and therefore short: the first of them, and a batch that
-        cannot join, go through :meth:`push_batch`. The size here is an upper bound that is cheap
-        to have.
+        This is the fast path for most small batches. The first one, and any that is rejected here,
+        go through :meth:`push_batch`. The size used is a cheap upper bound.
         """
         if not self._pending or type(batch) is not _RecordBatch:
             return False
@@ -105,7 +104,7 @@ class OutboundChannel:
         row_bits = self._row_bits
         size: int = batch.num_rows * row_bits >> 3 if row_bits else batch.get_total_buffer_size()
         if size > self._join_bytes_max and not row_bits:
-            size = size_of(batch)  # dearer, but of a slice without all that its parent holds
+            size = size_of(batch)  # slower, but excludes the rest of a slice's parent
         waiting = self._pending_bytes + size + BATCH_OVERHEAD_BYTES
         if size > self._join_bytes_max or waiting > self._pending_bytes_max:
             return False
@@ -119,7 +118,7 @@ class OutboundChannel:
         return self.window.retained_bytes + self._pending_bytes
 
     def has_room(self, size: int) -> bool:
-        """Whether a batch of ``size`` bytes may be queued now; alone it always may."""
+        """Whether a batch of ``size`` bytes may be queued now; always true if no data is queued."""
         return self.window.has_room(size, self._pending_bytes)
 
     def check_schema(self, schema: pa.Schema) -> bool:
@@ -160,14 +159,14 @@ class OutboundChannel:
         )
 
     def _limit_company(self, batch: pa.RecordBatch) -> int:
-        """How much may be joined, so that it fits a frame for certain: nobody would hear if not.
+        """The coalescing limit: the result must fit a frame, as no caller would see an error.
 
-        How large dictionaries make a frame is only known when it is encoded, so a batch with any
-        travels alone, and the one who sends it hears.
+        The size of dictionaries is known only after encoding, so a batch with any is never
+        coalesced, and an error reaches its sender.
         """
         if self._known.subtle or has_dictionaries(batch.schema):
             return -1
-        # Joined columns may have more than their parts: the validity of all rows, if some lack one.
+        # Concatenation can add bytes: a validity bitmap for all rows, if only some parts have one.
         room = (self._config.max_frame_bytes - overhead_bytes(batch)) // 2
         return min(self._config.target_frame_bytes, room)
 
@@ -203,7 +202,7 @@ class OutboundChannel:
         window.push(0, len(frame), (frame,))
 
     def seal(self) -> None:
-        """Turn the batches that wait for company into a frame."""
+        """Encode the pending batches as one frame."""
         pending = self._pending
         if not pending:
             return
@@ -235,9 +234,9 @@ class OutboundChannel:
         self._in_step_with = position
 
     def disconnected(self) -> None:
-        """The connection is gone: what is queued from now on needs nothing of what came before.
+        """Restart the IPC stream after a disconnect, so later frames are independent of it.
 
-        So it can go to the next life of the peer, if that is who answers.
+        They can then be delivered even if a new incarnation of the peer answers.
         """
         self._exposed = self.window.next_sequence
         self._encoder.restart()
@@ -245,23 +244,23 @@ class OutboundChannel:
 
     @property
     def exposed(self) -> bool:
-        """Whether something is not consumed that was there when the last connection broke."""
+        """Whether any frame queued before the last disconnect is still unconsumed."""
         retained = self.window.retained
         return bool(retained) and retained[0].sequence < self._exposed
 
     def mark_flush(self) -> None:
-        """A flush is to confirm what is queued until now."""
+        """Mark everything queued so far as covered by the next flush."""
         self.seal()
         self._flush_mark = self.window.next_sequence
 
     @property
     def past_flush_mark(self) -> bool:
-        """Whether everything before the last mark was handed to the connection, and the name."""
+        """Whether OPEN and all frames before the flush mark were handed to the connection."""
         return self.announced and self.window.first_unsent >= self._flush_mark
 
     @property
     def pending(self) -> bool:
-        """Whether batches wait for company."""
+        """Whether any batches are being coalesced."""
         return bool(self._pending)
 
     @property
@@ -271,12 +270,12 @@ class OutboundChannel:
 
     @property
     def last_queued(self) -> int:
-        """The number of the frame that has, or will have, what was queued last."""
+        """The sequence number of the frame that holds, or will hold, the last queued message."""
         return self.window.next_sequence - (not self._pending)
 
     @property
     def finished(self) -> bool:
-        """Whether its end was consumed: nothing will ever be sent here, or asked for again."""
+        """Whether its end was consumed, so that nothing more will be sent or retransmitted."""
         return self.ended and not self.used and not self.waiting
 
     @property
@@ -286,7 +285,7 @@ class OutboundChannel:
 
     @property
     def queued(self) -> int:
-        """Grows with everything that is queued: opening, batches, control frames."""
+        """A counter that increases with everything queued: the opening, batches, control frames."""
         return self._sealed_batches + len(self._pending) + self.window.next_sequence
 
     def statistics(self, now: float) -> OutboundChannelStatistics:

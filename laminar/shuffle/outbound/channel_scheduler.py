@@ -1,6 +1,6 @@
 """Round-robin scheduler: which channel to a peer sends next, and how much.
 
-Invariant: a channel that may have something to send waits for its turn once.
+Invariant: a channel that may have something to send is in the ready queue exactly once.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ TURN_BYTES = 256 * 1024
 
 
 class ChannelScheduler:
-    """Those of one peer's channels with something to send, in turn."""
+    """Serves the ready channels of one peer round-robin."""
 
     def __init__(self) -> None:
         self.frames_sent = 0
@@ -28,17 +28,17 @@ class ChannelScheduler:
         self._ready: deque[OutboundChannel] = deque()
 
     def __bool__(self) -> bool:
-        """Whether anybody waits for a turn."""
+        """Whether any channel is ready."""
         return bool(self._ready)
 
     def add(self, channel: OutboundChannel) -> None:
-        """``channel`` may have something to send."""
+        """Mark ``channel`` as ready."""
         if not channel.scheduled:
             channel.scheduled = True
             self._ready.append(channel)
 
     def clear(self) -> None:
-        """Forget who waits: a new connection begins."""
+        """Empty the ready queue for a new connection."""
         self._ready.clear()
 
     def take(
@@ -50,7 +50,7 @@ class ChannelScheduler:
             channel = self._ready.popleft()
             channel.scheduled = False
             if channels.get(channel.name) is not channel:
-                continue  # it is over
+                continue  # the channel was removed
             if not channel.announced:
                 buffers.append(_announce(channel))
             if channel.fingerprint_due and self.version >= 2:
@@ -66,7 +66,7 @@ class ChannelScheduler:
     def _take_turn(
         self, channel: OutboundChannel, bytes_max: int, buffers: list[SendBuffer]
     ) -> tuple[int, bool]:
-        """Take up to ``bytes_max`` of one channel; also whether it has more that may go."""
+        """Take up to ``bytes_max`` of one channel; return the bytes taken and if more is ready."""
         window, taken, frames = channel.window, 0, 0
         while taken < bytes_max:
             frame = window.take()
@@ -84,9 +84,9 @@ class ChannelScheduler:
 
 
 def _announce(channel: OutboundChannel) -> bytes:
-    """What tells the peer the channel's name, and the number that its frames carry."""
+    """The OPEN frame, which binds the channel's name to the number that its frames carry."""
     channel.announced = channel.known = True
     channel.fingerprint_due = bool(channel.fingerprint)
     body = control.encode_channel_name(channel.name)
-    # A new life of the peer is not to wait for what an older one has consumed.
+    # A new incarnation of the peer must not wait for frames that an older one consumed.
     return encode_frame(Kind.OPEN, body, channel=channel.number, sequence=channel.window.consumed)

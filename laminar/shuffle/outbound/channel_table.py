@@ -21,17 +21,17 @@ from laminar.shuffle.outbound.loss_reports import LossReports
 from laminar.shuffle.window import SendWindow
 
 OVER_MAX = 64 * CHANNELS_MAX
-"""How many names of channels that are over a session remembers, lest they are used again."""
+"""Maximum number of closed channel names that a session remembers, to reject their reuse."""
 
 NUMBERS_MAX = 1 << 16
-"""How many channels of a connection have a number."""
+"""Size of a connection's channel number space."""
 
 
 class ChannelTable:
     """The channels of one peer.
 
-    A channel is over on both sides when this one has sent ``RESET``, and the peer ``STOP``. Until
-    then its number is not given to another one: credit for it may still be on its way.
+    A channel is closed on both sides once this side has sent ``RESET`` and the peer ``STOP``. Until
+    then its number is not reused, because credit for it may still be in flight.
     """
 
     def __init__(self, peer: NodeId, config: ShuffleConfig) -> None:
@@ -39,13 +39,13 @@ class ChannelTable:
         self.by_number: dict[int, OutboundChannel] = {}
         self.losses = LossReports()
         self.to_reset: list[str] = []
-        """Names of channels that the peer does not know to be over."""
+        """Names of closed channels for which a RESET is due."""
         self.failures: dict[str, str] = {}
-        """Channels whose exchange failed, and why; sent even if the peer never heard of them."""
+        """Channels whose exchange failed, and why; sent even if they were never announced."""
         self.fingerprints: dict[str, Mapping[str, str]] = {}
         """By name, so that a channel that is reopened after a loss has its fingerprint too."""
         self.resetting: set[int] = set()
-        """Numbers of channels that the peer has yet to confirm to be over."""
+        """Numbers of closed channels whose RESET the peer has not confirmed yet."""
         self.stopped: list[tuple[str, ChannelClosedError]] = []
         """Channels that the peer has closed, for the driver to pass on."""
         self.window_bytes = config.window_bytes
@@ -53,20 +53,21 @@ class ChannelTable:
         self._peer = peer
         self._config = config
         self._over: dict[str, str] = {}
-        """Names that are not to be used again: why the peer closed that channel, or no reason when
-        it ended."""
+        """Names that must not be reused, each with the peer's reason for closing the channel, or an
+        empty one if it ended."""
         self._removed_queued = 0
         self._sequence = 0
-        """No frame of a channel that is over has a higher number. New channels go on behind it: so
-        what the peer has of one is not taken for another of the same name."""
+        """An upper bound on the sequence numbers of removed channels. New channels start after it,
+        so that the peer's state for an old channel is not mistaken for that of a new one of that
+        name."""
 
     def open(self, name: str) -> OutboundChannel:
-        """A new channel.
+        """Open a new channel.
 
-        Raises :class:`~laminar.errors.ConfigError` when there are too many,
-        :class:`~laminar.errors.ChannelEndedError` when there was one which has ended,
-        :class:`~laminar.errors.ChannelClosedError` when the peer has closed it, and once the
-        :class:`~laminar.errors.RemoteError` with which something of it was lost.
+        Raises :class:`~laminar.errors.ConfigError` if there are too many,
+        :class:`~laminar.errors.ChannelEndedError` if a channel of that name has ended,
+        :class:`~laminar.errors.ChannelClosedError` if the peer has closed it, and, once, the
+        :class:`~laminar.errors.RemoteError` of an unreported loss on it.
         """
         self.losses.check(name)
         reason = self._over.get(name)
@@ -88,7 +89,7 @@ class ChannelTable:
         return channel
 
     def _reset_finished(self) -> None:
-        """Make room for new channels: those that ended, and were consumed, are over.
+        """Make room for new channels by resetting those whose end was consumed.
 
         Raises :class:`~laminar.errors.ConfigError` when there are none.
         """
@@ -103,10 +104,10 @@ class ChannelTable:
             self._note_over(channel.name, "")
 
     def release(self, name: str, *, drop: bool = False, failure: str = "") -> None:
-        """The channel has no users any more, who need not hear of losses either.
+        """Release a channel that has no users left, and discard its unreported losses.
 
-        What was queued on one that has ended still gets to the peer, unless it is to ``drop``; any
-        other is over at once.
+        An ended channel still delivers its queued frames, unless ``drop`` is set. Any other is
+        reset immediately.
         """
         self.losses.drop(name)
         self.fingerprints.pop(name, None)
@@ -122,7 +123,7 @@ class ChannelTable:
             self._reset(channel)
 
     def stop(self, number: int, reason: str) -> bool:
-        """The peer wants nothing more of a channel; ``False`` when there is none of that number."""
+        """Handle the peer's STOP; return ``False`` if the channel number is unknown."""
         if number in self.resetting:
             self.resetting.remove(number)
             return True
@@ -143,14 +144,14 @@ class ChannelTable:
         return ChannelClosedError(why, peer=self._peer)
 
     def consumed(self, channel: OutboundChannel) -> None:
-        """The peer has consumed more of ``channel``, maybe all that was left of it."""
+        """Reset ``channel`` if it is released and the peer has now consumed its end."""
         if channel.released and channel.finished:
             self._reset(channel)
 
     def begin_anew(self, error: RemoteError, lost: Callable[[OutboundChannel], bool]) -> None:
-        """The peer knows of nothing any more: the ``lost`` channels are over with ``error``.
+        """Handle the loss of the peer's session state: fail the ``lost`` channels with ``error``.
 
-        The others stay open. Names of channels that were over may be used again.
+        The others stay open. Names of closed channels may be reused.
         """
         for channel in list(self.by_name.values()):
             if lost(channel):
@@ -163,9 +164,9 @@ class ChannelTable:
         self.connected({})
 
     def connected(self, known: Mapping[str, tuple[int, int]]) -> dict[str, tuple[int, int]]:
-        """A connection begins: what the peer has received and consumed of the open channels.
+        """Start a connection; return the peer's (received, consumed) for each open channel.
 
-        Of the others that are ``known`` to it, it is to hear that they are over.
+        Any other channel ``known`` to the peer is scheduled for a RESET.
         """
         self.resetting.clear()
         open_here = {
@@ -207,5 +208,5 @@ class ChannelTable:
 
     @property
     def queued(self) -> int:
-        """Grows with everything that is queued on any channel."""
+        """A counter that increases with everything queued on any channel."""
         return self._removed_queued + sum(channel.queued for channel in self.by_name.values())

@@ -1,7 +1,7 @@
-"""The driver of one peer's outbound session: dials, greets, reads, writes, dials again.
+"""The driver of one peer's outbound session: connects, handshakes, reads, writes, reconnects.
 
-A link lives in the sender's task group. It decides nothing: what to send and what an answer
-means is the session's to say.
+A link runs in the sender's task group. It only does I/O: the session decides what to send and
+interprets the replies.
 """
 
 from __future__ import annotations
@@ -56,7 +56,7 @@ from laminar.wire.watchdog import Watchdog
 _log = logging.getLogger(__name__)
 
 WRITE_BYTES = 2 * 1024 * 1024
-"""About how much one call of the stream sends."""
+"""Approximate size of one write to the stream."""
 
 
 class Link:
@@ -80,7 +80,7 @@ class Link:
         self.trouble = ""
         """Why the last attempt to connect failed, or the last connection ended."""
         self.dials_in_vain = False
-        """Whether it tries to connect, and the last attempt led nowhere."""
+        """Whether the link is dialling and its last attempt failed."""
         self.closed = False
         """Whether the link has ended: its sender was closed."""
         self._config = config
@@ -91,25 +91,25 @@ class Link:
         self._incarnation = incarnation
         self._on_stop = on_stop
         self.watchdog: Watchdog | None = None
-        """Of the connection, while there is one."""
+        """The watchdog of the current connection, if any."""
         self._budget = DialBudget(config)
-        """For the attempts to connect since the last connection."""
+        """The time budget for connection attempts since the last connection."""
         self._addr = ""
-        """Where the newest attempt to connect led to."""
+        """The address of the latest connection attempt."""
         self._newest_life = 0
-        """The highest incarnation that the peer is said to have."""
+        """The highest incarnation reported for the peer."""
         self._lifetime: anyio.CancelScope | None = None
-        """Of the connection, while there is one: cancelled to continue on another."""
+        """The scope of the current connection, if any; cancelled to force a reconnection."""
         self._attempt: anyio.CancelScope | None = None
-        """Of the attempt to connect, and the pause after it: cancelled to begin anew."""
+        """The scope of the connection attempt and its backoff; cancelled to restart dialling."""
         self.writer_sleeps: anyio.Event | None = None
         """Set by :meth:`wake_writer`; ``None`` while the writer is busy."""
         self._progress = anyio.Event()
         self._locks: WeakKeyDictionary[OutboundChannel, anyio.Lock] = WeakKeyDictionary()
-        """Of the channels that somebody has waited for, to keep their senders in order."""
+        """One lock per channel that has had a waiting sender, to keep senders in order."""
         self._queued_at_flush = -1
         self._draining = False
-        """Whether no more messages are taken."""
+        """Whether new messages are rejected."""
         self._closing = False
         """Whether the connection is the last one."""
         self._fruitless = 0
@@ -117,7 +117,7 @@ class Link:
 
     @property
     def busy(self) -> bool:
-        """Whether the peer's host answers, whatever its process does."""
+        """Whether the peer's host is reachable, even if its process is unresponsive."""
         return self.alive or self._budget.busy
 
     # -- the callers' side ---------------------------------------------------------------
@@ -131,7 +131,7 @@ class Link:
         return True
 
     async def send(self, message: Sendable) -> None:
-        """Queue ``message``, waiting for room behind those who came before."""
+        """Queue ``message``, waiting for credit in FIFO order."""
         channel = self.session.channel(message.channel)
         lock = self._locks.setdefault(channel, anyio.Lock(fast_acquire=True))
         channel.waiting += 1
@@ -173,13 +173,13 @@ class Link:
 
     async def _send_batch(self, channel: OutboundChannel, message: Data) -> None:
         for batch in batches_of(message.batch):
-            channel.check_schema(batch.schema)  # at once, not when there is room
-            for piece in list(self.session.pieces(batch)):  # too large a row: nothing is sent
+            channel.check_schema(batch.schema)  # fail before waiting for credit
+            for piece in list(self.session.pieces(batch)):  # an oversized row fails before any send
                 offer = partial(self.session.offer_piece, channel, piece, message.vnode)
                 await self._queue(channel, offer)
 
     def release(self, channel: str, *, drop: bool, failure: str = "") -> None:
-        """``channel`` has no users any more; whoever waits for room on it gets an error."""
+        """Release ``channel``, which has no users left; senders waiting on it get an error."""
         self.session.release(channel, drop=drop, failure=failure)
         self.wake_writer()
         self._made_progress()
@@ -187,7 +187,7 @@ class Link:
     async def flush(self) -> None:
         """Wait until the peer has received everything queued so far.
 
-        Raises, on behalf of all channels, the loss that somebody has yet to hear of.
+        Raises an unreported loss on any channel, which then counts as reported for all.
         """
         session = self.session
         session.losses.check_all()
@@ -213,7 +213,7 @@ class Link:
             _log.warning("%s closed without consuming all that it received", self.session.peer)
 
     def wake_writer(self) -> None:
-        """There may be something to write."""
+        """Wake the writer if it is idle."""
         if self.writer_sleeps is not None:
             self.writer_sleeps.set()
             self.writer_sleeps = None
@@ -227,8 +227,8 @@ class Link:
     async def run(self) -> None:
         """Keep a connection to the peer while there is something to send, until the link is closed.
 
-        It also ends when the peer has been gone for long and nobody uses it. Whatever goes wrong
-        here is about this peer, and must not reach the links to others.
+        It also ends when the peer has long been gone and the link is unused. Errors here concern
+        only this peer, and must not affect other links.
         """
         try:
             while not self._closing:
@@ -240,7 +240,7 @@ class Link:
                     self._abandon(error, PeerState.LEFT)
                 except RemoteError as error:
                     self._abandon(error, PeerState.LOST)
-                except Exception as error:  # noqa: BLE001 - told to the users, and logged
+                except Exception as error:  # noqa: BLE001 - reported to callers, and logged
                     _log.exception("the link to %s failed unexpectedly", self.session.peer)
                     lost = PeerLostError(
                         f"peer {self.session.peer} is lost after an internal error: {error!r}"
@@ -256,18 +256,18 @@ class Link:
             self._made_progress()
 
     async def _keep_connected(self) -> None:
-        """Connect, again and again; raise when the peer is lost, return when it is not needed."""
+        """Connect and reconnect; raise when the peer is lost, return when the link is closing."""
         while not self._closing:
             stream, decoder = await self._connect()
             with closing(stream):
                 await self._serve(stream, decoder)
-            if self._fruitless > 1:  # the first time, the next Welcome may tell better
+            if self._fruitless > 1:  # the first retry is immediate: its Welcome may show progress
                 await anyio.sleep(self._pause_s(self._fruitless - 2))
 
     def _abandon(self, error: RemoteError, unharmed: PeerState) -> None:
-        """The peer's life is over: tell those who had something at stake.
+        """Abandon the session, and report the loss on the affected channels.
 
-        ``unharmed`` is what to call it when there was nothing.
+        ``unharmed`` is the peer state to report if nothing was outstanding.
         """
         error.peer = self.session.peer
         self.alive = self.dials_in_vain = False
@@ -277,12 +277,12 @@ class Link:
         self._made_progress()
 
     def take_no_more(self) -> None:
-        """Refuse messages from now on, also those that wait for room."""
+        """Reject further messages, including those waiting for credit."""
         self._draining = True
         self._made_progress()
 
     async def close(self, reason: str) -> None:
-        """Say goodbye behind everything queued, and wait until the peer has hung up."""
+        """Send CLOSE after everything queued, and wait until the peer has disconnected."""
         self._closing = True
         if self.alive:
             self.session.request_close(reason)
@@ -291,12 +291,12 @@ class Link:
                 await self._progress.wait()
 
     def follow(self, addr: str) -> None:
-        """Leave a connection that leads elsewhere than to ``addr``; the next dial finds the way."""
+        """Drop a connection to any address but ``addr``; the next attempt resolves it again."""
         if addr != self._addr:
             self._begin_anew()
 
     def peer_restarted(self, incarnation: int) -> None:
-        """Leave a connection to an earlier life of the peer than the one of ``incarnation``."""
+        """Drop a connection to an incarnation of the peer older than ``incarnation``."""
         if incarnation <= self._newest_life:
             return
         self._newest_life = incarnation
@@ -304,15 +304,15 @@ class Link:
             self._begin_anew()
 
     def _begin_anew(self) -> None:
-        """Leave the connection, or the attempt at one: it leads to where the peer is no more."""
+        """Cancel the connection or connection attempt, because its target is stale."""
         if self._lifetime is not None:
-            self.session.detach()  # at once: what is queued from now on never got there
+            self.session.detach()  # now, so that later frames do not count as exposed
             self._lifetime.cancel()
         elif self._attempt is not None and (self.session.met or self.dials_in_vain):
             self._attempt.cancel()
 
     async def _connect(self) -> tuple[ByteStream, FrameDecoder]:
-        """Dial until it works; give up, or if nothing is at stake go to sleep, in time."""
+        """Dial until connected. On timeout, raise if data is outstanding, and otherwise go idle."""
         vain, self._budget = 0, DialBudget(self._config)
         while True:
             budget = self._budget
@@ -333,7 +333,7 @@ class Link:
     async def _try_to_connect(
         self, budget: DialBudget, vain: int
     ) -> tuple[ByteStream, FrameDecoder] | None:
-        """Dial once, after so many attempts in ``vain``, and pause if that fails."""
+        """Dial once, and back off on failure; ``vain`` is the number of failed attempts so far."""
         try:
             with attempt(budget):
                 return await self._dial(budget)
@@ -350,7 +350,7 @@ class Link:
         return None
 
     def _note_trouble(self, error: Exception, budget: DialBudget) -> None:
-        """An attempt to connect failed. Only what nobody expects is worth a line in the log."""
+        """Record a failed connection attempt; only unexpected errors are logged."""
         why = trouble(error, budget)
         if not isinstance(error, LaminarError | TimeoutError) and why != self.trouble:
             _log.warning("cannot connect to %s", self.session.peer, exc_info=error)
@@ -372,7 +372,7 @@ class Link:
         )
 
     async def _dial(self, budget: DialBudget) -> tuple[ByteStream, FrameDecoder]:
-        """Connect and shake hands once, with the address as it is now."""
+        """Resolve the peer's current address, connect and perform the handshake, once."""
         self._addr = await self._resolve()
         stream = await self._network.connect(self._addr)
         budget.accepted = True
@@ -389,7 +389,7 @@ class Link:
                 await self._receive(stream, decoder)
                 if proof := self.session.take_proof():
                     await stream.send_vectored([proof])
-            await checkpoint_if_cancelled()  # it was left while the answer came
+            await checkpoint_if_cancelled()  # the attempt may have been cancelled meanwhile
         except BaseException:
             self.session.detach()
             stream.close()
@@ -406,7 +406,7 @@ class Link:
         return stream, decoder
 
     async def _serve(self, stream: ByteStream, decoder: FrameDecoder) -> None:
-        """Read and write until the connection ends; raise when the peer is lost with it."""
+        """Read and write until the connection ends; raise if that also ends the session."""
         failure: RemoteError | None = None
         lifetime_s = self._config.connection_age_max_s * (1 - self._rng.random() / 4)
         self.watchdog = watchdog = Watchdog(stream, self._config, self._ping)
@@ -441,7 +441,7 @@ class Link:
         self.wake_writer()
 
     async def _receive(self, stream: ByteStream, decoder: FrameDecoder) -> None:
-        """Receive once, at least until one frame is complete, and act on what came."""
+        """Receive until at least one frame is complete, and process the frames."""
         frames: Iterable[object] = ()
         while not frames:
             count = await stream.receive_into(decoder.buffer())
@@ -464,7 +464,7 @@ class Link:
                 buffers = self.session.take(WRITE_BYTES)
                 if buffers:
                     await stream.send_vectored(buffers)
-                    bytes_max -= len(buffers) * RECORD_BYTES  # each is a record of TLS at least
+                    bytes_max -= len(buffers) * RECORD_BYTES  # each takes at least one TLS record
                     if self.session.scheduler.bytes_sent > bytes_max and self._lifetime is not None:
                         self._lifetime.cancel()
                 else:
@@ -472,14 +472,14 @@ class Link:
                     await sleeps.wait()
             await stream.send_eof()
         except StreamError:
-            stream.close()  # the reader hears of it, and ends the connection
+            stream.close()  # the reader then fails and ends the connection
         finally:
             self.writer_sleeps = None
 
     async def _sleep_until_needed(self) -> None:
-        """Wait, without a connection, until somebody wants to tell the peer something.
+        """Wait, disconnected, until there is something to send to the peer.
 
-        Raises :class:`_Unused` when nobody does for long, nor has anything to do with it.
+        Raises :class:`_Unused` if the session is unused and idle for ``reconnect_timeout_s``.
         """
         while not self._closing:
             self.writer_sleeps = sleeps = anyio.Event()
@@ -492,7 +492,7 @@ class Link:
 
 
 class _Unused(Exception):
-    """A link has come to its end by itself."""
+    """Raised to end a link that is idle and unused."""
 
 
 def _no_data(channel: int, length: int) -> None:

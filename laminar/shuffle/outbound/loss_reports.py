@@ -1,7 +1,7 @@
-"""Loss reports: on which channels something was lost on its way to a peer, and who has yet to hear.
+"""Loss reports: the channels that lost data in transit to a peer and have not yet raised it.
 
-Pure. Invariant: a loss is raised once on each channel that had something at stake, unless a call
-that is about all channels was told before; no other channel hears of it.
+Pure. Invariant: a loss is raised once on each affected channel, unless a call that covers all
+channels has already raised it. Other channels never see it.
 """
 
 from __future__ import annotations
@@ -10,11 +10,11 @@ from laminar.config import CHANNELS_MAX
 from laminar.errors import LaminarError, RemoteError
 
 REPORTS_MAX = 64 * CHANNELS_MAX
-"""How many reports wait for channels that nobody uses any more; the oldest are dropped."""
+"""Maximum number of pending reports, as abandoned channels keep theirs; the oldest are dropped."""
 
 
 class LossReports:
-    """The losses of one peer that somebody has yet to hear of."""
+    """The unreported losses of one peer."""
 
     def __init__(self) -> None:
         self._due: dict[str, RemoteError] = {}
@@ -23,28 +23,28 @@ class LossReports:
         return bool(self._due)
 
     def add(self, channel: str, error: RemoteError) -> None:
-        """Something of ``channel`` was lost: its next user hears of it."""
+        """Record a loss on ``channel``, to be raised by its next use."""
         self._due[channel] = error
         if len(self._due) > REPORTS_MAX:
             del self._due[next(iter(self._due))]
 
     def check(self, channel: str) -> None:
-        """Raise the loss that the users of ``channel`` have yet to hear of, if there is one."""
+        """Raise the unreported loss on ``channel``, if any."""
         if channel in self._due:
             raise self._due.pop(channel)
 
     def check_all(self) -> None:
-        """Raise the newest loss that anybody has yet to hear of; all of them count as told."""
+        """Raise the newest unreported loss, if any, and mark all of them as reported."""
         if self._due:
             _, error = self._due.popitem()
             self._due.clear()
             raise error
 
     def drop(self, channel: str) -> None:
-        """``channel`` has no users any more."""
+        """Discard the report for ``channel``, which has no users left."""
         self._due.pop(channel, None)
 
     def told(self, channel: str, error: LaminarError) -> None:
-        """A call that was under way on ``channel`` raises ``error``, so the next one need not."""
+        """Mark ``error`` as reported, because a pending call on ``channel`` is raising it."""
         if self._due.get(channel) is error:
             del self._due[channel]

@@ -1,6 +1,6 @@
 """The sending half of a session with one peer: channels, their order on the wire, resume.
 
-Pure: messages and frames go in, buffers to send come out. Who dials, waits and writes is
+Pure: takes messages and frames, and returns buffers to send. The I/O driver is
 :mod:`laminar.shuffle.sender`.
 
 States of the session, by what has happened to its newest connection::
@@ -9,9 +9,9 @@ States of the session, by what has happened to its newest connection::
         ▲                    │                             │
         └────────────────────┴──────────detach()───────────┘
 
-The session outlives the peer's. When a new life of the peer answers, everything goes on there, but
-for channels of which the old life may have had something that it never confirmed: those are over,
-and their users are told (:mod:`laminar.shuffle.outbound.loss_reports`).
+The session outlives the peer's. When a new incarnation of the peer answers, channels resume there,
+except those with unconsumed frames that may have reached the old one. Those fail, and their users
+are notified (:mod:`laminar.shuffle.outbound.loss_reports`).
 """
 
 from __future__ import annotations
@@ -50,7 +50,7 @@ from laminar.wire.messages import (
 
 
 class State(Enum):
-    """Of a session: see the module's picture."""
+    """The state of a session; see the diagram in the module docstring."""
 
     DETACHED = "detached"
     GREETING = "greeting"
@@ -58,7 +58,7 @@ class State(Enum):
 
 
 class OutboundSession:
-    """Everything that is on its way to one peer, across as many connections as it takes."""
+    """The send state for one peer, across reconnections."""
 
     def __init__(
         self,
@@ -82,11 +82,11 @@ class OutboundSession:
         self.flushed = 0
         """The newest flush token that the peer has confirmed."""
         self.advanced = False
-        """Whether the newest Welcome told of more frames received than the one before."""
+        """Whether the latest Welcome reported more frames received than the previous one."""
         self.over: RemoteError | None = None
-        """Why the peer's last life is over, if the newest Welcome was the first to tell."""
+        """Why the peer's previous session ended, if the latest Welcome revealed that."""
         self.lost: RemoteError | None = None
-        """The newest loss, for those who waited while it happened."""
+        """The latest loss, for calls that were waiting when it happened."""
         self._received: dict[str, int] = {}
         self._local = local
         self._config = config
@@ -96,7 +96,7 @@ class OutboundSession:
         self._pong: int | None = None
         self._ping = False
         self._life: tuple[Incarnation, int] | None = None
-        """The peer's: its incarnation, and since which round it knows this session."""
+        """The peer's incarnation, and the round in which its side of this session began."""
         self._flush_wanted = 0
         self._flush_sent = 0
         self._flush_covers = 0
@@ -127,7 +127,7 @@ class OutboundSession:
             self.scheduler.add(channel)
 
     def release(self, name: str, *, drop: bool = False, failure: str = "") -> None:
-        """The channel has no users any more: see :meth:`ChannelTable.release`."""
+        """Release a channel that has no users left; see :meth:`ChannelTable.release`."""
         self._table.release(name, drop=drop, failure=failure)
         self._confirm_consumed()
 
@@ -135,8 +135,8 @@ class OutboundSession:
         """Queue ``message`` if its channel has room for all of it now.
 
         A batch that needs several frames is queued whole or not at all; one larger than the
-        window never is: :meth:`offer_piece` takes its slices one by one. While others wait
-        for room, only the one whose turn it is gets in (``in_turn``).
+        window never is: :meth:`offer_piece` takes its slices one by one. While senders are waiting
+        for credit, only the first of them (``in_turn``) is accepted.
         """
         try:
             channel = self.channels.get(message.channel)
@@ -163,7 +163,7 @@ class OutboundSession:
 
     def _offer_batch(self, channel: OutboundChannel, message: Data) -> bool:
         if type(message.batch) is not pa.RecordBatch:
-            return False  # of another library: the driver turns it into record batches
+            return False  # from another library: the driver converts it to record batches
         size = size_of(message.batch)
         if size <= self._piece_bytes:
             if not channel.has_room(size):
@@ -225,11 +225,11 @@ class OutboundSession:
         return self._flush_wanted
 
     def request_close(self, reason: str) -> None:
-        """Say goodbye once everything queued is sent."""
+        """Send CLOSE once everything queued is sent."""
         self._goodbye = encode_frame(Kind.CLOSE, control.encode_close(Close(reason)))
 
     def ping(self) -> None:
-        """Ask the peer for a sign of life; confirms no flush but those confirmed before."""
+        """Request a keepalive PING; its PONG confirms no new flush."""
         if self.state is State.OPEN:
             self._ping = True
 
@@ -240,18 +240,18 @@ class OutboundSession:
 
     @property
     def unconsumed(self) -> str:
-        """What the peer has not consumed, in words."""
+        """A human-readable summary of the data that the peer has not consumed."""
         used = {name: c.used_bytes for name, c in self.channels.items() if c.used}
         return ", ".join(f"{size:,} bytes of {name!r}" for name, size in used.items())
 
     @property
     def waits_for_peer(self) -> bool:
-        """Whether there is something for the peer, be it only the name of a channel."""
+        """Whether anything is outstanding, including an unannounced channel."""
         return self.outstanding or any(not c.announced for c in self.channels.values())
 
     @property
     def unused(self) -> bool:
-        """Whether nobody would miss anything if this session was replaced by a new one."""
+        """Whether this session could be replaced by a new one without losing any state."""
         channels = self.channels.values()
         return not (self.losses or any(c.used or c.waiting or c.kept for c in channels))
 
@@ -267,11 +267,12 @@ class OutboundSession:
             raise ProtocolError("certificate", f"the certificate of {self.peer} lacks {uri}")
 
     def hello(self, nonce: bytes = b"") -> bytes:
-        """Begin a new connection: the frame that introduces this side.
+        """Start a new connection, and return its HELLO frame.
 
-        It begins a new session unless the peer has :attr:`met` this one: what an earlier one lost
-        must not look resumed.
-        ``nonce`` is of random bytes, never used twice; without keys it is not needed.
+        This starts a new session unless the peer has :attr:`met` this one, so that a session that
+        lost data is never mistaken for a resumed one.
+
+        ``nonce`` must be random and never reused; it is not needed without keys.
         """
         self.round += 1
         if not self.met:
@@ -285,9 +286,9 @@ class OutboundSession:
         return self._introduction.frame
 
     def on_preface(self, preface: bytes) -> None:
-        """Take in the first bytes from the peer.
+        """Process the peer's preface.
 
-        Raises :class:`~laminar.errors.ProtocolError` when they are not of this protocol.
+        Raises :class:`~laminar.errors.ProtocolError` if it is invalid or incompatible.
         """
         self.scheduler.version = negotiate(preface)
         if self._introduction is not None:
@@ -300,12 +301,12 @@ class OutboundSession:
 
     @property
     def met(self) -> bool:
-        """Whether the peer has ever answered, or has since it was given up."""
+        """Whether the peer has completed a handshake since the session began or was abandoned."""
         return self._life is not None
 
     @property
     def peer_incarnation(self) -> int:
-        """That of the life of the peer that answered last; 0 if none has."""
+        """The peer's incarnation at the last handshake; 0 if there was none."""
         return 0 if self._life is None else self._life[0]
 
     def detach(self) -> None:
@@ -318,7 +319,7 @@ class OutboundSession:
         self._pong, self._ping, self._proof = None, False, b""
 
     def on_frame(self, frame: Frame) -> None:
-        """Take in a frame from the peer; some channels may have room afterwards.
+        """Process a frame from the peer, which may free credit on some channels.
 
         Raises :class:`~laminar.errors.RemoteError`; the session is then over.
         """
@@ -383,7 +384,7 @@ class OutboundSession:
         self.state = State.OPEN
 
     def _meet(self, incarnation: Incarnation, since: int) -> None:
-        """Find out whether this is still the same life of the peer, and what went with the last."""
+        """Detect whether the peer restarted or lost the session, and fail the exposed channels."""
         before, self._life = self._life, (incarnation, since)
         self.over = None
         if before is None or before == self._life:
@@ -402,9 +403,9 @@ class OutboundSession:
         self._table.begin_anew(self.over, lambda channel: channel.exposed)
 
     def abandon(self, error: RemoteError) -> bool:
-        """Give up the peer: what it has not consumed is lost with ``error``; if there was any.
+        """Abandon the peer, failing unconsumed data with ``error``; return whether there was any.
 
-        Should it answer again, that is as if for the first time.
+        A later handshake starts a new session.
         """
         self.detach()
         outstanding = self.outstanding
@@ -426,7 +427,7 @@ class OutboundSession:
             raise ProtocolError("channel", f"credit for unknown channel {frame.channel}")
 
     def _confirm_consumed(self) -> None:
-        """What was consumed has been received, whether or not the peer stays to say so."""
+        """Complete pending flushes once all is consumed, as the peer may close before its PONG."""
         if self.flushed < self._flush_wanted and not self._table.used:
             self.flushed = self._flush_wanted
 
@@ -465,7 +466,7 @@ class OutboundSession:
         return signs
 
     def _take_requests(self, buffers: list[SendBuffer]) -> None:
-        """A flush goes behind what was queued before it, a goodbye behind everything."""
+        """Append a flush PING after the frames that it covers, and CLOSE after all frames."""
         if self._flush_sent < self._flush_wanted and all(
             channel.past_flush_mark for channel in self._by_number.values()
         ):

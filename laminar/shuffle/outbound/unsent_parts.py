@@ -1,7 +1,7 @@
-"""Unsent parts: what of one call to send each node has not consumed, in case it fails.
+"""Unsent parts: the rows of one send call that each node has not consumed, in case it fails.
 
-Invariant: nothing is kept of a call with a single batch that succeeds, and of others no more for a
-node than its window holds: those are the same buffers.
+Invariant: a successful single-batch call retains nothing. Other calls retain per node at most the
+contents of its window, and share those buffers.
 """
 
 from __future__ import annotations
@@ -22,9 +22,9 @@ Parts: TypeAlias = list[tuple[NodeId, pa.RecordBatch]]
 
 
 class UnsentParts:
-    """What became of the batches of one call.
+    """Tracks the delivery of the batches of one call.
 
-    ``progress`` tells of a node which frame was queued last, and which consumed.
+    ``progress`` returns the last queued and last consumed frame numbers for a node.
     """
 
     def __init__(self, progress: Callable[[NodeId], tuple[int, int]]) -> None:
@@ -52,7 +52,7 @@ class UnsentParts:
         if not self.failures:
             return
         self.advance([])
-        error = copy(combined(what, self.failures))  # others may be told of the same one
+        error = copy(combined(what, self.failures))  # other callers may raise the same instance
         error.unsent = {
             node: [part for _, part in self._kept.get(node, ())] for node in self.failures
         }

@@ -1,14 +1,14 @@
-"""How long those who want to send have waited for room.
+"""Measures the time that senders spend waiting for credit.
 
-Pure; the driver is :mod:`laminar.shuffle.outbound.connection`, which tells of waiting only:
-whoever finds room at once never asks for the time.
+Pure. The driver, :mod:`laminar.shuffle.outbound.connection`, reports only actual waits, so a send
+that does not block never reads the clock.
 """
 
 from __future__ import annotations
 
 
 class Blocked:
-    """The waits for one channel, in seconds of any clock that does not go back."""
+    """The total wait time on one channel, in seconds of any monotonic clock."""
 
     __slots__ = ("_counted_until", "_ended_s", "_waiting")
 
@@ -18,13 +18,13 @@ class Blocked:
         self._counted_until = 0.0
 
     def begin(self, now: float) -> None:
-        """One more waits."""
+        """Record that a sender has started waiting."""
         self._ended_s = self.seconds(now)
         self._counted_until = now
         self._waiting += 1
 
     def end(self, now: float) -> None:
-        """One of them does not wait any longer."""
+        """Record that a sender has stopped waiting."""
         self._ended_s = self.seconds(now)
         self._counted_until = now
         self._waiting -= 1

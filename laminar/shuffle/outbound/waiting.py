@@ -37,7 +37,7 @@ class SendStall:
 
 @asynccontextmanager
 async def turn(channel: OutboundChannel, lock: anyio.Lock) -> AsyncIterator[None]:
-    """Hold the lock of ``channel``, behind those who came before."""
+    """Hold the lock of ``channel``, acquired in FIFO order."""
     with blocked(channel) if lock.locked() else nullcontext():
         await lock.acquire()
     try:
@@ -48,7 +48,7 @@ async def turn(channel: OutboundChannel, lock: anyio.Lock) -> AsyncIterator[None
 
 @contextmanager
 def blocked(channel: OutboundChannel) -> Iterator[None]:
-    """Whoever wants to send waits."""
+    """Count the duration of the block as time that a sender waits on ``channel``."""
     channel.blocked.begin(anyio.current_time())
     try:
         yield
