@@ -1,13 +1,13 @@
-"""Backup thread: does a duty of the event loop while that is blocked.
+"""Backup thread: takes over a periodic task while the event loop is blocked.
 
-Invariant: a node that is merely busy is alive to all others. Its program may keep the event loop
-for a minute, in pandas or a model; others would take it for dead after seconds.
+Invariant: peers see a busy node as alive. User code may block the event loop for a minute, in
+pandas or a model, while peers would declare the node dead within seconds.
 
-The loop says when it will be back. When it is late the thread steps in, until the loop comes back
-or has been away for so long that it never will.
+The loop publishes its next wake-up time. When it is overdue, the thread takes over until the loop
+resumes or the busy timeout expires.
 
-A call that does not let go of the interpreter's lock holds up this thread as well. Then the
-operating system speaks for the node, over its connections: see ``docs/design/window.md``.
+A call that holds the GIL blocks this thread too. The operating system then shows liveness on the
+node's TCP connections: see ``docs/design/window.md``.
 """
 
 from __future__ import annotations
@@ -19,13 +19,13 @@ from typing import Final
 import anyio
 
 STEPS: Final = 8
-"""How often the thread steps in, in the time that it would wait for the loop."""
+"""Steps per ``patience_s`` while the loop is blocked."""
 
 IDLE_S_MAX: Final = 60.0
 
 
 class BackupThread:
-    """Calls ``step`` again and again while the event loop is late."""
+    """Calls ``step`` repeatedly while the event loop is overdue."""
 
     def __init__(
         self,
@@ -36,12 +36,12 @@ class BackupThread:
         patience_s: float,
         busy_timeout_s: float,
     ) -> None:
-        """The loop is blocked when it is later than ``patience_s``: any is sometimes a little late.
+        """The loop counts as blocked once it is over ``patience_s`` late; some lag is normal.
 
-        ``clock`` tells the same time in all threads. After ``busy_timeout_s`` nobody steps in.
+        ``clock`` must be consistent across threads. Stepping stops after ``busy_timeout_s``.
         """
         self.loop_due = clock()
-        """When the loop will be back; it says so each time, or runs :meth:`beat`."""
+        """The loop's next wake-up time, set by the loop itself or by :meth:`beat`."""
         self._step = step
         self._clock = clock
         self._patience_s = patience_s
@@ -50,16 +50,16 @@ class BackupThread:
         self._thread = threading.Thread(target=self._run, name=name, daemon=True)
 
     def start(self) -> None:
-        """Begin to watch the loop."""
+        """Start monitoring the loop."""
         self._thread.start()
 
     def stop(self) -> None:
-        """End the thread, and wait for it: that takes no longer than a step."""
+        """Stop and join the thread; this takes at most one step."""
         self._stop.set()
         self._thread.join()
 
     async def beat(self) -> None:
-        """Show that the loop runs, for as long as it does."""
+        """Keep advancing :attr:`loop_due` while the loop is responsive."""
         while True:
             self.loop_due = self._clock() + self._patience_s
             await anyio.sleep(self._patience_s)

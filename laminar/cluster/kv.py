@@ -1,11 +1,11 @@
 """The cluster's key-value store, as every node sees it.
 
-It is weak on purpose, so that gossip can keep what it promises:
+Its guarantees are deliberately weak, so that gossip can implement them:
 
-- A node writes and deletes keys in its *own slot* only; anybody reads every slot.
-- A node sees its own writes at once and everybody else's eventually, each slot's
-  keys possibly out of order.
-- There is no compare-and-swap. Whoever needs one wants another interface.
+- A node writes and deletes keys in its *own slot* only; every node can read every slot.
+- A node sees its own writes immediately and those of other nodes eventually, each slot's keys
+  possibly out of order.
+- There is no compare-and-swap; that requires a different interface.
 
 ``laminar.testing.kv.check_kv`` is this contract as a test suite.
 """

@@ -1,8 +1,8 @@
-"""Watches of a KV, for implementations of ``ClusterKv`` that hear of changes.
+"""KV watches, for ``ClusterKv`` implementations that are notified of changes.
 
-The invariant: what a watcher was *told* plus its pending events, in any order, is the state of the
-store. So however far it lags, it catches up with one event for each key that differs from what it
-was told, and whatever a key did in between is not kept.
+Invariant: a watcher's delivered events plus its pending events, in any order, equal the state of
+the store. However far it lags, it catches up with one event per changed key; intermediate values
+are not kept.
 """
 
 from __future__ import annotations
@@ -16,9 +16,9 @@ from laminar.watching import Watcher
 
 
 class KvWatcher(Watcher[KvEvent]):
-    """Tells its reader the latest state of each key that starts with ``prefix``.
+    """Yields the latest state of each key that starts with ``prefix``.
 
-    Memory is bounded by the keys that it told of plus those that exist now.
+    Memory is bounded by the delivered keys plus those that exist now.
     """
 
     def __init__(self, prefix: str) -> None:
@@ -38,7 +38,7 @@ class KvWatcher(Watcher[KvEvent]):
             self.wake()
 
     def take(self) -> KvEvent | None:
-        """The key that has waited longest with its latest value, ``None`` if none waits."""
+        """Pop the oldest pending key with its latest value; ``None`` if there is none."""
         if not self._pending:
             return None
         cell = next(iter(self._pending))
@@ -51,7 +51,7 @@ class KvWatcher(Watcher[KvEvent]):
 
 
 class KvWatchers:
-    """All who watch one store."""
+    """All watchers of one store."""
 
     def __init__(self) -> None:
         self._watchers: set[KvWatcher] = set()
@@ -64,7 +64,7 @@ class KvWatchers:
     async def watch(
         self, prefix: str, known: Mapping[NodeId, Mapping[str, str]]
     ) -> AsyncIterator[AsyncIterator[KvEvent]]:
-        """One more: tell it what is ``known``, then all changes."""
+        """Add a watcher that receives the ``known`` entries, then all changes."""
         watcher = KvWatcher(prefix)
         for node, keys in known.items():
             for key, value in keys.items():

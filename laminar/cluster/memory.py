@@ -82,7 +82,7 @@ class InMemoryKv:
 
 
 class _Store:
-    """All slots of a cluster, and who watches them."""
+    """All slots of a cluster, and their watchers."""
 
     def __init__(self) -> None:
         self.slots: dict[NodeId, dict[str, str]] = {}

@@ -32,7 +32,7 @@ from laminar.errors import (
 from laminar.net.certificates import trusting
 
 Transport: TypeAlias = Callable[[], httpx2.AsyncBaseTransport]
-"""Makes what carries the requests of one event loop."""
+"""Factory of the HTTP transport for one event loop."""
 
 _ATTEMPTS_MAX: Final = 3
 """A call divides its timeout among this many members: enough to skip two frozen ones of five."""
@@ -66,9 +66,9 @@ class EtcdClient:
         """Open a pool of connections."""
         config = self._config
         custom = config.ca or config.certificate
-        # Nothing ambient: no proxy, no credentials of the environment.
+        # Ignore proxies and credentials from the environment.
         self._http = httpx2.AsyncClient(
-            # Reading the system's certificates takes longer than all the rest.
+            # Loading the system's CA certificates dominates the setup time.
             verify=trusting(config.ca, config.certificate, config.key)
             if custom
             else any(url.startswith("https:") for url in self._config.endpoints),
@@ -107,11 +107,11 @@ class EtcdClient:
                     await self.call("kv/range", request)
 
     async def call(self, method: str, request: Json) -> Json:
-        """Return what etcd answers to ``request``.
+        """Send ``request`` and return etcd's response.
 
         Raises :class:`~laminar.errors.KvUnavailableError` when no attempt succeeds in time,
-        :class:`~laminar.errors.KvRefusedError` when etcd says no for good, and
-        :class:`~laminar.errors.ProtocolError` when the answer makes no sense.
+        :class:`~laminar.errors.KvRefusedError` when etcd rejects it permanently, and
+        :class:`~laminar.errors.ProtocolError` when the response is invalid.
         """
         last: Exception | None = None
         with anyio.move_on_after(self._config.request_timeout_s):
@@ -131,10 +131,10 @@ class EtcdClient:
     async def stream(
         self, method: str, request: Json, idle_s: float
     ) -> AsyncIterator[AsyncIterator[Json]]:
-        """Make one attempt, and iterate over the answers.
+        """Make one attempt, and iterate over the responses.
 
-        The iterator ends when etcd ends it, or says nothing for ``idle_s``.
-        Raises as :meth:`call` does.
+        The iterator ends when etcd closes the stream or is idle for ``idle_s``. Raises as
+        :meth:`call` does.
         """
         async with (
             self._attempt(method, request, idle_s) as response,
@@ -147,7 +147,7 @@ class EtcdClient:
         pending = bytearray()
         try:
             async for chunk in chunks:
-                # Only what has just come can end a line that went on for long.
+                # Search only the new chunk, so that a long line is not rescanned.
                 *lines, rest = chunk.split(b"\n")
                 for line in lines:
                     pending += line
@@ -249,7 +249,7 @@ class EtcdClient:
         except ProtocolError:
             if response.status_code < 500:
                 raise
-        # A proxy in between, or a member that is only starting.
+        # From a proxy, or from a member that is still starting.
         raise KvRefusedError(14, f"HTTP status {response.status_code} for {response.url.path}")
 
     async def _body(self, response: httpx2.Response) -> bytearray:
@@ -279,10 +279,10 @@ class EtcdClient:
 
 @asynccontextmanager
 async def _chunks(response: httpx2.Response) -> AsyncIterator[AsyncIterator[bytes]]:
-    """What is received, piece by piece, to be left at any time.
+    """Iterate over the raw response body; safe to exit early.
 
-    The generators inside httpx2 end only from the innermost outwards: they are left to the
-    garbage collector, of which trio complains, unless reading itself is what ends.
+    The nested generators in httpx2 finish only from the innermost outwards. Unless the read itself
+    is cancelled, they are left to the garbage collector, and trio warns about that.
     """
     chunks = response.aiter_raw()
     try:
@@ -295,7 +295,7 @@ async def _chunks(response: httpx2.Response) -> AsyncIterator[AsyncIterator[byte
 
 
 def _text(error: BaseException) -> str:
-    """What went wrong. On trio the first error that says it is three below."""
+    """The first non-empty message in the exception chain; on trio it is three levels down."""
     cause: BaseException | None = error
     while cause is not None and not str(cause):
         cause = cause.__cause__ or cause.__context__

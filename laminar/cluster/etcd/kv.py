@@ -29,7 +29,7 @@ from laminar.model import NodeId, node_id
 from laminar.net.tasks import leave
 
 PATIENCE_LEASES: Final = 0.1
-"""How long the event loop may be late before a thread renews the lease, as part of one."""
+"""Event loop lag, as a fraction of the lease, after which a thread renews the lease."""
 
 
 class EtcdKv:
@@ -121,7 +121,7 @@ class EtcdKv:
             watcher.close()
         if tasks is not None:
             tasks.cancel_scope.cancel()
-        # Out of reach of etcd the keys stay until the lease ends; nobody can change that.
+        # If etcd is unreachable, the keys remain until the lease expires.
         with (
             anyio.CancelScope(shield=True),
             suppress(KvUnavailableError, KvRefusedError, ProtocolError),
@@ -189,7 +189,7 @@ class EtcdKv:
         )
 
     def _renew_lease(self) -> None:
-        """Renew the lease if it is time to, while the event loop is blocked."""
+        """Renew the lease if it is due; called while the event loop is blocked."""
         if self._slot.renewal_due:
             anyio.run(self._renew_lease_elsewhere)
 

@@ -1,7 +1,7 @@
-"""Where a node's keys are in etcd: ``<prefix>/<node>/<key>``, in UTF-8.
+"""Key layout in etcd: ``<prefix>/<node>/<key>``, in UTF-8.
 
-A ``/`` or ``%`` in a node's name is percent-encoded, so that the first ``/`` behind the prefix
-ends the name. The key follows as it is.
+A ``/`` or ``%`` in a node id is percent-encoded, so that the first ``/`` after the prefix ends the
+id. The key follows unescaped.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ from laminar.errors import ConfigError
 from laminar.model import NodeId, node_id
 
 VERSION: Final = 1
-"""Of this layout and of the metadata store's; stored in the key ``<prefix>.format``."""
+"""Version of this layout and of the metadata store's; stored in ``<prefix>.format``."""
 
 Cell: TypeAlias = tuple[NodeId, str]
 """A key of a node."""
@@ -30,15 +30,15 @@ class Layout:
 
     @property
     def everything(self) -> tuple[bytes, bytes]:
-        """The first key of the cluster and the first one behind it."""
+        """The cluster's key range: inclusive start, exclusive end."""
         return self._root, self._root[:-1] + b"0"
 
     def key(self, node: NodeId, key: str) -> bytes:
-        """Where ``key`` of ``node`` is."""
+        """The etcd key for ``key`` of ``node``."""
         return self._root + quote(node, safe=_PLAIN).encode() + b"/" + key.encode()
 
     def cell(self, path: bytes) -> Cell | None:
-        """Return which key of which node is at ``path``, or ``None`` when it is nobody's."""
+        """Parse ``path`` into a node and a key; return ``None`` if it is not a node's key."""
         if not path.startswith(self._root):
             return None
         name, slash, key = path[len(self._root) :].partition(b"/")
@@ -48,5 +48,5 @@ class Layout:
             cell = node_id(unquote(name.decode())), check_key(key.decode())
         except (ConfigError, UnicodeDecodeError):
             return None
-        # Only one spelling counts, or two keys of etcd would be one of ours.
+        # Accept only the canonical encoding, or two etcd keys could map to one cell.
         return cell if self.key(*cell) == path else None

@@ -1,7 +1,7 @@
-"""Lease of a node in etcd, and its own keys, which hang on it.
+"""A node's etcd lease and the keys attached to it.
 
-The invariant: while the node lives and reaches etcd, etcd holds what was confirmed to the
-writer, and it holds it no longer than the lease once the node is gone.
+Invariant: while the node is alive and can reach etcd, etcd holds every acknowledged write. Once the
+node is gone, its keys expire with the lease.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ from laminar.errors import ClosedError, KvRefusedError, KvUnavailableError, Prot
 from laminar.model import NodeId
 
 RENEWALS_PER_LEASE: Final = 3
-"""How often a lease is renewed before it would end."""
+"""Renewals per lease TTL."""
 
 NO_LEASE: Final = 0
 
@@ -38,7 +38,7 @@ _logger: Final = logging.getLogger("laminar.etcd")
 
 
 class LeasedKeys:
-    """The keys of ``node``. Changes happen one after another, so that the last one counts."""
+    """The keys of ``node``. Changes are serialized, so the last one wins."""
 
     def __init__(
         self,
@@ -81,7 +81,7 @@ class LeasedKeys:
     async def delete(self, key: str) -> tuple[int, Change]:
         """Remove ``key``; return the store's identity and what changed."""
         async with self._turn:
-            # Should etcd be lost before it answers, the key must not come back with a new lease.
+            # Remove it first: if the request fails, a new lease must not restore the key.
             self._keys.pop(key, None)
             path = self._layout.key(self._node, key)
             answer = await self._client.call("kv/deleterange", {"key": text(path)})
@@ -89,13 +89,13 @@ class LeasedKeys:
             return store, Change((self._node, key), None, revision)
 
     async def take_lease(self) -> None:
-        """Get a lease for what is going to be written."""
+        """Acquire a lease for subsequent writes."""
         answer = await self._client.call("lease/grant", {"TTL": str(self._lease_s)})
         self._lease = integer(answer, "ID")
         self._renewed_at = time.monotonic()
 
     async def keep_lease(self) -> None:
-        """Renew the lease for ever, and replace it when it ended."""
+        """Renew the lease indefinitely, and replace it when it expires."""
         while True:
             await anyio.sleep(self._lease_s / RENEWALS_PER_LEASE)
             with self._outages_noted():
@@ -104,7 +104,7 @@ class LeasedKeys:
                         await self._replace_lease()
 
     async def renew(self, client: EtcdClient) -> None:
-        """Renew the lease over ``client``, in any thread. Only who keeps it replaces it."""
+        """Renew the lease via ``client``, from any thread; never replaces an expired lease."""
         with self._outages_noted():
             await self._renew(client)
 
@@ -114,18 +114,18 @@ class LeasedKeys:
         return time.monotonic() - self._renewed_at > self._lease_s / RENEWALS_PER_LEASE
 
     async def give_up_lease(self) -> None:
-        """End the lease, and with it all keys."""
+        """Revoke the lease, which deletes all its keys."""
         self._closed = True
         lease, self._lease = self._lease, NO_LEASE
         await self._client.call("lease/revoke", {"ID": str(lease)})
 
     @contextmanager
     def _outages_noted(self) -> Iterator[None]:
-        """Whether this goes well tells whether etcd can be reached."""
+        """Record whether etcd is reachable, based on the outcome of the block."""
         try:
             yield
         except (KvUnavailableError, KvRefusedError, ProtocolError) as error:
-            # The next round tries again; whoever writes meanwhile is told.
+            # The next renewal retries; writes in the meantime raise their own errors.
             self._counters.renewals_failed += 1
             self._note_outage(error)
         else:
@@ -146,7 +146,7 @@ class LeasedKeys:
             _logger.info("the etcd lease of %s is restored", self._node)
 
     async def _renew(self, client: EtcdClient) -> bool:
-        """Return whether the lease goes on."""
+        """Send a keepalive; return whether the lease is still valid."""
         if self._lease == NO_LEASE:
             return False
         request: Json = {"ID": str(self._lease)}
@@ -165,7 +165,7 @@ class LeasedKeys:
             for key, value in self._keys.items():
                 await self._put(key, value)
         except (KvUnavailableError, KvRefusedError, ProtocolError):
-            # Half is not enough: the next round begins with another lease.
+            # Some keys are missing: the next attempt restarts with a new lease.
             self._lease = NO_LEASE
             raise
 

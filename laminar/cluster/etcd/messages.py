@@ -1,7 +1,7 @@
-"""What is said to and by etcd's gRPC gateway: JSON, with bytes in base64 and integers as strings.
+"""Messages of etcd's gRPC gateway: JSON, with bytes in base64 and integers as strings.
 
-A field with its default value is left out. Answers are data from outside: what does not have
-the documented form is a :class:`~laminar.errors.ProtocolError`.
+Fields with default values are omitted. Responses are untrusted input: one that does not match the
+documented schema raises :class:`~laminar.errors.ProtocolError`.
 See the etcd documentation, "gRPC gateway", and its ``rpc.proto``.
 """
 
@@ -20,18 +20,18 @@ Json: TypeAlias = dict[str, Any]
 """A JSON object."""
 
 LEASE_NOT_FOUND: Final = 5
-"""The gRPC status with which a write with a lease that ended is refused."""
+"""The gRPC status of a write with an expired lease."""
 
 OUT_OF_RANGE: Final = 11
-"""The gRPC status with which a read at a compacted revision is refused."""
+"""The gRPC status of a read at a compacted revision."""
 
 TRANSIENT: Final = frozenset({1, 4, 8, 10, 14})
-"""gRPC statuses after which the same may be asked again: cancelled, late, exhausted, ..."""
+"""Retryable gRPC statuses: cancelled, deadline exceeded, resource exhausted, ..."""
 
 
 @dataclass(frozen=True, slots=True)
 class Change:
-    """What a key holds since ``revision``; ``value`` is ``None`` once it is gone."""
+    """A key's value as of ``revision``; ``value`` is ``None`` after a deletion."""
 
     cell: Cell
     value: str | None
@@ -40,7 +40,7 @@ class Change:
 
 @dataclass(frozen=True, slots=True)
 class Page:
-    """Some keys, as they were at ``revision`` of the store ``store``."""
+    """One page of keys, read at ``revision`` of the store ``store``."""
 
     store: int
     revision: int
@@ -53,17 +53,17 @@ class Page:
 
 @dataclass(frozen=True, slots=True)
 class News:
-    """A message of a watch."""
+    """A watch response."""
 
     store: int
     revision: int
-    """The store's when the watch was created, else the one up to which all is told.
+    """The store's revision if ``created``, else the revision up to which events are delivered.
 
-    The header's may be newer than what was told, unless the message is there to tell just that.
+    The header's revision may be ahead of the delivered events, except in a progress notification.
     """
     created: bool
     ended: bool
-    """etcd ended the watch: what it would have to tell is compacted, or the store is gone."""
+    """etcd cancelled the watch: its revisions are compacted, or the store is gone."""
     partial: bool
     """Another message with changes of the same revisions follows."""
     changes: tuple[Change, ...]
@@ -71,7 +71,7 @@ class News:
 
 
 def text(data: bytes) -> str:
-    """Bytes as they are put into a request."""
+    """Encode bytes for a request, in base64."""
     return b64encode(data).decode()
 
 
@@ -79,7 +79,7 @@ def parse(data: bytes | bytearray) -> Json:
     """Return the JSON object in ``data``.
 
     Raises :class:`~laminar.errors.ProtocolError` when there is none, and
-    :class:`~laminar.errors.KvRefusedError` when it tells an error.
+    :class:`~laminar.errors.KvRefusedError` when it is an error response.
     """
     try:
         message = json.loads(data)
@@ -129,18 +129,18 @@ def objects_of(message: Json, name: str) -> list[Json]:
 
 
 def header(message: Json) -> tuple[int, int]:
-    """The store's identity and revision that every answer names."""
+    """The cluster id and the revision from a response header."""
     told = object_of(message, "header")
     return integer(told, "cluster_id"), integer(told, "revision")
 
 
 def result(message: Json) -> Json:
-    """What a message of a stream holds."""
+    """The payload of a stream message."""
     return object_of(message, "result")
 
 
 def page(message: Json, layout: Layout) -> Page:
-    """What a range request returned."""
+    """Parse a range response."""
     store, revision = header(message)
     entries = objects_of(message, "kvs")
     changes, strange = _changes(((False, entry) for entry in entries), layout)
@@ -149,7 +149,7 @@ def page(message: Json, layout: Layout) -> Page:
 
 
 def news(message: Json, layout: Layout) -> News:
-    """What a watch told."""
+    """Parse a watch response."""
     inner = result(message)
     store, revision = header(inner)
     events = objects_of(inner, "events")
@@ -170,7 +170,7 @@ def news(message: Json, layout: Layout) -> News:
 def _changes(
     entries: Iterable[tuple[bool, Json]], layout: Layout
 ) -> tuple[tuple[Change, ...], int]:
-    """Those of the entries that are ours, and how many are not."""
+    """Return the changes to node keys, and the number of unrecognized entries."""
     changes, strange = [], 0
     for deleted, entry in entries:
         cell = layout.cell(data_of(entry, "key"))
@@ -183,7 +183,7 @@ def _changes(
 
 
 def _refusal(message: Json) -> KvRefusedError:
-    """What an error, as a call or as a stream tells it, says."""
+    """Convert the error response of a call or a stream to an exception."""
     inner = message.get("error")
     told = inner if isinstance(inner, dict) else message
     code = told.get("grpc_code", told.get("code", 2))

@@ -1,4 +1,4 @@
-"""Reading all keys of the cluster as they are at one moment, page by page."""
+"""Paginated read of all the cluster's keys at a single revision."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ async def read_all(
         try:
             found = await _read(client, layout, page_keys)
         except KvRefusedError as error:
-            # Compacted between two pages: that moment is gone, take the next one.
+            # The revision was compacted between two pages: retry at the current one.
             if error.code != OUT_OF_RANGE:
                 raise
         else:
@@ -37,7 +37,7 @@ async def _read(client: EtcdClient, layout: Layout, page_keys: int) -> Page:
         found = page(await client.call("kv/range", request), layout)
         changes += found.changes
         strange += found.strange
-        # The later pages' headers are newer than what the pages show.
+        # Pin the first page's revision: the headers of later pages may be newer.
         revision = int(request.setdefault("revision", str(found.revision)))
         if found.more is None:
             return Page(found.store, revision, tuple(changes), None, strange)

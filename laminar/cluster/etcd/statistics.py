@@ -1,4 +1,4 @@
-"""What one ``EtcdKv`` has counted."""
+"""Statistics of one ``EtcdKv``."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ class EtcdStatistics:
 
 @dataclass(slots=True)
 class EtcdCounters:
-    """The numbers while they grow."""
+    """The mutable counters behind :class:`EtcdStatistics`."""
 
     up: bool = True
     attempts_failed: int = 0

@@ -1,12 +1,12 @@
-"""What one watcher of etcd knows, and from where on it must be told: the pure core of a watch.
+"""The pure core of an etcd watch: the delivered state and the revision to resume from.
 
-The invariant: what was told is the state of the store at some revision between :attr:`revision`
-and the newest, for each key; and every change after :attr:`revision` is yet to be told by the
-watch, or is in what was told already. So a watch that starts at :attr:`revision` + 1 leaves no
-gap, and repeats nothing that matters.
+Invariant: each key's delivered value is its state at some revision between :attr:`revision` and the
+latest, and every change after :attr:`revision` is either still to come from the watch or already
+reflected. So a watch that starts at :attr:`revision` + 1 leaves no gap, and duplicates are
+harmless.
 
-The node's own changes are told when etcd has confirmed them, ahead of the watch, so that a node
-sees what it wrote at once. The watch's word on such a key counts again when it has come as far.
+Local writes are delivered as soon as etcd acknowledges them, ahead of the watch, so that a node
+reads its own writes. Watch events for such a key are ignored until the watch catches up.
 """
 
 from __future__ import annotations
@@ -19,17 +19,17 @@ from laminar.cluster.etcd.messages import Change, News
 from laminar.model import NodeId
 
 Tell: TypeAlias = Callable[[NodeId, str, str | None], None]
-"""Node, key, and what it now holds; ``None`` once it is gone."""
+"""Callback with a node, a key and its new value; ``None`` after a deletion."""
 
 
 class EtcdView:
-    """Follows one store; memory is bounded by the number of its keys."""
+    """Tracks one store; memory is bounded by the number of its keys."""
 
     def __init__(self, tell: Tell) -> None:
         self._tell = tell
         self._known: set[Cell] = set()
         self._ahead: dict[Cell, int] = {}
-        """Own changes that the watch has not come to, with their revisions."""
+        """Revisions of the local changes that the watch has not reached yet."""
         self._store = 0
         self._told = 0
         self._floor = 0
@@ -37,17 +37,17 @@ class EtcdView:
 
     @property
     def revision(self) -> int | None:
-        """All up to here is told; ``None``: everything has to be read anew."""
+        """The revision up to which all changes are delivered; ``None`` if a full read is needed."""
         return None if self._lost else self._told
 
     def begin(self) -> None:
-        """Note that everything is about to be read."""
+        """Record the start of a full read."""
         self._floor = max(self._told, *self._ahead.values(), 0)
 
     def read(self, store: int, revision: int, changes: Sequence[Change]) -> None:
-        """Note that these are all keys of ``store`` at ``revision``, read since :meth:`begin`."""
+        """Apply a full read of ``store`` at ``revision``, started after :meth:`begin`."""
         if store != self._store or revision < self._floor:
-            # A store that went back holds nothing of what it confirmed before.
+            # A replaced or rolled-back store has lost the writes that it acknowledged.
             self._ahead.clear()
         self._store = store
         there = {change.cell for change in changes}
@@ -58,10 +58,10 @@ class EtcdView:
         self._come_to(revision)
 
     def own(self, store: int, change: Change) -> None:
-        """Note a change of this node's that etcd confirmed."""
+        """Apply a local change that etcd acknowledged."""
         if store != self._store:
             if not self._lost:
-                return  # The watch will find out, and everything is read anew.
+                return  # The watch will detect the new store and trigger a full read.
             self._ahead.clear()
             self._store, self._told = store, 0
         if change.revision > self._told:
@@ -69,11 +69,11 @@ class EtcdView:
             self._ahead[change.cell] = change.revision
 
     def watched(self, news: News) -> None:
-        """Note what the watch told; :attr:`revision` is ``None`` when it cannot go on."""
+        """Apply a watch response; :attr:`revision` becomes ``None`` if the watch cannot resume."""
         if news.ended or news.store != self._store:
             self._lost = True
         elif news.created:
-            # A store that lost its last revisions would wait for them, and stay silent till then.
+            # After a rollback, the watch would stay silent until the store reaches that revision.
             self._lost = news.revision < self._told
         else:
             for change in news.changes:
@@ -82,7 +82,7 @@ class EtcdView:
                 self._come_to(max(self._told, news.revision))
 
     def lose(self) -> None:
-        """Have everything read anew: what was told cannot be trusted."""
+        """Invalidate the delivered state, which forces a full read."""
         self._lost = True
 
     def _learn(self, change: Change, revision: int) -> None:

@@ -1,4 +1,4 @@
-"""One watch on etcd, kept going over lost connections, compaction and lost stores."""
+"""An etcd watch that survives connection loss, compaction and loss of the store."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ _logger: Final = logging.getLogger("laminar.etcd")
 
 
 class EtcdWatch:
-    """Tells ``watcher`` everything; the watcher picks what it wants."""
+    """Delivers all changes to ``watcher``, which filters them."""
 
     def __init__(
         self,
@@ -35,30 +35,30 @@ class EtcdWatch:
         self._config = config
         self._counters = counters
         self._fruitless = 0
-        """Attempts in a row that told nothing."""
+        """Consecutive attempts that received no message."""
 
     def own(self, store: int, change: Change) -> None:
-        """Tell what this node itself changed."""
+        """Deliver a local change."""
         self._view.own(store, change)
 
     async def run(self) -> None:
-        """Follow for ever."""
+        """Watch indefinitely, retrying after errors."""
         while True:
             try:
                 await self._run()
             except KvUnavailableError:
-                pass  # counted by the client; the watch goes on from where it was
+                pass  # counted by the client; the watch resumes from its last revision
             except (KvRefusedError, ProtocolError) as error:
-                # Whatever it was, only what is read anew can be trusted.
+                # The delivered state can no longer be trusted: force a full read.
                 self._view.lose()
-                if self._fruitless == 1:  # once is no news: etcd forgets revisions
+                if self._fruitless == 1:  # a single failure is normal after compaction
                     _logger.warning("cannot watch the node keys in etcd: %s", error)
             self._counters.watch_restarts += 1
             await self._client.pause(self._fruitless)
             self._fruitless += 1
 
     async def _run(self) -> None:
-        """Follow until etcd ends the watch, or says nothing for long."""
+        """Watch until etcd ends the stream or the idle timeout expires."""
         if self._view.revision is None:
             self._view.begin()
             found = await read_all(
@@ -87,7 +87,7 @@ class EtcdWatch:
                 "key": text(start),
                 "range_end": text(end),
                 "start_revision": str(revision),
-                # Quiet watches stay ahead of compaction, and no message grows beyond bounds.
+                # Keep idle watches ahead of compaction, and bound the message size.
                 "progress_notify": True,
                 "fragment": True,
             }

@@ -1,4 +1,4 @@
-"""The driver of the gossip: a socket, a clock and chance for a :class:`GossipCore`."""
+"""Gossip driver: provides the socket, clock and randomness for a :class:`GossipCore`."""
 
 from __future__ import annotations
 
@@ -44,7 +44,7 @@ from laminar.time_slice import thread_clock
 from laminar.watching import Watchers
 
 LOOKUPS_MAX = 4
-"""DNS names that are looked up at a time."""
+"""Maximum number of concurrent DNS lookups."""
 
 
 class GossipAgent(KeyMethods):
@@ -118,7 +118,7 @@ class GossipAgent(KeyMethods):
         self._kv: GossipKv | None = None
         self._sealer: DatagramSealer | None = None
 
-    # -- life -----------------------------------------------------------------------------------
+    # -- lifecycle ------------------------------------------------------------------------------
 
     async def __aenter__(self) -> Self:
         """Bind, and start discovering peers.
@@ -130,7 +130,7 @@ class GossipAgent(KeyMethods):
             raise ClosedError("a GossipAgent can be entered only once")
         self._socket = sock = await self._network.bind(self._listen)
         try:
-            # In a simulation there is but one thread, whose clock is a virtual one.
+            # A simulation has a single thread and a virtual clock.
             clock = thread_clock() if isinstance(sock, UdpSocket) else anyio.current_time
             self._core = shared = SharedCore(self._make_core(sock.local_addr, clock()), clock)
             self._kv = GossipKv(shared, self._hand_out)
@@ -173,7 +173,7 @@ class GossipAgent(KeyMethods):
                     self._backup.thread.stop()
                 self._require_socket().close()
 
-    # -- what users want --------------------------------------------------------------------------
+    # -- public API -------------------------------------------------------------------------------
 
     @property
     def kv(self) -> GossipKv:
@@ -274,7 +274,7 @@ class GossipAgent(KeyMethods):
                 source, datagram = await sock.receive()
             except StreamBrokenError:
                 self._errors["receive"] += 1
-                await anyio.sleep(self._config.interval_s / 10)  # an error that stays must not spin
+                await anyio.sleep(self._config.interval_s / 10)  # do not spin on a persistent error
                 continue
             # A node that joins during a rotation can decrypt only the key that it uses itself.
             sealer = self._sealer if self.key_driver and self.key_driver.rotation.orders else None
@@ -303,7 +303,7 @@ class GossipAgent(KeyMethods):
             await self._send(outgoing)
 
     async def _resolve_loop(self) -> None:
-        """Look up the names that the core wants to send to, while all else goes on."""
+        """Resolve the DNS names that the core requests, in the background."""
         shared, limiter = self._require_core(), anyio.CapacityLimiter(LOOKUPS_MAX)
         async with anyio.create_task_group() as tasks:
             while True:
@@ -314,11 +314,11 @@ class GossipAgent(KeyMethods):
                 await self._unresolved.wait()
 
     async def _resolve(self, name: str, limiter: anyio.CapacityLimiter) -> None:
-        """Tell the core which addresses are behind ``name`` that this socket can send to."""
+        """Resolve ``name``, and give the core the addresses of this socket's IP version."""
         version = ip_version(self.local_addr)
         found: list[str] = []
         async with limiter:
-            with suppress(StreamError, ConfigError):  # what others advertise may be no address
+            with suppress(StreamError, ConfigError):  # a peer may advertise an invalid address
                 found = await self._network.resolve(name)
         fitting = tuple(addr for addr in found if ip_version(addr) == version)
         if not fitting:
@@ -336,11 +336,11 @@ class GossipAgent(KeyMethods):
                 self._errors["send"] += 1
 
     async def _say_goodbye(self) -> None:
-        """Tell some nodes that this one leaves, and wait for one to have heard it."""
+        """Announce that this node is leaving, and wait for one acknowledgement."""
         with self._require_core() as core:
             if core.alone or core.error is not None:
                 return
-        # Also when the block was cancelled: else the others would take this node for dead.
+        # Shielded from cancellation: otherwise peers would declare this node dead.
         with anyio.move_on_after(self._config.leave_timeout_s, shield=True):
             with self._require_core() as core:
                 core.leave(self._now())
@@ -351,7 +351,7 @@ class GossipAgent(KeyMethods):
                 await self._said_goodbye.wait()
                 tasks.cancel_scope.cancel()
 
-    # -- parts ------------------------------------------------------------------------------------
+    # -- helpers ----------------------------------------------------------------------------------
 
     def _make_core(self, local_addr: str, now: float) -> GossipCore:
         addr = self._advertise or local_addr
@@ -378,7 +378,7 @@ class GossipAgent(KeyMethods):
         )
 
     def _hand_out(self) -> None:
-        """Tell whoever wants to know what has changed; the core may want to tick earlier now."""
+        """Dispatch the core's events, and wake the tasks that have new work or an earlier tick."""
         with self._require_core() as core:
             if core.due < self._wakes_at:
                 self._wake.set()

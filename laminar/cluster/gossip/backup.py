@@ -1,7 +1,7 @@
-"""Backup driver: goes on with the gossip while the event loop is blocked.
+"""Backup driver: keeps gossip running while the event loop is blocked.
 
-A :class:`~laminar.cluster.backup_thread.BackupThread` does what is due, ticks and datagrams alike.
-What changed meanwhile waits for the loop.
+A :class:`~laminar.cluster.backup_thread.BackupThread` handles both ticks and datagrams. Events are
+buffered until the loop resumes.
 """
 
 from __future__ import annotations
@@ -24,17 +24,17 @@ from laminar.net.udp import UdpSocket
 
 PATIENCE_INTERVALS: Final = 0.25
 PATIENCE_S_MIN: Final = 0.05
-"""How long it waits for the loop."""
+"""Event loop lag after which the backup thread takes over."""
 
 DATAGRAMS_MAX: Final = 64
-"""Most datagrams that it takes in at a time."""
+"""Maximum number of datagrams received per step."""
 
 
 class SharedCore:
     """The core, for one thread at a time: ``with shared as core: …``."""
 
     def __init__(self, core: GossipCore, clock: Callable[[], float]) -> None:
-        """``clock`` tells the time of the core, to any thread that uses it."""
+        """``clock`` is the core's clock, and must be callable from any thread."""
         self.now = clock
         self._core = core
         self._lock = threading.RLock()
@@ -48,7 +48,7 @@ class SharedCore:
 
 
 class BackupDriver:
-    """Drives a core over ``sock`` whenever the loop, who does so otherwise, is late."""
+    """Drives a core over ``sock`` whenever the event loop is overdue."""
 
     def __init__(
         self, shared: SharedCore, sock: UdpSocket, config: GossipConfig, errors: Counter[str]
@@ -58,7 +58,7 @@ class BackupDriver:
         self._errors = errors
         self._rng = Random()
         self._missed: dict[tuple[str, str | None], Event] = {}
-        """What the loop has yet to hear: the newest of each member and key."""
+        """Events buffered for the loop: the latest for each member and key."""
         self.thread = BackupThread(
             "laminar-gossip",
             self._step,
@@ -68,12 +68,12 @@ class BackupDriver:
         )
 
     def take_missed(self) -> list[Event]:
-        """What changed while the loop was blocked; to be called with the core held."""
+        """Drain the events buffered while the loop was blocked. Requires the core's lock."""
         missed, self._missed = self._missed, {}
         return list(missed.values())
 
     def _step(self) -> None:
-        """Do what is due."""
+        """Process pending datagrams, and tick if due."""
         outgoing: list[Outgoing] = []
         with self._shared as core:
             for _ in range(DATAGRAMS_MAX):
@@ -91,7 +91,7 @@ class BackupDriver:
                 outgoing += core.on_tick(now, self._rng)
             for event in core.take_events():
                 key = (event.node, event.key if isinstance(event, KvEvent) else None)
-                self._missed.pop(key, None)  # so that the newest is told last
+                self._missed.pop(key, None)  # reinsert, so that the latest is delivered last
                 self._missed[key] = event
         for addr, datagram in outgoing:
             try:

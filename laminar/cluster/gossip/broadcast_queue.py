@@ -1,9 +1,9 @@
-"""What cannot wait for the next round: news that is told to a few at once, who tell it on.
+"""Broadcast queue: updates that are pushed to a few peers without waiting for the next round.
 
-Each who hears something new tells it to a few others, and once more after a pause, unless it
-has been told of it by another one meanwhile: then it is on its way. (Rumour mongering with
-feedback: A. Demers et al., *Epidemic Algorithms for Replicated Database Maintenance*, 1987.)
-Who was left out hears of it in a round.
+A node forwards a new update to a few peers, and retransmits it once after a pause, unless it has
+meanwhile received the update from another peer, which shows that it is spreading. (Rumour mongering
+with feedback: A. Demers et al., *Epidemic Algorithms for Replicated Database Maintenance*, 1987.)
+Nodes that miss it catch up in a regular round.
 """
 
 from __future__ import annotations
@@ -13,28 +13,28 @@ from typing import Final
 from laminar.model import NodeId
 
 TIMES: Final = 2
-"""How often something is told."""
+"""Transmissions per update."""
 
 PAUSES: Final = 10
-"""Least time between two tellings is an interval divided by this."""
+"""The minimum pause between two broadcasts is the gossip interval divided by this."""
 
 BURST: Final = 6
-"""So many times that is all the pause there is."""
+"""Token bucket size: the number of broadcasts that may be sent with the minimum pause."""
 
 TIMES_PER_INTERVAL: Final = 4
-"""After them it is told so often, that news of trouble makes no more of it."""
+"""Sustained broadcast rate after a burst, so that failure reports do not add to an overload."""
 
 
 class BroadcastQueue:
-    """What one node has yet to tell."""
+    """The pending broadcasts of one node."""
 
     def __init__(self, interval_s: float) -> None:
         self._interval_s = interval_s
         self._told_at = float("-inf")
         self.stretch = 1.0
-        """By how much all pauses are longer, where this process has no time."""
+        """Multiplier for all pauses while this process is overloaded."""
         self._saved = float(BURST)
-        """How often it may still be told in a burst, as of then."""
+        """Tokens left in the bucket as of the last broadcast."""
         self._left: dict[NodeId, int] = {}
         self._changes: dict[NodeId, int] = {}
         self._silent: dict[NodeId, None] = {}
@@ -44,39 +44,39 @@ class BroadcastQueue:
 
     @property
     def due(self) -> float:
-        """When something is to be told."""
+        """When the next broadcast is due; infinity if the queue is empty."""
         return self.next_at if self._left or self._silent else float("inf")
 
     @property
     def next_at(self) -> float:
-        """Not before that."""
+        """The earliest time at which the rate limit allows a broadcast."""
         wanting = max(1.0 / PAUSES, (1 - self._saved) / TIMES_PER_INTERVAL)
         return self._told_at + wanting * self._interval_s * self.stretch
 
     def changed(self, node: NodeId, before: int) -> None:
-        """Tell what changed in the slot of ``node`` since then."""
+        """Queue the changes to the slot of ``node`` after version ``before``."""
         self._changes.setdefault(node, before)
         self._left[node] = TIMES
 
     def lives(self, node: NodeId) -> None:
-        """Tell the heartbeat of ``node``."""
+        """Queue the heartbeat of ``node``."""
         self._left[node] = TIMES
         self._silent.pop(node, None)
 
     def silent(self, node: NodeId) -> None:
-        """Tell that ``node`` does not answer; once, as all who hear it will see for themselves."""
+        """Queue a hint that ``node`` is unresponsive; sent once, as each receiver probes it."""
         self._silent[node] = None
 
     def heard(self, node: NodeId) -> None:
-        """Another one tells of ``node`` what is no news here."""
+        """Cancel the retransmission for ``node``: a peer has sent the same update."""
         if self._left.get(node, TIMES) < TIMES:
             del self._left[node]
             self._changes.pop(node, None)
 
     def take(self, now: float) -> tuple[dict[NodeId, int | None], list[NodeId]]:
-        """Whom to talk about, since which versions; and who does not answer.
+        """Return the nodes to broadcast with their start versions, and the unresponsive nodes.
 
-        Without versions, all that there is to tell of a node is that it lives.
+        A version of ``None`` means that only the node's heartbeat is broadcast.
         """
         if self._told_at > float("-inf"):
             passed = (now - self._told_at) / self._interval_s / self.stretch

@@ -1,11 +1,10 @@
-"""Codec of gossip messages: MessagePack, within a size.
+"""Gossip message codec: MessagePack, with a size limit.
 
-A :class:`~.messages.Message` is a map with names of one letter, and all within it are arrays. What
-is empty is left out. Where a message would be too small to be answered it has zeros as ``p``.
+A :class:`~.messages.Message` is a map with one-letter keys; nested structures are arrays. Empty
+fields are omitted. A message too small to be answered is padded with zeros in ``p``.
 
-What arrives may come from anybody. Nothing is allocated beyond the size of the datagram, and
-what is wrong in any field is a :class:`~laminar.errors.ProtocolError`, with the reason
-``version`` or ``malformed``.
+Input is untrusted. Allocation is bounded by the size of the datagram, and any invalid field raises
+:class:`~laminar.errors.ProtocolError` with the reason ``version`` or ``malformed``.
 """
 
 from __future__ import annotations
@@ -31,12 +30,12 @@ from laminar.errors import ConfigError, ProtocolError
 NODE_BYTES_MAX: Final = 2 + 128
 _NUMBER_BYTES_MAX: Final = 9
 BASE_BYTES: Final = 1 + 2 * 3 + 4 * 5 + 2
-"""Of a message without anything in it."""
+"""Size of an empty message."""
 HEARTBEATS_OVERHEAD_BYTES: Final = 1 + _NUMBER_BYTES_MAX + 3 + 2 + TAG_BYTES
-"""Of heartbeats beside half a byte for each."""
+"""Overhead of the heartbeats field, excluding the half byte per node."""
 DIGEST_BYTES_MAX: Final = 1 + NODE_BYTES_MAX + 4 * _NUMBER_BYTES_MAX
 ITEM_OVERHEAD_BYTES: Final = 1 + 3 + _NUMBER_BYTES_MAX + 3 + _NUMBER_BYTES_MAX
-"""Of an item beside its key and its value."""
+"""Overhead of an item, excluding its key and value."""
 _PADDING_OVERHEAD_BYTES: Final = 2 + 3
 
 Part: TypeAlias = Digest | Forgotten | Hint | Heartbeats
@@ -44,19 +43,19 @@ _FIELDS: Final = {Digest: "d", Delta: "u", Forgotten: "g", Hint: "s", Heartbeats
 
 
 def delta_overhead_bytes(node: str) -> int:
-    """Of a delta of that node, beside its items."""
+    """Overhead of a delta for ``node``, excluding its items."""
     return 1 + 2 + len(node) + 4 * _NUMBER_BYTES_MAX + 3
 
 
 class MessageWriter:
-    """Fills one message up to a size."""
+    """Builds one message within a size limit."""
 
     def __init__(self, kind: Kind, own: Digest, limit_bytes: int) -> None:
-        """Raises :class:`~laminar.errors.ConfigError` when not even the own digest fits."""
+        """Raises :class:`~laminar.errors.ConfigError` when even the local digest does not fit."""
         self.free_bytes = limit_bytes - BASE_BYTES
-        """How much room is left."""
+        """Remaining capacity."""
         self.leaves_out_own = False
-        """Whether heartbeats stand for the own digest, if that is the only one."""
+        """Whether to omit the local digest if it is the only one and heartbeats are included."""
         self._kind = kind
         self._parts: dict[str, list[Raw]] = {name: [] for name in _FIELDS.values()}
         self._limit_bytes = limit_bytes
@@ -66,7 +65,7 @@ class MessageWriter:
 
     @property
     def says_more(self) -> bool:
-        """Whether there is anything in it beside the own digest."""
+        """Whether the message contains more than the local digest."""
         return sum(map(len, self._parts.values())) > 1
 
     def add(self, part: Part) -> bool:
@@ -79,9 +78,9 @@ class MessageWriter:
         return True
 
     def add_delta(self, delta: Delta) -> Delta | None:
-        """Add as many of its first items as fit; return the rest of it, ``None`` if that is none.
+        """Add the leading items that fit; return the remainder, or ``None`` if all fit.
 
-        What is left out is left out of the versions that the added part says to hold, too.
+        The version range of the added part covers only the items that it contains.
         """
         room = self.free_bytes - delta_overhead_bytes(delta.node)
         items: list[Raw] = []
@@ -102,7 +101,7 @@ class MessageWriter:
         return rest
 
     def pad(self, size_bytes: int) -> None:
-        """Let the message have about that size at least, if the limit allows."""
+        """Pad the message to about ``size_bytes``, within the limit."""
         self._size_min = min(size_bytes, self._limit_bytes)
 
     def finish(self) -> bytes:
@@ -127,9 +126,9 @@ _version_decoder: Final = Decoder(_Version)
 
 
 def decode(payload: bytes) -> Message:
-    """The message that ``payload`` holds.
+    """Decode ``payload``.
 
-    Raises :class:`~laminar.errors.ProtocolError` when it holds none.
+    Raises :class:`~laminar.errors.ProtocolError` when it is not a valid message.
     """
     try:
         message = _decoder.decode(payload)

@@ -1,14 +1,14 @@
-"""The gossip of one node, without any I/O: datagrams and ticks in, datagrams and events out.
+"""Sans-I/O gossip core of one node: datagrams and ticks in, datagrams and events out.
 
-Each round a node begins an exchange with another one, and each exchange makes both know what
-either knew, as far as it was talked about. Where their views are equal, that is heartbeats. Where
-they differ, both tell how far some of their copies are, and bring what the other one lacks.
-(Push-pull anti-entropy: A. Demers et al., *Epidemic Algorithms for Replicated Database
-Maintenance*, 1987.) News does not wait for that: it is pushed at once.
+In each round a node starts an exchange with a peer, which reconciles their state for the nodes that
+the exchange covers. If their views are equal, they exchange only heartbeats. Otherwise both send
+digests, then the deltas that the other side lacks. (Push-pull anti-entropy: A. Demers et al.,
+*Epidemic Algorithms for Replicated Database Maintenance*, 1987.) Updates do not wait for a round:
+they are pushed immediately.
 
-A digest of all nodes need not fit a datagram. One half of it is for those of whom there is news,
-the rest for all in turn, so news travels in a number of rounds that grows with the logarithm of
-the cluster, and what was missed comes round in the end.
+The digests of all nodes need not fit in a datagram. Half of the space is for recently updated
+nodes, and the rest rotates through all nodes. So an update spreads in a number of rounds that is
+logarithmic in the cluster size, and missed updates are eventually repaired.
 """
 
 from __future__ import annotations
@@ -37,28 +37,28 @@ from laminar.model import Incarnation, NodeId
 from laminar.security.datagram_seal import DatagramSealer
 
 DIGEST_BYTES_TYPICAL = 32
-"""To guess how long it takes to talk about everybody."""
+"""Used to estimate how many rounds it takes to gossip about every node."""
 
 SLOWEST = 3.0
-"""By how much rounds are longer, at most, where this process is late again and again."""
+"""Maximum factor by which rounds are stretched while this process is repeatedly late."""
 
 JITTER = 0.05
-"""Rounds are longer or shorter by up to this part, so that nodes are not in step."""
+"""Relative jitter of the round interval, to keep nodes from synchronizing."""
 
 YOUNG_ROUNDS = 2
-"""In its first rounds, whatever a node says is a sign of life."""
+"""Initial rounds in which a node increments its heartbeat with each broadcast about itself."""
 
 LEAVING_ROUNDS = 5
-"""A node that leaves has this many times as many rounds, so that it need not stay for long."""
+"""Factor by which a leaving node speeds up its rounds, to exit sooner."""
 
 
 class GossipCore:
-    """One node's part in the gossip.
+    """The gossip state machine of one node.
 
-    ``now`` is seconds of any clock that does not go back, the same for all calls; ``rng`` is
-    all the chance there is. Call :meth:`on_tick` at :attr:`due`, which may be earlier after any
-    other call, and :meth:`on_datagram` for whatever arrives; send what they return; take
-    :meth:`take_events` after either.
+    ``now`` is in seconds of a monotonic clock, the same for all calls; ``rng`` is the only source
+    of randomness. Call :meth:`on_tick` at :attr:`due`, which any other call may move earlier, and
+    :meth:`on_datagram` for each datagram. After either, send the returned datagrams and call
+    :meth:`take_events`.
     """
 
     def __init__(
@@ -72,13 +72,13 @@ class GossipCore:
         wall_ns: int,
         now: float,
     ) -> None:
-        """``addr`` is where others reach this node; ``wall_ns`` the time of day at ``now``.
+        """``addr`` is this node's advertised address; ``wall_ns`` is the wall clock at ``now``.
 
         Raises :class:`~laminar.errors.ConfigError` when the sealer's payloads are too small.
         """
         self.health = LocalHealth(now, config.interval_s)
         self._own = Slot(node, incarnation, 0, Liveness(now, config.interval_s))
-        # What is left of a datagram of the node with the longest name for one delta of one item.
+        # Space for a single-item delta in a datagram from a node with the longest possible id.
         stranger = NODE_BYTES_MAX - 2 - len(node)
         room = sealer.payload_bytes_max - stranger - BASE_BYTES - DIGEST_BYTES_MAX
         self._view = View(config, self._own, room, wall_ns, now)
@@ -94,10 +94,10 @@ class GossipCore:
         self._differ = 0
         self._goodbye_known = False
         self._forgotten: dict[NodeId, Forgotten] = {}
-        """To be passed on to those who are taken for forgotten, in the next round."""
+        """Forgotten notices to relay to the affected nodes in the next round."""
         self._received: Counter[str] = Counter()
         self.entry_bytes_max = self._view.entry_bytes_max(node)
-        """Most bytes of a key and its value together: they must fit a datagram of any node."""
+        """Maximum size of a key plus its value: an entry must fit in any node's datagram."""
         if self.value_bytes_max < 1:
             raise ConfigError(
                 f"a datagram payload of {sealer.payload_bytes_max} bytes is too small for gossip: "
@@ -105,40 +105,40 @@ class GossipCore:
             )
         self._view.write(ADDR_KEY, addr, now, None)
 
-    # -- the own slot ---------------------------------------------------------------------------
+    # -- local slot -----------------------------------------------------------------------------
 
     @property
     def node(self) -> NodeId:
-        """The own node."""
+        """The local node's id."""
         return self._own.node
 
     @property
     def incarnation(self) -> Incarnation:
-        """The own incarnation, which may grow."""
+        """The local incarnation, which can increase."""
         return self._own.incarnation
 
     @property
     def error(self) -> NodeIdTakenError | None:
-        """Why this node has stopped, once it has."""
+        """The error that stopped this node, if any."""
         return self._life.error
 
     @property
     def value_bytes_max(self) -> int:
-        """Bytes of the largest value that fits whatever its key."""
+        """Maximum value size for any key, in bytes."""
         return self.entry_bytes_max - KEY_LENGTH_MAX
 
     def write(self, key: str, value: str, now: float, ttl_s: float | None = None) -> None:
-        """Set ``key`` in the own slot, for ``ttl_s`` seconds if that is given.
+        """Set ``key`` in the local slot, with an optional time to live ``ttl_s``.
 
-        Raises :class:`~laminar.errors.ConfigError` when it is reserved, too large for a
-        datagram, or one too many; nothing is written then.
+        Raises :class:`~laminar.errors.ConfigError` when it is reserved, too large for a datagram,
+        or exceeds the slot's limits; nothing is written then.
         """
         check_room(self._own, key, value, ttl_s, self.entry_bytes_max, self._config)
         self._view.expire(now)
         self._view.write(key, value, now, ttl_s)
 
     def delete(self, key: str, now: float) -> None:
-        """Remove ``key`` from the own slot; one that is not there is no error."""
+        """Delete ``key`` from the local slot; does nothing if it is absent."""
         check_writable(key)
         self._view.expire(now)
         keys = self._own.keys
@@ -147,12 +147,12 @@ class GossipCore:
             keys.collect(now - self._config.tombstone_s, self._config.tombstones_max)
 
     def announce(self, key: str, value: str | None, now: float) -> None:
-        """Set or delete a reserved key in the own slot."""
+        """Set or delete a reserved key in the local slot."""
         if self._own.keys.read(key, now) != value:
             self._view.write(key, value, now, None)
 
     def leave(self, now: float) -> None:
-        """Say goodbye. Go on ticking until it :attr:`is_goodbye_known`."""
+        """Announce a graceful leave. Keep ticking until :attr:`is_goodbye_known`."""
         if self._own.state is not MemberState.LEFT:
             self._round_due = now
             self._view.write(LEFT_KEY, "1", now, None)
@@ -160,13 +160,13 @@ class GossipCore:
 
     @property
     def is_goodbye_known(self) -> bool:
-        """Whether another node has heard the goodbye."""
+        """Whether a peer has acknowledged the leave."""
         return self._goodbye_known
 
     # -- reading --------------------------------------------------------------------------------
 
     def read(self, node: str, key: str, now: float) -> str | None:
-        """What ``key`` of ``node`` reads as; ``None`` also for a node that left."""
+        """The value of ``key`` on ``node``; ``None`` if it is absent or the node has left."""
         return None if key.startswith(RESERVED_PREFIX) else self._view.read(node, key, now)
 
     def scan(self, prefix: str, now: float) -> dict[NodeId, dict[str, str]]:
@@ -174,16 +174,16 @@ class GossipCore:
         return self._view.scan(prefix, now)
 
     def members(self) -> dict[NodeId, Member]:
-        """All nodes that are known, the own one included."""
+        """All known members, including this node."""
         return self._view.members()
 
     def take_events(self) -> list[Event]:
-        """What changed since the last call."""
+        """Drain the events since the last call."""
         return self._view.take_events()
 
     @property
     def alone(self) -> bool:
-        """Whether no other node is known that may be alive."""
+        """Whether all other known nodes are dead or have left."""
         return all(slot.state.gone for slot in self._view.others())
 
     def statistics(self) -> GossipStatistics:
@@ -207,12 +207,12 @@ class GossipCore:
             drops=dict(self._view.drops),
         )
 
-    # -- what others tell -------------------------------------------------------------------------
+    # -- external input ---------------------------------------------------------------------------
 
     def set_seeds(self, addrs: tuple[str, ...], now: float) -> None:
-        """Where to begin when nobody is known; also spoken to now and then otherwise.
+        """Set the seeds, contacted in every round while alone and occasionally afterwards.
 
-        Like the address of a node each may be a DNS name, see :attr:`unresolved`.
+        Like a node's address, a seed may be a DNS name; see :attr:`unresolved`.
         """
         self._view.seeds = tuple(addr for addr in addrs if addr != self._own.addr)
         for addr in self._view.seeds:
@@ -221,11 +221,11 @@ class GossipCore:
 
     @property
     def unresolved(self) -> list[str]:
-        """Names to be looked up. Take them out, and tell :meth:`resolved` what was found."""
+        """DNS names to resolve. The driver pops them and reports results to :meth:`resolved`."""
         return self._view.dns.unresolved
 
     def resolved(self, name: str, addrs: tuple[str, ...], now: float) -> None:
-        """``name`` stands for these numeric addresses; for none if it could not be looked up."""
+        """Record the numeric addresses of ``name``; empty if the lookup failed."""
         self._view.dns.answer(name, addrs, now)
         self._begin_if_first(now)
         if addrs and self.alone:
@@ -236,22 +236,22 @@ class GossipCore:
             self._view.become(self._own, MemberState.ALIVE, self._own.since)
 
     def reachable(self, node: NodeId, now: float, incarnation: int = 0) -> None:
-        """This node has just heard from ``node`` otherwise, say over a data connection.
+        """Record direct evidence that ``node`` is alive, such as traffic on a data connection.
 
-        It counts for no later life than ``incarnation``, if that is given.
+        With ``incarnation``, it does not apply to later incarnations.
         """
         slot = self._slot_of(node, incarnation)
         if slot is not None:
             self._detector.reached(slot, now)
 
     def unreachable(self, node: NodeId, now: float, incarnation: int = 0) -> None:
-        """This node has just failed to reach ``node`` otherwise; see :meth:`reachable`."""
+        """Record a failure to reach ``node`` outside gossip; see :meth:`reachable`."""
         slot = self._slot_of(node, incarnation)
         if slot is not None:
             self._detector.unreached(slot, now)
 
     def _slot_of(self, node: NodeId, incarnation: int) -> Slot | None:
-        """That of another node, unless it is of a later life."""
+        """The slot of a remote node, unless it has a later incarnation."""
         slot = self._view.slots.get(node)
         if slot is None or slot is self._own or 0 < incarnation < slot.incarnation:
             return None
@@ -260,9 +260,9 @@ class GossipCore:
     # -- ticks and datagrams ----------------------------------------------------------------------
 
     def set_clock(self, wall_ns: int, now: float) -> None:
-        """Tell the time of day at ``now``, before each tick.
+        """Set the wall-clock time at ``now``; call before each tick.
 
-        ``now`` may rest while a machine sleeps, and the time of day may be set.
+        ``now`` may pause while the machine is suspended, and the wall clock may be stepped.
         """
         self._view.set_clock(wall_ns, now)
 
@@ -275,7 +275,7 @@ class GossipCore:
         return min(self._round_due, self._detector.due, self._view.next_expiry, news)
 
     def on_tick(self, now: float, rng: Random) -> list[Outgoing]:
-        """Do what is due: begin a round, ask again who has not answered, tell what is new."""
+        """Run the due work: start a round, repeat unanswered pings, broadcast updates."""
         if self.error is not None:
             return []
         out: list[Outgoing] = []
@@ -325,12 +325,12 @@ class GossipCore:
         pause = self._config.interval_s * rng.uniform(1 - JITTER, 1 + JITTER)
         if self._own.state is MemberState.LEFT:
             return now + pause / LEAVING_ROUNDS
-        # Who has no time makes less work, and does not make up for what was late.
+        # An overloaded node slows down, and does not catch up on missed rounds.
         pause *= min(self.health.stretch, SLOWEST)
         return max(self._round_due, now - self._config.interval_s / 2) + pause
 
     def _gather_news(self) -> None:
-        """See what happened that others are to hear of at once."""
+        """Queue new updates and failure detector reports for broadcast."""
         for node, before in self._view.take_news().items():
             self._builder.note(node)
             self._broadcasts.changed(node, before)
@@ -339,7 +339,7 @@ class GossipCore:
     def _tell_news(self, now: float, rng: Random) -> list[Outgoing]:
         news, silent = self._broadcasts.take(now)
         if self._round <= YOUNG_ROUNDS and self.node in news:
-            self._own.heartbeat += 1  # so that who has just heard of it sees that it lives
+            self._own.heartbeat += 1  # so that peers that just discovered it see it as alive
         listened = self.health.listened(now)
         return [
             self._builder.push(addr, news, silent, now, listened)
@@ -347,14 +347,14 @@ class GossipCore:
         ]
 
     def greet(self, addr: str, now: float, rng: Random) -> Outgoing:
-        """Start an exchange with ``addr`` now. It becomes a seed: strangers get short replies."""
+        """Start an exchange with ``addr``, added as a seed: unknown addresses get short replies."""
         self.set_seeds(tuple(dict.fromkeys([*self._view.seeds, addr])), now)
         return self._builder.syn(addr, None, True, self.health.listened(now), rng)
 
     def on_datagram(self, source: str, datagram: bytes, now: float, rng: Random) -> list[Outgoing]:
-        """Take in a datagram from the address ``source``; return the answer, if it gets one.
+        """Process a datagram from the address ``source``, and return the replies.
 
-        Nothing that can arrive raises; what is refused is counted by its reason.
+        Never raises on bad input; rejected datagrams are counted by reason.
         """
         if self.error is not None:
             return []
@@ -383,7 +383,7 @@ class GossipCore:
         speaker = view.slots.get(sender)
         if speaker is not None and speaker.addr is not None:
             view.dns.heard(speaker.addr, source)
-        if self._own.state is MemberState.JOINING and message.digests:  # of a node, not a ping
+        if self._own.state is MemberState.JOINING and message.digests:  # a UDP ping has no digest
             view.become(self._own, MemberState.ALIVE, listened)
             self._broadcasts.lives(self.node)
         answer = Answer(self._builder, view, sender, source, message, size_bytes)
@@ -409,7 +409,7 @@ class GossipCore:
         return out
 
     def _take_forgotten(self, life: Forgotten, now: float, rng: Random) -> None:
-        """Somebody has forgotten a life, and believes in none that is not later."""
+        """Handle a notice that a peer forgot an incarnation and accepts only later ones."""
         if life.node == self.node:
             self._life.outlive(life, now, rng)
         elif life.node in self._view.slots:
@@ -434,7 +434,7 @@ class GossipCore:
     def _compare(
         self, sender: NodeId, message: Message, answer: Answer, listened: float, rng: Random
     ) -> None:
-        """Take in heartbeats, if they are those of the view that is here, too."""
+        """Compare the sender's view with the local one, and apply its heartbeats if they match."""
         speaker = self._view.slots.get(sender)
         if message.heartbeats is None:
             # Digests of others instead of heartbeats: the views differ.
@@ -456,12 +456,12 @@ class GossipCore:
                 self._life.renew(rng)
 
     def _note_known(self, message: Message) -> None:
-        """What is told on by others need not be told so often."""
+        """Cancel the retransmission of updates that peers are already spreading."""
         for node in message.told - self._view.news.keys():
             self._broadcasts.heard(node)
 
     def _take_hint(self, hint: Hint, answer: Answer, listened: float, rng: Random) -> None:
-        """Somebody says that a node does not answer."""
+        """Handle a peer's hint that a node is unresponsive."""
         if hint.node != self.node:
             slot = self._view.slots.get(hint.node)
             if slot is None or slot.incarnation != hint.incarnation:
@@ -472,7 +472,7 @@ class GossipCore:
                 self._detector.hinted(slot, hint, listened)
         elif hint.incarnation == self.incarnation:
             if hint.heartbeat > self._own.heartbeat:
-                self._life.renew(rng)  # never said so
+                self._life.renew(rng)  # this node never issued that heartbeat
             elif hint.heartbeat == self._own.heartbeat:
                 self._received["refutations"] += 1
                 self._own.heartbeat += 1

@@ -1,4 +1,4 @@
-"""Whose turn it is to be talked about."""
+"""Round-robin rotation of the nodes whose digests are gossiped."""
 
 from __future__ import annotations
 
@@ -9,10 +9,10 @@ from laminar.model import NodeId
 
 
 class Rotation:
-    """Goes round all nodes in an order of its own, from where it stopped the last time.
+    """Cycles through all nodes, resuming where the previous call stopped.
 
-    So whatever part of them fits a datagram, each gets its turn once per round trip; the order
-    is random, so that no two nodes talk about the same ones in step.
+    Each node is covered once per cycle, however few fit in a datagram. The order is random, so that
+    no two nodes gossip about the same members in lockstep.
     """
 
     def __init__(self) -> None:
@@ -24,7 +24,7 @@ class Rotation:
         return len(self._order)
 
     def add(self, node: NodeId, rng: Random) -> None:
-        """``node`` gets a random place."""
+        """Insert ``node`` at a random position."""
         if node in self._place:
             return
         self._order.append(node)
@@ -32,7 +32,7 @@ class Rotation:
         self._swap(len(self._order) - 1, rng.randrange(len(self._order)))
 
     def discard(self, node: NodeId) -> None:
-        """``node`` is no longer in it."""
+        """Remove ``node`` if present."""
         place = self._place.get(node)
         if place is None:
             return

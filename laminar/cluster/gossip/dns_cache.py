@@ -1,9 +1,9 @@
-"""DNS cache: the numeric addresses behind the names by which members and seeds are known.
+"""DNS cache: the numeric addresses of members and seeds that are known by name.
 
-It never waits. Whoever wants to send to a name gets the addresses that were found last, and the
-name is noted for the driver to look up if that was long ago. A lookup that fails changes nothing,
-so a DNS server that is down separates nobody who has met. DNS may also be behind: where a member
-speaks from counts as one more of its addresses.
+It never blocks. A lookup returns the cached addresses and, if they are stale, queues the name for
+the driver to resolve. A failed resolution keeps the cached addresses, so a DNS outage does not
+partition existing members. DNS may also be out of date, so the source address of a member's
+datagrams counts as one of its addresses.
 """
 
 from __future__ import annotations
@@ -14,15 +14,15 @@ from laminar.net.address import ip_version
 
 
 class _Entry:
-    """What is known of one name."""
+    """The cache entry of one name."""
 
     __slots__ = ("due", "found", "source", "turn")
 
     def __init__(self) -> None:
         self.found: tuple[str, ...] = ()
-        """What the last lookup found."""
+        """Result of the last successful lookup."""
         self.source: str | None = None
-        """Where the member of that name spoke from last."""
+        """Source address of the member's latest datagram."""
         self.due = -inf
         """When it is to be looked up again."""
         self.turn = 0
@@ -35,10 +35,10 @@ class _Entry:
 
 
 class DnsCache:
-    """At most ``names_max`` names; the one that was met first is forgotten first."""
+    """Caches at most ``names_max`` names, with FIFO eviction."""
 
     def __init__(self, lifetime_s: float, names_max: int) -> None:
-        """Use what a lookup found for ``lifetime_s`` before the name is looked up again."""
+        """Results are cached for ``lifetime_s`` before the name is resolved again."""
         self.unresolved: list[str] = []
         """Names to be looked up now; each is in here once until :meth:`answer` is called."""
         self._lifetime_s = lifetime_s
@@ -46,16 +46,16 @@ class DnsCache:
         self._entries: dict[str, _Entry] = {}
 
     def known(self, addr: str) -> tuple[str, ...]:
-        """The numeric addresses that ``addr``, ``host:port``, stands for, as far as is known."""
+        """The cached numeric addresses of ``addr`` (``host:port``); triggers no lookup."""
         if ip_version(addr) is not None:
             return (addr,)
         entry = self._entries.get(addr)
         return () if entry is None else entry.addrs
 
     def look_up(self, addr: str, now: float) -> tuple[str, ...]:
-        """The same for somebody who sends there.
+        """Like :meth:`known`, for sending: also queues a lookup if the entry is stale.
 
-        Of several addresses each comes first in its turn: one may be out of reach.
+        The addresses are rotated on each call, because one may be unreachable.
         """
         if ip_version(addr) is not None:
             return (addr,)
@@ -73,14 +73,14 @@ class DnsCache:
         return addrs[first:] + addrs[:first]
 
     def answer(self, name: str, addrs: tuple[str, ...], now: float) -> None:
-        """Take in what a lookup found: nothing if it failed."""
+        """Record the result of a lookup; ``addrs`` is empty if it failed."""
         entry = self._entries.get(name)
         if entry is not None:
             entry.found = addrs or entry.found
             entry.due = now + self._lifetime_s
 
     def heard(self, name: str, source: str) -> None:
-        """The member that is known by ``name`` spoke from the address ``source``."""
+        """Record ``source`` as the latest source address of the member at ``name``."""
         entry = self._entries.get(name)
         if entry is not None:
             entry.source = source

@@ -1,14 +1,15 @@
 """Duplicate node ids: whether another live process claims to be this node.
 
-Lives of a node are told apart by their incarnation, and the highest counts. A node that hears
-of itself under a higher one has either lived before, with a clock that was ahead, or is slandered,
-or has a double: a second process under its name. In the first two cases it takes a higher
-incarnation still. The double differs from them in that its heartbeat goes on.
+A node's highest incarnation wins. If gossip reports a higher incarnation than the node's own, it
+comes from an earlier run whose clock was ahead, from a false report, or from a duplicate: a second
+process with the same id. In the first two cases the node takes a still higher incarnation. Only a
+duplicate's heartbeat keeps increasing.
 
-- A node that has just started takes the higher number at once: it is the later of two.
-- One that is settled watches the claim. When its heartbeat still grows after ``CLAIM_ROUNDS``,
-  and has grown in ``CLAIM_BEATS`` of them, it is alive, came later, and has the name: some who
-  tell of it late do not make it live. When it grows no more, it is outbid.
+- A node that has just started takes a higher incarnation immediately: it is the newer process.
+- A settled node observes the claim. If the claimed heartbeat still increases after
+  ``CLAIM_ROUNDS``, and has increased in ``CLAIM_BEATS`` of them, the duplicate is alive and newer,
+  and keeps the id; a few delayed reports are not enough. If the heartbeat stalls, the node
+  overrides the claim.
 """
 
 from __future__ import annotations
@@ -19,13 +20,13 @@ from typing import Final
 from laminar.model import Incarnation
 
 SETTLED_ROUNDS: Final = 20
-"""A node that has started no longer ago takes itself for the later one of two."""
+"""Rounds after startup during which a node assumes that it is the newer process."""
 
 CLAIM_ROUNDS: Final = 8
-"""How long a claim's heartbeat has to grow, or to rest."""
+"""Rounds for which a claim's heartbeat must keep increasing, or stall, before a verdict."""
 
 CLAIM_BEATS: Final = 4
-"""In how many of these rounds it has to have grown at least."""
+"""Minimum number of these rounds in which it must have increased."""
 
 
 class Verdict(Enum):
@@ -35,23 +36,23 @@ class Verdict(Enum):
     RENEW = "renew"
     """Take the incarnation after the claimed one."""
     YIELD = "yield"
-    """Another live process has the name, and came later."""
+    """A newer live process has the same id."""
 
 
 class DuplicateIdDetector:
-    """Claims to a node's name by others. Rounds are counted from its start."""
+    """Tracks other processes' claims to this node's id. Rounds are counted from startup."""
 
     def __init__(self) -> None:
         self.claimed = Incarnation(0)
-        """The highest incarnation that somebody else is said to have."""
+        """The highest incarnation claimed by another process."""
         self._heartbeat = 0
         self._first: int | None = None
         self._grown = 0
         self._beats = 0
-        """In how many rounds it grew since it was first heard of."""
+        """Rounds in which the claim advanced since it was first seen."""
 
     def hear(self, claimed: Incarnation, heartbeat: int, round_: int) -> Verdict:
-        """The node is said to have that incarnation and heartbeat, both not issued by it."""
+        """Record a reported incarnation and heartbeat that this node did not issue."""
         if self._first is None:
             self._first = self._grown = round_
             self.claimed, self._heartbeat, self._beats = claimed, heartbeat, 0
@@ -66,7 +67,7 @@ class DuplicateIdDetector:
         return Verdict.NOTHING
 
     def tick(self, round_: int) -> Verdict:
-        """Whether a claim has rested for long enough to be none."""
+        """Return ``RENEW`` once a claim has stalled for ``CLAIM_ROUNDS``."""
         if self._first is not None and round_ - self._grown >= CLAIM_ROUNDS:
             return self._settle()
         return Verdict.NOTHING

@@ -1,18 +1,18 @@
-"""Who is taken for dead, and when: the transitions of a member's state that time brings.
+"""Failure detector: the time-driven transitions of a member's state.
 
 ::
 
     JOINING ──sign of life──▶ ALIVE ──silence──▶ SUSPECT ──more silence──▶ DEAD ──forget_s──▶ ∅
        └──────silence──────▶ DEAD     ◀──sign of life── SUSPECT, DEAD      LEFT ──forget_s──▶ ∅
 
-A sign of life is a heartbeat higher than any before, whoever tells it, a word from the node
-itself, or direct evidence. What this node saw for itself counts for more than what it is told: a
-node that it reached a moment ago is not suspected whatever the silence, and one that it failed to
-reach is suspected at once. But nobody is taken for dead whose heartbeat goes on.
+A sign of life is a new highest heartbeat from any source, a message from the node itself, or direct
+evidence. Local observations outweigh gossip: a node that was just reached is not suspected however
+long its silence, and one that could not be reached is suspected immediately. But a node whose
+heartbeat keeps increasing is never declared dead.
 
-Who does not answer is asked again and again (:mod:`.pending_pings`), and when some of that was in
-vain others are told. They ask, too, and each believes its own ears. (That others look before a node
-is suspected: A. Das, I. Gupta, A. Motivala, *SWIM*, 2002.)
+An unresponsive node is pinged repeatedly (:mod:`.pending_pings`), and after several timeouts a hint
+is broadcast. Each receiver pings the node too and decides for itself. (Probing by other members
+before suspicion: A. Das, I. Gupta, A. Motivala, *SWIM*, 2002.)
 """
 
 from __future__ import annotations
@@ -31,23 +31,23 @@ from laminar.config import GossipConfig
 from laminar.model import Incarnation, NodeId
 
 PINGS_MAX = 64
-"""Nodes that are asked at a time; more are not because of what others say."""
+"""Number of pending pings at which hints no longer trigger new ones."""
 
 CALM = 3
-"""By how much pings are rarer once others ask, too, where nothing is lost."""
+"""Factor by which pings slow down once peers ping the node too, if packet loss is low."""
 
 EVIDENCE_MARGIN = 1.5
-"""Direct evidence counts for this many times as long as there usually is between two."""
+"""Direct evidence stays valid for this multiple of its usual interval."""
 
 EVIDENCE_DECAY = 0.75
-"""What is left, with each further one, of how long it was before."""
+"""Fraction of the previous validity period that carries over to new evidence."""
 
 SUSPECT_INTERVALS = 1.5
-"""How long one must have been silent to be suspect, besides having not answered."""
+"""Intervals of silence, in addition to unanswered pings, before a node becomes suspect."""
 
 
 class FailureDetector:
-    """Judges the nodes of a view. ``listened`` is as in :class:`~.view.View`."""
+    """Detects failures among the nodes of a view. ``listened`` is as in :class:`~.view.View`."""
 
     def __init__(self, config: GossipConfig, view: View, health: LocalHealth) -> None:
         self._config = config
@@ -56,15 +56,15 @@ class FailureDetector:
         self._deviations = deviations_at(config.phi_threshold)
         self.pings = PendingPings(config.interval_s)
         self.silent: list[NodeId] = []
-        """Of whom others are to be told that they do not answer."""
+        """Nodes to broadcast as unresponsive."""
         self.cleared: list[NodeId] = []
-        """Of whom others are to be told that they live after all."""
+        """Nodes to broadcast as alive."""
         self.suspected = 0
         """How often a node became suspect."""
         self.died = 0
-        """How often a node was taken for dead."""
+        """How often a node was declared dead."""
 
-    # -- what is seen and heard -------------------------------------------------------------------
+    # -- observations -----------------------------------------------------------------------------
 
     def heard(
         self,
@@ -74,14 +74,14 @@ class FailureDetector:
         direct: bool,
         listened: float,
     ) -> None:
-        """Somebody told of a life of the node of ``slot``; if ``direct``, the node itself."""
+        """Record a heartbeat for ``slot``; ``direct`` means that the node itself sent it."""
         if incarnation != slot.incarnation:
             return
         grew = heartbeat > slot.heartbeat
         if grew:
             slot.heartbeat = heartbeat
             slot.liveness.hear(listened)
-        # What is older than what is known may have waited for long in the network.
+        # A message with an older heartbeat may have been delayed in the network.
         spoke = direct and heartbeat == slot.heartbeat
         if spoke:
             slot.spoke = listened
@@ -95,15 +95,15 @@ class FailureDetector:
             self._live(slot, listened)
 
     def hinted(self, slot: Slot, hint: Hint, listened: float) -> bool:
-        """Somebody says that this node does not answer. Returns whether it will be asked now.
+        """Handle a hint that the node is unresponsive; return whether it will be pinged now.
 
-        That is all that comes of it, so a lie costs a ping.
+        A hint alone never makes a node suspect, so a false one costs only a ping.
         """
         if slot.state.gone or hint.incarnation != slot.incarnation:
             return False
         if self.spoke_lately(slot, listened):
             return False
-        # That it is known to have lived till then is no sign that it lives now.
+        # The hint's heartbeat is from the past: record it, but not as a sign of life.
         slot.heartbeat = max(slot.heartbeat, hint.heartbeat)
         ping = self.pings.get(slot.node)
         if ping is None and len(self.pings) >= PINGS_MAX:
@@ -116,16 +116,16 @@ class FailureDetector:
         return True
 
     def spoke_lately(self, slot: Slot, listened: float) -> bool:
-        """Whether there is no need to ask the node whether it lives."""
+        """Whether the node sent a message so recently that a ping is unnecessary."""
         return listened < slot.spoke + self._config.interval_s / 2
 
     def asked(self, slot: Slot, listened: float) -> None:
-        """A message was sent to this node that it is to answer."""
+        """Record that the node was sent a message that requires a reply."""
         if not slot.state.gone and not slot.unheard:
             self.pings.asked(slot.node, listened, self._health.stretch)
 
     def reached(self, slot: Slot, now: float) -> None:
-        """This node has heard from that one over another way than gossip."""
+        """Record direct evidence, from outside gossip, that the node is alive."""
         listened = self._health.listened(now)
         slot.evidence_s = self._evidence_s(slot, listened)
         slot.reached, slot.unreached_until = listened, -1.0
@@ -135,19 +135,19 @@ class FailureDetector:
             self._view.become(slot, MemberState.ALIVE, listened)
 
     def _evidence_s(self, slot: Slot, listened: float) -> float:
-        """How long evidence that is seen now will count: until the next one is overdue.
+        """How long new direct evidence stays valid: until the next is overdue.
 
-        A busy connection shows in every round that its peer lives, so its silence means
-        something at once; an idle one shows it only now and then.
+        A busy connection provides evidence in every round, so its silence is significant
+        immediately; an idle one provides it only occasionally.
         """
         longest = self._config.direct_evidence_s
         if slot.unheard or slot.reached < 0:
-            return longest  # nothing else speaks for this node, or this is the first one
+            return longest  # the only source of evidence, or the first sample
         usual = EVIDENCE_MARGIN * (listened - slot.reached)
         return min(longest, max(usual, slot.evidence_s * EVIDENCE_DECAY))
 
     def unreached(self, slot: Slot, now: float) -> None:
-        """This node tried to reach that one over another way than gossip, and failed."""
+        """Record a failed attempt to reach the node outside gossip."""
         listened = self._health.listened(now)
         slot.unreached_until = listened + self._config.direct_evidence_s
         slot.reached, slot.evidence_s = -1.0, 0.0
@@ -155,7 +155,7 @@ class FailureDetector:
             self._suspect(slot, listened)
 
     def hand_over(self, broadcasts: BroadcastQueue) -> None:
-        """Have others told of who does not answer, and of who lives after all."""
+        """Move the reports of unresponsive and recovered nodes to ``broadcasts``."""
         for node in self.silent:
             broadcasts.silent(node)
         for node in self.cleared:
@@ -163,10 +163,10 @@ class FailureDetector:
         self.silent.clear()
         self.cleared.clear()
 
-    # -- judging ----------------------------------------------------------------------------------
+    # -- state transitions ------------------------------------------------------------------------
 
     def look(self, now: float) -> None:
-        """To be called once per round."""
+        """Apply the timeouts to every member; call once per round."""
         listened = self._health.listened(now)
         stretch = self._health.stretch
         for slot in list(self._view.others()):
@@ -189,7 +189,7 @@ class FailureDetector:
         return self._health.at(self.pings.due)
 
     def take_unanswered(self, now: float) -> list[Slot]:
-        """Judge those who have not answered yet, and return whom of them to ask again now."""
+        """Evaluate the pings that timed out, and return the nodes to ping again now."""
         listened = self._health.listened(now)
         again: list[Slot] = []
         for node, ping in self.pings.take_due(listened):
@@ -197,7 +197,7 @@ class FailureDetector:
             if slot is None or slot.state.gone or self._judge(slot, ping, listened):
                 self.pings.drop(node)
             else:
-                # Others ask now, too; where nothing is lost there is no hurry.
+                # Peers ping it too, so back off unless the network is lossy.
                 calm = ping.told and self.pings.extra_intervals == 0
                 stretch = self._health.stretch * (CALM if calm else 1)
                 self.pings.again(ping, listened, self._judged_at(slot, ping), stretch)
@@ -205,7 +205,7 @@ class FailureDetector:
         return again
 
     def _judge(self, slot: Slot, ping: Ping, listened: float) -> bool:
-        """Draw conclusions from silence; return whether asking on is of no use."""
+        """Update the node's state after a ping timeout; return whether to stop pinging."""
         if not self.pings.in_vain(ping):
             return False
         if slot.state is MemberState.JOINING:
@@ -216,7 +216,7 @@ class FailureDetector:
         if slot.state is MemberState.ALIVE:
             if listened >= self._judged_at(slot, ping):
                 self._suspect(slot, listened)
-                # Some may not have heard it, and some may hear the node all the same.
+                # Repeat the hint: some peers may have missed it, and some may still reach the node.
                 self.silent.append(slot.node)
             elif listened >= ping.since + 2 * self._respite():
                 slot.unheard = True
@@ -227,17 +227,17 @@ class FailureDetector:
         return False
 
     def _judged_at(self, slot: Slot, ping: Ping) -> float:
-        """When the node of ``slot`` is suspect, or dead if it is, if nothing is heard."""
+        """When continued silence makes the node suspect, or dead if it is already suspect."""
         if slot.state is MemberState.SUSPECT:
             patience = self._respite()
             if slot.liveness.heard > ping.since + self._config.interval_s:
-                patience *= 2  # it has shown that it lives although it does not answer
+                patience *= 2  # it showed a sign of life although it does not answer
         else:
             patience = SUSPECT_INTERVALS * self._config.interval_s * self._health.stretch
         return self._since(slot, ping) + patience
 
     def _since(self, slot: Slot, ping: Ping) -> float:
-        """Since when there has been neither an answer nor any other sign of life."""
+        """Start of the current period without a reply or any other sign of life."""
         return max(ping.since, slot.liveness.heard, slot.reached_until)
 
     def _respite(self) -> float:
@@ -260,14 +260,14 @@ class FailureDetector:
         if slot.state is MemberState.ALIVE or slot.state is MemberState.LEFT:
             return
         if listened < slot.unreached_until:
-            slot.since = listened  # it lives, but out of reach: not dead, and still suspect
+            slot.since = listened  # alive but unreachable: not dead, and still suspect
         else:
             if slot.state in (MemberState.DEAD, MemberState.JOINING):
                 self.cleared.append(slot.node)
             self._view.become(slot, MemberState.ALIVE, listened)
 
     def _clear(self, slot: Slot) -> None:
-        """Tell others once that it lives, if it is said not to answer."""
+        """Broadcast once that the node is alive, if it was reported as unresponsive."""
         ping = self.pings.get(slot.node)
         if ping is not None and ping.told and not ping.cleared:
             ping.cleared = True

@@ -1,11 +1,10 @@
-"""Heartbeats of a whole view, half a byte for each, between two who have the same view.
+"""Compact heartbeat digest: four bits per node, between peers with the same view.
 
-Where nothing changes all views are equal but for heartbeats. So these travel without the names:
-in the order of the names, of each heartbeat the lowest four bits, and a tag, which is a hash of
-the view (who is in it, in which life, at which versions) and of the whole heartbeats. Who has the
-same view takes each to be the one nearest to what it knows, and knows from the tag whether all of
-it is right: that it has the same view, and that no heartbeat was further off than four bits tell.
-If not, nothing of it counts, and digests are exchanged.
+In a steady state, views differ only in heartbeats, so node ids are omitted. The digest has the low
+four bits of each heartbeat, in node id order, and a tag: a hash of the view (members, incarnations
+and versions) and of the full heartbeats. The receiver expands each to the value nearest to its own,
+then checks the tag, which verifies that the views are equal and that no heartbeat was out of range.
+On a mismatch it discards the heartbeats, and full digests are exchanged.
 """
 
 from __future__ import annotations
@@ -22,11 +21,11 @@ from laminar.model import NodeId
 
 _ROW: Final = struct.Struct(">QQB")
 _RANGE: Final = 16
-"""How many heartbeats are told apart."""
+"""Number of distinct values in four bits."""
 
 
 class HeartbeatDigest:
-    """The nodes of a view that are not gone, in the order of their names."""
+    """The nodes of a view that are not gone, sorted by id."""
 
     def __init__(self, slots: Mapping[NodeId, Slot]) -> None:
         self._slots = slots
@@ -36,28 +35,28 @@ class HeartbeatDigest:
         self._next = 0
 
     def changed(self) -> None:
-        """A node came, went or changed in any way but by its heartbeat."""
+        """Invalidate the cache after any change to the view other than a heartbeat."""
         self._fresh = False
 
     def __len__(self) -> int:
         return len(self._look())
 
     def after(self, node: NodeId) -> list[Slot]:
-        """All others, beginning with the one that follows ``node`` in a ring of all."""
+        """All other nodes in ring order, starting with the successor of ``node``."""
         order = self._look()
         place = bisect_left(order, node, key=_name)
         ring = order[place:] + order[:place]
         return ring[1:] if ring and ring[0].node == node else ring
 
     def next_part(self, room_bytes: int) -> Heartbeats:
-        """As many heartbeats as there is room for; the next part has those that follow."""
+        """The heartbeats that fit in ``room_bytes``; the next call continues after them."""
         nodes, room = len(self._look()), 2 * max(0, room_bytes)
         start = self._next if self._next < nodes and room < nodes else 0
         self._next = start + room
         return self.part(start, room)
 
     def part(self, start: int, count: int) -> Heartbeats:
-        """The heartbeats of up to so many nodes, an even number, from that place on."""
+        """The heartbeats of up to ``count`` nodes (an even number), from index ``start``."""
         beats = [slot.heartbeat for slot in self._look()[start : start + count]]
         low = [beat % _RANGE for beat in beats] + [0] * (len(beats) % 2)
         packed = bytes(
@@ -70,7 +69,7 @@ class HeartbeatDigest:
         return beats.start == 0 and 2 * len(beats.low) >= len(self._look())
 
     def read(self, beats: Heartbeats) -> list[tuple[Slot, int]] | None:
-        """Whose heartbeat is said to be what; ``None`` if it is of another view."""
+        """Decode ``beats`` into slots and heartbeats; ``None`` if they are from another view."""
         order = self._look()[beats.start : beats.start + 2 * len(beats.low)]
         if len(order) + len(order) % 2 != 2 * len(beats.low):
             return None
@@ -107,5 +106,5 @@ def _name(slot: Slot) -> NodeId:
 
 def _row(slot: Slot) -> bytes:
     name = slot.node.encode()
-    # With the length of the name no two views have the same rows.
+    # The length prefix makes the concatenated rows unambiguous.
     return _ROW.pack(slot.incarnation, slot.keys.max_version, len(name)) + name

@@ -88,5 +88,5 @@ class GossipKv:
     def _check_running(self) -> None:
         with self._core as core:
             if core.error is not None:
-                # One of its own: raised again while it is handled, one would be its own context.
+                # A new instance: re-raising the stored one could make it its own context.
                 raise NodeIdTakenError(str(core.error))

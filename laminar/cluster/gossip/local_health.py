@@ -1,32 +1,32 @@
-"""Local health: how late this process itself is, and by how much it has more patience then.
+"""Local health: measures this process's own lag, and stretches timeouts accordingly.
 
-The main cause of false suspicion is one's own pause: what others said meanwhile lies unread.
-So the time by which a tick comes late counts as nobody's silence, and for a while after it
-more patience is had with everybody. (A. Dadgar, J. Phillips, J. Currey, *Lifeguard: Local
-Health Awareness for More Accurate Failure Detection*, 2018.)
+The main cause of false suspicion is a local pause, during which incoming messages are not read. So
+the delay of a tick does not count as any peer's silence, and all timeouts are longer for a while
+afterwards. (A. Dadgar, J. Phillips, J. Currey, *Lifeguard: Local Health Awareness for More
+Accurate Failure Detection*, 2018.)
 """
 
 from __future__ import annotations
 
 
 class LocalHealth:
-    """How well this process keeps time."""
+    """Tracks how late this process's ticks are."""
 
     SCORE_MAX = 8
     LATE_INTERVALS = 0.5
-    """A tick that is later than that is late; the clock rests from then on until it comes."""
+    """Delay, in intervals, after which a tick is late; :meth:`listened` pauses until it runs."""
 
     def __init__(self, now: float, interval_s: float) -> None:
         self._interval_s = interval_s
         self._due = now + interval_s
         self._missed_s = 0.0
         self.score = 0
-        """0 when all is well; grows with every late tick, and shrinks with every other."""
+        """0 when healthy; incremented by each late tick, decremented by each punctual one."""
         self.latest_s = 0.0
-        """By how much the last tick was late."""
+        """Delay of the latest tick."""
 
     def tick(self, now: float, due: float) -> None:
-        """A tick; the next one is due at ``due``."""
+        """Record a tick; the next one is due at ``due``."""
         self.latest_s = max(0.0, now - self._due)
         late = self.latest_s - self._interval_s * self.LATE_INTERVALS
         self._due = max(due, self._due)
@@ -37,14 +37,14 @@ class LocalHealth:
             self.score = max(0, self.score - 1)
 
     def listened(self, now: float) -> float:
-        """The time on a clock that rests while this process does."""
+        """The listening time: a clock that excludes this process's pauses."""
         return min(now, self._due + self._interval_s * self.LATE_INTERVALS) - self._missed_s
 
     def at(self, listened: float) -> float:
-        """When that clock will show that time, if it does not rest."""
+        """Convert a listening time to the caller's clock, assuming no further pause."""
         return listened + self._missed_s
 
     @property
     def stretch(self) -> float:
-        """By how much all timeouts are longer now."""
+        """The current multiplier for all timeouts."""
         return 1.0 + self.score

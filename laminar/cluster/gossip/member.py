@@ -1,4 +1,4 @@
-"""What a node is, as far as another one knows."""
+"""Cluster members and their states, as seen by one node."""
 
 from __future__ import annotations
 

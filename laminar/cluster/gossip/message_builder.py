@@ -1,4 +1,4 @@
-"""What is said to whom: fills the messages of one node."""
+"""Builds the outgoing gossip messages of one node."""
 
 from __future__ import annotations
 
@@ -34,18 +34,17 @@ _ANSWERS = {
 }
 
 SYN_BYTES_MIN = 160
-"""Who does not know this node's address answers with no more bytes than it was sent: these are
-enough for the digest of a node that has a usual name."""
+"""Padded size of a SYN. A peer that does not know this node's address replies with no more bytes
+than it received; this is enough for the digest of a node with a typical id."""
 
 FORGOTTEN_MAX = 4
-"""Of so many forgotten nodes is told, at most, whoever says that they live, and so many of those
-in a round."""
+"""Maximum number of forgotten notices per reply, and of notices relayed per round."""
 
 FIRST_ITEMS = 4
-"""So many changes of each node come before all others: the first keys of a node are addresses."""
+"""Changes of each node that are sent before all others: a node's first keys are its addresses."""
 
 DOUBT_INTERVALS = 10
-"""So long after a death it is told to those whose view differs."""
+"""Intervals for which a death is reported to peers whose view differs."""
 
 
 class Outgoing(NamedTuple):
@@ -65,7 +64,7 @@ class MessageBuilder:
         self._view = view
         self._sealer = sealer
         self._news: dict[NodeId, int] = {}
-        """Until which round a node is talked about first."""
+        """The last round in which each recently updated node has priority."""
         self._round = 0
         self._spread = 1
         self._overhead_bytes = len(sealer.seal(b""))
@@ -73,25 +72,25 @@ class MessageBuilder:
         self.priority = tuple({*config.priority_prefixes} - {*GossipConfig().priority_prefixes})
 
     def begin_round(self, round_: int) -> None:
-        """News is talked about first for as many rounds as it takes to reach everybody."""
+        """Start a round. An update has priority for as many rounds as it needs to spread."""
         nodes = len(self._view.slots)
         self._round = round_
         self._spread = 2 + 2 * ceil(log(nodes + 1, self._config.fanout_max + 1))
         self._news = {node: until for node, until in self._news.items() if until >= round_}
 
     def note(self, node: NodeId) -> None:
-        """There is news of ``node``."""
+        """Prioritize ``node``, which has an update."""
         self._news[node] = self._round + self._spread
 
     def syn(
         self, addr: str, slot: Slot | None, differ: bool, listened: float, rng: Random
     ) -> Outgoing:
-        """Begin an exchange with the node of ``slot``, or with a seed, at ``addr``.
+        """Start an exchange with the node of ``slot``, or with a seed, at ``addr``.
 
-        With digests if its view is likely to ``differ``.
+        Includes digests if the peer's view is likely to ``differ``.
         """
         view = self._view
-        # Else it may not know this life, or where it is.
+        # Otherwise the peer may not know this node's incarnation or address.
         settled = slot is not None and slot.agrees and view.own.node not in self._news
         writer = self._opening(Kind.SYN, known=settled)
         heartbeats = view.heartbeats.next_part(writer.free_bytes - HEARTBEATS_OVERHEAD_BYTES)
@@ -104,9 +103,9 @@ class MessageBuilder:
         return self.send(addr, writer)
 
     def ping(self, slot: Slot, addr: str, lossy: bool) -> Outgoing:
-        """Ask a node that does not answer to show that it lives, later than is known here.
+        """Ask an unresponsive node for a heartbeat newer than the known one.
 
-        Where much is lost, that is also a time to compare views.
+        On a ``lossy`` network, the ping also compares views.
         """
         writer = self._opening(Kind.SYN, known=False)
         writer.add(_hint(slot))
@@ -122,7 +121,7 @@ class MessageBuilder:
         now: float,
         listened: float,
     ) -> Outgoing:
-        """Tell what is new, since which version of each node, and who is ``silent``."""
+        """Push the updates after each node's given version, and hints for ``silent`` nodes."""
         writer = self._opening(Kind.PUSH)
         slots = self._view.slots
         for node in silent:
@@ -133,7 +132,7 @@ class MessageBuilder:
             slot = slots.get(node)
             if slot is None or not self._view.tells(slot, listened):
                 continue
-            # A delta says as much as a digest, but for a life that may not be known.
+            # A delta makes the digest redundant, unless the incarnation may be new to the peer.
             if not (before or slot is self._view.own or writer.add(slot.digest)):
                 break
             if before is not None and slot.keys.complete and before < slot.keys.max_version:
@@ -143,9 +142,9 @@ class MessageBuilder:
         return self.send(addr, writer)
 
     def pass_on(self, forgotten: Iterable[Forgotten], now: float) -> list[Outgoing]:
-        """Tell those who live that somebody takes their lives for old ones.
+        """Relay forgotten notices to the live nodes that they refer to.
 
-        Two that have forgotten each other do not speak to each other.
+        Two nodes that have forgotten each other do not communicate directly.
         """
         out: list[Outgoing] = []
         for life in forgotten:
@@ -160,23 +159,23 @@ class MessageBuilder:
         return out
 
     def _opening(self, kind: Kind, *, known: bool = True) -> MessageWriter:
-        """A message that answers none, large enough for those who do not know this address."""
+        """Start a request, padded for peers that do not know this node's address."""
         writer = self.writer(kind, self._sealer.payload_bytes_max)
         if self._view.own.state is MemberState.JOINING:
-            writer.pad(self._sealer.payload_bytes_max)  # it has much to learn
+            writer.pad(self._sealer.payload_bytes_max)  # allow a full-size reply
         elif not known:
             writer.pad(SYN_BYTES_MIN)
         return writer
 
     def writer(self, kind: Kind, limit_bytes: int) -> MessageWriter:
-        """A message that begins with the own digest."""
+        """Start a message with the local digest."""
         return MessageWriter(kind, self._view.own.digest, limit_bytes)
 
     def limits(self, sender: NodeId, source: str, size_bytes: int) -> tuple[int, int]:
-        """Most datagrams in an answer to ``source``, and most bytes of payload in each.
+        """Limits of a reply to ``source``: the number of datagrams, and payload bytes in each.
 
-        The source of a datagram is easily forged: an address that is not known to be the sender's
-        may be that of a victim, and gets no more bytes than came from there.
+        Source addresses are easily spoofed. To prevent amplification attacks, an address not known
+        to be the sender's gets no more bytes than it sent.
         """
         largest = self._sealer.payload_bytes_max
         if self._view.is_at(sender, source):
@@ -193,7 +192,7 @@ class MessageBuilder:
     def add_news(
         self, writer: MessageWriter, said: set[NodeId], listened: float, rng: Random
     ) -> None:
-        """Talk about those of whom there is news, with half of what room there is."""
+        """Add the digests of recently updated nodes, using up to half of the free space."""
         enough = writer.free_bytes // 2
         news = [node for node in self._news if node not in said]
         rng.shuffle(news)
@@ -206,7 +205,7 @@ class MessageBuilder:
             said.add(node)
 
     def add_doubts(self, writer: MessageWriter, listened: float) -> None:
-        """Who seems not to be there: who thinks otherwise may have missed that."""
+        """Add hints for suspect and recently dead nodes, which the peer may have missed."""
         since = listened - self._config.interval_s * DOUBT_INTERVALS
         for slot in self._view.others():
             lately = slot.state is MemberState.DEAD and slot.since > since
@@ -216,7 +215,7 @@ class MessageBuilder:
     def add_all_in_turn(
         self, writer: MessageWriter, said: set[NodeId], enough: int, listened: float
     ) -> None:
-        """Talk about all others, as far as there is room; those that follow are next."""
+        """Fill the space with other nodes' digests; the next call continues the rotation."""
         view = self._view
 
         def fits(node: NodeId) -> bool:
@@ -229,7 +228,7 @@ class MessageBuilder:
 
 
 class Answer:
-    """Gathers what to say to one message, then says it."""
+    """Builds the reply to one message."""
 
     def __init__(
         self,
@@ -254,19 +253,19 @@ class Answer:
         self._weighed: list[tuple[Digest, Slot]] = []
 
     def weigh(self, digest: Digest, heard: Slot | Forgotten | None) -> None:
-        """The other side has so much of a node; here is what is known of it."""
+        """Record a digest from the peer, with the local state of the same node."""
         if isinstance(heard, Slot):
             self._weighed.append((digest, heard))
         elif heard is not None and len(self._forgotten) < FORGOTTEN_MAX:
             self._forgotten.append(heard)
 
     def miss(self, slot: Slot) -> None:
-        """The other side has told what came after something that is missing here."""
+        """Record a version gap: the peer sent a delta whose predecessors are missing here."""
         if all(slot is not weighed for _, weighed in self._weighed):
             self._missing[slot.node] = slot
 
     def compare(self, agrees: bool) -> None:
-        """The other side has told the heartbeats of its view, which is that of this node or not."""
+        """Record whether the peer's heartbeat digest matches the local view."""
         self._differs = not agrees
         forgotten = self._view.forgotten.get(self._sender)
         if forgotten is not None and not self._message.digests:
@@ -307,7 +306,7 @@ class Answer:
     def _add_digests(
         self, writer: MessageWriter, deltas: bool, listened: float, rng: Random
     ) -> None:
-        """Heartbeats if the views are equal, else digests; half of the room is for deltas."""
+        """Add heartbeats if the views are equal, else digests; keep half the space for deltas."""
         enough = writer.free_bytes // 2 if deltas else 0
         for life in self._forgotten:
             writer.add(life)
@@ -328,7 +327,7 @@ class Answer:
             self._builder.add_all_in_turn(writer, self._said, enough, listened)
 
     def _wanted_and_newer(self, listened: float) -> tuple[list[Slot], list[Slot]]:
-        """Of whom the other side knows more than this one, and of whom it knows less."""
+        """The slots in which the peer is ahead, and those in which it is behind."""
         wanted, newer = list(self._missing.values()), []
         for digest, slot in self._weighed:
             goodbye = slot.state is MemberState.LEFT and digest is self._message.digests[0]
@@ -341,14 +340,14 @@ class Answer:
         return wanted, newer
 
     def _add_heartbeats(self, writer: MessageWriter, theirs: Heartbeats) -> None:
-        """The same heartbeats as they are known here, if any of them is newer."""
+        """Add the local heartbeats of the same nodes, if any of them differs."""
         mine = self._view.heartbeats.part(theirs.start, 2 * len(theirs.low))
         if mine.low != theirs.low:
             writer.add(mine)
             writer.leaves_out_own = self._view.heartbeats.is_whole(mine)
 
     def _deltas(self, now: float, listened: float) -> deque[Delta]:
-        """What the other side lacks, the first changes of each node before all else."""
+        """The deltas that the peer lacks, with each node's first changes at the front."""
         first: deque[Delta] = deque()
         others: list[Delta] = []
         for digest, slot in self._weighed:
@@ -385,7 +384,7 @@ def _prioritised(deltas: Iterable[Delta], prefixes: tuple[str, ...]) -> deque[De
 
 
 def _delta(slot: Slot, start: int, now: float) -> Delta:
-    """What changed in a slot after version ``start``."""
+    """The changes to ``slot`` after version ``start``."""
     keys = slot.keys
     items = keys.since(start, now)
     return Delta(slot.node, slot.incarnation, start, keys.max_version, keys.gc_version, items)
@@ -396,10 +395,10 @@ def _hint(slot: Slot) -> Hint:
 
 
 def _ahead(theirs: Digest, slot: Slot) -> bool:
-    """Whether the other side has changes that are not here."""
+    """Whether the peer has changes that are missing locally."""
     return theirs.incarnation == slot.incarnation and theirs.max_version > slot.keys.max_version
 
 
 def _behind(theirs: Digest, slot: Slot) -> bool:
-    """Whether the other side knows an older life or heartbeat."""
+    """Whether the peer has an older incarnation or heartbeat."""
     return (theirs.incarnation, theirs.heartbeat) < (slot.incarnation, slot.heartbeat)

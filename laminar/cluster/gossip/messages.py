@@ -1,6 +1,6 @@
-"""Gossip messages: what nodes say to one another, as plain values.
+"""Gossip message types, as plain values.
 
-The types say what a stranger may send; :mod:`.codec` checks them.
+The annotations constrain untrusted input; :mod:`.codec` enforces them.
 """
 
 from __future__ import annotations
@@ -16,10 +16,10 @@ from laminar.model import NODE_ID_LENGTH_MAX, Incarnation, NodeId
 
 VERSION: Final = 3
 NUMBER_MAX: Final = 2**63 - 1
-"""Incarnations, heartbeats and versions."""
+"""Upper bound of incarnations, heartbeats and versions."""
 TTL_MS_MAX: Final = 2**53
 TAG_BYTES: Final = 8
-"""Of the tag of heartbeats."""
+"""Size of the tag in :class:`Heartbeats`."""
 
 Name: TypeAlias = Annotated[NodeId, Meta(pattern=rf"^[!-~]{{1,{NODE_ID_LENGTH_MAX}}}\Z")]
 Number: TypeAlias = Annotated[int, Meta(ge=0, le=NUMBER_MAX)]
@@ -27,30 +27,30 @@ Life: TypeAlias = Annotated[Incarnation, Meta(ge=0, le=NUMBER_MAX)]
 
 
 class Kind(IntEnum):
-    """The legs of an exchange, and what is said without one. Nothing answers the last leg."""
+    """Message kinds: the steps of an exchange, and the push. The last step gets no reply."""
 
     SYN = 1
-    """Is my view yours? And how is my news to you?"""
+    """Opens an exchange: the sender's heartbeats, and digests if the views may differ."""
     SYN_ACK = 2
-    """It is; or else: what you lack, what I lack, and what I have, in part."""
+    """Confirms equal views, or carries deltas, requests for deltas and some digests."""
     ACK = 3
-    """What you lack, and what I still lack of that which you told me."""
+    """Deltas that the peer lacks, and digests that request what the sender still lacks."""
     DELTA = 4
-    """What you still lacked."""
+    """The remaining deltas that the peer lacks."""
     PUSH = 5
-    """News. It is answered like a SYN if something is missing, and else not at all."""
+    """Unsolicited updates. Answered like a SYN if something is missing, otherwise not at all."""
 
 
 class Digest(NamedTuple):
-    """How far one copy of a node's keys is."""
+    """The version of one replica of a node's keys."""
 
     node: Name
     incarnation: Life
     heartbeat: Number
     max_version: Number
-    """The copy holds everything up to this version."""
+    """The replica has all changes up to this version."""
     gc_version: Number
-    """Deletions up to this version are no longer held one by one."""
+    """Tombstones up to this version have been garbage-collected."""
 
 
 class Item(NamedTuple):
@@ -61,7 +61,7 @@ class Item(NamedTuple):
     value: str | None
     """``None``: deleted."""
     ttl_ms: Annotated[int, Meta(ge=0, le=TTL_MS_MAX)] | None = None
-    """How long the key has yet to live; ``None``: until it is deleted."""
+    """Remaining time to live; ``None`` if the key does not expire."""
 
     @property
     def size_bytes(self) -> int:
@@ -70,14 +70,14 @@ class Item(NamedTuple):
 
 
 class Delta(NamedTuple):
-    """All that a node changed in the versions ``start < version <= end``, and no more."""
+    """Exactly the changes of a node with ``start < version <= end``."""
 
     node: Name
     incarnation: Life
     start: Number
     end: Number
     gc_version: Number
-    """That of the copy which this was taken from."""
+    """The ``gc_version`` of the source replica."""
     items: Sequence[Item]
     """In ascending order of versions."""
 
@@ -92,7 +92,7 @@ class Delta(NamedTuple):
         return max((item.size_bytes for item in self.items), default=0)
 
     def split(self, count: int) -> tuple[Delta, Delta]:
-        """The first so many of its items, and the others."""
+        """Split into the first ``count`` items and the rest."""
         end = self.items[count - 1].version if count else self.start
         return (
             self._replace(end=end, items=self.items[:count]),
@@ -101,30 +101,30 @@ class Delta(NamedTuple):
 
 
 class Forgotten(NamedTuple):
-    """Tells a node that it was taken for dead and forgotten; it needs a newer incarnation."""
+    """Notifies a node that it was declared dead and forgotten; it needs a newer incarnation."""
 
     node: Name
     incarnation: Life
 
 
 class Heartbeats(NamedTuple):
-    """Those of the nodes of a view, half a byte each; see :mod:`.heartbeat_digest`."""
+    """The heartbeats of a view's nodes, half a byte each; see :mod:`.heartbeat_digest`."""
 
     start: Number
-    """The place of the first in the order of the view."""
+    """Index of the first node in the view's order."""
     low: bytes
-    """The lowest four bits of each heartbeat, those of two in a byte."""
+    """The low four bits of each heartbeat, two per byte."""
     tag: Annotated[bytes, Meta(min_length=TAG_BYTES, max_length=TAG_BYTES)]
-    """A hash of the view and of the whole heartbeats."""
+    """A hash of the view and of the full heartbeats."""
 
 
 class Hint(NamedTuple):
-    """A node did not answer the teller. Whoever hears it speaks to the node, and judges itself."""
+    """Reports that a node did not answer the sender. Each receiver pings it and decides itself."""
 
     node: Name
     incarnation: Life
     heartbeat: Number
-    """The highest that the teller knows."""
+    """The highest heartbeat known to the sender."""
 
 
 class Message(
@@ -142,7 +142,7 @@ class Message(
 ):
     """One datagram. Its first digest is the sender's own.
 
-    It has none where the heartbeats of a whole view stand for that one.
+    That digest may be omitted if the message has the heartbeats of the whole view.
     """
 
     kind: Kind
@@ -154,5 +154,5 @@ class Message(
 
     @property
     def told(self) -> set[NodeId]:
-        """The nodes that it talks about."""
+        """The nodes that have a digest or a delta in the message."""
         return {digest.node for digest in self.digests} | {delta.node for delta in self.deltas}

@@ -1,8 +1,8 @@
-"""Own incarnation: that of this node, and what it does about what others say of it.
+"""The local incarnation, and how a node refutes gossip about itself.
 
-Nobody but the node itself issues its incarnations, versions and heartbeats. Where others tell of
-higher ones, it takes an incarnation above all of them, so that what it says counts again; unless a
-second live process has its id and came later, then it stops: see :mod:`.duplicate_id`.
+Only a node itself issues its incarnations, versions and heartbeats. If peers report higher ones, it
+takes an incarnation above all of them, so that its updates are accepted again. If a newer live
+process has the same id, it stops instead: see :mod:`.duplicate_id`.
 """
 
 from __future__ import annotations
@@ -21,11 +21,11 @@ RENEWAL_STEP_MAX: Final = 2**30
 
 
 class OwnIncarnation:
-    """The life of the node whose view it is."""
+    """Manages the incarnation of the node that owns ``view``."""
 
     def __init__(self, view: View) -> None:
         self.error: NodeIdTakenError | None = None
-        """Why this node has stopped, once it has."""
+        """The error that stopped this node, if any."""
         self.renewals = 0
         """How often it took a newer incarnation."""
         self._own = view.own
@@ -34,13 +34,13 @@ class OwnIncarnation:
         self._round = 0
 
     def begin_round(self, round_: int, rng: Random) -> None:
-        """Outbid a claim that has rested for long enough."""
+        """Override a claim that has stalled for long enough."""
         self._round = round_
         if self._duplicates.tick(round_) is Verdict.RENEW:
             self.renew(rng)
 
     def check_sender(self, message: Message, sender: NodeId) -> None:
-        """Refuse what somebody says in another's name, and what this node said itself.
+        """Reject messages that impersonate another node, and echoes of this node's own.
 
         Raises :class:`~laminar.errors.ProtocolError`.
         """
@@ -57,7 +57,7 @@ class OwnIncarnation:
             raise ProtocolError("echo", "an echo of this node's own message")
 
     def hear(self, digest: Digest, now: float, rng: Random) -> None:
-        """Somebody tells how far this node is."""
+        """Handle a peer's digest of this node."""
         own = self._own
         if own.never_said(digest):
             self.renew(rng)
@@ -74,21 +74,21 @@ class OwnIncarnation:
             )
 
     def outlive(self, life: Forgotten, now: float, rng: Random) -> None:
-        """Somebody has forgotten this node, and believes in no life of it that is not later."""
+        """Handle a notice that a peer forgot this node and accepts only a later incarnation."""
         if life.incarnation >= self._own.incarnation and self._is_believable(life, now):
             self.renew(rng, life.incarnation)
 
     def renew(self, rng: Random, claimed: int = 0) -> None:
-        """Take an incarnation above all that are claimed.
+        """Take an incarnation above all claimed ones.
 
-        By a random step: the one right above may have been taken by an earlier life, too.
+        The step is random, because an earlier run may have used the next higher value too.
         """
         highest = max(claimed, self._duplicates.claimed, self._own.incarnation)
         self._view.renew(Incarnation(highest + rng.randint(1, RENEWAL_STEP_MAX)))
         self.renewals += 1
 
     def _is_believable(self, told: Digest | Forgotten, now: float) -> bool:
-        """Whether this node may have to outbid that incarnation; else that is counted."""
+        """Whether the reported incarnation is plausible; if not, count a drop."""
         if self._view.believable(told.incarnation, self._own.incarnation, now):
             return True
         self._view.drops["incarnation"] += 1

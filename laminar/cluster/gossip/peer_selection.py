@@ -1,4 +1,4 @@
-"""Whom to talk to in a round."""
+"""Selection of the gossip peers for a round."""
 
 from __future__ import annotations
 
@@ -14,19 +14,19 @@ from laminar.model import NodeId
 
 
 class Peer(NamedTuple):
-    """Somebody to talk to."""
+    """A gossip target."""
 
     addr: str
     slot: Slot | None
-    """``None``: a seed of which no more is known."""
+    """``None`` for a seed that is not a known member."""
 
 
 class PeerSelection:
-    """Chooses others to talk to.
+    """Chooses gossip targets.
 
-    In every other round that is the next one in the ring of all names, so each node has one who
-    asks for it regularly. In the rounds between, it is whoever has waited longest, in an order of
-    one's own. Where views differ, more.
+    Every other round, the target is the successor in the ring of node ids, so each node is probed
+    regularly by one peer. The rounds in between follow a per-node round-robin order. While views
+    differ, more targets are added.
     """
 
     def __init__(self, config: GossipConfig, view: View) -> None:
@@ -36,7 +36,7 @@ class PeerSelection:
     def choose(
         self, round_: int, busy: Container[NodeId], differ: bool, now: float, rng: Random
     ) -> list[Peer]:
-        """Nodes that are there, or may be, and seeds. ``busy`` are those who are asked anyhow."""
+        """Choose this round's members and seeds. ``busy`` nodes are already being pinged."""
         view = self._view
         ring = self._ring(busy)
         chosen: list[Slot] = ring[:1] if round_ % 2 else []
@@ -55,9 +55,10 @@ class PeerSelection:
         ] + self._some_seed(ring, len(dead), now, rng)
 
     def sample(self, busy: Container[NodeId], now: float, rng: Random) -> list[str]:
-        """Addresses of those to tell something at once: the next in the ring, and some others.
+        """Addresses for a broadcast: the ring successor and some random peers.
 
-        If all do that, all hear of it. Who does not answer would break the ring.
+        The ring ensures that a broadcast reaches every node. Unresponsive nodes would break it, so
+        they are skipped.
         """
         ring = self._ring(busy)
         others = rng.sample(ring[1:], min(self._config.fanout_max - 1, len(ring[1:])))
@@ -65,7 +66,7 @@ class PeerSelection:
         return [addr for addr in found if addr is not None]
 
     def is_first(self, now: float) -> bool:
-        """Whether all seeds are this node itself, so that there is nobody to wait for."""
+        """Whether all seeds resolve to this node, so that there is no cluster to join."""
         here, found = (
             self._view.here(now),
             [self._view.dns.known(seed) for seed in self._view.seeds],
@@ -95,10 +96,10 @@ class PeerSelection:
         return chosen
 
     def _some_seed(self, ring: Sequence[Slot], dead: int, now: float, rng: Random) -> list[Peer]:
-        """A seed that is nobody known: always while alone, and now and then later.
+        """Pick a seed that is not a known member: always while alone, occasionally otherwise.
 
-        By then its name may stand for another address than in the beginning. All nodes together
-        look at about as many seeds in a round as there are, whatever their number.
+        A seed's name may resolve to a new address over time. Per round, the whole cluster contacts
+        about as many seeds as are configured, regardless of its size.
         """
         if ring and rng.random() * (len(ring) + dead) >= len(self._view.seeds):
             return []
@@ -110,5 +111,5 @@ class PeerSelection:
         return [Peer(rng.choice(strange), None)] if strange else []
 
     def _elsewhere(self, slot: Slot) -> bool:
-        """Whether it is known where the node is, and that is not here."""
+        """Whether the node's address is known and differs from the local one."""
         return slot.addr not in (None, self._view.own.addr)

@@ -1,7 +1,7 @@
-"""Who was asked and has not answered yet.
+"""Pending pings: the nodes that were probed and have not replied yet.
 
-A ping is repeated a few times in an interval. How many of them must be in vain before that
-means anything depends on how many usually are: where much is lost, or all is slow, more.
+A ping is repeated a few times per interval. The number of timeouts that indicates a failure adapts
+to the observed loss rate: it is higher on a lossy or slow network.
 """
 
 from __future__ import annotations
@@ -16,43 +16,43 @@ REPEATS: Final = 4
 """Times per interval that a ping is repeated."""
 
 PINGS_PER_INTERVAL: Final = 8
-"""Most of all pings together: many who do not answer may be busy with many pings."""
+"""Limit on the total ping rate: more pings could overload nodes that are already slow."""
 
 IN_VAIN_MIN: Final = 2
 IN_VAIN_MAX: Final = 8
-"""How many repeats mean something, at least and at most."""
+"""Bounds on the number of timeouts that indicates a failure."""
 
 CHANCE: Final = 0.01
-"""That many pings to a node that lives are all in vain."""
+"""Target probability of a false positive: that all those pings to a live node time out."""
 
 WEIGHT: Final = 0.05
-"""Of the newest ping in how many are in vain."""
+"""Weight of the latest ping in the moving average of the loss rate."""
 
 
 class Ping:
-    """To one node, since it last spoke."""
+    """The probe state of one node since its last reply."""
 
     __slots__ = ("asked", "cleared", "due", "since", "told")
 
     def __init__(self, since: float) -> None:
         self.since = since
-        """When it was asked first."""
+        """When the first ping was sent or scheduled."""
         self.asked = 0
-        """How often it was."""
+        """Number of pings sent."""
         self.due = since
-        """When there has been no answer for long enough."""
+        """When the current ping times out."""
         self.told = False
-        """Whether others were told that there is no answer."""
+        """Whether the node was broadcast as unresponsive."""
         self.cleared = False
-        """Whether others were told that the node lives all the same."""
+        """Whether the node was then broadcast as alive."""
 
 
 class PendingPings:
-    """The pings of one node, in the time of a clock that rests while nobody listens."""
+    """The pending pings of one node. Times are listening times, which exclude local pauses."""
 
     def __init__(self, interval_s: float) -> None:
         self.in_vain_total = 0
-        """How many pings had no answer in time."""
+        """Number of pings that timed out."""
         self._interval_s = interval_s
         self._pings: dict[NodeId, Ping] = {}
         self._loss = 0.0
@@ -72,24 +72,24 @@ class PendingPings:
         return min((ping.due for ping in self._pings.values()), default=float("inf"))
 
     def get(self, node: NodeId) -> Ping | None:
-        """What ``node`` has not answered yet."""
+        """The pending ping to ``node``, if any."""
         return self._pings.get(node)
 
     def asked(self, node: NodeId, listened: float, stretch: float) -> None:
-        """``node`` was just asked."""
+        """Record that ``node`` was just sent a request."""
         if node not in self._pings:
             ping = self._pings[node] = Ping(listened)
             self.again(ping, listened, float("inf"), stretch)
 
     def ask_now(self, node: NodeId, listened: float) -> Ping:
-        """Have ``node`` asked as soon as possible."""
+        """Schedule a ping to ``node`` as soon as possible, unless one is pending."""
         ping = self._pings.get(node)
         if ping is None:
             ping = self._pings[node] = Ping(listened)
         return ping
 
     def again(self, ping: Ping, listened: float, deadline: float, stretch: float) -> None:
-        """It is asked once more; an answer is waited for until the deadline, or not for long."""
+        """Record another ping; it times out after a short pause, or at ``deadline`` if sooner."""
         ping.asked += 1
         often = max(1 / REPEATS, len(self._pings) / PINGS_PER_INTERVAL)
         pause = self._interval_s * stretch * often
@@ -98,18 +98,18 @@ class PendingPings:
             ping.due = min(ping.due, deadline)
 
     def take_due(self, listened: float) -> list[tuple[NodeId, Ping]]:
-        """Those who had time to answer and did not."""
+        """Return the pings that are due, and count the timeouts."""
         due = [item for item in self._pings.items() if item[1].due <= listened]
         self.in_vain_total += sum(ping.asked > 0 for _, ping in due)
         return due
 
     def in_vain(self, ping: Ping) -> bool:
-        """Whether so many were in vain that it means something."""
+        """Whether enough pings timed out to indicate a failure."""
         return ping.asked >= self._enough
 
     @property
     def extra_intervals(self) -> float:
-        """How much longer than elsewhere it takes here until silence means something."""
+        """Additional intervals that failure detection needs at the observed loss rate."""
         return (self._enough - IN_VAIN_MIN) / REPEATS
 
     @property
@@ -119,7 +119,7 @@ class PendingPings:
         return min(IN_VAIN_MAX, max(IN_VAIN_MIN, ceil(log(CHANCE) / log(self._loss))))
 
     def answered(self, node: NodeId) -> None:
-        """``node`` has just spoken."""
+        """Record a reply from ``node``, and update the loss estimate."""
         ping = self._pings.pop(node, None)
         if ping is not None and ping.asked:
             for _ in range(ping.asked - 1):
@@ -127,5 +127,5 @@ class PendingPings:
             self._loss -= WEIGHT * self._loss
 
     def drop(self, node: NodeId) -> None:
-        """Nobody waits for ``node`` any more."""
+        """Stop waiting for ``node``."""
         self._pings.pop(node, None)

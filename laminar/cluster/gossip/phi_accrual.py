@@ -1,12 +1,11 @@
-"""How long a node may be silent: a phi accrual failure detector.
+"""Phi accrual failure detector: derives a node's silence timeout from its heartbeat history.
 
-The silence of a node is judged by how regular its signs of life were. Their intervals are
-taken as normally distributed with the mean and variance seen so far, newer ones counting for
-more, and phi is minus the decimal logarithm of the chance of a silence as long as the present
-one. (N. Hayashibara, X. Défago, R. Yared, T. Katayama, *The φ Accrual Failure Detector*, 2004;
-the sliding window is replaced by exponential weights, which need two numbers for each node.)
+Inter-arrival times are modelled as normally distributed, with an exponentially weighted mean and
+variance. Phi is the negative decimal logarithm of the probability of a silence as long as the
+current one. (N. Hayashibara, X. Défago, R. Yared, T. Katayama, *The φ Accrual Failure Detector*,
+2004; the sliding window is replaced by exponential weights, which need two numbers per node.)
 
-A threshold of phi is a moment in time, known as soon as a sign of life was seen; so a look at a
+A phi threshold translates to a deadline that is known as soon as a heartbeat arrives, so checking a
 node costs one comparison.
 """
 
@@ -16,26 +15,26 @@ from math import sqrt
 from statistics import NormalDist
 
 WEIGHT = 0.1
-"""Of the newest interval in mean and variance."""
+"""Weight of the latest interval in the mean and variance."""
 
 LONGEST_INTERVALS = 10.0
-"""An interval counts as at most this many times the mean: one long silence teaches nothing."""
+"""Cap on an interval, as a multiple of the mean, so that one outlier does not skew the estimate."""
 
 
 class Liveness:
-    """The signs of life of one node, in seconds of a clock that rests while nobody listens."""
+    """Heartbeat statistics of one node, in seconds of a clock that excludes local pauses."""
 
     __slots__ = ("_mean_s", "_variance", "heard")
 
     def __init__(self, now: float, expected_s: float) -> None:
-        """Signs of life are expected every ``expected_s`` until they say otherwise."""
+        """``expected_s`` is the initial estimate of the heartbeat interval."""
         self.heard = now
-        """When the last one was seen."""
+        """Time of the last sign of life."""
         self._mean_s = expected_s
         self._variance = (expected_s / 2) ** 2
 
     def hear(self, now: float) -> None:
-        """A sign of life was seen."""
+        """Record a new heartbeat."""
         interval = min(now - self.heard, self._mean_s * LONGEST_INTERVALS)
         self.heard = now
         off = interval - self._mean_s
@@ -43,7 +42,7 @@ class Liveness:
         self._variance = (1 - WEIGHT) * (self._variance + WEIGHT * off * off)
 
     def spoke(self, now: float) -> None:
-        """The node was heard between two signs of life: that ends a silence, no more."""
+        """Record contact between heartbeats: ends the silence, but adds no sample."""
         self.heard = now
 
     def patience_s(self, deviations: float, deviation_s_min: float) -> float:

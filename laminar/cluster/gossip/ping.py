@@ -1,7 +1,7 @@
-"""UDP ping: asks whether a node gossips at an address, without becoming a member.
+"""UDP ping: checks whether a node gossips at an address, without joining the cluster.
 
-It begins an exchange as a node does whose view is empty, but tells no digest: nobody takes who asks
-for a node.
+It starts an exchange like a node with an empty view, but sends no digest, so the target does not
+add the caller as a member.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ from laminar.security.datagram_seal import LIFE_BYTES, DatagramSealer
 from laminar.security.keyring import Keyring
 
 REPEAT_S: Final = 0.3
-"""After so long without an answer it is asked again."""
+"""Retransmission interval."""
 
 
 async def ping(
@@ -35,17 +35,17 @@ async def ping(
     network: DatagramNetwork,
     timeout_s: float,
 ) -> NodeId | None:
-    """Who gossips at the numeric address ``addr``; None if nobody answers in time.
+    """Return the node that gossips at the numeric address ``addr``, or ``None`` on timeout.
 
     Raises :class:`~laminar.errors.StreamBrokenError` when the system refuses to send.
     """
-    name = NodeId(f"ping-{secrets.token_hex(8)}")  # no node's, which would refuse its own words
+    name = NodeId(f"ping-{secrets.token_hex(8)}")  # unique, or a node would drop it as an echo
     sealer = DatagramSealer(cluster, name, secrets.token_bytes(LIFE_BYTES), keyring, config)
     own = Digest(name, Incarnation(0), 0, 0, 0)
     writer = MessageWriter(Kind.SYN, own, sealer.payload_bytes_max)
     writer.add(Heartbeats(0, b"", bytes(TAG_BYTES)))
     writer.leaves_out_own = True
-    writer.pad(sealer.payload_bytes_max)  # an answer to a stranger is no larger
+    writer.pad(sealer.payload_bytes_max)  # the reply is limited to the request's size
     question = writer.finish()
     version = ipaddress.ip_address(parse_addr(addr)[0]).version
     sock = await network.bind("0.0.0.0:0" if version == 4 else "[::]:0")
@@ -55,6 +55,6 @@ async def ping(
             with anyio.move_on_after(REPEAT_S):
                 while True:
                     source, datagram = await sock.receive()
-                    with suppress(ProtocolError):  # whatever it was, an answer may still come
+                    with suppress(ProtocolError):  # skip invalid datagrams; a reply may follow
                         return sealer.open(datagram, source, anyio.current_time()).sender
     return None

@@ -1,4 +1,4 @@
-"""All that one node knows of another, or of itself."""
+"""Slot: the state that a node keeps for one member, possibly itself."""
 
 from __future__ import annotations
 
@@ -11,20 +11,20 @@ from laminar.cluster.gossip.versioned_map import VersionedMap
 from laminar.model import Incarnation, NodeId
 
 RESERVED_PREFIX: Final = "gossip:"
-"""Keys that the gossip keeps for itself; nobody else sees or writes them."""
+"""Prefix of the keys that gossip uses internally; users can neither read nor write them."""
 
 ADDR_KEY: Final = "gossip:addr"
-"""Where a node gossips, as ``host:port``."""
+"""A node's gossip address, as ``host:port``."""
 
 LEFT_KEY: Final = "gossip:left"
-"""There once a node has said goodbye."""
+"""Set when a node leaves gracefully."""
 
 GUEST_KEY: Final = "gossip:guest"
 """Marks a node that is not listed as a member once it is gone."""
 
 
 class Slot:
-    """One life of a node: its keys, its heartbeat, and how it seems to be."""
+    """One incarnation of a node: its keys, heartbeat and liveness state."""
 
     __slots__ = (
         "agrees",
@@ -52,17 +52,17 @@ class Slot:
         self.liveness = liveness
         self.state = MemberState.JOINING
         self.since = liveness.heard
-        """Since when it has been in that state."""
+        """When it entered that state."""
         self.agrees = False
-        """Whether the view of that node was this one's when they last spoke."""
+        """Whether its view matched the local one in the last exchange."""
         self.spoke = -1.0
-        """When it spoke to this node itself."""
+        """When it last sent a message directly to this node."""
         self.unheard = False
-        """Whether it lives, as others tell, although it does not answer this node."""
+        """Whether it is alive according to peers, but does not answer this node."""
         self.reached = self.unreached_until = -1.0
-        """When there was direct evidence for it, and until when there is some against it."""
+        """Time of the last direct evidence of liveness; expiry of the evidence against it."""
         self.evidence_s = 0.0
-        """How long direct evidence for it counts."""
+        """How long direct evidence of liveness stays valid."""
 
     @property
     def digest(self) -> Digest:
@@ -73,18 +73,18 @@ class Slot:
 
     @property
     def addr(self) -> str | None:
-        """Where the node gossips, if that is known."""
+        """The node's gossip address, if known."""
         entry = self.keys.entry(ADDR_KEY)
         return None if entry is None else entry.value
 
     @property
     def reached_until(self) -> float:
-        """Until when direct evidence speaks for the node."""
+        """When the direct evidence of liveness expires."""
         return self.reached + self.evidence_s
 
     @property
     def left(self) -> bool:
-        """Whether the node said goodbye."""
+        """Whether the node left gracefully."""
         entry = self.keys.entry(LEFT_KEY)
         return entry is not None and entry.value is not None
 
@@ -92,17 +92,17 @@ class Slot:
     def member(self) -> Member:
         return Member(self.node, self.incarnation, self.state, self.addr)
 
-    # -- what others say of this slot, told to its owner ------------------------------------------
+    # -- checks of gossip about the local slot ----------------------------------------------------
 
     def never_said(self, digest: Digest) -> bool:
-        """Whether this life is said to have got further than it has."""
+        """Whether ``digest`` has a heartbeat or version that this incarnation never issued."""
         own = self.digest
         return digest.incarnation == own.incarnation and (
             digest.heartbeat > own.heartbeat or digest.max_version > own.max_version
         )
 
     def never_made(self, delta: Delta) -> bool:
-        """Whether this life is said to have changed what it has not."""
+        """Whether ``delta`` has versions that this incarnation never issued."""
         return (delta.node, delta.incarnation) == (self.node, self.incarnation) and (
             delta.end > self.keys.max_version
         )

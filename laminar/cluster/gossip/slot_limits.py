@@ -1,4 +1,4 @@
-"""What a node may write into its own slot."""
+"""Validation of writes to a node's own slot."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from laminar.errors import ConfigError
 
 
 def check_writable(key: str) -> None:
-    """Raise :class:`~laminar.errors.ConfigError` if the gossip keeps ``key`` for itself."""
+    """Raise :class:`~laminar.errors.ConfigError` if ``key`` is reserved for gossip."""
     if key.startswith(RESERVED_PREFIX):
         raise ConfigError(f"KV keys that begin with {RESERVED_PREFIX!r} are reserved: {key!r}")
 

@@ -1,4 +1,4 @@
-"""A snapshot of the gossip of one node."""
+"""Gossip statistics of one node."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ REFUSED: Final[Mapping[str, str]] = MappingProxyType(
         "echo": "an echo of this node's own message",
     }
 )
-"""Why a datagram is refused that :data:`laminar.security.datagram_seal.REASONS` let through."""
+"""Reasons to reject a datagram that passed :data:`laminar.security.datagram_seal.REASONS`."""
 
 DOUBTED: Final[Mapping[str, str]] = MappingProxyType(
     {
@@ -32,7 +32,7 @@ DOUBTED: Final[Mapping[str, str]] = MappingProxyType(
         "small": "a request whose reply would exceed the amplification limit",
     }
 )
-"""Why a part of a message has no effect; the rest of it has."""
+"""Reasons to ignore one part of a message; the rest is still applied."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -62,5 +62,5 @@ class GossipStatistics:
     health_score: int
     """Local health score: 0 while ticks are on time. Higher values lengthen all timeouts."""
     drops: Mapping[str, int]
-    """What was refused or not believed, by reason: see :data:`REFUSED`, :data:`DOUBTED` and
+    """Rejected or ignored input, by reason: see :data:`REFUSED`, :data:`DOUBTED` and
     :data:`laminar.security.datagram_seal.REASONS`."""

@@ -1,23 +1,22 @@
-"""A map whose every change has a number, and copies of it that follow: the heart of the gossip.
+"""Versioned map: the replicated data structure at the core of gossip.
 
-The owner numbers its changes 1, 2, 3, ... A copy *at version m* has seen all changes up to m:
-it holds the last change of every key that was not changed after m. A delta
-``start < version <= end`` holds the last change of each key that was last changed in there, so
-a copy at m with ``start <= m < end`` that applies it is a copy at ``end``. Whole or cut short at
-any version, from the owner or from another copy, in any order: what a copy claims to have seen
-it has seen. (Scuttlebutt: R. van Renesse, D. Dumitriu, V. Gough, C. Thomas, *Efficient
-Reconciliation and Flow Control for Anti-Entropy Protocols*, 2008.)
+The owner numbers its changes 1, 2, 3, ... A replica *at version m* has seen all changes up to m: it
+holds the last change of every key that was not changed after m. A delta ``start < version <= end``
+holds the last change of each key that was last changed in that range, so a replica at m with
+``start <= m < end`` that applies it is at ``end``. This holds for whole or truncated deltas, from
+the owner or another replica, in any order. (Scuttlebutt: R. van Renesse, D. Dumitriu, V. Gough, C.
+Thomas, *Efficient Reconciliation and Flow Control for Anti-Entropy Protocols*, 2008.)
 
-A deletion is a change, and what remains of it is a tombstone. Copies drop tombstones when they
-are old, lowest version first, and remember the highest that they dropped as ``gc_version``. A
-copy that has not seen that version cannot be brought up from there: nobody would tell it of the
-deletion. It begins anew at version 0 with the ``gc_version`` of the copy that it takes from.
-Until it is past that version it is *incomplete*:
+A deletion is a change that leaves a tombstone. Replicas garbage-collect old tombstones, lowest
+version first, and record the highest collected version as ``gc_version``. A replica that has not
+seen that version cannot catch up incrementally, because it would miss the deletion. It resets to
+version 0 and adopts the ``gc_version`` of its source. Until it reaches that version, it is
+*incomplete*:
 
-- what it held before stays readable, so that keys do not vanish for a while;
-- it gives to nobody;
-- it takes from no copy that still has tombstones where its own start had none, since the key
-  might come from there and the news of its deletion from nowhere.
+- its previous entries stay readable, so that keys do not disappear temporarily;
+- it serves no deltas;
+- it accepts no deltas from a replica with a lower ``gc_version``, which might supply a key whose
+  deletion would then never arrive.
 """
 
 from __future__ import annotations
@@ -39,17 +38,17 @@ class Entry(NamedTuple):
     value: str | None
     """``None``: deleted."""
     since: float
-    """When this copy heard of it."""
+    """When this replica received it."""
     expires: float
-    """From then on the key reads as deleted; :data:`NEVER` for most."""
+    """When the key expires; :data:`NEVER` if it has no time to live."""
 
 
 Change: TypeAlias = tuple[str, str | None]
-"""A key and what it reads as now."""
+"""A key and its new value; ``None`` if it was deleted or expired."""
 
 
 class VersionedMap:
-    """One copy of a versioned map, the owner's or another node's."""
+    """One replica of a versioned map, on the owner or on another node."""
 
     __slots__ = ("_entries", "_stale", "gc_version", "max_version", "size_bytes", "tombstones")
 
@@ -57,19 +56,19 @@ class VersionedMap:
         self._entries: dict[str, Entry] = {}
         """In ascending order of versions."""
         self._stale: dict[str, Entry] | None = None
-        """What was held before this copy began anew, while it is incomplete."""
+        """The entries from before a reset, kept while the replica is incomplete."""
         self.max_version = 0
         self.gc_version = 0
         self.tombstones = 0
         self.size_bytes = 0
-        """Of all keys and values, as UTF-8."""
+        """Total size of all keys and values, as UTF-8."""
 
     def __len__(self) -> int:
         return len(self._entries) + len(self._stale or ())
 
     @property
     def complete(self) -> bool:
-        """Whether this copy may be given on."""
+        """Whether this replica may serve deltas."""
         return self.max_version >= self.gc_version
 
     # -- reading ------------------------------------------------------------------------------
@@ -82,12 +81,12 @@ class VersionedMap:
         return found
 
     def read(self, key: str, now: float) -> str | None:
-        """What ``key`` reads as."""
+        """The value of ``key``; ``None`` if it is absent, deleted or expired."""
         found = self.entry(key)
         return None if found is None or found.expires <= now else found.value
 
     def items(self, now: float) -> Iterator[tuple[str, str]]:
-        """Every key that is there, with its value."""
+        """All live keys, with their values."""
         for key, entry in self._entries.items():
             if entry.value is not None and entry.expires > now:
                 yield key, entry.value
@@ -95,23 +94,23 @@ class VersionedMap:
             if key not in self._entries and entry.value is not None and entry.expires > now:
                 yield key, entry.value
 
-    # -- the owner's ---------------------------------------------------------------------------
+    # -- owner writes --------------------------------------------------------------------------
 
     def set(self, key: str, value: str | None, now: float, expires: float = NEVER) -> None:
         """Change ``key``; ``None`` deletes it."""
         self.max_version += 1
         self._put(key, Entry(self.max_version, value, now, expires))
 
-    # -- giving --------------------------------------------------------------------------------
+    # -- producing deltas ----------------------------------------------------------------------
 
     def start_for(self, max_version: int, gc_version: int) -> int | None:
-        """After which version a delta for such a copy starts; ``None``: it needs none."""
+        """The start of a delta for a replica at these versions; ``None`` if none can be sent."""
         if not self.complete or max_version >= self.max_version:
             return None
         if max_version < self.gc_version and gc_version < self.gc_version:
             return 0
         if self.gc_version < gc_version and max_version < gc_version:
-            return None  # it would refuse; a copy that has dropped as much will give
+            return None  # it would reject the delta: the local gc_version is too low
         return max_version
 
     def since(self, start: int, now: float) -> list[Item]:
@@ -128,10 +127,10 @@ class VersionedMap:
         items.reverse()
         return items
 
-    # -- taking --------------------------------------------------------------------------------
+    # -- applying deltas -----------------------------------------------------------------------
 
     def accepts(self, delta: Delta) -> bool:
-        """Whether :meth:`apply` would bring this copy forward and keep what it promises."""
+        """Whether :meth:`apply` would advance this replica and preserve its invariants."""
         if self._must_restart(delta):
             return True
         if not delta.start <= self.max_version < delta.end:
@@ -141,7 +140,7 @@ class VersionedMap:
         return self.complete or delta.gc_version >= self.gc_version
 
     def apply(self, delta: Delta, now: float) -> list[Change]:
-        """Take a delta that :meth:`accepts` allows; return what reads differently now."""
+        """Apply a delta that :meth:`accepts` allows; return the visible changes."""
         if self._must_restart(delta):
             self._restart(delta.gc_version)
         changes: list[Change] = []
@@ -184,10 +183,10 @@ class VersionedMap:
                 self.size_bytes -= _size(key, entry)
         return changes
 
-    # -- growing old ---------------------------------------------------------------------------
+    # -- expiry and garbage collection ---------------------------------------------------------
 
     def expire(self, now: float, told: float) -> list[Change]:
-        """The keys whose time ran out after ``told``, up to ``now``."""
+        """The keys that expired after ``told``, up to ``now``."""
         return [
             (key, None)
             for key, entry in chain(self._entries.items(), (self._stale or {}).items())
@@ -195,13 +194,13 @@ class VersionedMap:
         ]
 
     def next_expiry_after(self, now: float) -> float:
-        """When the next key that is there now will read as deleted."""
+        """When the next live key expires."""
         entries = chain(self._entries.values(), (self._stale or {}).values())
         left = (entry.expires for entry in entries if entry.value is not None)
         return min((expires for expires in left if expires > now), default=NEVER)
 
     def collect(self, before: float, tombstones_max: int) -> int:
-        """Drop the tombstones heard of before that time, and the oldest of too many.
+        """Drop the tombstones received up to ``before``, and the oldest above the limit.
 
         Returns how many were dropped.
         """
@@ -220,7 +219,7 @@ class VersionedMap:
             self.gc_version = entry.version
         return len(doomed)
 
-    # -- keeping the books ---------------------------------------------------------------------
+    # -- bookkeeping ---------------------------------------------------------------------------
 
     def _put(self, key: str, entry: Entry) -> None:
         old = self._entries.get(key)
@@ -239,9 +238,9 @@ class VersionedMap:
 
 
 def _expiry(item: Item, now: float) -> float:
-    """When the key of an item that just came will read as deleted.
+    """The expiry time of a newly received item.
 
-    One that has already is not to be told: nobody was told that it was there.
+    An item that has already expired must produce no deletion event: it was never visible.
     """
     if item.ttl_ms is None:
         return NEVER

@@ -1,8 +1,8 @@
-"""What one node knows of the whole cluster, and how news changes it.
+"""One node's view of the cluster, and how gossip updates it.
 
-Only deltas change keys, only digests change heartbeats, and both count only for the newest
-incarnation of a node that is known; what a delta may do is in
-:mod:`laminar.cluster.gossip.versioned_map`. What is not believed is counted by reason.
+Only deltas change keys, only digests change heartbeats, and both apply only to a node's latest
+known incarnation; :mod:`laminar.cluster.gossip.versioned_map` has the rules for deltas. Rejected
+updates are counted by reason.
 """
 
 from __future__ import annotations
@@ -26,42 +26,42 @@ from laminar.config import GossipConfig
 from laminar.model import Incarnation, NodeId
 
 Event: TypeAlias = KvEvent | Member
-"""What changed: a key, or how a node is."""
+"""A change of a key or of a member."""
 
 _NEVER_FORGOTTEN = (Incarnation(0), -1)
 
 COLLECTIONS = 16
-"""Times that tombstones are looked at while one of them grows old."""
+"""Garbage collection passes per tombstone lifetime."""
 
 
 class View:
-    """The slots of all nodes that are known, the own one included.
+    """The slots of all known nodes, including the local one.
 
-    ``now`` is the time of the caller's clock, ``listened`` that of a clock that rests while
-    nobody listens; see :class:`~laminar.cluster.gossip.local_health.LocalHealth`.
+    ``now`` is the caller's clock; ``listened`` is the listening time, which excludes local pauses:
+    see :class:`~laminar.cluster.gossip.local_health.LocalHealth`.
     """
 
     def __init__(
         self, config: GossipConfig, own: Slot, room_bytes: int, wall_ns: int, now: float
     ) -> None:
-        """``room_bytes`` are left in a datagram of any node for a delta of one item."""
+        """``room_bytes`` is the space for a single-item delta in any node's datagram."""
         self.own = own
         self.slots: dict[NodeId, Slot] = {own.node: own}
         self.forgotten: OrderedDict[NodeId, tuple[Incarnation, int]] = OrderedDict()
-        """The lives that were forgotten, with their last heartbeat."""
+        """The last incarnation and heartbeat of each forgotten node."""
         self.drops: Counter[str] = Counter()
         self.news: dict[NodeId, int] = {}
-        """Nodes of which there is news since :meth:`take_news`, and their versions before."""
+        """Nodes updated since :meth:`take_news`, with their versions before the update."""
         self.heartbeats = HeartbeatDigest(self.slots)
         self.rotation = Rotation()
-        """Whose turn it is to be talked about."""
+        """Round-robin order of the digests to send."""
         self.turns = Rotation()
-        """Whose turn it is to be talked to."""
+        """Round-robin order of the gossip targets."""
         self.seeds: tuple[str, ...] = ()
-        """Addresses or names, ``host:port``, where nodes may be."""
+        """Seed addresses or DNS names, as ``host:port``."""
         self.dns = DnsCache(config.resolve_interval_s, config.nodes_max)
         self.expected_s = 2 * config.interval_s
-        """How often a sign of life of a node that was just heard of is expected."""
+        """Expected heartbeat interval of a newly discovered node."""
         self._config = config
         self._room_bytes = room_bytes
         self._events: list[Event] = [own.member]
@@ -74,18 +74,18 @@ class View:
         self._next_collection = now
 
     def set_clock(self, wall_ns: int, now: float) -> None:
-        """``wall_ns`` is the time of day at ``now``."""
+        """Record that the wall clock reads ``wall_ns`` at ``now``."""
         self._wall_ns = wall_ns - round(now * 1e9)
 
     # -- reading --------------------------------------------------------------------------------
 
     def take_events(self) -> list[Event]:
-        """What changed since the last call."""
+        """Drain the events since the last call."""
         events, self._events = self._events, []
         return events
 
     def take_news(self) -> dict[NodeId, int]:
-        """Of whom there is news since the last call, and their versions before it."""
+        """Drain the nodes updated since the last call, with their versions before the update."""
         news, self.news = self.news, {}
         return news
 
@@ -98,7 +98,7 @@ class View:
         }
 
     def others(self) -> Iterator[Slot]:
-        """Every slot but the own one."""
+        """All slots except the local one."""
         own = self.own
         return (slot for slot in self.slots.values() if slot is not own)
 
@@ -108,7 +108,7 @@ class View:
         return found[0] if found and found[0] not in self.here(now) else None
 
     def is_at(self, node: NodeId, source: str) -> bool:
-        """Whether that address is known to be the one of ``node``, or of a seed."""
+        """Whether ``source`` is a known address of ``node`` or of a seed."""
         slot = self.slots.get(node)
         addrs = self.seeds if slot is None or slot.addr is None else (slot.addr, *self.seeds)
         return any(source in self.dns.known(addr) for addr in addrs)
@@ -118,14 +118,14 @@ class View:
         return () if self.own.addr is None else self.dns.look_up(self.own.addr, now)
 
     def read(self, node: str, key: str, now: float) -> str | None:
-        """What ``key`` of ``node`` reads as; nothing of a node that left."""
+        """The value of ``key`` on ``node``; ``None`` if it is absent or the node has left."""
         slot = self.slots.get(NodeId(node))
         if slot is None or slot.state is MemberState.LEFT:
             return None
         return slot.keys.read(key, now)
 
     def scan(self, prefix: str, now: float) -> dict[NodeId, dict[str, str]]:
-        """All keys that begin so, by node, but those of nodes that left and the gossip's own."""
+        """All keys with ``prefix``, by node, except reserved keys and those of nodes that left."""
         found: dict[NodeId, dict[str, str]] = {}
         for slot in self.slots.values():
             keys = {
@@ -138,19 +138,19 @@ class View:
         return found
 
     def tells(self, slot: Slot, listened: float) -> bool:
-        """Whether others are still told of ``slot``.
+        """Whether ``slot`` is still gossiped to peers.
 
-        Not of one that is dead: whoever thinks otherwise speaks to it, and sees. And not of one
-        that left and will be forgotten soon: who forgot it already would hear of it again.
+        A dead node is not: a peer that considers it alive probes it and finds out. Neither is a
+        node that left and will soon be forgotten: peers that already forgot it would relearn it.
         """
         if slot.state is MemberState.LEFT:
             return listened - slot.since < self._config.forget_s / 2
         return slot.state is not MemberState.DEAD
 
-    # -- the own slot ---------------------------------------------------------------------------
+    # -- local slot -----------------------------------------------------------------------------
 
     def write(self, key: str, value: str | None, now: float, ttl_s: float | None) -> None:
-        """Change a key of the own slot; ``None`` deletes it."""
+        """Set a key in the local slot; ``None`` deletes it."""
         keys = self.own.keys
         version, before = keys.max_version, keys.read(key, now)
         expires = NEVER if ttl_s is None else now + ttl_s
@@ -159,21 +159,21 @@ class View:
         self._changed(self.own, version, [(key, value)] if value != before else [])
 
     def renew(self, incarnation: Incarnation) -> None:
-        """The own slot has a new incarnation from now on."""
+        """Give the local slot a new incarnation."""
         self.own.incarnation = incarnation
         self._events.append(self.own.member)
         self._changed(self.own, 0, [])
 
-    # -- news -----------------------------------------------------------------------------------
+    # -- remote updates -------------------------------------------------------------------------
 
     def entry_bytes_max(self, node: NodeId) -> int:
-        """Most bytes that a key of ``node`` and its value may have: each must fit a datagram."""
+        """Maximum size of a key of ``node`` plus its value: an entry must fit in a datagram."""
         return self._room_bytes - delta_overhead_bytes(node) - ITEM_OVERHEAD_BYTES
 
     def believable(self, incarnation: Incarnation, known: int, now: float) -> bool:
-        """Whether an incarnation is not further ahead than any clock may be.
+        """Whether ``incarnation`` is within the maximum clock skew.
 
-        Without that limit a single lie could leave a node no higher one to take.
+        Without this limit, one forged value could leave a node no higher incarnation to take.
         """
         newest = max(known, self._wall_ns + round(now * 1e9))
         return incarnation <= min(newest + self._config.incarnation_ahead_s * 1e9, NUMBER_MAX)
@@ -181,23 +181,23 @@ class View:
     def meet(
         self, digest: Digest, now: float, listened: float, rng: Random
     ) -> Slot | Forgotten | None:
-        """Take notice of a life of another node.
+        """Process the digest of a remote node, creating a slot for a new incarnation.
 
-        Returns its slot; the life that was forgotten, or is dead, if that is newer than this one;
-        ``None`` if it is not believed.
-        A slot of a newer incarnation may be returned.
+        Returns the node's slot, which may have a newer incarnation than the digest; a forgotten
+        notice if a forgotten or dead incarnation supersedes the digest; or ``None`` if the digest
+        is rejected.
         """
         node, incarnation = digest.node, digest.incarnation
         slot = self.slots.get(node)
         if slot is not None:
             if incarnation < slot.incarnation and slot.state is MemberState.DEAD:
-                return Forgotten(node, slot.incarnation)  # its clock went back, and nobody tells it
+                return Forgotten(node, slot.incarnation)  # its clock went back: notify it
             if incarnation <= slot.incarnation:
                 return slot
             known = slot.incarnation
         else:
             known, beat = self.forgotten.get(node, _NEVER_FORGOTTEN)
-            # The heartbeat of a node that was forgotten while out of reach goes on.
+            # A node that was forgotten during a partition returns with a higher heartbeat.
             if (incarnation, digest.heartbeat) <= (known, beat):
                 self.drops["ghost"] += 1
                 return Forgotten(node, known)
@@ -221,7 +221,7 @@ class View:
         return slot
 
     def take(self, delta: Delta, now: float, listened: float) -> Slot | None:
-        """Apply a delta of another node's slot; return it if something before that is missing."""
+        """Apply a delta to a remote node's slot; return the slot if there is a version gap."""
         slot = self.slots.get(delta.node)
         if slot is None or slot is self.own or slot.incarnation != delta.incarnation:
             self.drops["unknown"] += 1
@@ -232,10 +232,10 @@ class View:
             self.drops["gap" if missing else "repeated"] += 1
             return slot if missing else None
         if delta.item_bytes_max > self.entry_bytes_max(delta.node):
-            # It could not be given on, and would hold up all that is to be said behind it.
+            # It could not be forwarded, and would block all later changes.
             self.drops["large"] += 1
             return None
-        # Twice what an owner may have: a copy that begins anew keeps the old one meanwhile.
+        # Twice the owner's limit: a replica keeps its old entries during a reset.
         if (
             len(keys) + len(delta.items) > 2 * self._config.keys_max + self._config.tombstones_max
             or keys.size_bytes + delta.size_bytes > 2 * self._config.slot_bytes_max
@@ -257,7 +257,7 @@ class View:
         return None
 
     def become(self, slot: Slot, state: MemberState, listened: float) -> None:
-        """A node is in another state from now on."""
+        """Move ``slot`` to ``state``, and emit a member event."""
         slot.state = state
         slot.since = listened
         self.heartbeats.changed()
@@ -279,10 +279,10 @@ class View:
     def _silent(self, slot: Slot) -> bool:
         return slot.state is MemberState.LEFT and slot is not self.own
 
-    # -- growing old ----------------------------------------------------------------------------
+    # -- expiry and garbage collection ----------------------------------------------------------
 
     def expire(self, now: float) -> None:
-        """Delete what had a time to live. To be called before anything else happens."""
+        """Delete the expired keys. Call before any other operation."""
         if now < self.next_expiry:
             return
         told, self._expired, self.next_expiry = self._expired, now, NEVER
@@ -302,7 +302,7 @@ class View:
             self.next_expiry = min(self.next_expiry, following)
 
     def collect(self, now: float) -> None:
-        """Drop old tombstones, of all slots and not too often."""
+        """Garbage-collect old tombstones in all slots; rate-limited."""
         if now < self._next_collection:
             return
         age = self._config.tombstone_s
@@ -312,7 +312,7 @@ class View:
                 slot.keys.collect(now - age, self._config.tombstones_max)
 
     def forget(self, slot: Slot, now: float) -> None:
-        """Drop a node that has been gone for long, and remember only that."""
+        """Remove a long-gone node, keeping only its incarnation and last heartbeat."""
         self._tell_all_gone(slot, now)
         node = slot.node
         del self.slots[node]
