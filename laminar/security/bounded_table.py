@@ -1,9 +1,8 @@
-"""A bounded table in which strangers cannot push out those who were there before them.
+"""A bounded table in which a flood of new keys cannot evict established entries.
 
-The invariant: an entry that is seen at least every ``idle_s`` seconds stays, whoever else
-comes. A full table makes room for a newcomer by dropping the entry that was silent longest,
-if that was longer than ``idle_s``, or else the one that came last. So a flood of newcomers
-pushes out newcomers.
+Invariant: an established entry that is seen at least every ``idle_s`` seconds stays. A full table
+evicts the least recently seen entry if it has been idle for more than ``idle_s``, and otherwise the
+newest entry. So a flood of new keys evicts only new keys.
 """
 
 from __future__ import annotations
@@ -23,25 +22,25 @@ class BoundedTable(Generic[Key, Entry]):
         self._entries_max = entries_max
         self._idle_s = idle_s
         self._entries: dict[Key, Entry] = {}
-        """In the order in which they came."""
+        """In insertion order."""
         self._seen: OrderedDict[Key, float] = OrderedDict()
-        """When each was last seen, the longest silent one first."""
+        """When each key was last seen, least recent first."""
 
     def __len__(self) -> int:
         """Number of entries."""
         return len(self._entries)
 
     def get(self, key: Key) -> Entry | None:
-        """Return the entry of ``key``, or ``None``; looking is not seeing."""
+        """Return the entry of ``key``, or ``None``; does not mark it as seen."""
         return self._entries.get(key)
 
     def seen(self, key: Key, now: float) -> None:
-        """Note that ``key``, which has an entry, was seen."""
+        """Mark ``key``, which must have an entry, as seen."""
         self._seen[key] = now
         self._seen.move_to_end(key)
 
     def put(self, key: Key, entry: Entry, now: float) -> None:
-        """Give ``key`` an entry and note that it was seen, making room where there is none."""
+        """Set the entry of ``key`` and mark it as seen, evicting another if the table is full."""
         if key not in self._entries and len(self._entries) >= self._entries_max:
             self._make_room(now)
         self._entries[key] = entry

@@ -1,19 +1,20 @@
-"""Datagrams that only holders of a shared key can read or make, and that count only once.
+"""Authenticated encryption of datagrams with a shared key, and replay protection.
 
 ::
 
     version u8 = 1 | cluster 4 | key id 8 | life 12 | number u64 | ciphertext | tag 16
                                                    plaintext:  length u8 | sender | payload
 
-Little-endian. All before the ciphertext, and the whole name of the cluster, is associated data.
+Little-endian. The header and the full cluster name are the associated data.
 
-A *life* is one sealer's: 96 random bits, drawn anew at every start. Its datagrams are numbered,
-and no number is used twice. The AES-256 key of a datagram is derived by HMAC-SHA256 (the expand
-step of HKDF, RFC 5869) from the shared key, the life and the upper half of the number, and its
-96-bit nonce is the lower half. So a nonce never repeats under a key, without anything kept on
-disk, and no key seals more than 2^32 datagrams.
+``life`` is a sealer's instance id: 96 random bits, generated at every start. Each of its datagrams
+has a unique sequence number. The AES-256 key of a datagram is derived by HMAC-SHA256 (the expand
+step of HKDF, RFC 5869) from the shared key, the instance id and the upper half of the number, and
+its 96-bit nonce is the lower half. So a nonce never repeats under a key, without any persistent
+state, and no key encrypts more than 2^32 datagrams.
 
-Pure but for the cipher: the driver draws the life. See ``docs/design/gossip-security.md``.
+Pure except for the cipher: the driver generates the instance id. See
+``docs/design/gossip-security.md``.
 """
 
 from __future__ import annotations
@@ -42,7 +43,7 @@ VERSION: Final = 1
 LIFE_BYTES: Final = 12
 TAG_BYTES: Final = 16
 UNSEALED: Final = bytes(KEY_ID_BYTES)
-"""In place of the key id: sealed with no key at all."""
+"""The key id of an unencrypted datagram."""
 
 _HEADER: Final = struct.Struct(f"<B4s{KEY_ID_BYTES}s{LIFE_BYTES}sQ")
 _KEY_ID_AT: Final = 5
@@ -51,7 +52,7 @@ _OLD_KEY_ID_BYTES: Final = 4
 
 
 class Opened(NamedTuple):
-    """What a datagram held, and who made it."""
+    """The sender and payload of a datagram."""
 
     sender: NodeId
     payload: bytes
@@ -64,23 +65,23 @@ class SealStatistics:
     sealed: int
     opened: int
     senders: int
-    """Lives of other nodes whose numbers are remembered."""
+    """Remote sealer instances that have a replay window."""
     refused: Mapping[str, int]
-    """Datagrams not opened, by reason."""
+    """Rejected datagrams, by reason."""
     refused_from: Mapping[str, str]
-    """The address that the last one of each reason came from."""
+    """Source address of the last rejected datagram, by reason."""
 
 
 class Refusals:
-    """Datagrams that were not opened, by reason."""
+    """Counts rejected datagrams, by reason."""
 
     def __init__(self) -> None:
         self.counts: Counter[str] = Counter()
         self.sources: dict[str, str] = {}
-        """Where the last one of each came from."""
+        """Source address of the last rejected datagram, by reason."""
 
     def note(self, reason: str, source: str) -> None:
-        """One more."""
+        """Count a rejected datagram."""
         self.counts[reason] += 1
         self.sources[reason] = source
 
@@ -101,14 +102,14 @@ REASONS: Final[Mapping[str, str]] = MappingProxyType(
         "late": "older than the replay window",
     }
 )
-"""Why a datagram is refused, in the order in which it is looked at."""
+"""Reasons to reject a datagram, in the order of the checks."""
 
 
 class DatagramSealer:
-    """Makes datagrams of payloads and payloads of datagrams, for one life of one node.
+    """Encrypts and decrypts datagrams, for one run of one node.
 
-    Without a keyring datagrams have the same form, but anybody can read and make them: they
-    are only told from those that were damaged or meant for another cluster.
+    Without a keyring, datagrams have the same format but are neither encrypted nor authenticated: a
+    checksum detects only corruption and traffic from another cluster.
     """
 
     def __init__(
@@ -121,7 +122,7 @@ class DatagramSealer:
     ) -> None:
         """Seal as ``node``; ``life`` is ``secrets.token_bytes(LIFE_BYTES)``, never one used before.
 
-        Changes of ``keyring`` count from the next datagram on.
+        Changes to ``keyring`` apply from the next datagram.
         Raises :class:`~laminar.errors.ConfigError` when ``life`` or ``node`` is not valid.
         """
         if len(life) != LIFE_BYTES:
@@ -188,10 +189,10 @@ class DatagramSealer:
         return header + cipher.encrypt(nonce, inside, header + self._cluster)
 
     def open(self, datagram: bytes, source: str, now: float) -> Opened:
-        """Return what ``datagram``, received from the address ``source``, holds.
+        """Verify and decrypt ``datagram``, received from the address ``source``.
 
-        Raises :class:`~laminar.errors.ProtocolError`, counted by its reason, when it is not to be
-        read; nothing but the counter changes then. See :data:`REASONS`.
+        Raises :class:`~laminar.errors.ProtocolError` when it is rejected; only the counter for that
+        reason changes then. See :data:`REASONS`.
         """
         try:
             opened = self._open(datagram, source, now)
@@ -267,13 +268,13 @@ class DatagramSealer:
             self._windows.put(who, window, now)
         verdict = window.see(number)
         if verdict != "new":
-            # Nobody keeps a place in the table by repeating what its holder once said.
+            # A replayed datagram must not keep its sender's entry alive in the table.
             raise _refusal(verdict, source)
         self._windows.seen(who, now)
 
 
 def _cipher(key: bytes, life: bytes, number: int) -> tuple[AESGCM, bytes]:
-    """The cipher and the nonce that one datagram is sealed with, and no other."""
+    """Derive the cipher and nonce of one datagram; the pair is never reused."""
     info = b"laminar gossip 1" + life + (number >> 32).to_bytes(4, "little")
     own = hmac.digest(key, info + b"\x01", "sha256")
     return AESGCM(own), (number & 0xFFFF_FFFF).to_bytes(12, "little")

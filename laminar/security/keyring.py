@@ -1,7 +1,7 @@
 """Keyring: the keys that the nodes of a cluster share, several of them valid at once.
 
-The invariant: the first key, the *primary*, seals; every key of the ring opens. So a key is
-replaced without losing a datagram or a connection when all nodes have ``(old, new)``, then
+Invariant: the first key, the *primary*, encrypts; every key in the ring decrypts. So a key is
+rotated without losing a datagram or a connection when all nodes have ``(old, new)``, then
 ``(new, old)``, then ``(new,)``.
 """
 
@@ -19,7 +19,7 @@ KEY_ID_BYTES: Final = 8
 
 
 def key_id(key: bytes) -> bytes:
-    """What a key is called, on the wire too: enough to find it, too little to learn it."""
+    """The public id of a key, also sent on the wire; it does not reveal the key."""
     return hmac.digest(key, b"laminar key id", "sha256")[:KEY_ID_BYTES]
 
 

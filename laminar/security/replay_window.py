@@ -1,4 +1,4 @@
-"""Which numbers of one sender were seen: the sliding window of RFC 4303, section 3.4.3."""
+"""Anti-replay window for one sender's sequence numbers (RFC 4303, section 3.4.3)."""
 
 from __future__ import annotations
 
@@ -8,10 +8,9 @@ Verdict: TypeAlias = Literal["new", "replay", "late"]
 
 
 class ReplayWindow:
-    """Tells each number once that it is new, whatever the order, in constant memory.
+    """Accepts each sequence number at most once, in any order, in constant memory.
 
-    A number more than ``size`` - 1 below the highest one was perhaps seen: it is ``late``,
-    and never new.
+    A number more than ``size`` - 1 below the highest one may be a replay: it is always ``late``.
     """
 
     __slots__ = ("_highest", "_mask", "_seen", "_size")
@@ -27,7 +26,7 @@ class ReplayWindow:
         """Note ``number``, which is not negative, and say whether it is new."""
         ahead = number - self._highest
         if ahead > 0:
-            # A number far ahead must not size a shift.
+            # Bound the shift: the number may be arbitrarily far ahead.
             moved = self._seen << ahead if ahead < self._size else 0
             self._seen = (moved | 1) & self._mask
             self._highest = number
