@@ -12,7 +12,7 @@ SHARD_MAX: Final = 0xFFFF
 
 
 def parse_addr(addr: str) -> tuple[str, int]:
-    """Split ``host:port`` (``[::1]:80`` for IPv6); :func:`shard_of` tells what may be before it.
+    """Split ``host:port`` (``[::1]:80`` for IPv6); :func:`shard_of` parses a shard prefix.
 
     Raises :class:`~laminar.errors.ConfigError` when it is not of that form.
     """
@@ -32,7 +32,7 @@ def parse_addr(addr: str) -> tuple[str, int]:
 
 
 def shard_of(addr: str) -> int:
-    """Which of the processes at its port a valid ``addr`` means: 0 if it names none."""
+    """The shard number in a valid ``addr``; 0 if it has none."""
     return int(addr.rpartition("@")[0] or 0)
 
 
@@ -48,7 +48,7 @@ def format_addr(host: str, port: int) -> str:
 
 @lru_cache(maxsize=4096)
 def ip_of(addr: str) -> ipaddress.IPv4Address | ipaddress.IPv6Address | None:
-    """The IP address in ``host:port``; ``None`` for a name, and for what is no address."""
+    """The IP address in ``host:port``; ``None`` for a DNS name or an invalid address."""
     try:
         return ipaddress.ip_address(parse_addr(addr)[0])
     except ValueError:
@@ -56,7 +56,7 @@ def ip_of(addr: str) -> ipaddress.IPv4Address | ipaddress.IPv6Address | None:
 
 
 def ip_version(addr: str) -> int | None:
-    """4 or 6, that of a numeric ``host:port``; ``None`` for anything else."""
+    """The IP version (4 or 6) of a numeric ``host:port``; ``None`` for anything else."""
     ip = ip_of(addr)
     return None if ip is None else ip.version
 
@@ -64,16 +64,16 @@ def ip_version(addr: str) -> int | None:
 def reaches_beyond_loopback(addr: str) -> bool:
     """Whether other machines can connect to the bound address ``addr``.
 
-    A host that is no IP address is not one of the system's network.
+    A host that is not an IP address does not belong to the system's network.
     """
     ip = ip_of(addr)
     return ip is not None and not (getattr(ip, "ipv4_mapped", None) or ip).is_loopback
 
 
 def is_unspecified(addr: str) -> bool:
-    """Whether ``addr`` stands for all of a machine's addresses, as ``0.0.0.0:4000`` does.
+    """Whether ``addr`` is a wildcard address, such as ``0.0.0.0:4000``.
 
-    Nobody can connect to such an address.
+    Peers cannot connect to such an address.
     """
     ip = ip_of(addr)
     return ip is not None and ip.is_unspecified

@@ -1,4 +1,4 @@
-"""TLS certificates: a node's own, its key and whom it trusts, read again when the files change."""
+"""TLS contexts from a node's certificate, key and CAs, reloaded when the files change."""
 
 from __future__ import annotations
 
@@ -11,9 +11,9 @@ from laminar.reloading import Reloadable, ReloadStatistics
 
 
 class Certificates:
-    """A node's certificate, key and authorities, read again when the files change.
+    """A node's certificate, key and CAs, reloaded when the files change.
 
-    Raises :class:`~laminar.errors.ConfigError` when they cannot be used at first.
+    Raises :class:`~laminar.errors.ConfigError` when the initial load fails.
     """
 
     def __init__(self, config: TlsConfig) -> None:
@@ -21,7 +21,7 @@ class Certificates:
         self._contexts = Reloadable(files, lambda: _contexts(config))
 
     def context(self, *, server_side: bool) -> ssl.SSLContext:
-        """What the next connection is to use."""
+        """The context for the next connection."""
         self._contexts.refresh()
         return self._contexts.value[server_side]
 
@@ -55,7 +55,7 @@ def trusting(
 
 
 def _contexts(config: TlsConfig) -> tuple[ssl.SSLContext, ssl.SSLContext]:
-    """For the side that connects, and for the one that accepts."""
+    """Create the client and server contexts."""
     sides = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT), ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     for context in sides:
         context.minimum_version = ssl.TLSVersion.TLSv1_3
@@ -64,7 +64,7 @@ def _contexts(config: TlsConfig) -> tuple[ssl.SSLContext, ssl.SSLContext]:
         context.options |= ssl.OP_NO_TICKET
         try:
             context.load_cert_chain(config.certificate, config.key, password=_refuse_encrypted)
-        except OSError as error:  # of which ssl's are
+        except OSError as error:  # includes ssl.SSLError
             raise ConfigError(
                 f"TlsConfig: the certificate {config.certificate} and the key {config.key} cannot "
                 f"be used ({reason_of(error)}); they must be matching PEM files"
@@ -87,7 +87,7 @@ def _refuse_encrypted() -> NoReturn:
 
 
 def reason_of(error: OSError) -> str:
-    """What OpenSSL, or the system, calls what went wrong."""
+    """The reason that OpenSSL or the operating system gives for ``error``."""
     if isinstance(error, ssl.SSLError):
         return error.reason or str(error)
     return error.strerror or str(error)

@@ -1,8 +1,8 @@
-"""The seam between the drivers and a network of datagrams.
+"""The interface between the drivers and a datagram network.
 
-A datagram arrives whole or not at all, perhaps twice and in any order; nobody says which.
-Failures are :class:`~laminar.errors.StreamError`. Addresses are numeric, ``host:port``, but for
-those that are resolved.
+A datagram arrives whole or not at all, and may be silently lost, duplicated or reordered. Failures
+are :class:`~laminar.errors.StreamError`. Addresses are numeric ``host:port``, except those passed
+to ``resolve``.
 """
 
 from __future__ import annotations
@@ -23,12 +23,12 @@ class DatagramSocket(Protocol):
     async def send_to(self, addr: str, datagram: bytes) -> None:
         """Send ``datagram`` to a numeric address.
 
-        Raises :class:`~laminar.errors.StreamBrokenError` when the system refuses to; that says
-        nothing about the next one.
+        Raises :class:`~laminar.errors.StreamBrokenError` when the send fails locally; the socket
+        stays usable.
         """
 
     async def receive(self) -> tuple[str, bytes]:
-        """Wait for the next datagram and return where it came from, and the datagram.
+        """Wait for the next datagram, and return its source address and its bytes.
 
         Raises :class:`~laminar.errors.StreamBrokenError` when the system reports an error; the
         socket stays usable.
@@ -45,7 +45,7 @@ class DatagramNetwork(Protocol):
         """Bind a socket to ``addr`` (``host:port``; port 0 lets the system choose)."""
 
     async def resolve(self, addr: str) -> list[str]:
-        """Return the numeric addresses that ``addr``, a name and a port, stands for.
+        """Resolve ``addr``, a name and a port, to numeric addresses.
 
         Raises :class:`~laminar.errors.StreamBrokenError` when there is none.
         """

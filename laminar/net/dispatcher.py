@@ -1,6 +1,6 @@
-"""Dispatcher: passes on what reaches one port to the processes that share it.
+"""Dispatcher: routes the connections and datagrams of one port to the processes that share it.
 
-A connection or datagram that nobody gets is counted, by what it is and why.
+Undelivered connections and datagrams are counted by kind and reason.
 """
 
 from __future__ import annotations
@@ -19,22 +19,22 @@ from laminar.net.tcp import TcpListener, TcpStream
 from laminar.net.udp import UdpSocket
 
 PAUSE_S = 0.1
-"""After an error of the system: one that stays must not spin."""
+"""Pause after a socket error, to avoid spinning on a persistent one."""
 
 _log = logging.getLogger(__name__)
 
 
 class Dispatcher:
-    """Reads the selector of whatever comes. It never waits for whom it is for."""
+    """Routes by selector, and never blocks on the destination process."""
 
     def __init__(
         self, listener: TcpListener, sock: UdpSocket, undecided_max: int, timeout_s: float
     ) -> None:
-        """At most ``undecided_max`` connections have ``timeout_s`` to say whom they mean."""
+        """At most ``undecided_max`` connections may await a selector, each for ``timeout_s``."""
         self.inlets: list[Inlet] = []
-        """Those of the processes, by number."""
+        """The inlets, indexed by shard number."""
         self.drops: Counter[tuple[str, str]] = Counter()
-        """What nobody got: a ``connection`` or ``datagram``, and the reason."""
+        """Drop counts by kind (``connection`` or ``datagram``) and reason."""
         self.local_addr = listener.local_addr
         self._listener = listener
         self._socket = sock
@@ -44,13 +44,13 @@ class Dispatcher:
         sock.shard = None
 
     def open_inlet(self) -> Inlet:
-        """For the next of the processes; raises :class:`OSError` when files are short."""
+        """Create the next shard's inlet; raises :class:`OSError` when out of file descriptors."""
         inlet = Inlet(len(self.inlets), self.local_addr, self._socket)
         self.inlets.append(inlet)
         return inlet
 
     async def pass_datagrams(self) -> None:
-        """Never returns."""
+        """Route datagrams until cancelled."""
         while True:
             try:
                 source, datagram = await self._socket.receive()
@@ -65,7 +65,7 @@ class Dispatcher:
                 self._count("datagram", self.inlets[shard].pass_datagram(source, datagram))
 
     async def pass_connections(self) -> None:
-        """Never returns. Those that came before have waited."""
+        """Route connections until cancelled, including those queued in the listen backlog."""
         async with anyio.create_task_group() as tasks:
             while True:
                 await self._accept(tasks)
@@ -101,12 +101,12 @@ class Dispatcher:
         self._count("connection", reason)
 
     def _count(self, what: str, reason: str | None) -> None:
-        """Also say so: the first time, the second, the fourth and so on."""
+        """Count a drop, and log it when the count is a power of two."""
         if reason is None:
             return
         self.drops[what, reason] += 1
         count = self.drops[what, reason]
-        if count & (count - 1) == 0 and reason != "gone":  # what has ended is told otherwise
+        if count & (count - 1) == 0 and reason != "gone":  # an exit is reported elsewhere
             _log.warning("%ss not delivered to any shard (%s): %d so far", what, reason, count)
 
 

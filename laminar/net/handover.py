@@ -1,7 +1,7 @@
-"""Handover: what reaches a port travels from the process that listens to the one that is meant.
+"""Handover of connections and datagrams from the listening process to the destination shard.
 
-Nobody waits for a process that does not take what it is given: the system holds a bounded amount
-for it, and the rest is refused.
+The listener never blocks on a slow shard: the kernel buffers a bounded amount for it, and the rest
+is dropped.
 """
 
 from __future__ import annotations
@@ -18,13 +18,13 @@ from laminar.net.tcp import TcpNetwork, TcpStream
 from laminar.net.udp import DATAGRAM_BYTES_MAX, UdpNetwork, UdpSocket
 
 SOURCE_END: Final = b"\n"
-"""Between the address that a datagram came from and the datagram."""
+"""Separates the source address from the datagram."""
 
 SOURCE_BYTES_MAX: Final = 64
 
 
 class Inlet:
-    """The end of the process that listens."""
+    """The listening process's end of the channels to one shard."""
 
     def __init__(self, shard: int, local_addr: str, shared: UdpSocket) -> None:
         self._connections, connections = socket.socketpair()
@@ -32,10 +32,10 @@ class Inlet:
         self._connections.setblocking(False)
         self._datagrams.setblocking(False)
         self.network = HandedNetwork(shard, local_addr, shared.share(), connections, datagrams)
-        """The other end, for the other process: :mod:`multiprocessing` takes it there."""
+        """The shard's end, which :mod:`multiprocessing` transfers to its process."""
 
     def pass_connection(self, stream: TcpStream) -> str | None:
-        """Give ``stream`` away, which is closed here in any case; the reason if that failed."""
+        """Hand over ``stream`` and always close it locally; return the drop reason on failure."""
         try:
             stream.hand_over(self._connections)
         except BlockingIOError:
@@ -45,7 +45,7 @@ class Inlet:
         return None
 
     def pass_datagram(self, source: str, datagram: bytes) -> str | None:
-        """Give away what came from ``source``; the reason if that failed."""
+        """Forward a datagram from ``source``; return the drop reason on failure."""
         try:
             self._datagrams.send(source.encode() + SOURCE_END + datagram)
         except BlockingIOError:
@@ -55,14 +55,14 @@ class Inlet:
         return None
 
     def close(self) -> None:
-        """Nothing more comes."""
+        """Close both ends of the channels."""
         self._connections.close()
         self._datagrams.close()
         self.network.close()
 
 
 class HandedNetwork:
-    """A network, of streams and of datagrams, where this process is one of several at a port."""
+    """The stream and datagram network of a process that shares its port with others."""
 
     def __init__(
         self,
@@ -79,29 +79,29 @@ class HandedNetwork:
         self._datagrams = datagrams
 
     async def connect(self, addr: str) -> TcpStream:
-        """As any process does."""
+        """Connect directly over TCP."""
         return await TcpNetwork().connect(addr)
 
     async def listen(self, _: str) -> HandedListener:
-        """The listener, whatever the address."""
+        """Return the listener for handed-over connections; the address is ignored."""
         return HandedListener(self._connections, self._local_addr)
 
     async def bind(self, _: str) -> HandedSocket:
-        """The socket, whatever the address."""
+        """Return the shared socket; the address is ignored."""
         return HandedSocket(self._shared, self._datagrams, self._shard)
 
     async def resolve(self, addr: str) -> list[str]:
-        """As any process does."""
+        """Resolve ``addr`` as :class:`UdpNetwork` does."""
         return await UdpNetwork().resolve(addr)
 
     def close(self) -> None:
-        """Only the other process is to have this end."""
+        """Close this process's copies of the sockets, which only the shard should hold."""
         for sock in (self._shared, self._connections, self._datagrams):
             sock.close()
 
 
 class HandedSocket(UdpSocket):
-    """Sends from the port that is shared, and receives what was passed on."""
+    """Sends from the shared port, and receives the datagrams that the dispatcher forwards."""
 
     def __init__(self, shared: socket.socket, inbox: socket.socket, shard: int) -> None:
         super().__init__(shared)
@@ -116,7 +116,7 @@ class HandedSocket(UdpSocket):
 
 
 class HandedListener:
-    """A :class:`~laminar.net.stream.Listener` for connections that were passed on."""
+    """A :class:`~laminar.net.stream.Listener` for handed-over connections."""
 
     def __init__(self, channel: socket.socket, local_addr: str) -> None:
         channel.setblocking(False)
@@ -127,7 +127,7 @@ class HandedListener:
     async def accept(self) -> TcpStream:
         while True:
             try:
-                # One byte and one connection at a time: what comes at once is never taken apart.
+                # One byte and one descriptor per read, so that handovers stay separate.
                 data, descriptors, _, _ = socket.recv_fds(self._channel, 1, 1)
                 break
             except BlockingIOError:

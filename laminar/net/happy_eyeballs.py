@@ -1,7 +1,7 @@
 """Happy Eyeballs (RFC 8305): connects to the first of a name's addresses that answers.
 
-An address that swallows packets, as IPv6 does on many a network, costs a quarter of a second
-and not the whole time limit.
+An address that drops packets, as IPv6 does on many networks, costs a quarter of a second instead of
+the whole timeout.
 """
 
 from __future__ import annotations
@@ -16,18 +16,18 @@ from typing import Final, NamedTuple
 import anyio
 
 ATTEMPT_DELAY_S: Final = 0.25
-"""How long an attempt has the field to itself; RFC 8305 recommends this."""
+"""Delay before the next attempt starts, as recommended by RFC 8305."""
 
 
 class Target(NamedTuple):
-    """Where a name leads to, in the words of ``getaddrinfo``."""
+    """One result of ``getaddrinfo``."""
 
     family: socket.AddressFamily
     address: tuple[str, int]
 
 
 def interleaved(targets: Iterable[Target]) -> list[Target]:
-    """The targets in the order of preference that they have, but families taking turns."""
+    """Alternate the address families, keeping the order of preference within each."""
     by_family: dict[socket.AddressFamily, list[Target]] = {}
     for target in targets:
         by_family.setdefault(target.family, []).append(target)
@@ -38,8 +38,8 @@ def interleaved(targets: Iterable[Target]) -> list[Target]:
 async def connect_first(targets: Iterable[Target]) -> socket.socket:
     """A TCP socket that is connected to the first target to answer.
 
-    Each gets a head start over the next one, which begins at once if it fails. Raises the
-    ``OSError`` of the last one to fail when all do.
+    Attempts are staggered; the next one starts immediately if the previous one fails. Raises the
+    last ``OSError`` when all fail.
     """
     connected: list[socket.socket] = []
     failures: list[OSError] = []

@@ -1,12 +1,12 @@
-"""Selector: says which of the processes that share a port is meant, and which one speaks. Pure.
+"""Selector: a prefix with the destination and source shard on a shared port. Pure.
 
 ::
 
     magic u8 = 0xE5 | version u8 = 1 | to u16 | from u16        little-endian
 
-It comes before everything else, TLS and seals included, so that whoever listens can pass on a
-connection or a datagram without understanding it. What is from process 0 to process 0 has none:
-that is every node without shards. Nothing else that nodes send begins with the magic byte.
+It precedes everything else, including TLS and datagram encryption, so that the dispatcher can route
+a connection or datagram without parsing it. Traffic from shard 0 to shard 0, and thus between
+unsharded nodes, has no selector. No other traffic starts with the magic byte.
 """
 
 from __future__ import annotations
@@ -22,12 +22,12 @@ VERSION: Final = 1
 
 
 def encode_selector(to: int, source: int = 0) -> bytes:
-    """What goes before a connection or datagram; nothing between two processes 0."""
+    """The prefix of a connection or datagram; empty if both shards are 0."""
     return SELECTOR.pack(MAGIC[0], VERSION, to, source) if to or source else b""
 
 
 def decode_selector(data: bytes) -> tuple[int, int]:
-    """Who is meant, and who speaks.
+    """Return the destination and source shard.
 
     Raises :class:`~laminar.errors.ProtocolError` for another version.
     """
@@ -40,9 +40,9 @@ def decode_selector(data: bytes) -> tuple[int, int]:
 
 
 def split_datagram(datagram: bytes) -> tuple[int, int, bytes]:
-    """Who is meant by ``datagram``, who speaks, and what it says.
+    """Return the destination shard, source shard and payload of ``datagram``.
 
-    One whose selector cannot be read is for process 0, as it is: that one refuses and counts it.
+    A datagram with an invalid selector goes unchanged to shard 0, which rejects and counts it.
     """
     if datagram[:1] == MAGIC and len(datagram) >= SELECTOR.size:
         try:

@@ -1,4 +1,4 @@
-"""The seam between the drivers and the network.
+"""The interface between the drivers and a stream network.
 
 A driver knows these protocols and nothing of sockets, so that TCP, TLS and a simulated
 network are interchangeable. Failures are :class:`~laminar.errors.StreamError`.
@@ -30,14 +30,14 @@ class ByteStream(Protocol):
         """Receive at least one byte into ``buffer``; return how many, 0 at the end."""
 
     async def send_eof(self) -> None:
-        """Tell the other side that nothing more follows. Receiving goes on."""
+        """Half-close the stream: stop sending, but keep receiving."""
 
     def host_heard(self) -> bool | None:
-        """Whether the other host has sent anything since the last call, never waiting.
+        """Whether the remote host has sent anything since the last call. Never blocks.
 
-        Its operating system answers for a process that is too busy to read or write: so this
-        tells a busy peer from a host that is gone. ``None`` if the system here does not tell; it
-        then breaks a connection to a host that is gone by itself.
+        The remote kernel responds even if its process is too busy to read or write, so this
+        distinguishes a busy peer from a dead host. ``None`` if the local system does not report it;
+        TCP keepalive then breaks connections to dead hosts.
         """
 
     def close(self) -> None:

@@ -1,4 +1,4 @@
-"""Leaving the contexts that an object owns from its own ``__aexit__``."""
+"""Helpers to exit the contexts that an object owns from its own ``__aexit__``."""
 
 from __future__ import annotations
 
@@ -9,23 +9,23 @@ import anyio
 
 
 async def leave(stack: AsyncExitStack, error: BaseException | None) -> None:
-    """Leave the contexts of ``stack``, a task group among them, from an ``__aexit__``.
+    """Exit the contexts of ``stack``, which include a task group, from an ``__aexit__``.
 
-    The group would wrap an exception of the user's block in an exception group; ``error`` is not
-    the group's business, so it is not told. Cancellation is.
+    The group would wrap an exception from the user's block in an exception group, so ``error`` is
+    passed on only if it is a cancellation.
     """
-    # When leaving has raised as well, that is on its way out. A stack which is told of another
-    # exception links it to itself, and asyncio's task groups, which follow contexts, never end.
+    # If cleanup has raised too, that exception is the one propagating. Passing another one to the
+    # stack creates a ``__context__`` cycle, on which asyncio's task groups loop forever.
     handled = sys.exc_info()[1] or error
     cancelled = _is_cancellation(error) and _is_cancellation(handled)
     await leave_with(stack, handled if cancelled else None)
 
 
 async def leave_with(stack: AsyncExitStack, error: BaseException | None) -> None:
-    """Leave the contexts of ``stack``, which are told of ``error``.
+    """Exit the contexts of ``stack``, passing them ``error``.
 
-    :mod:`contextlib` may make an exception that a context raises again the context of itself.
-    The next one who follows that chain to its end, such as another exit stack, never arrives.
+    :mod:`contextlib` may make a re-raised exception its own ``__context__``. The cycle is broken
+    here, because code that walks the chain, such as another exit stack, would loop forever.
     """
     try:
         if error is None:

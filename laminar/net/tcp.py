@@ -1,4 +1,4 @@
-"""TCP on raw non-blocking sockets: no copy on either way, on every event loop.
+"""Zero-copy TCP on raw non-blocking sockets, for every event loop.
 
 Each call tries the system call first and waits for readiness only when it would block;
 ``sendmsg`` takes the Arrow buffers as they lie in memory, ``recv_into`` fills the frame's own
@@ -24,24 +24,24 @@ from laminar.net.selector import encode_selector
 from laminar.net.stream import SendBuffer
 
 IOV_MAX = 1024
-"""Most buffers that one ``sendmsg`` takes on Linux and macOS."""
+"""Maximum number of buffers per ``sendmsg`` on Linux and macOS."""
 
 BACKLOG = 1024
 
 PROBE_S = 3
-"""After so many seconds of silence each side's system asks that of the other (SO_KEEPALIVE)."""
+"""Idle time before, and interval between, TCP keepalive probes (SO_KEEPALIVE)."""
 
 PROBES = 4
-"""So many questions in vain break a connection, where the system does not tell what it hears."""
+"""Unanswered probes that break a connection, on systems that do not report received segments."""
 
 PROBES_MAX = 127
-"""Where it does, that is for those to decide who ask."""
+"""The probe limit on other systems, where the callers of ``host_heard`` enforce the timeout."""
 
 _SEGMENTS_RECEIVED = struct.Struct("=140xI")
-"""Of ``struct tcp_info`` of Linux 4.2 and later: ``tcpi_segs_in``."""
+"""The ``tcpi_segs_in`` field of ``struct tcp_info``, in Linux 4.2 and later."""
 
 CALLS_BEFORE_YIELD = 16
-"""System calls in a row that never blocked before the event loop gets a turn."""
+"""Consecutive system calls without blocking after which the task yields to the event loop."""
 
 
 class TcpStream:
@@ -78,7 +78,7 @@ class TcpStream:
     async def receive_into(self, buffer: memoryview) -> int:
         self._calls += 1
         if self._calls >= CALLS_BEFORE_YIELD:
-            await self._breathe()  # not later: what was received must not be lost to a cancellation
+            await self._breathe()  # yield first, so that cancellation cannot lose received data
         while True:
             try:
                 count = self._socket.recv_into(buffer)
@@ -90,7 +90,7 @@ class TcpStream:
             return count
 
     async def first_byte(self) -> bytes:
-        """Wait for the first byte, which is still to be received; none at the end."""
+        """Peek at the first byte without consuming it; empty at end of stream."""
         while True:
             try:
                 return self._socket.recv(1, socket.MSG_PEEK)
@@ -100,10 +100,10 @@ class TcpStream:
                 raise self._translate(error) from error
 
     def hand_over(self, channel: socket.socket) -> None:
-        """Give the connection to the process at the other end of a Unix socket. Never waits.
+        """Pass the connection to the process at the other end of a Unix socket. Never blocks.
 
-        Raises :class:`BlockingIOError` when it has not taken as many as the system holds for it,
-        and another :class:`OSError` when it is gone. This side is closed in any case.
+        Raises :class:`BlockingIOError` when the channel's buffer is full, and another
+        :class:`OSError` when the process is gone. The local socket is always closed.
         """
         try:
             socket.send_fds(channel, [b"\0"], [self._socket.fileno()])
@@ -117,7 +117,7 @@ class TcpStream:
             raise self._translate(error) from error
 
     def host_heard(self) -> bool | None:
-        # TCP_USER_TIMEOUT would also break connections whose other side lives and does not read.
+        # TCP_USER_TIMEOUT would also break connections to a live peer that is not reading.
         if self._segments is None or self._closed:
             return None
         before, self._segments = self._segments, _segments_received(self._socket)
@@ -144,7 +144,7 @@ class TcpStream:
             raise self._translate(error) from error
 
     async def _breathe(self) -> None:
-        """Let other tasks run now and then although the socket never made us wait."""
+        """Yield to the event loop, so that a socket that never blocks does not starve tasks."""
         self._calls = 0
         await checkpoint()
 
@@ -155,7 +155,7 @@ class TcpStream:
 
 
 def _keep_alive(sock: socket.socket, probes: int) -> None:
-    """Have the system ask the other host when it is silent, also while nobody there reads."""
+    """Enable TCP keepalive, which the remote kernel answers even if its process is not reading."""
     sock.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
     if sys.platform == "darwin":
         sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPALIVE, PROBE_S)
@@ -173,7 +173,7 @@ def _segments_received(sock: socket.socket) -> int | None:
     if len(info) < _SEGMENTS_RECEIVED.size:
         return None
     count: int = _SEGMENTS_RECEIVED.unpack(info)[0]
-    return count or None  # a system that does not count says 0, though there was a handshake
+    return count or None  # 0 after a handshake means that the system does not count segments
 
 
 def _unsent(buffers: Sequence[SendBuffer], sent: int) -> list[SendBuffer]:
@@ -263,7 +263,7 @@ class TcpNetwork:
 
 
 def check_answers(addr: str, timeout_s: float) -> None:
-    """Raise :class:`~laminar.errors.StreamBrokenError` unless somebody listens there. Blocks."""
+    """Raise :class:`~laminar.errors.StreamBrokenError` unless ``addr`` is listening. Blocks."""
     try:
         socket.create_connection(parse_addr(addr), timeout_s).close()
     except OSError as error:
@@ -294,6 +294,6 @@ async def _resolve(addr: str) -> list[Target]:
     host, port = parse_addr(addr)
     try:
         found = await anyio.getaddrinfo(host, port, type=socket.SOCK_STREAM)
-    except (OSError, ValueError) as error:  # the latter for what can be no name
+    except (OSError, ValueError) as error:  # ValueError: an invalid host name
         raise StreamBrokenError(f"cannot resolve {addr}: {error}") from error
     return [Target(family, address) for family, _, _, _, address in found]

@@ -1,11 +1,11 @@
-"""TLS 1.3 as a layer over any network: encrypted streams between nodes that show certificates.
+"""TLS 1.3 over any network: encrypted streams with mutual certificate authentication.
 
-Python's ``ssl`` does the cryptography between two buffers in memory; what goes in and out of
-them travels over a stream of the network below, which may be TCP or a simulated one.
+Python's ``ssl`` operates on two in-memory buffers; the ciphertext travels over a stream of the
+underlying network, which may be TCP or simulated.
 
-A certificate names a node, not a host: the drivers compare the URIs in it (:func:`certified`)
-with the node that a peer says it is. Sessions are never resumed, so that every connection
-shows its certificate.
+A certificate identifies a node, not a host: the drivers compare its URIs (:func:`certified`) with
+the node id that the peer claims. Sessions are never resumed, so that every connection presents its
+certificate.
 """
 
 from __future__ import annotations
@@ -28,19 +28,18 @@ from laminar.net.stream import ByteStream, Listener, Network, SendBuffer
 from laminar.reloading import ReloadStatistics
 
 CHUNK_BYTES: Final = 256 * 1024
-"""How much is encrypted, or received for decryption, at a time: little enough for the cache."""
+"""Bytes encrypted, or received for decryption, at a time; small enough for the CPU cache."""
 
 RECORD_BYTES: Final = 16 * 1024
-"""Most that fits a record of TLS; smaller buffers are joined up to it."""
+"""Maximum payload of a TLS record; smaller buffers are coalesced up to this size."""
 
 
 class TlsStream:
     """A :class:`~laminar.net.stream.ByteStream` inside another one.
 
-    The handshake is made by :meth:`handshake`, or by the first call that sends or receives.
-    What is encrypted is sent whole or the stream is closed, so that a cancelled call never
-    leaves the other side with a torn record. Receiving never sends: what TLS itself may want
-    to say goes out with whatever is sent next.
+    The handshake runs in :meth:`handshake`, or on the first send or receive. Ciphertext is sent
+    completely or the stream is closed, so that a cancelled call never leaves the peer with a
+    partial record. Receiving never sends: TLS control messages go out with the next send.
     """
 
     def __init__(self, inner: ByteStream, context: ssl.SSLContext, *, server_side: bool) -> None:
@@ -50,15 +49,15 @@ class TlsStream:
         self._tls = context.wrap_bio(self._incoming, self._outgoing, server_side=server_side)
         self._received: memoryview | None = None
         self._decrypted = bytearray()
-        """What was received ahead by :meth:`send_eof`."""
+        """Plaintext read ahead by :meth:`send_eof`."""
         self._lock = anyio.Lock()
-        """Of the handshake, which a sending and a receiving task may both begin."""
+        """Guards the handshake, which both the sending and the receiving task may start."""
         self._open = False
         self._ended = False
         self._closed = False
 
     async def handshake(self) -> None:
-        """Let both sides show their certificates, if they have not yet.
+        """Perform the mutual TLS handshake, unless it is already done.
 
         Raises :class:`~laminar.errors.StreamUntrustedError`, or another
         :class:`~laminar.errors.StreamError`. The caller limits the time.
@@ -73,7 +72,7 @@ class TlsStream:
             try:
                 await self._shake_hands()
             except BaseException:
-                self.close()  # half a handshake is of no use
+                self.close()  # an interrupted handshake cannot be resumed
                 raise
 
     async def _shake_hands(self) -> None:
@@ -91,11 +90,11 @@ class TlsStream:
                 raise _untrusted(error) from error
 
     async def _tell_why(self) -> None:
-        """Send the alert, if anybody listens."""
+        """Send the pending TLS alert, on a best-effort basis."""
         try:
             await self._flush()
         except StreamError:
-            return  # the other side is gone: it does not matter to it any more
+            return  # the peer has already disconnected
 
     @property
     def uris(self) -> frozenset[str]:
@@ -136,11 +135,11 @@ class TlsStream:
             await self._feed()
 
     def _decrypt_into(self, buffer: memoryview) -> int:
-        """What is here already, as far as it fits."""
+        """Decrypt buffered input into ``buffer``, and return the number of bytes."""
         filled = 0
         try:
             while filled < len(buffer) and not self._ended:
-                # With a buffer it is a count that comes back.
+                # With a buffer argument, read() returns a count.
                 count = cast(int, self._tls.read(len(buffer) - filled, buffer[filled:]))
                 filled += count
                 self._ended = count == 0
@@ -153,13 +152,13 @@ class TlsStream:
     async def send_eof(self) -> None:
         await self.handshake()
         try:
-            # OpenSSL drops, and takes for an error, what it finds when it says goodbye.
+            # Drain first: OpenSSL discards unread data at shutdown, and reports an error.
             ahead = memoryview(bytearray(RECORD_BYTES))
             while count := self._decrypt_into(ahead):
                 self._decrypted += ahead[:count]
             self._tls.unwrap()
         except ssl.SSLWantReadError:
-            pass  # the other side may go on sending
+            pass  # the peer may keep sending
         except ssl.SSLError as error:
             self.close()
             raise _broken(error) from error
@@ -174,7 +173,7 @@ class TlsStream:
         self._inner.close()
 
     async def _flush(self) -> None:
-        """Send all that is encrypted."""
+        """Send all pending ciphertext."""
         if self._outgoing.pending:
             try:
                 await self._inner.send_vectored([self._outgoing.read()])
@@ -193,9 +192,9 @@ class TlsStream:
 
 
 async def certified(stream: ByteStream) -> frozenset[str] | None:
-    """The URIs in the certificate of the other side; None when ``stream`` is not of TLS.
+    """The URIs in the peer's certificate; ``None`` if ``stream`` does not use TLS.
 
-    Makes the handshake if it was not made yet; see :meth:`TlsStream.handshake`.
+    Performs the handshake if necessary; see :meth:`TlsStream.handshake`.
     """
     if not isinstance(stream, TlsStream):
         return None
@@ -206,8 +205,8 @@ async def certified(stream: ByteStream) -> frozenset[str] | None:
 class TlsListener:
     """A :class:`~laminar.net.stream.Listener` whose streams are encrypted.
 
-    Accepting does not wait for a stream's handshake: a silent client holds up nobody. Neither does
-    connecting, so that whoever connects can tell a silent peer from one that is not there.
+    Accepting does not wait for the handshake, so an idle client blocks no others. Neither does
+    connecting, so that the caller can distinguish an unresponsive peer from an absent one.
     """
 
     def __init__(self, inner: Listener, certificates: Certificates) -> None:
@@ -237,12 +236,12 @@ class TlsNetwork:
         self._certificates = Certificates(config)
 
     async def connect(self, addr: str) -> TlsStream:
-        """Connect to ``addr`` of the network below."""
+        """Connect to ``addr`` on the underlying network."""
         inner = await self._inner.connect(addr)
         return TlsStream(inner, self._certificates.context(server_side=False), server_side=False)
 
     async def listen(self, addr: str) -> TlsListener:
-        """Listen at ``addr`` of the network below."""
+        """Listen at ``addr`` on the underlying network."""
         return TlsListener(await self._inner.listen(addr), self._certificates)
 
     def statistics(self) -> ReloadStatistics:
@@ -251,7 +250,7 @@ class TlsNetwork:
 
 
 def _pieces(buffers: Sequence[SendBuffer]) -> Iterator[memoryview]:
-    """``buffers`` as bytes, with small neighbours joined: each piece makes records of its own."""
+    """Yield ``buffers`` with small neighbours coalesced: each piece needs its own TLS records."""
     run: list[memoryview] = []
     size = 0
     for buffer in buffers:
@@ -273,7 +272,7 @@ def _joined(run: list[memoryview]) -> memoryview:
 
 
 def _untrusted(error: ssl.SSLError) -> StreamUntrustedError:
-    """What a failed handshake means, and what to do about it."""
+    """Translate a handshake failure into an error with advice."""
     reason = reason_of(error)
     if isinstance(error, ssl.SSLCertVerificationError):
         return StreamUntrustedError(
@@ -291,7 +290,7 @@ def _untrusted(error: ssl.SSLError) -> StreamUntrustedError:
 
 
 def _broken(error: ssl.SSLError) -> StreamBrokenError:
-    """What a failure after the handshake means: an alert, or bytes that are not what was sent."""
+    """Translate a failure after the handshake: an alert, or a corrupt record."""
     reason = reason_of(error)
     if "ALERT" in reason:
         return StreamBrokenError(f"the peer refused this side's certificate or TLS: {reason}")

@@ -16,10 +16,10 @@ from laminar.net.selector import encode_selector, split_datagram
 DATAGRAM_BYTES_MAX = 65535
 
 RECEIVE_BUFFER_BYTES = 1 << 20
-"""Asked of the system, so that what arrives while the process is busy is not lost."""
+"""Requested SO_RCVBUF, so that datagrams are not dropped while the process is busy."""
 
 CALLS_BEFORE_YIELD = 16
-"""System calls in a row that never blocked before the event loop gets a turn."""
+"""Consecutive system calls without blocking after which the task yields to the event loop."""
 
 
 class UdpSocket:
@@ -28,7 +28,7 @@ class UdpSocket:
     def __init__(self, sock: socket.socket) -> None:
         sock.setblocking(False)
         self.shard: int | None = 0
-        """Which this process is of those that share the port; None takes what is for any."""
+        """This process's shard number; ``None`` receives all shards' datagrams unchanged."""
         self._socket = self._inbox = sock
         self._closed = False
         self._calls = 0
@@ -55,10 +55,10 @@ class UdpSocket:
         return received
 
     def send_nowait(self, addr: str, datagram: bytes) -> None:
-        """What :meth:`send_to` does, from any thread.
+        """Like :meth:`send_to`, but callable from any thread.
 
-        When the system has no room that is an error, too. What it keeps for a host that does not
-        answer can take all of it for seconds: who waited would hold up what is for the others.
+        A full send buffer is an error too. Datagrams queued for an unreachable host can fill it for
+        seconds, and waiting would block the traffic to all other hosts.
         """
         try:
             target = _numeric(addr, self._socket.family)
@@ -68,7 +68,7 @@ class UdpSocket:
             raise self._translate(f"sending to {addr}", error) from error
 
     def receive_nowait(self) -> tuple[str, bytes] | None:
-        """What :meth:`receive` would return without waiting, if anything; from any thread."""
+        """Like :meth:`receive`, but returns ``None`` instead of waiting; for any thread."""
         try:
             addr, datagram = self._take()
         except BlockingIOError:
@@ -76,11 +76,11 @@ class UdpSocket:
         except OSError as error:
             raise self._translate("receiving", error) from error
         to, source, said = split_datagram(datagram)
-        # What is for another process stays as it is: whoever reads it refuses and counts it.
+        # A datagram for another shard keeps its selector, so the reader rejects and counts it.
         return (shard_addr(source, addr), said) if to == self.shard else (addr, datagram)
 
     def share(self) -> socket.socket:
-        """The same socket, for another process to send from."""
+        """Duplicate the socket, for another process to send from."""
         return self._socket.dup()
 
     def close(self) -> None:
@@ -92,12 +92,12 @@ class UdpSocket:
                 sock.close()
 
     def _take(self) -> tuple[str, bytes]:
-        """The next datagram as it came, and where from."""
+        """Receive the next raw datagram, with its source address."""
         datagram, source = self._socket.recvfrom(DATAGRAM_BYTES_MAX)
         return format_addr(source[0], source[1]), datagram
 
     async def _breathe(self) -> None:
-        """Let other tasks run now and then although the socket never made us wait."""
+        """Yield to the event loop, so that a socket that never blocks does not starve tasks."""
         self._calls += 1
         if self._calls >= CALLS_BEFORE_YIELD:
             self._calls = 0
@@ -136,9 +136,9 @@ class UdpNetwork:
 
 
 async def source_host(addr: str) -> str:
-    """The address of this machine from which packets to ``addr`` leave: there it can be reached.
+    """The local address that packets to ``addr`` are sent from, and that ``addr`` can reach.
 
-    Raises :class:`~laminar.errors.StreamBrokenError` when there is no way to ``addr``.
+    Raises :class:`~laminar.errors.StreamBrokenError` when there is no route to ``addr``.
     """
     family, target = (await _resolve(addr))[0]
     try:
@@ -154,14 +154,14 @@ async def _resolve(addr: str) -> list[tuple[socket.AddressFamily, tuple[str, int
     host, port = parse_addr(addr)
     try:
         found = await anyio.getaddrinfo(host, port, type=socket.SOCK_DGRAM)
-    except (OSError, ValueError) as error:  # the latter for what can be no name
+    except (OSError, ValueError) as error:  # ValueError: an invalid host name
         raise StreamBrokenError(f"cannot resolve {addr}: {error}") from error
     return [(family, (target[0], target[1])) for family, _, _, _, target in found]
 
 
 @lru_cache(maxsize=4096)
 def _numeric(addr: str, family: int) -> tuple[str, int]:
-    """The target of a datagram. A name would be looked up, and that would block."""
+    """Parse a numeric destination. DNS names are rejected, because resolving them would block."""
     try:
         host, port = parse_addr(addr)
         version = ipaddress.ip_address(host).version
