@@ -17,11 +17,11 @@ from laminar.sharding.shard import READY, Shard, run_shard
 _CONTEXT: Final = multiprocessing.get_context("spawn")
 
 LOOK_INTERVAL_S: Final = 0.5
-"""How often a process is looked after that says nothing."""
+"""Interval for polling a process's exit status."""
 
 
 class ShardProcess:
-    """A process from its start to its end."""
+    """A handle on one shard process, from spawn to exit."""
 
     def __init__(self, shard: Shard, network: HandedNetwork) -> None:
         self.number = shard.number
@@ -35,38 +35,38 @@ class ShardProcess:
 
     @property
     def pid(self) -> int | None:
-        """Of the process."""
+        """The process id."""
         return self._process.pid
 
     @property
     def is_ready(self) -> bool:
-        """Whether it could serve."""
+        """Whether the shard has reported that it is ready."""
         return READY in self._said
 
     async def wait_ready(self) -> None:
-        """Wait until it could serve. One that fails never does: :meth:`wait_ended` tells that."""
+        """Wait until the shard is ready. Never returns if it fails; see :meth:`wait_ended`."""
         await anyio.wait_readable(self._control)
         self._listen()
         if not self.is_ready:
             await anyio.sleep_forever()
 
     def serve(self) -> None:
-        """All are ready: its function is to begin."""
+        """Tell the shard to start its function, once all shards are ready."""
         with suppress(OSError):  # it has just died
             self._control.send(READY)
 
     def dismiss(self) -> None:
-        """Let it know that it is to leave."""
+        """Ask the shard to stop, by closing the control pipe."""
         self._control.close()
 
     def kill(self) -> None:
-        """End it at once, if it still runs."""
+        """Kill the process if it is still running."""
         self._process.kill()
 
     async def wait_ended(self) -> str | None:
-        """Wait until the process has ended; returns why, unless its work was done."""
+        """Wait for the process to exit; return the failure reason, or ``None`` on success."""
         while self._process.exitcode is None:
-            # Processes that it has forked may live on, and hold the sentinel.
+            # Forked children may outlive the process and keep the sentinel open.
             with anyio.move_on_after(LOOK_INTERVAL_S):
                 await anyio.wait_readable(self._process.sentinel)
         self._listen()
@@ -82,7 +82,7 @@ class ShardProcess:
         return None if self.is_ready else f"{name} exited before it was ready"
 
     def _listen(self) -> None:
-        """Take in what it has said."""
+        """Read the pending messages from the control pipe."""
         try:
             while self._control.poll():
                 self._said.append(self._control.recv())

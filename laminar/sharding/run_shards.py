@@ -8,8 +8,8 @@
        │         all leave, or are killed when time is up ──▶ over, with the error
        └──with restart, after a pause──┘
 
-Invariant: no connection is passed on, and no function begins, before all are ready. The port stays
-bound throughout, so that who connects in between waits.
+Invariant: no connection is dispatched, and no function starts, before all shards are ready. The
+port stays bound throughout, so that clients that connect during a restart wait in the backlog.
 """
 
 from __future__ import annotations
@@ -39,7 +39,7 @@ from laminar.sharding.process import ShardProcess
 from laminar.sharding.shard import Shard, ShardFunction
 
 RESTART_BACKOFF_S: Final = 0.5
-"""The first pause before they start again."""
+"""Initial backoff before the shards restart."""
 
 
 def run_shards(
@@ -73,7 +73,7 @@ def run_shards(
 
 
 class Supervisor:
-    """Starts all shards, and ends all."""
+    """Starts, restarts and stops all shards together."""
 
     def __init__(
         self,
@@ -83,9 +83,10 @@ class Supervisor:
         settings: ShardsConfig | None = None,
         initializer: Callable[[int], None] | None = None,
     ) -> None:
-        """``initializer`` is called in each process before anything else, with its number.
+        """``initializer`` is called first in each process, with the shard number.
 
-        Raises :class:`~laminar.errors.ConfigError` for what cannot work.
+        Raises :class:`~laminar.errors.ConfigError` for an invalid ``count`` or a function that
+        cannot be pickled.
         """
         if not 1 <= count <= SHARD_MAX + 1:
             raise ConfigError(f"a node must have 1 to {SHARD_MAX + 1} shards, got {count}")
@@ -96,7 +97,7 @@ class Supervisor:
                 f"the shard function must be importable from a module: {error}"
             ) from error
         self.processes: list[ShardProcess] = []
-        """Those of now, by number."""
+        """The current processes, indexed by shard number."""
         self._config = config
         self._settings = settings or ShardsConfig()
         self._shard = partial(
@@ -110,15 +111,15 @@ class Supervisor:
         self._count = count
 
     async def run(self, stay: anyio.CancelScope | None = None) -> None:
-        """Until all functions have returned. Cancelling ``stay`` has the shards leave before.
+        """Run until all functions have returned. Cancelling ``stay`` stops the shards early.
 
-        Raises :class:`~laminar.errors.WorkerError` when a shard fails, unless all are to restart.
+        Raises :class:`~laminar.errors.WorkerError` when a shard fails, unless restart is enabled.
         """
         failure: str | None = None
         async with AsyncExitStack() as stack:
             dispatcher = await self._open(stack)
             async with anyio.create_task_group() as tasks:
-                tasks.start_soon(dispatcher.pass_datagrams)  # also to shards that say goodbye
+                tasks.start_soon(dispatcher.pass_datagrams)  # leaving shards still need them
                 with stay or anyio.CancelScope():
                     failure = await self._supervise(dispatcher)
                 tasks.cancel_scope.cancel()
@@ -126,7 +127,7 @@ class Supervisor:
             raise WorkerError(f"all shards of {self._config.node} have stopped: {failure}")
 
     async def _supervise(self, dispatcher: Dispatcher) -> str | None:
-        """One life of all shards after the other; returns why the last one ended."""
+        """Run the shards, restarting them if configured; return the final failure, if any."""
         in_vain, rng, longest_s = 0, random.Random(), self._settings.restart_backoff_max_s
         while True:
             began = anyio.current_time()
@@ -153,7 +154,7 @@ class Supervisor:
         return Dispatcher(listener, sock, shuffle.handshakes_max, shuffle.handshake_timeout_s)
 
     async def _live(self, dispatcher: Dispatcher) -> str | None:
-        """One life of all shards; returns why it ended, unless their work was done."""
+        """Run all shards once; return the failure reason, or ``None`` on success."""
         failures: list[str] = []
 
         async def watch(process: ShardProcess, scope: anyio.CancelScope) -> None:
@@ -188,7 +189,7 @@ class Supervisor:
             self.processes.append(ShardProcess(shard, network))
 
     async def _make_ready(self) -> str | None:
-        """Have all begin when each could; returns which could not in time."""
+        """Start the functions once all shards are ready; on timeout, return a failure reason."""
         limit_s = self._settings.start_timeout_s
         with anyio.move_on_after(limit_s) as limit:
             for process in self.processes:
@@ -203,7 +204,7 @@ class Supervisor:
         return None
 
     async def _end(self, dispatcher: Dispatcher) -> None:
-        """Have all leave, and kill those that do not."""
+        """Stop all shards, and kill those that do not exit in time."""
         for process in self.processes:
             process.dismiss()
         for _ in range(2):

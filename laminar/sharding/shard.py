@@ -1,4 +1,4 @@
-"""The process of one shard: an ordinary node, but for how its connections come to it."""
+"""The process of one shard: an ordinary node whose connections come from the dispatcher."""
 
 from __future__ import annotations
 
@@ -27,30 +27,30 @@ from laminar.node.node import Node
 ShardFunction: TypeAlias = Callable[[Node], Awaitable[None]]
 
 READY: Final = ""
-"""What a shard says when it could serve; all else that it says is why it cannot go on."""
+"""A shard's readiness message; any other message is a failure reason."""
 
 
 def shard_id(node: str, shard: int) -> str:
-    """What the shard of a node is called. Shard 0 is the node itself."""
+    """The node id of a shard. Shard 0 has the id of the node itself."""
     return f"{node}/{shard}" if shard else node
 
 
 @dataclass(frozen=True, slots=True)
 class Shard:
-    """What its process is given."""
+    """The arguments of a shard process."""
 
     number: int
     count: int
     config: NodeConfig
-    """That of the node which it belongs to."""
+    """The configuration of the node that the shard belongs to."""
     local_addr: str
-    """Where all of them listen."""
+    """The listening address that all shards share."""
     function: ShardFunction
     initializer: Callable[[int], None] | None
     stop_timeout_s: float
 
     def node_config(self) -> NodeConfig:
-        """Of the node that it runs. What there is one of belongs to shard 0."""
+        """This shard's node configuration. Only shard 0 has the replica and the admin server."""
         config, number = self.config, self.number
         at = config.advertise or self.local_addr
         peers = dict(config.peers)
@@ -74,8 +74,8 @@ class Shard:
 def run_shard(shard: Shard, network: HandedNetwork, control: Connection) -> None:
     """Run the process until its function returns, or ``control`` is closed at the other end."""
     for number in (signal.SIGHUP, signal.SIGINT, signal.SIGTERM):
-        # Terminals and systemd send them to all: the parent decides. What this process starts
-        # would inherit that they are ignored, but not a function.
+        # Terminals and systemd signal all processes, but the parent coordinates shutdown. Use a
+        # no-op handler, because child processes would inherit SIG_IGN.
         signal.signal(number, lambda *_: None)
     _exit_after(shard.stop_timeout_s, multiprocessing.parent_process())
     if shard.initializer is not None:
@@ -87,14 +87,14 @@ def run_shard(shard: Shard, network: HandedNetwork, control: Connection) -> None
         with suppress(OSError):
             control.send(f"{type(error).__name__}: {error}")
         if isinstance(error, LaminarError):
-            sys.exit(1)  # it says all there is to know
+            sys.exit(1)  # the message is enough; no traceback
         raise
     finally:
         _exit_after(shard.stop_timeout_s)
 
 
 def _exit_after(time_s: float, parent: BaseProcess | None = None) -> None:
-    """End this process so long after ``parent``, or now, whatever its other threads do."""
+    """Force an exit ``time_s`` after ``parent`` ends, or from now, regardless of other threads."""
 
     def wait() -> None:
         if parent is not None:
