@@ -1,7 +1,7 @@
 """``Bus``: the control bus of a node.
 
-Invariant: two nodes have at most one connection, which the one with the lower id dials. What
-becomes of one peer delays, drops and ends nothing of another.
+Invariant: two nodes share at most one connection, dialled by the node with the lower id. Peers are
+isolated: a slow or failed peer never affects the messages or connection of another.
 """
 
 from __future__ import annotations
@@ -45,24 +45,24 @@ from laminar.wire.messages import Purpose, Welcome
 _log = logging.getLogger(__name__)
 
 Dial = Callable[[NodeId, str, Purpose, DialBudget], Awaitable[Dialled]]
-"""That of a :class:`~laminar.wire.dialler.Dialler`."""
+"""The dial function of a :class:`~laminar.wire.dialler.Dialler`."""
 
 
 @dataclass(frozen=True, slots=True)
 class BusPeerEvent:
-    """A connection of the bus began or ended."""
+    """A bus connection was established or closed."""
 
     peer: NodeId
     connected: bool
     generation: int
-    """Grows with each connection of this bus: who lags sees by it that one was lost meanwhile.
-    0 when an attempt to connect led nowhere."""
+    """Increases with each connection of this bus, so a lagging watcher can detect a missed
+    disconnect. 0 for a failed connection attempt."""
     incarnation: Incarnation
-    """The life of the peer; 0 when it was not reached."""
+    """The peer's incarnation; 0 when it was not reached."""
     reason: str = ""
-    """Why it ended."""
+    """Why the connection ended."""
     goodbye: bool = False
-    """Whether the peer left on purpose."""
+    """Whether the peer closed the connection gracefully."""
 
 
 class Bus:
@@ -88,13 +88,13 @@ class Bus:
         self._config = config or BusConfig()
         self._connections: dict[str, BusConnection] = {}
         self._asked: dict[NodeId, BusConnection] = {}
-        """Whose hosts were last asked for a sign of life."""
+        """Connections probed by the last call of :meth:`ask`."""
         self._addrs: dict[NodeId, str] = {}
-        """Where the other members are."""
+        """Addresses of the other members."""
         self._attempts: dict[NodeId, anyio.CancelScope] = {}
-        """What is done to be connected with each."""
+        """Cancel scope of each peer's connection task."""
         self._budgets: dict[NodeId, DialBudget] = {}
-        """Of those who were dialled in vain since they were last connected."""
+        """Dial budgets of the peers that have not connected since they were dialled."""
         self._generation = 0
         self._events: dict[NodeId, BusPeerEvent] = {}
         self._watchers: Watchers[NodeId, BusPeerEvent] = Watchers()
@@ -223,7 +223,7 @@ class Bus:
             return
         self._addrs[peer] = addr
         if peer in self._attempts:
-            self._attempts[peer].cancel()  # it leads elsewhere
+            self._attempts[peer].cancel()  # the address changed
         else:
             self._attempts[peer] = anyio.CancelScope()
             keep = self._keep_connected if peer > self._local else self._expect
@@ -274,7 +274,7 @@ class Bus:
         del self._attempts[peer]
 
     async def _expect(self, peer: NodeId) -> None:
-        """Have ``peer`` dial; while it does not, see whether it is there and merely busy."""
+        """Wait for ``peer`` to dial; meanwhile, probe it to tell a busy peer from a dead one."""
         while peer in self._addrs and not self._closed:
             with anyio.CancelScope() as self._attempts[peer]:
                 await anyio.sleep(self._shuffle.backoff_max_s)
@@ -288,14 +288,14 @@ class Bus:
         addr, budget = self._addrs[peer], self._budgets.setdefault(peer, DialBudget(self._shuffle))
         try:
             return await self._dial(peer, addr, purpose, budget)
-        except Exception as error:  # noqa: BLE001 - whatever it is, it is about this peer only
+        except Exception as error:  # noqa: BLE001 - no error may affect other peers
             _log.debug("no connection to %s at %s: %r", peer, addr, error)
             if peer not in self._connections:
                 self._note(BusPeerEvent(peer, False, 0, Incarnation(0), str(error)))
             return None
 
     async def _connect(self, peer: NodeId) -> bool:
-        """Dial once, and serve the connection until it ends; whether anything was received."""
+        """Dial once and serve the connection until it ends; return whether a message arrived."""
         dialled = await self._try_dial(peer, Purpose.BUS)
         if dialled is None:
             return False
@@ -306,7 +306,7 @@ class Bus:
     def _install(
         self, peer: NodeId, stream: ByteStream, incarnation: Incarnation, first: bytes = b""
     ) -> BusConnection:
-        """Have a new connection take the place of the one before."""
+        """Register a new connection, aborting the one it replaces."""
         self._generation = generation = self._generation + 1
         connection = BusConnection(
             peer, generation, stream, self._shuffle, self._config, self._deliver, first
@@ -337,7 +337,7 @@ class Bus:
                 self._note(BusPeerEvent(peer, False, generation, incarnation, why, ending.goodbye))
 
     def _note(self, event: BusPeerEvent) -> None:
-        """Tell the watchers. Who is gone for good is not remembered."""
+        """Notify the watchers. No state is kept for disconnected non-members."""
         if event.connected or event.peer in self._addrs:
             self._events[event.peer] = event
         else:

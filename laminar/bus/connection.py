@@ -1,7 +1,7 @@
 """Connection driver of the bus: one writer, one reader and a keepalive for one peer.
 
-The writer sends everything that is queued in one call, so a peer that takes nothing holds up
-its own queue and nobody else. A queue ends with its connection: nothing old is replayed.
+The writer sends the whole queue in one call, so a peer that stops reading blocks only its own
+queue. The queue is discarded with its connection: messages are never replayed.
 """
 
 from __future__ import annotations
@@ -35,7 +35,7 @@ class Ending:
 
     reason: str
     goodbye: bool = False
-    """Whether the peer left on purpose."""
+    """Whether the peer closed the connection gracefully."""
 
 
 class BusConnection:
@@ -51,7 +51,7 @@ class BusConnection:
         deliver: Deliver,
         first: bytes = b"",
     ) -> None:
-        """``first`` is to be sent before anything else: the end of the handshake."""
+        """``first`` is the end of the handshake, sent before anything else."""
         self.peer = peer
         self.generation = generation
         self.queue: BoundedQueue[bytes] = BoundedQueue(config.send_queue_bytes)
@@ -64,25 +64,25 @@ class BusConnection:
         self._deliver = deliver
         self._watchdog = Watchdog(stream, shuffle, self._ping)
         self._asked_at = inf
-        """When the peer's host was last asked for a sign of life."""
+        """When the peer's host was last probed."""
         self._signs: set[int] = set()
-        """Which of PING and PONG to send, before anything queued."""
+        """Pending PING and PONG frames, sent ahead of the queue."""
         self._first = first
         self._closing = False
         self._wake: anyio.Event | None = None
 
     def try_send(self, frame: bytes) -> bool:
-        """Queue ``frame``; ``False`` when there is no room."""
+        """Queue ``frame``; return ``False`` if the queue is full."""
         if not self.queue.put(frame, len(frame)):
             return False
         self._wake_writer()
         return True
 
     def ask(self, now: float) -> bool:
-        """Ask the peer's host for a sign of life; whether there was one since it was last asked.
+        """Probe the peer's host; return whether it responded since the previous probe.
 
-        While nothing can be sent, as the process reads nothing, that question has yet to leave, and
-        only the keepalive knows.
+        A probe that is still unsent, because the peer is not reading, counts as answered: only the
+        keepalive can detect a failure then.
         """
         answered = Kind.PING in self._signs or self._watchdog.alive_at(now) > self._asked_at
         self._asked_at = now
@@ -90,12 +90,12 @@ class BusConnection:
         return answered
 
     def close(self) -> None:
-        """Send what is queued, say goodbye, and wait for the peer to hang up."""
+        """Flush the queue, send CLOSE, and wait for the peer to disconnect."""
         self._closing = True
         self._wake_writer()
 
     def abort(self) -> None:
-        """Hang up at once."""
+        """Close the connection immediately."""
         self._stream.close()
 
     async def run(self, decoder: FrameDecoder, frames: Iterable[Frame] = ()) -> Ending:
@@ -111,7 +111,7 @@ class BusConnection:
                     ending = Ending(str(self._watchdog.cause(error)))
                 except ProtocolError as error:
                     ending = Ending(f"{self.peer} was disconnected: {error}")
-                except Exception as error:  # noqa: BLE001 - logged: a mistake of ours
+                except Exception as error:  # noqa: BLE001 - an internal bug; logged
                     _log.exception("the bus connection of peer %s failed unexpectedly", self.peer)
                     ending = Ending(f"{self.peer} was disconnected: {error!r}")
                 finally:
@@ -169,7 +169,7 @@ class BusConnection:
             await self._stream.send_vectored([close_frame("the node has left")])
             await self._stream.send_eof()
         except StreamError:
-            self._stream.close()  # the reader hears of it, and ends the connection
+            self._stream.close()  # the reader notices, and ends the connection
         finally:
             self.drained.set()
 

@@ -14,7 +14,7 @@ TOPIC_BYTES_MAX = 128
 def encode_message(topic: str, payload: bytes) -> bytes:
     """A MESSAGE frame.
 
-    Raises :class:`~laminar.errors.ConfigError` when the topic or the whole is too long.
+    Raises :class:`~laminar.errors.ConfigError` when the topic or the message is too long.
     """
     name = topic.encode()
     if not 1 <= len(name) <= TOPIC_BYTES_MAX:

@@ -1,7 +1,7 @@
-"""Bounded FIFO queue of the bus: what waits for one connection, or for one subscriber.
+"""Bounded FIFO queue of the bus, for one connection or one subscriber.
 
-Pure. Items count by their bytes and a fixed part each, so neither many small nor few large ones
-outgrow the limit; an empty queue takes any single item.
+Pure. Each item is charged its size plus a fixed overhead, so the limit bounds both many small items
+and few large ones. An empty queue accepts an item of any size.
 """
 
 from __future__ import annotations
@@ -12,11 +12,11 @@ from typing import Generic, TypeVar
 T = TypeVar("T")
 
 ITEM_BYTES = 64
-"""What an item counts beyond its own bytes."""
+"""Fixed overhead charged per item."""
 
 
 class BoundedQueue(Generic[T]):
-    """Items in order, at most ``bytes_max`` of them."""
+    """A FIFO queue limited to ``bytes_max`` bytes."""
 
     def __init__(self, bytes_max: int) -> None:
         self.bytes = 0
@@ -27,7 +27,7 @@ class BoundedQueue(Generic[T]):
         return len(self._items)
 
     def put(self, item: T, size: int) -> bool:
-        """Append ``item`` of ``size`` bytes; ``False`` when there is no room."""
+        """Append ``item`` of ``size`` bytes; return ``False`` if the queue is full."""
         size += ITEM_BYTES
         if self._items and self.bytes + size > self._bytes_max:
             return False
@@ -44,7 +44,7 @@ class BoundedQueue(Generic[T]):
         return item
 
     def pop_all(self) -> list[T]:
-        """Everything, the oldest first."""
+        """Remove and return all items, oldest first."""
         items = [item for item, _ in self._items]
         self._items.clear()
         self.bytes = 0
