@@ -21,7 +21,7 @@ from laminar.errors import ClosedError, ConfigError
 from laminar.net.address import format_addr, parse_addr, reaches_beyond_loopback
 from laminar.net.tcp import listening_socket
 
-_BUSY_BODY: Final = b'{"error":"there are too many connections already"}\n'
+_BUSY_BODY: Final = b'{"error":"too many connections"}\n'
 _BUSY: Final = (
     b"HTTP/1.1 503 Service Unavailable\r\nConnection: close\r\n"
     b"Content-Type: application/json\r\nContent-Length: %d\r\n\r\n%b"

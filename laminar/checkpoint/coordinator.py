@@ -259,7 +259,7 @@ class Coordinator:
     def _leave(self, peer: NodeId, reason: str) -> None:
         self._awaited.discard(peer)
         if self._epoch is not None and peer in self._epoch.lives:
-            self._break(f"{peer} is gone: {reason}")
+            self._break(f"{peer} was lost: {reason}")
 
     def _break(self, reason: str) -> None:
         if self._epoch is not None and not self._epoch.broken:
@@ -306,7 +306,7 @@ class Coordinator:
         if joined and epoch.switch_after is None and not epoch.last:
             epoch.switch_after = self._trigger(epoch, now)
         elif epoch.switch_after is not None and epoch.committed >= epoch.switch_after:
-            epoch.broken = f"{', '.join(sorted(joined)) or 'nobody'} joins"
+            epoch.broken = f"{', '.join(sorted(joined)) or 'a node'} joined"
             self._begin_epoch(now)
             return
         if epoch.last:
@@ -404,7 +404,7 @@ class Coordinator:
         self._next_trigger = now + self._config.checkpoint_every_s / 4
         for node in record.nodes:
             if node not in lives or node not in self._nodes:  # lost during the write
-                self._break(f"{node} is gone")
+                self._break(f"{node} was lost")
 
     def _decision(self, epoch: _Running, id_: CheckpointId, now: float) -> Checkpoint:
         """The record of checkpoint ``id_``, which every node has saved."""

@@ -139,9 +139,9 @@ def decode_record(name: str, data: bytes, job: str) -> Record:
     body, end = rest[:-1], rest[-1:]
     words = head[len(_MAGIC) :].split()
     if not head.startswith(_MAGIC) or len(words) != 2 or words[0] != b"%d" % FORMAT:
-        raise CorruptObjectError(f"{name} is not a job log record, or was altered")
+        raise CorruptObjectError(f"{name} is not a job log record, or is corrupt")
     if words[1] != b"%08x" % zlib.crc32(body) or end != b"\n":
-        raise CorruptObjectError(f"{name} is truncated or was altered: its checksum is wrong")
+        raise CorruptObjectError(f"{name} is truncated or corrupt: its checksum is wrong")
     try:
         record: Record = msgspec.json.decode(body, type=Record)
     except msgspec.MsgspecError as error:

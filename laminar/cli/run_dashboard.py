@@ -33,7 +33,7 @@ async def with_dashboard(
         try:
             await stack.enter_async_context(server)
         except StreamBrokenError as error:
-            raise ConfigError(f"the dashboard {error}: give another --dashboard-listen") from error
+            raise ConfigError(f"the dashboard {error}: change --dashboard-listen") from error
         complain(f"dashboard: http://{server.local_addr}/")
         code = await run(shown)
         await shown.end("interrupted" if code > EXIT_SIGNAL else "finished")

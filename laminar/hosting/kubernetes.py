@@ -70,7 +70,7 @@ def serve(address: str) -> None:
             agent.run(Ticket(new_agent(), address, key))
             return
         except (PeerLostError, PeerUnreachableError) as error:
-            sys.stderr.write(f"laminar: {error}; this worker tries again\n")
+            sys.stderr.write(f"laminar: {error}; retrying\n")
             time.sleep(RETRY_S)
 
 

@@ -194,7 +194,7 @@ def _answered(addr: str, answer: Answer, missing: Collection[NodeId]) -> Iterato
             Level.WRONG, about, f"{addr}: responds over TCP, but not over UDP", advice, "UDP"
         )
     else:
-        yield Verdict(Level.OK, about, f"{addr}: answers")
+        yield Verdict(Level.OK, about, f"{addr}: responds")
 
 
 def _views(statuses: Mapping[NodeId, Status]) -> Iterator[Verdict]:

@@ -165,7 +165,7 @@ class Node:
     ) -> None:
         if self._block.__exit__(kind, exc, trace):
             exc = None
-        log(Event("leaving", f"{self.id} says goodbye"))
+        log(Event("leaving", f"{self.id} is leaving the cluster"))
         self._tasks.cancel_scope.cancel()
         try:
             await leave(self._tasks_stack, exc)

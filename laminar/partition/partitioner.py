@@ -28,9 +28,9 @@ class Partitioner(Protocol):
     def split(self, batch: pa.RecordBatch) -> Parts:
         """The non-empty parts of ``batch``, each with the index of its node, in order of node.
 
-        Every part has the schema of ``batch``, rows keep their order, and a part retains at
-        most about the memory of ``batch``'s rows. Parts that are the same object
-        are encoded once for all their nodes.
+        Every part has the schema of ``batch``, rows with equal keys keep their order, and a part
+        retains at most about the memory of ``batch``'s rows. Parts that are the same object are
+        encoded once for all their nodes.
         """
 
 

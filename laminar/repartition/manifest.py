@@ -187,7 +187,7 @@ class Manifest:
     def notes(self) -> tuple[str, ...]:
         """The summary's note on the work that resuming saved."""
         rows = sum(file.rows for file in self.files)
-        return (f"resumed: {rows:,} rows were in finished files already",)
+        return (f"resumed: {rows:,} rows were already written",)
 
     def check_options(self, spec: JobSpec) -> None:
         """Raise :class:`~laminar.errors.ResumeError` unless ``spec`` asks for the same output."""

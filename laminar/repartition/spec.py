@@ -142,7 +142,7 @@ class JobSpec:
             self._check_table()
         if not self.save_every_s > 0:
             raise ConfigError(
-                f"--save-every must be a number of seconds, got {self.save_every_s:g}"
+                f"--save-every must be greater than 0 seconds, got {self.save_every_s:g}"
             )
         self._check_memory()
         self._check_codec()
@@ -218,7 +218,7 @@ class JobSpec:
             raise ConfigError("--table requires Parquet files: omit --format")
         if self.writing.append or self.overwrite:
             raise ConfigError(
-                "a --table may still have the files of an earlier output: use a new folder, "
+                "a --table may still refer to files of an earlier output: use a new folder, "
                 "without --append and --overwrite"
             )
 

@@ -98,7 +98,7 @@ REASONS: Final[Mapping[str, str]] = MappingProxyType(
         "forged": "corrupt or forged",
         "sender": "from a sender with no valid name",
         "echo": "a reflection of this node's own datagram",
-        "replay": "opened before",
+        "replay": "a replay",
         "late": "older than the replay window",
     }
 )

@@ -28,7 +28,7 @@ from laminar.errors import ConfigError
 from laminar.formats import check_header
 from laminar.security.keyring import Keyring
 
-_HEADER: Final = "# The keys of a cluster: the first one seals, all open. Keep them secret.\n"
+_HEADER: Final = "# The keys of a cluster: the first one encrypts, all decrypt. Keep them secret.\n"
 
 
 def load(path: str | Path) -> Keyring:

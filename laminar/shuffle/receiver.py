@@ -348,7 +348,7 @@ class ShuffleReceiver:
         Raises :class:`~laminar.errors.ProtocolError` if the session is rejected.
         """
         if self._tasks is None or self._tasks.cancel_scope.cancel_called:
-            raise ProtocolError("closed", f"{self.local_id} receives nothing")
+            raise ProtocolError("closed", f"{self.local_id} is not accepting connections")
         hello = accepted.hello
         session, ended = self._peers.greet(hello)
         welcome = accepted.prefaced(

@@ -2,7 +2,7 @@
 
 A column is an array with one fixed-width cell per slot. Fixed-width values are stored in the cell.
 Strings and binaries are stored as Arrow views: inline if short, otherwise as a reference to a
-block. For any other type, the cell holds a position in a :class:`~.state_heap.Heap`.
+block. For any other type, the cell holds a position in a :class:`~.heap.Heap`.
 """
 
 from __future__ import annotations

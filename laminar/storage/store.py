@@ -2,7 +2,7 @@
 
 The first writer of a name wins: of two concurrent writers, one gets
 :class:`~laminar.errors.AlreadyExistsError`. A decision log needs nothing more, so there are no
-locks or leases. :func:`laminar.testing.storage.check_store` tests this contract.
+locks or leases. ``laminar.testing.storage.STORE_CHECKS`` test this contract.
 
 Calls block; async code must run them in a thread.
 """
@@ -104,6 +104,6 @@ def verify(name: str, data: Data, expected: int) -> None:
     found = checksum(data)
     if found != expected:
         raise CorruptObjectError(
-            f"{name} was altered: its {len(data):,} bytes have the checksum {found:08x}, "
+            f"{name} is corrupt: its {len(data):,} bytes have the checksum {found:08x}, "
             f"not {expected:08x}"
         )

@@ -57,7 +57,7 @@ def attempt(budget: DialBudget) -> Iterator[None]:
 def trouble(error: Exception, budget: DialBudget) -> str:
     """Describe why the latest attempt failed."""
     if isinstance(error, TimeoutError):
-        return "it accepted the connection but did not respond" if budget.accepted else "no answer"
+        return "it accepted the connection but did not respond" if budget.accepted else "timed out"
     return str(error) or repr(error)
 
 

@@ -37,7 +37,7 @@ def answer_probe(node: NodeId, status: bytes) -> bytes:
     parts = range(0, len(status), CONTROL_BODY_BYTES_MAX)
     bodies = [node.encode(), *(status[at : at + CONTROL_BODY_BYTES_MAX] for at in parts)]
     frames = [encode_frame(Kind.STATUS, body) for body in bodies]
-    return b"".join([*frames, close_frame("that was all")])
+    return b"".join([*frames, close_frame("the probe is complete")])
 
 
 class Prober:

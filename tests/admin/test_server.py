@@ -413,7 +413,7 @@ async def test_connections_are_limited():
         await ask(client, "/healthz")  # and the connection is kept
         async with aiohttp.ClientSession(client._base_url) as other:
             error = await refused(other, "/healthz", 503)
-            assert error == "there are too many connections already"
+            assert error == "too many connections"
         await ask(client, "/healthz")
 
 

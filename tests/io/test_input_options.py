@@ -102,7 +102,7 @@ def test_select_and_where(lake):
 def test_columns_of_folders_in_any_order_and_no_rows(lake):
     table, plan = read(lake, select=("day", "id"), where="day = 1 and id < 3")
     assert rows_of(table) == [(1, i) for i in (0, 1, 2) for _ in range(4)]
-    assert plan.notes[0] == "columns from the names of folders: 'day'"
+    assert plan.notes[0] == "partition columns from folder names: 'day'"
     table, plan = read(lake, select=("id",), where="day = 3")
     assert (len(table), plan.splits) == (0, ())
     assert not any("folders" in note for note in plan.notes)

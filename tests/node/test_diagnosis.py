@@ -68,7 +68,7 @@ def test_who_does_not_tell_whom_it_sees_is_not_well():
 def test_a_name_that_stands_for_several_nodes():
     findings = Findings({"all:1": None}, {"all:1": [answer("a"), answer("b")]})
     assert judged(findings, Level.WRONG) == set()
-    assert {("node a", "all:1: answers"), ("node b", "all:1: answers")} <= judged(
+    assert {("node a", "all:1: responds"), ("node b", "all:1: responds")} <= judged(
         findings, Level.OK
     )
 

@@ -134,7 +134,7 @@ async def test_a_delta_table_in_a_bucket(lake, orders, multiset, monkeypatch):
     monkeypatch.setenv("AWS_ALLOW_HTTP", "true")
     assert multiset(pa.table(DeltaTable(lake).scan())) == multiset(orders)
     assert len(find_sources([lake])) == len(DeltaTable(lake).file_uris()) == 5
-    with pytest.raises(OutputError, match="is not replaced: it holds '_IN_A_TABLE'"):
+    with pytest.raises(OutputError, match=r"cannot replace .*: it holds '_IN_A_TABLE'"):
         await run_job(spec(lake, overwrite=True))
 
 
@@ -233,7 +233,7 @@ async def test_what_is_wrong_is_said_in_a_line(service, lake, monkeypatch):
     with pytest.raises(OutputError, match="not output of laminar shuffle"):
         await run_job(spec(lake, out=lake, overwrite=True))
     monkeypatch.setenv("AWS_ENDPOINT_URL", "http://127.0.0.1:1")
-    with pytest.raises(InputError, match="no answer"):
+    with pytest.raises(InputError, match="no response"):
         await run_job(spec(lake, out="out"))
 
 

@@ -205,7 +205,7 @@ async def test_an_epoch_begins_once_and_one_at_a_time():
             with pytest.raises(ConfigError, match="is already open on this node, in epoch 3"):
                 a.exchange(("a",), epoch=4)
         for epoch in (0, 2, 3):
-            with pytest.raises(ConfigError, match="is over: the next available epoch is 4"):
+            with pytest.raises(ConfigError, match="has ended: the next available epoch is 4"):
                 a.exchange(("a",), epoch=epoch)
         async with a.exchange(("a",), epoch=4):
             pass
@@ -296,7 +296,7 @@ async def test_who_waits_in_an_exchange_that_the_others_left_for_good_is_told():
             pass
         async with everywhere(b, epoch=5) as late:
             await late.end()
-            with pytest.raises(ChannelClosedError, match="epoch 5 of exchange 'orders' is over"):
+            with pytest.raises(ChannelClosedError, match="epoch 5 of exchange 'orders' has ended"):
                 await rows(late)
 
 

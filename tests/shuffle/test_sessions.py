@@ -269,7 +269,7 @@ class Sessions(RuleBasedStateMachine):
         self.promises = {name: [] for name in CHANNELS}
 
     def begin_channel(self, name):
-        """It is over: the next of its name has nothing to do with it."""
+        """It has ended: the next of its name has nothing to do with it."""
         self.expected[name], self.seen[name] = [], []
         self.under_way.pop(name, None)
         self.ended.discard(name)

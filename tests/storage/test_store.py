@@ -14,5 +14,5 @@ def test_the_checksum_is_the_known_one_however_the_data_is_cut():
 
 def test_altered_data_is_named():
     verify("job/state/1", b"123456789", 0xCBF43926)
-    with pytest.raises(CorruptObjectError, match="job/state/1 was altered"):
+    with pytest.raises(CorruptObjectError, match="job/state/1 is corrupt"):
         verify("job/state/1", b"123456780", 0xCBF43926)

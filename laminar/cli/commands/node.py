@@ -68,7 +68,7 @@ def load_function(name: str) -> ShardFunction:
     try:
         found: ShardFunction = getattr(import_module(module), function)
     except (ImportError, AttributeError, ValueError) as error:
-        raise ConfigError(f"--call takes MODULE:FUNCTION, got {name!r}: {error}") from error
+        raise ConfigError(f"cannot load --call {name!r} as MODULE:FUNCTION: {error}") from error
     return found
 
 

@@ -133,7 +133,7 @@ def decode(payload: bytes) -> Message:
     try:
         message = _decoder.decode(payload)
     except (MsgspecError, ValueError, RecursionError) as error:
-        raise ProtocolError(_reason(payload), f"no gossip: {error!s:.200}") from error
+        raise ProtocolError(_reason(payload), f"invalid gossip message: {error!s:.200}") from error
     if not message.digests and message.heartbeats is None:
         raise ProtocolError("malformed", "the sender's own digest is missing")
     for delta in message.deltas:

@@ -72,7 +72,7 @@ def read_record(store: Store, job: str) -> PlanRecord:
         return msgspec.json.decode(data, type=PlanRecord)
     except msgspec.MsgspecError as error:
         raise CorruptObjectError(
-            f"{store}/{name} is truncated or was altered: restore it, or {START_OVER}"
+            f"{store}/{name} is truncated or corrupt: restore it, or {START_OVER}"
         ) from error
 
 

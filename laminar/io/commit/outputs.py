@@ -29,8 +29,8 @@ LOST_AND_FOUND: Final = "lost+found"
 """Belongs to the file system of a mount point; it is not user data."""
 
 UNFINISHED_TEXT: Final = b"""\
-laminar shuffle was killed while it put its files in this place: some are missing, and some of
-an earlier output may still be here. Run it again with --overwrite.
+laminar shuffle was killed while it published its files here: some are missing, and files of
+an earlier output may remain. Run it again with --overwrite.
 """
 
 
@@ -48,9 +48,9 @@ def check_replaceable(
     ``foreign`` names an entry that no run of this command wrote.
     """
     if foreign is not None and (overwrite or append):
-        what = "added to" if append else "replaced"
+        verb = "append to" if append else "replace"
         raise OutputError(
-            f"{shown} is not {what}: it holds {foreign!r}, which is not output of laminar shuffle"
+            f"cannot {verb} {shown}: it holds {foreign!r}, which is not output of laminar shuffle"
         )
     if not overwrite and not (append and not unfinished):
         what = "is not empty"

@@ -88,7 +88,7 @@ def list_uri(uri: str, given: str) -> tuple[pafs.FileSystem, str, FixedListing]:
         found = [info] if info.is_file else filesystem.get_file_info(selector)
     except TimeoutError as error:
         raise InputError(
-            f"{given}: no answer within {FIRST_ANSWER_S:g} s: check the network and the address"
+            f"{given}: no response within {FIRST_ANSWER_S:g} s: check the network and the address"
         ) from error
     except (pa.ArrowException, OSError) as error:
         raise InputError(f"{given}: {reason(error)}") from error

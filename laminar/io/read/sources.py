@@ -38,7 +38,7 @@ COMPRESSED: Final = (".gz", ".zst", ".bz2")
 S3_REASONS: Final = {
     "ACCESS_DENIED": "access denied, or no credentials: set AWS_PROFILE, or AWS_ACCESS_KEY_ID and "
     "AWS_SECRET_ACCESS_KEY, where the workers run",
-    "NETWORK_CONNECTION": "no answer: check the network, and AWS_ENDPOINT_URL",
+    "NETWORK_CONNECTION": "no response: check the network and AWS_ENDPOINT_URL",
     "SLOW_DOWN": "the service is too busy",
     "UNKNOWN (HTTP status 400)": "refused: is the bucket in another region? set AWS_REGION",
     "UNKNOWN (HTTP status 301)": "refused: is the bucket in another region? set AWS_REGION",

@@ -54,7 +54,7 @@ class PartFiles(Protocol):
         """Create a file."""
 
     def receipts(self, names: Iterable[str]) -> Mapping[str, str]:
-        """Wait until finished files are durable; see :class:`~laminar.repartition.protocol.File`.
+        """Wait until finished files are durable; see :class:`~laminar.io.target.File`.
 
         Raises :class:`~laminar.errors.OutputError`.
         """

@@ -316,7 +316,7 @@ def _check_memory(spec: JobSpec, facts: Sequence[FileFacts]) -> None:
     if spec.memory_limit_bytes < least:
         needed, least_mib = -(-unit.size_bytes // MIB), -(-least // MIB)
         raise InputError(
-            f"{largest.source.name}: {unit.what} takes {needed:,} MiB, all in memory at once: "
+            f"{largest.source.name}: {unit.what} takes {needed:,} MiB and must fit in memory: "
             f"use --memory-limit {least_mib}MiB or more, "
             f"not {spec.memory_limit_bytes // MIB}MiB"
         )
@@ -324,7 +324,7 @@ def _check_memory(spec: JobSpec, facts: Sequence[FileFacts]) -> None:
 
 def _folder_notes(first: FileFacts, kept: pa.Schema) -> tuple[str, ...]:
     names = ", ".join(repr(name) for name, _ in first.constants if name in kept.names)
-    return (f"columns from the names of folders: {names}",) if names else ()
+    return (f"partition columns from folder names: {names}",) if names else ()
 
 
 def _save_notes(spec: JobSpec) -> tuple[str, ...]:

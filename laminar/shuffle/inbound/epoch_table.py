@@ -34,7 +34,7 @@ class EpochTable:
         over, _ = self._closed.get(name, (-1, ""))
         if epoch <= over:
             raise ConfigError(
-                f"epoch {epoch} of exchange {name!r} is over: the next available epoch is "
+                f"epoch {epoch} of exchange {name!r} has ended: the next available epoch is "
                 f"{over + 1}"
             )
         self._open[name] = epoch
@@ -59,6 +59,6 @@ class EpochTable:
             if failure and epoch == last:
                 return failure
             return (
-                f"epoch {last} of exchange {name!r} is over on that node" if epoch <= last else ""
+                f"epoch {last} of exchange {name!r} has ended on that node" if epoch <= last else ""
             )
         return f"it is in epoch {current} of exchange {name!r}" if epoch < current else ""

@@ -156,7 +156,7 @@ class Inboxes:
             return
         own, peer = channel_of(name, current), session.peer
         if own not in session.channels:
-            why = f"peer {peer} is in epoch {epoch} of exchange {name!r}: epoch {current} is over"
+            why = f"peer {peer} is in epoch {epoch} of exchange {name!r}: epoch {current} has ended"
             self.tell_closed(peer, own, ChannelClosedError(why, peer=peer))
 
     # -- peers that are gone -------------------------------------------------------------

@@ -28,7 +28,7 @@ def test_ids_are_shown_and_never_keys(tmp_path, capsys):
     keyring_file.save(path, ring)
     first, second = (identity.hex() for identity in ring.ids)
     assert main(["keys", "show", str(path)]) == 0
-    assert capsys.readouterr().out == f"{first}  seals\n{second}  opens\n"
+    assert capsys.readouterr().out == f"{first}  primary\n{second}  decrypt-only\n"
     assert main(["keys", "show", str(path), "--json"]) == 0
     assert json.loads(capsys.readouterr().out) == {"primary": first, "ids": [first, second]}
 

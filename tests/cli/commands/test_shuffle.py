@@ -330,7 +330,7 @@ def test_an_interrupted_run_says_how_to_go_on(large, tmp_path):
     (finished / whole.name).rename(finished / part.name)
     resumed = run(*given, "--resume")
     assert resumed.returncode == 0
-    assert f"note: resumed: {rows[1]} rows were in finished files already" in resumed.stderr
+    assert f"note: resumed: {rows[1]} rows were already written" in resumed.stderr
     assert resumed.stdout.startswith("3,000,000 rows in 16 partitions")
     again = run(*given, "--resume")
     assert again.returncode == 1

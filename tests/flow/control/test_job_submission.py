@@ -79,7 +79,7 @@ def test_a_job_goes_on_as_it_was(numbers):
 def test_a_damaged_plan_is_named(numbers, content):
     prepare(numbers, counting(numbers), resuming=False)
     (numbers / "state/job/plan").write_bytes(content)
-    with pytest.raises(CorruptObjectError, match="state/job/plan is truncated or was altered"):
+    with pytest.raises(CorruptObjectError, match="state/job/plan is truncated or corrupt"):
         prepare(numbers, counting(numbers), resuming=True)
 
 

@@ -55,7 +55,7 @@ def test_a_table_is_not_added_to_itself(orders, lake):
     laminar.run_shuffle(orders, out=lake / "1", **options, table=table)
     with pytest.raises(OutputError, match="is inside the input"):
         laminar.run_shuffle(lake, out=lake / "2", **options, table=table)
-    with pytest.raises(OutputError, match="is not replaced: it holds '_IN_A_TABLE'"):
+    with pytest.raises(OutputError, match=r"cannot replace .*: it holds '_IN_A_TABLE'"):
         laminar.run_shuffle(orders, out=lake / "1", **options, overwrite=True)
 
 
@@ -131,7 +131,7 @@ def test_options_that_tables_do_not_have(lake):
             job(lake / "1", table)
     with pytest.raises(ConfigError, match="--replace-rows requires --table"):
         job(lake / "1", None, replace_rows=True)
-    with pytest.raises(ConfigError, match="may still have the files of an earlier output"):
+    with pytest.raises(ConfigError, match="may still refer to files of an earlier output"):
         job(lake / "1", f"delta:{lake}", append=True)
 
 
@@ -148,7 +148,7 @@ def test_an_iceberg_table_in_and_out(orders, lake, multiset, catalog):
     laminar.run_shuffle(rows, out=lake / "1", **options)
     source.refresh()
     assert multiset(source.scan().to_arrow()) == expected
-    with pytest.raises(OutputError, match="is not replaced: it holds '_IN_A_TABLE'"):
+    with pytest.raises(OutputError, match=r"cannot replace .*: it holds '_IN_A_TABLE'"):
         laminar.run_shuffle(rows, out=lake / "1", by="id", overwrite=True)
     late = job(lake / "2", name, replace_rows=True)
     opened = open_table(late.target)

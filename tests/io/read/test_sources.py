@@ -152,7 +152,7 @@ def test_a_storage_that_does_not_answer_is_not_waited_for(monkeypatch):
 
     monkeypatch.setattr(listing, "locate", lambda uri: (Silent(), uri))
     monkeypatch.setattr(listing, "FIRST_ANSWER_S", 0.01)
-    with pytest.raises(InputError, match=r"s3://bucket/x\.csv: no answer within 0\.01 s"):
+    with pytest.raises(InputError, match=r"s3://bucket/x\.csv: no response within 0\.01 s"):
         find_sources(["s3://bucket/x.csv"])
     released.set()
 

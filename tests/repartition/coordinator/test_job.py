@@ -106,7 +106,7 @@ async def test_folders_with_keys_are_columns(write, multiset, tmp_path, suffix):
             path = tmp_path / "in" / f"day={day}" / f"country={country}" / f"p.{suffix}"
             write(pa.table({"id": range(day * 10, day * 10 + 5)}), path)
     summary = await run_job(spec(tmp_path / "in", tmp_path / "out", by=("country", "id")))
-    assert "columns from the names of folders: 'day', 'country'" in summary.notes
+    assert "partition columns from folder names: 'day', 'country'" in summary.notes
     expected = pa.table(
         {
             "id": [*range(10, 15), *range(20, 25)] * 2,
