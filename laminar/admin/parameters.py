@@ -11,11 +11,13 @@ _DIGITS_MAX: Final = 18
 
 
 def parameters_of(request: web.Request, *known: str) -> dict[str, str]:
-    """Return the query parameters of ``request``, rejecting unknown ones."""
+    """Return the query parameters of ``request``, rejecting unknown and ambiguous ones."""
     for name in request.query:
         if name not in known:
             takes = f"expected {' and '.join(known)}" if known else "this route has no parameters"
             raise web.HTTPBadRequest(reason=f"unknown parameter {name!r}: {takes}")
+        if len(set(request.query.getall(name))) > 1:
+            raise web.HTTPBadRequest(reason=f"parameter {name!r} has several values: pass one")
     return dict(request.query)
 
 

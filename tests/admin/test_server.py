@@ -201,6 +201,7 @@ async def test_requests_that_make_no_sense_are_told_so():
         assert "has no parameters" in await refused(client, "/healthz?verbose")
         assert "expected watch" in await refused(client, "/members?watched")
         assert "expected prefix and watch" in await refused(client, "/kv?suffix=x")
+        assert "'prefix' has several values" in await refused(client, "/kv?prefix=a&prefix=b")
         assert await refused(client, "/kv?watch=maybe") == "watch must be 0 or 1, got 'maybe'"
         for count in ("-1", "1e3", "", "٣", "9" * 19):
             assert "must be a number" in await refused(
