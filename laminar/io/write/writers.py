@@ -102,9 +102,6 @@ class PartitionFile(Protocol):
     def close(self) -> int:
         """Finish the file, make it durable, and return its size in bytes."""
 
-    def abandon(self) -> None:
-        """Abandon the file without finishing it."""
-
 
 def open_partition(
     file: PartFile, encoding: Encoding, room: Room, scratch: Path | None = None
@@ -190,9 +187,6 @@ class ParquetFile:
             return self._file.finish()
         except (pa.ArrowException, OSError) as error:
             raise cannot_write(self._file, error) from error
-
-    def abandon(self) -> None:
-        """Nothing to do: the process ends, or the folder is removed."""
 
     def _open(self) -> ParquetWriter:
         self._sink = self._file.open()
@@ -306,9 +300,6 @@ class ArrowFile:
             return self._file.finish()
         except (pa.ArrowException, OSError) as error:
             raise cannot_write(self._file, error) from error
-
-    def abandon(self) -> None:
-        """Nothing to do: the process ends, or the folder is removed."""
 
     @property
     def size_bytes(self) -> int:
