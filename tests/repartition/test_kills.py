@@ -92,7 +92,7 @@ def check_kill(source, out, rng, usual_s, *, everything):
     checked = subprocess.run(command, check=False, capture_output=True, text=True)
     assert checked.returncode == 0, checked.stderr
     shutil.rmtree(out)
-    resumed = re.search(r"resumed: ([\d,]+) rows were in finished files", said)
+    resumed = re.search(r"resumed: ([\d,]+) rows were already written", said)
     assert bool(resumed) == bool(kept)
     if hit and not everything:
         assert f"(pid {hit[0]}) was killed by SIGKILL" in said or "lost and replaced" not in said

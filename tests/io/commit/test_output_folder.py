@@ -154,7 +154,7 @@ def test_what_is_no_output_of_ours_is_never_replaced(tmp_path, theirs):
     for name in (OLD, theirs):
         (out / name).write_text("x")
     with (
-        pytest.raises(OutputError, match="not replaced: it holds '" + theirs),
+        pytest.raises(OutputError, match=r"cannot replace .*: it holds '" + theirs),
         staged(out, overwrite=True),
     ):
         pass
@@ -166,7 +166,7 @@ def test_nor_are_folders_and_links_that_are_named_like_parts(tmp_path):
         out = tmp_path / make.__name__
         out.mkdir()
         make(out / OLD)
-        with pytest.raises(OutputError, match="not replaced"), staged(out, overwrite=True):
+        with pytest.raises(OutputError, match="cannot replace"), staged(out, overwrite=True):
             pass
 
 
