@@ -38,8 +38,9 @@ def contests(settings: Settings) -> Iterator[Contest]:
                 f"{BATCHES} batches of 65,536 rows with random int64 keys. After a full "
                 "checkpoint, 1 % of the keys change and a second checkpoint is taken; the table "
                 "has its pause and its size relative to the first. One key's sum is checked "
-                "after a restore. RocksDB uses multi-get and write batches, without its "
-                "write-ahead log."
+                "after a restore. RocksDB (rocksdict in raw mode) is tuned for point lookups with "
+                "a block cache that holds all keys, and uses sorted multi-gets and write batches "
+                "without its write-ahead log."
             ),
             repeats=min(settings.repeats, 3),
             warm_ups=0,
