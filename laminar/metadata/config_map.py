@@ -2,10 +2,9 @@
 
 from __future__ import annotations
 
-import socket
 from base64 import b64decode, b64encode
 from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager, suppress
+from contextlib import asynccontextmanager
 from io import BytesIO
 from pathlib import Path
 from typing import Any, Final, Self
@@ -17,6 +16,7 @@ import msgspec
 from laminar.config import KubernetesConfig
 from laminar.errors import ConfigError, MetadataUnavailableError, ProtocolError
 from laminar.net.certificates import trusting
+from laminar.net.socket_tracker import SocketTracker
 
 FULL_ADVICE: Final = (
     "Kubernetes limits a ConfigMap to 1 MiB, and no setting raises that. Delete keys with `laminar "
@@ -56,7 +56,7 @@ class ConfigMap:
         self._account = Path(config.account_folder)
         self._namespace = config.namespace or self._read("namespace")
         self._path = f"/api/v1/namespaces/{self._namespace}/configmaps"
-        self._sockets: list[socket.socket] = []
+        self._sockets = SocketTracker()
 
     def __str__(self) -> str:
         return f"the ConfigMap {self._namespace}/{self._config.config_map}"
@@ -67,7 +67,7 @@ class ConfigMap:
         trusted = trusting(str(self._account / "ca.crt")) if secure else True
         self._session = aiohttp.ClientSession(
             server,
-            connector=aiohttp.TCPConnector(ssl=trusted, socket_factory=self._new_socket),
+            connector=aiohttp.TCPConnector(ssl=trusted, socket_factory=self._sockets.create),
             timeout=aiohttp.ClientTimeout(total=_TIMEOUT_S),
             read_bufsize=_LINE_BYTES_MAX,
         )
@@ -78,19 +78,7 @@ class ConfigMap:
         # the server. It would leak if the event loop ended first, so cut it and await its close.
         with anyio.move_on_after(_TIMEOUT_S, shield=True):
             await self._session.close()
-            for each in self._open_sockets():
-                with suppress(OSError):  # not connected, or already reset
-                    each.shutdown(socket.SHUT_RDWR)
-            while self._open_sockets():  # noqa: ASYNC110 - a socket has no close event
-                await anyio.sleep(0.001)
-
-    def _new_socket(self, address: aiohttp.AddrInfoType) -> socket.socket:
-        new = socket.socket(*address[:3])
-        self._sockets = [*self._open_sockets(), new]
-        return new
-
-    def _open_sockets(self) -> list[socket.socket]:
-        return [each for each in self._sockets if each.fileno() != -1]
+            await self._sockets.disconnect()
 
     async def read(self) -> Held:
         """Read the ConfigMap, creating it if it does not exist."""
