@@ -19,6 +19,7 @@ from laminar.config.checks import (
     WORKERS_MAX,
     Compression,
     Validation,
+    WireCompression,
     check_keys,
 )
 from laminar.config.cluster import DatagramConfig, EtcdConfig, GossipConfig
@@ -55,5 +56,6 @@ __all__ = [
     "ShuffleConfig",
     "TlsConfig",
     "Validation",
+    "WireCompression",
     "check_keys",
 ]

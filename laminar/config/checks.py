@@ -41,6 +41,8 @@ ADMIN_ADDR = "127.0.0.1:7947"
 
 Compression = Literal["lz4", "zstd"]
 
+WireCompression = Literal["auto", "lz4", "zstd"]
+
 Validation = Literal["full", "layout"]
 
 _LIMITS = ("_bytes", "_max", "_s", "_threshold")

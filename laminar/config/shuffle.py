@@ -12,6 +12,7 @@ from laminar.config.checks import (
     MIB,
     Compression,
     Validation,
+    WireCompression,
     check_keys,
     check_order,
     check_positive,
@@ -79,8 +80,12 @@ class ShuffleConfig:
     coalesce_bytes: int = 64 * KIB
     """Batches up to this size are coalesced while the connection is busy."""
 
-    compression: Compression | None = None
-    """Body compression of the Arrow batches that this side sends."""
+    compression: WireCompression | None = None
+    """Compression of the batches that this side sends.
+
+    ``"auto"`` chooses an encoding for each connection, and none unless the network is the
+    bottleneck. ``"lz4"`` and ``"zstd"`` compress every batch.
+    """
 
     channels_max: int = 1024
     """Maximum open channels per peer; at most 1024, so that the handshake can list them all."""
@@ -166,9 +171,9 @@ class ShuffleConfig:
             raise ConfigError(
                 f"channels_max must be at most {CHANNELS_MAX}, got {self.channels_max}"
             )
-        if self.compression not in (None, "lz4", "zstd"):
+        if self.compression not in (None, "auto", "lz4", "zstd"):
             raise ConfigError(
-                f"compression must be None, 'lz4' or 'zstd', got {self.compression!r}"
+                f"compression must be None, 'auto', 'lz4' or 'zstd', got {self.compression!r}"
             )
         if self.validate not in (None, "full", "layout"):
             raise ConfigError(f"validate must be None, 'full' or 'layout', got {self.validate!r}")
@@ -185,6 +190,11 @@ class ShuffleConfig:
         if self.validate is None:
             return not self.authenticated
         return self.validate == "full"
+
+    @property
+    def ipc_compression(self) -> Compression | None:
+        """The codec that Arrow IPC applies to every batch, if one is set explicitly."""
+        return None if self.compression == "auto" else self.compression
 
     @property
     def piece_bytes(self) -> int:

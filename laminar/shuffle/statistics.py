@@ -52,6 +52,8 @@ class LinkStatistics:
     bytes_sent: int
     """Their size on the wire."""
     channels: Mapping[str, OutboundChannelStatistics]
+    bytes_unencoded: int = 0
+    """What ``bytes_sent`` would be without compression."""
 
     @property
     def reconnects(self) -> int:

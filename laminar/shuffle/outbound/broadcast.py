@@ -44,7 +44,7 @@ class SharedPiece:
         if last is not None and last[0] is stream and last[1] == number - 1:
             return self._body
         if self._standing_alone is None:
-            encoder = BatchEncoder(self._config.max_frame_bytes, self._config.compression)
+            encoder = BatchEncoder(self._config.max_frame_bytes, self._config.ipc_compression)
             self._standing_alone = encoder.encode(self._batch)
         return self._standing_alone
 
@@ -75,7 +75,7 @@ class SharedStream:
     def __init__(self, channel: str, config: ShuffleConfig) -> None:
         self._channel = channel
         self._config = config
-        self._encoder = BatchEncoder(config.max_frame_bytes, config.compression)
+        self._encoder = BatchEncoder(config.max_frame_bytes, config.ipc_compression)
         self._pieces = 0
 
     def encode(self, batch: pa.RecordBatch) -> SharedData:

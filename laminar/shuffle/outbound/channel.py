@@ -69,7 +69,7 @@ class OutboundChannel:
         self.begins_behind = window.consumed
         """All frames of this channel have higher sequence numbers than this."""
         self._config = config
-        self._encoder = BatchEncoder(config.max_frame_bytes, config.compression)
+        self._encoder = BatchEncoder(config.max_frame_bytes, config.ipc_compression)
         self._schemas = SchemaWatch(name, config.schema_change)
         self._sealed_batches = 0
         self._data_bytes = 0
