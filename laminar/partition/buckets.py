@@ -149,7 +149,8 @@ def _integers(array: Any, unit: str = "us") -> npt.NDArray[Any]:
     kind = array.type
     values = raw_values(array, f"{'u' if pat.is_unsigned_integer(kind) else 'i'}{kind.byte_width}")
     if pat.is_date64(kind):
-        return values // _DAY_MS
+        days: npt.NDArray[Any] = values // _DAY_MS
+        return days
     have, want = _NANOSECONDS[getattr(kind, "unit", unit)], _NANOSECONDS[unit]
     if have > want:
         return values.astype(np.int64) * (have // want)

@@ -37,9 +37,8 @@ def gather(array: pa.Array[Any], positions: Positions) -> pa.Array[Any]:
     """
     if len(array) == 0:  # its buffers may be missing, which not all of pyarrow expects
         return array if pat.is_dictionary(array.type) else no_rows(array.type)
-    taken: pa.Array[Any]
     if is_plain(array.type):
-        taken = _take(array, positions)
+        taken: pa.Array[Any] = _take(array, positions)
         return taken
     if is_view(array.type):
         return compact(_take_views(array, positions))
@@ -160,10 +159,9 @@ def null_row(kind: Any) -> pa.Array[Any]:
     if pat.is_dictionary(kind):
         indices, values = pa.nulls(1, kind.index_type), no_rows(kind.value_type)
         return pa.DictionaryArray.from_arrays(indices, values, ordered=kind.ordered)
-    null: pa.Array[Any]
     if not kind.num_fields:
-        null = pa.nulls(1, kind)
-        return null
+        leaf: pa.Array[Any] = pa.nulls(1, kind)
+        return leaf
     members = [kind.field(index).type for index in range(kind.num_fields)]
     buffers: list[pa.Buffer | None] = [pa.py_buffer(bytes(16))] * kind.num_buffers
     if pat.is_union(kind):
@@ -174,7 +172,7 @@ def null_row(kind: Any) -> pa.Array[Any]:
         children = [gather(null_row(kind.value_type), np.zeros(kind.list_size, np.int64))]
     else:
         children = list(map(no_rows, members))
-    null = pa.Array.from_buffers(kind, 1, buffers, children=children)
+    null: pa.Array[Any] = pa.Array.from_buffers(kind, 1, buffers, children=children)
     return null
 
 

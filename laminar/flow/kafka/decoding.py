@@ -25,7 +25,9 @@ FIELDS: Final[dict[str, tuple[Any, Callable[[Any], Any]]]] = {
     "headers": (_HEADERS, lambda message: message.headers() or []),
 }
 _RAW: Final = ("key", "value", "timestamp")
-_LETTER: Final = pa.struct({**{name: it[0] for name, it in FIELDS.items()}, "error": pa.string()})
+_LETTER: Final = pa.struct(
+    [*((name, it[0]) for name, it in FIELDS.items()), ("error", pa.string())]
+)
 
 
 class MessageDecoder:

@@ -237,9 +237,8 @@ def source(
     topics, settings = sorted(names(topic)), dict(settings or {})
     if not topics or not all(topics):
         raise ConfigError(f"topic must be one or more names, got {topic!r}")
-    if start not in ("earliest", "latest") and not (
-        isinstance(start, datetime) and start.tzinfo and start.timestamp() >= 0
-    ):
+    is_time = isinstance(start, datetime) and start.tzinfo and start.timestamp() >= 0
+    if not is_time and start not in ("earliest", "latest"):
         raise ConfigError(
             "start must be 'earliest', 'latest' or a datetime with a time zone, from 1970 on, "
             f"got {start!r}"
