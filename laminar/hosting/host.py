@@ -130,7 +130,7 @@ class WorkerProcess(ABC):
     async def aclose(self) -> None:
         """Kill it if it still runs, and release its resources."""
 
-    def obituary(self, code: int) -> str:
+    def exit_reason(self, code: int) -> str:
         """Describe why the process exited with this code."""
         if self._why:
             return f"{self.name} {self._why}"

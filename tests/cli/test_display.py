@@ -2,21 +2,8 @@ import io
 from dataclasses import replace
 
 import pytest
-from hypothesis import given
-from hypothesis import strategies as st
 
-from laminar.cli.display import (
-    WIDTH_MIN,
-    WORKERS_SHOWN,
-    Bar,
-    BestEffort,
-    Display,
-    Lines,
-    line,
-    open_display,
-    render,
-    share,
-)
+from laminar.cli.display import WORKERS_SHOWN, StreamDisplay, line, render, share
 from laminar.repartition.protocol import Progress
 from laminar.repartition.summary import Snapshot
 
@@ -42,7 +29,7 @@ class Terminal(io.StringIO):
 
 
 def test_the_bar_shows_rows_bytes_rate_and_workers():
-    head, first, second = render(snapshot(), 100)
+    head, first, second = render(snapshot())
     for part in (" 50%", "████████████░░░░░░░░░░░░", "500 rows", "4.9 KiB", "250 rows/s", "2.0 s"):
         assert part in head
     for part in ("worker 0", "reading", "read 500", "wrote 250", "sent 5.0 MiB", "300 MiB"):
@@ -55,20 +42,17 @@ def test_without_a_row_count_bytes_tell_how_far_it_is():
     assert share(snapshot(workers=[progress(2000)])) == 1.0
     starting = Snapshot("starting", 0.0, None, 0, 0, (None,), (1,), (0.0,))
     assert share(starting) is None
-    assert "–" in render(starting, 80)[0]
+    assert "–" in render(starting)[0]
 
 
-@given(st.integers(0, 300), st.integers(0, 40), st.integers(0, 10**15))
-def test_no_line_is_wider_than_the_terminal(width, workers, rows):
-    lines = render(snapshot([progress(rows)] * workers), width)
-    assert all(len(text) < max(width, WIDTH_MIN + 1) for text in lines)
-    assert len(lines) <= WORKERS_SHOWN + 2
+def test_many_workers_are_summarised():
+    lines = render(snapshot([progress()] * 40))
+    assert lines[WORKERS_SHOWN + 1 :] == [f"  and {40 - WORKERS_SHOWN} more workers"]
 
 
 def test_plain_lines_have_no_control_characters_and_come_at_intervals():
     stream = io.StringIO()
-    display = open_display(stream, quiet=False)
-    assert isinstance(display, Lines)
+    display = StreamDisplay(stream)
     for phase in ("starting", "shuffling", "shuffling", "shuffling", "publishing"):
         display.show(snapshot(phase=phase))
     display.close()
@@ -78,35 +62,19 @@ def test_plain_lines_have_no_control_characters_and_come_at_intervals():
     assert stream.getvalue().replace("\n", "").isprintable()
 
 
-def test_the_bar_redraws_in_place_and_erases_itself(monkeypatch):
+def test_a_terminal_shows_the_bar_and_erases_it(monkeypatch):
     monkeypatch.setenv("TERM", "xterm")
-    stream = Terminal()
-    display = open_display(stream, quiet=False)
-    assert isinstance(display, Bar)
-    display.show(snapshot())
-    display._next = 0.0
+    display = StreamDisplay(stream := Terminal())
     display.show(snapshot())
     display.close()
-    display.close()
-    text = stream.getvalue()
-    assert text.count("\x1b[3F") == 2  # the second drawing and the erasing go up three lines
-    assert text.endswith("\x1b[3F\x1b[0J")
+    assert "█" in stream.getvalue()
+    assert stream.getvalue().endswith("\x1b[3F\x1b[0J")
 
 
 @pytest.mark.parametrize("term", ["dumb", "xterm"])
-def test_quiet_and_dumb(monkeypatch, term):
+def test_a_lost_worker_is_reported_once(monkeypatch, term):
     monkeypatch.setenv("TERM", term)
-    quiet = open_display(Terminal(), quiet=True)
-    assert type(quiet) is Display
-    quiet.show(snapshot())
-    quiet.close()
-    assert isinstance(open_display(Terminal(), quiet=False), Lines if term == "dumb" else Bar)
-
-
-@pytest.mark.parametrize("kind", [Bar, Lines])
-def test_a_lost_worker_is_told_once(kind):
-    stream = Terminal()
-    display = kind(stream)
+    display = StreamDisplay(stream := Terminal())
     display.show(snapshot())
     for _ in range(2):
         display.show(replace(snapshot(), losses=("worker 1 was killed",)))
@@ -118,17 +86,8 @@ def test_plain_line_of_the_start():
     assert line(snapshot(phase="starting")) == "starting 2 workers, inspecting the input"
 
 
-def test_what_cannot_be_shown_is_not_shown():
-    with open("/dev/full", "w", encoding="utf-8") as stream:
-        display = BestEffort(open_display(stream, quiet=False), stream)
-        display.show(snapshot(phase="starting"))
-        display.show(snapshot())
-        display.close()
-        stream.write("this goes nowhere")
-
-
 def test_a_silent_worker_is_shown():
     silent = snapshot(silent_s=(0.0, 7.0))
-    assert render(silent, 80)[2] == "  worker 1  unresponsive for 7.0 s"
+    assert render(silent)[2] == "  worker 1  unresponsive for 7.0 s"
     assert line(silent).endswith("2.0 s, worker 1 unresponsive for 7.0 s")
-    assert "unresponsive" not in "".join([line(snapshot()), *render(snapshot(), 80)])
+    assert "unresponsive" not in "".join([line(snapshot()), *render(snapshot())])

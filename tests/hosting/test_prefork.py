@@ -35,7 +35,7 @@ async def main():
             child, lines = await host.start("worker", "echo", [argument]), []
             await child.write(bytes(300_000))
             await child.close_input()
-            ending = child.obituary(await child.follow(lines.append))
+            ending = child.exit_reason(await child.follow(lines.append))
             await child.write(b"too late")
             await child.aclose()
             print(json.dumps([lines[0].decode(), ending.partition(") ")[2]]))

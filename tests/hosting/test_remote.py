@@ -16,10 +16,9 @@ import pytest
 
 from laminar import map_partitions, run_shuffle
 from laminar.errors import ConfigError, OutputError, WorkerError
-from laminar.hosting import remote
+from laminar.hosting import remote, supervisor
 from laminar.hosting.local import environment
 from laminar.hosting.remote import RemoteHost
-from laminar.repartition.coordinator import worker_pool
 from laminar.repartition.coordinator.job import run_job
 from laminar.repartition.spec import JobSpec
 from laminar.repartition.worker.process import check_shared
@@ -59,7 +58,7 @@ async def follow(process):
     """All that it says, and its end."""
     said = []
     code = await process.follow(lambda line: said.append(line.decode()))
-    return said, process.obituary(code)
+    return said, process.exit_reason(code)
 
 
 @limited
@@ -289,7 +288,7 @@ def job(tmp_path):
 
 @limited
 async def test_a_worker_that_is_late_gets_its_part(job, monkeypatch):
-    monkeypatch.setattr(worker_pool, "PATIENCE_S", 0.01)
+    monkeypatch.setattr(supervisor, "LATE_WORKERS_WAIT_S", 0.01)
     summary = await run_job(job, host=RemoteHost(LateCluster(job.out)))
     found = f"select id from '{job.out}/*.parquet'"
     wanted = f"select id from '{job.inputs[0]}'"

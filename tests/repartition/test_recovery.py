@@ -9,10 +9,10 @@ import pyarrow as pa
 import pytest
 
 from laminar.errors import WorkerError
+from laminar.hosting.supervisor import Timeouts
 from laminar.io.input_options import InputOptions
 from laminar.io.output_options import OutputOptions
-from laminar.repartition.coordinator import job as job_module
-from laminar.repartition.coordinator import stragglers
+from laminar.repartition.coordinator import stragglers, worker_slots
 from laminar.repartition.coordinator.job import run_job
 from laminar.repartition.spec import JobSpec
 from tests.wiring import TEST_LIMIT_S
@@ -128,9 +128,8 @@ async def test_several_are_lost_also_while_another_one_joins(orders, source, mul
 async def test_a_stopped_worker_is_shown_and_replaced(
     orders, source, multiset, tmp_path, monkeypatch
 ):
-    monkeypatch.setattr(job_module, "SILENCE_CHECK_S", 0.25)
-    monkeypatch.setattr(job_module, "SILENCE_SHOWN_S", 1.0)
-    monkeypatch.setattr(job_module, "SILENCE_MAX_S", 3.0)
+    timeouts = Timeouts(check_interval_s=0.25, warning_s=1.0, kill_s=3.0)
+    monkeypatch.setattr(worker_slots, "TIMEOUTS", timeouts)
     killer = Killer((after(0), 1), sent=signal.SIGSTOP)
     with anyio.fail_after(TEST_LIMIT_S):
         await run_job(spec(source, tmp_path / "out"), killer)

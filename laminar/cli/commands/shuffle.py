@@ -17,7 +17,7 @@ from typing import Any, Final
 import anyio
 
 from laminar.cli.arguments import columns, utf8
-from laminar.cli.display import BestEffort, Display, open_display
+from laminar.cli.display import Display, StreamDisplay
 from laminar.cli.options.inputs import input_options
 from laminar.cli.options.outputs import output_options
 from laminar.cli.signals import EXIT_SIGNAL, until_signal
@@ -68,7 +68,7 @@ def run_batch_job(
         arguments.workers = cluster.workers
     spec = spec_of(arguments)
     host = cluster or PreforkHost(spec.workers, "laminar.repartition")
-    display = BestEffort(open_display(sys.stderr, quiet=arguments.quiet), sys.stderr)
+    display = Display() if arguments.quiet else StreamDisplay(sys.stderr)
     code = anyio.run(_start, arguments, spec, host, display)
     if code > EXIT_SIGNAL:  # do not join a thread that may be blocked on a slow disk
         settle()

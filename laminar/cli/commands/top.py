@@ -14,9 +14,10 @@ import msgspec
 from laminar.admin.client import AdminClient
 from laminar.admin.overview import Figure, Headline, Overview, Partitions, Series, Wait
 from laminar.cli.admin_request import ask
-from laminar.cli.display import Redrawn, bar, fitted
+from laminar.cli.display import bar
 from laminar.cli.text import count, duration, plural, printable, rate, size, table
 from laminar.errors import ProtocolError
+from laminar.hosting.progress_writer import Redrawn, fitted
 
 STEPS: Final = "▁▂▃▄▅▆▇█"
 STEPS_MAX: Final = 32

@@ -22,7 +22,7 @@ from laminar.flow.connectors.file_sources import as_first_run
 from laminar.flow.connectors.sources import ResumableSource
 from laminar.flow.control.failover import LoadedHost, Outcome, run_in_turn
 from laminar.flow.control.plan_record import FORMAT, START_OVER, read_record, write_record
-from laminar.flow.control.progress_display import Terminal, outcome
+from laminar.flow.control.progress_display import LOG_INTERVAL_S, outcome, show
 from laminar.flow.control.supervisor import Progress, Supervisor
 from laminar.flow.execution_plan import Branch, Plan, make_plan
 from laminar.flow.stream import Job
@@ -30,6 +30,7 @@ from laminar.hosting.cores import default_workers
 from laminar.hosting.host import Host
 from laminar.hosting.local import LocalHost
 from laminar.hosting.opening import cluster_host, serve_elsewhere
+from laminar.hosting.progress_writer import ProgressWriter
 from laminar.node.config import NodeConfig
 from laminar.state.snapshot import Json
 from laminar.storage.opening import open_store
@@ -75,8 +76,8 @@ def run(
     serve_elsewhere(on, advertise, scheduler)
     opened = open_store(store)
     log = StoreLog(opened, check_name(name))
-    terminal = Terminal(sys.stderr)
-    say = on_event or terminal.say
+    terminal = ProgressWriter(sys.stderr, LOG_INTERVAL_S)
+    say = on_event or terminal.event
 
     def begin(host: Host) -> Callable[[], Supervisor] | None:
         history = read_history(log)
@@ -87,9 +88,9 @@ def run(
             return None
         # Commits are sequential, so queued checkpoints would only add latency.
         settings = JobConfig(checkpoint_every_s=checkpoint_every_s, checkpoints_in_flight_max=1)
-        show = on_progress or terminal.show
+        report = on_progress or partial(show, terminal)
         return partial(
-            Supervisor, name, plan, opened, host, settings, admin=admin, show=show, say=say
+            Supervisor, name, plan, opened, host, settings, admin=admin, show=report, say=say
         )
 
     work: Callable[[], Awaitable[Progress | None]]

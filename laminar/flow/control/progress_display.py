@@ -1,12 +1,12 @@
-"""What a running job shows on standard error: a line of progress, and events above it."""
+"""What a running job shows on standard error: a line of progress, and its summary."""
 
 from __future__ import annotations
 
-import shutil
-from typing import TYPE_CHECKING, Final, TextIO
+from typing import TYPE_CHECKING, Final
 
 if TYPE_CHECKING:
     from laminar.flow.control.supervisor import Progress
+    from laminar.hosting.progress_writer import ProgressWriter
 
 LOG_INTERVAL_S: Final = 10.0
 """The interval between progress lines when the output is not a terminal."""
@@ -14,46 +14,10 @@ LOG_INTERVAL_S: Final = 10.0
 LAG_SHOWN_S: Final = 86_400.0
 """A larger lag means that the job processes historical data, so it is not shown."""
 
-ERASE: Final = "\r\x1b[2K"
 
-
-class Terminal:
-    """Standard error, or another stream. A write error never fails the job."""
-
-    def __init__(self, stream: TextIO) -> None:
-        self._stream = stream
-        self._redraws = stream.isatty()
-        self._line = ""
-        self._next_s = LOG_INTERVAL_S
-
-    def show(self, progress: Progress) -> None:
-        """Display the job's progress."""
-        if self._redraws:
-            self._line = describe(progress)[: shutil.get_terminal_size().columns - 1]
-            self._write(ERASE + self._line)
-        elif progress.seconds >= self._next_s:
-            self._next_s = progress.seconds + LOG_INTERVAL_S
-            self._write(describe(progress) + "\n")
-
-    def say(self, text: str) -> None:
-        """Print an event."""
-        if self._redraws:
-            self._write(f"{ERASE}{text}\n{self._line}")
-        else:
-            self._write(text + "\n")
-
-    def close(self) -> None:
-        """Leave the terminal as it was."""
-        if self._line:
-            self._write(ERASE)
-            self._line = ""
-
-    def _write(self, text: str) -> None:
-        try:
-            self._stream.write(text)
-            self._stream.flush()
-        except (OSError, ValueError):  # closed, or full
-            self._redraws, self._next_s = False, float("inf")
+def show(writer: ProgressWriter, progress: Progress) -> None:
+    """Display the job's progress."""
+    writer.show(progress.seconds, lambda: [describe(progress)])
 
 
 def describe(progress: Progress) -> str:

@@ -4,34 +4,38 @@ from __future__ import annotations
 
 import json
 import pickle
-import random
 import sys
 from collections import Counter
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
-from functools import partial
-from typing import Final
+from typing import Any, Final
 
 import anyio
 import anyio.to_thread
 import cloudpickle
 from anyio.abc import TaskGroup
 
-from laminar.errors import ConfigError, WorkerError
+from laminar.errors import ConfigError
 from laminar.flow.control.worker_membership import WorkerMembership
 from laminar.flow.runtime.worker import EXIT_FAILED, Assignment
 from laminar.hosting.host import Host, WorkerProcess
-from laminar.hosting.pool import PooledWorker, WorkerPool
 from laminar.hosting.remote import RemoteHost
+from laminar.hosting.supervisor import (
+    Exited,
+    Message,
+    Timeouts,
+    Unresponsive,
+    WaitExpired,
+    WorkerSupervisor,
+    supervise,
+)
 from laminar.hosting.user_modules import pack_modules
 
 FAILURE_NOTICE_S: Final = 3.0
 """A failed worker is replaced unless the whole job fails within this time."""
 
-SILENCE_CHECK_S: Final = 10.0
-SILENCE_MAX_S: Final = 300.0
-"""A worker without a heartbeat for this long is replaced. A busy worker keeps reporting, unless a
-single call holds the GIL throughout."""
+TIMEOUTS: Final = Timeouts(check_interval_s=10.0, warning_s=20.0, kill_s=300.0)
+"""A busy worker keeps reporting, unless a single call holds the GIL throughout."""
 
 
 @dataclass(slots=True)
@@ -52,19 +56,19 @@ class JobWorkers:
         self,
         host: Host,
         assign: Callable[[str], Assignment],
-        say: Callable[[str], None],
+        on_event: Callable[[str], None],
     ) -> None:
         """``host`` sets the worker count. ``assign`` returns a worker's assignment by name.
 
-        ``say`` reports events to the user.
+        ``on_event`` reports events and the workers' output to the user.
         """
-        self.membership = WorkerMembership(host.workers, random.Random())
+        self.membership = WorkerMembership(host.workers)
         self.workers: dict[str, Worker] = {}
-        self._pool = WorkerPool(host, "laminar.flow")
+        self._host = host
         # Packed once, so that replacements run the same code even if the files change.
         self._modules = pack_modules() if isinstance(host, RemoteHost) else ""
         self._assign = assign
-        self._say = say
+        self._on_event = on_event
         self._running: set[str] = set()
         self._changed = anyio.Event()
 
@@ -73,13 +77,14 @@ class JobWorkers:
 
         Raises :class:`~laminar.errors.WorkerError` if they fail to start.
         """
-        async with self._pool, anyio.create_task_group() as tasks:
-            tasks.start_soon(self._pool.watch, SILENCE_CHECK_S, _timeout_s, self._report_silence)
+        async with (
+            supervise(self._host, "laminar.flow", TIMEOUTS, self._on_event) as supervisor,
+            anyio.create_task_group() as tasks,
+        ):
+            tasks.start_soon(self._handle_events, supervisor, tasks)
             while True:
-                before = self.membership.members
-                self._start(tasks)
-                if self.membership.members != before:
-                    self._change()
+                for name in self.membership.missing(anyio.current_time()):
+                    tasks.start_soon(self._start, supervisor, name, name=name)
                 with anyio.move_on_at(self.membership.wake_at):
                     await self._changed.wait()
 
@@ -94,57 +99,51 @@ class JobWorkers:
         while self._running.intersection(self.membership.members):
             await self._changed.wait()
 
-    def _start(self, tasks: TaskGroup) -> None:
-        for name in self.membership.missing(anyio.current_time()):
-            tasks.start_soon(self._run_one, name, name=name)
-
-    async def _run_one(self, name: str) -> None:
-        """Run one worker and record its exit."""
+    async def _start(self, supervisor: WorkerSupervisor, name: str) -> None:
         body = await anyio.to_thread.run_sync(_pickled, self._assign(name))
         head = json.dumps({"path": sys.path, "modules": self._modules, "size": len(body)}).encode()
-        worker = await self._pool.spawn(name)
-        child = worker.process
-        self.workers[name] = Worker(child)
+        process = (await supervisor.spawn(name)).process
+        self.workers[name] = Worker(process)
         self._running.add(name)
-        try:
-            await child.write(head + b"\n" + body)
-            code = await worker.follow(partial(self._heard, name), self._say)
-        finally:
-            await self._pool.release(worker)
-            self._running.discard(name)
-        self._change()
-        if code == 0:
+        await process.write(head + b"\n" + body)
+
+    async def _handle_events(self, supervisor: WorkerSupervisor, tasks: TaskGroup) -> None:
+        while True:
+            match await supervisor.next_event():
+                case Message(worker, line):
+                    self._record(worker.name, json.loads(line))
+                case Exited() as exited:
+                    tasks.start_soon(self._replace, exited)
+                case WaitExpired():
+                    self.membership.stop_waiting(anyio.current_time())
+                    self._notify()
+                case Unresponsive(worker, TIMEOUTS.warning_s):  # two checks span one interval
+                    self._on_event(
+                        f"{worker.process.name} has been unresponsive for "
+                        f"{TIMEOUTS.check_interval_s:.0f} s; kill it to have it replaced now"
+                    )
+
+    async def _replace(self, exited: Exited) -> None:
+        self._running.discard(exited.worker.name)
+        self._notify()
+        if exited.code == 0:
             return
-        if code == EXIT_FAILED:
+        if exited.code == EXIT_FAILED:
             await anyio.sleep(FAILURE_NOTICE_S)  # usually it is the job that has failed
-        self._say(child.obituary(code))
-        if not self.membership.went(name, anyio.current_time()):
-            raise WorkerError(f"workers exited during startup: {child.obituary(code)}")
-        self._change()
+        self._on_event(exited.reason)
+        self.membership.left(exited.worker.name, anyio.current_time())
+        self._notify()
 
-    def _report_silence(self, workers: Sequence[PooledWorker]) -> None:
-        for worker in workers:
-            if worker.silent_s == 2 * SILENCE_CHECK_S:  # two checks span one whole interval
-                self._say(
-                    f"{worker.process.name} has been unresponsive for {SILENCE_CHECK_S:.0f} s; "
-                    "kill it to have it replaced now"
-                )
-
-    def _heard(self, name: str, line: bytes) -> None:
-        said = json.loads(line)
+    def _record(self, name: str, report: Mapping[str, Any]) -> None:
         if name in self.membership.starting:
-            self.membership.came(name, anyio.current_time())
-            self._change()
+            self.membership.joined(name, anyio.current_time())
+            self._notify()
         worker = self.workers[name]
-        worker.watermark, worker.counts = said["watermark"], Counter(said["counts"])
+        worker.watermark, worker.counts = report["watermark"], Counter(report["counts"])
 
-    def _change(self) -> None:
+    def _notify(self) -> None:
         self._changed.set()
         self._changed = anyio.Event()
-
-
-def _timeout_s(worker: PooledWorker) -> float | None:
-    return SILENCE_MAX_S if worker.ready else None
 
 
 def _pickled(assignment: object) -> bytes:

@@ -12,16 +12,14 @@ from collections import Counter
 from collections.abc import Container, Iterable, Mapping
 from contextlib import ExitStack
 from dataclasses import replace
-from typing import Final
 
-import anyio
 import anyio.to_thread
 
 from laminar.error_groups import leaves_of
 from laminar.errors import ColumnTypeError, JobError, LaminarError, PartitioningError, WorkerError
 from laminar.hosting.host import Host
 from laminar.hosting.local import LocalHost
-from laminar.hosting.pool import PooledWorker
+from laminar.hosting.supervisor import Exited, Unresponsive, WaitExpired
 from laminar.io.commit.output import Output, open_output
 from laminar.io.commit.tables import add_output, open_table
 from laminar.io.location import shown
@@ -30,7 +28,12 @@ from laminar.repartition.coordinator.loss_summary import Losses
 from laminar.repartition.coordinator.results import Results
 from laminar.repartition.coordinator.saves import Saves
 from laminar.repartition.coordinator.stragglers import Stragglers
-from laminar.repartition.coordinator.worker_pool import Crew, Ended, Member, Overdue, hire
+from laminar.repartition.coordinator.worker_slots import (
+    Member,
+    SlotEvent,
+    WorkerSlots,
+    start_workers,
+)
 from laminar.repartition.manifest import Manifest
 from laminar.repartition.placement import owned
 from laminar.repartition.protocol import (
@@ -42,7 +45,6 @@ from laminar.repartition.protocol import (
     Failure,
     Finished,
     Forgot,
-    FromWorker,
     Planned,
     PlanRequest,
     Progress,
@@ -67,17 +69,6 @@ from laminar.repartition.scheduler import (
 from laminar.repartition.skew import skew_notes
 from laminar.repartition.spec import JobSpec
 from laminar.repartition.summary import OnProgress, Snapshot, Summary
-
-SILENCE_CHECK_S: Final = 1.0
-SILENCE_SHOWN_S: Final = 5.0
-"""Workers report several times a second; one that is silent this long is shown as unresponsive."""
-
-SILENCE_MAX_S: Final = 40.0
-"""A worker that is silent this long is killed and replaced. Its peers report it after 30 s of
-failed connection attempts, or after at least 42 s on an established connection."""
-
-START_MAX_S: Final = 120.0
-"""Startup timeout: how long a replacement may take to send its first message."""
 
 
 async def run_job(
@@ -108,19 +99,16 @@ async def _attempt(
     spec = spec.for_table(table.writing if table else None)
     with ExitStack() as stack:
         try:
-            async with hire(host, spec.workers, spec.memory_limit_bytes, run_id) as crew:
+            async with start_workers(host, spec.workers, spec.memory_limit_bytes, run_id) as slots:
                 # Opened while the workers load, and cleaned up after all have stopped writing.
                 output = stack.enter_context(open_output(spec.target, run_id))
                 request, before = _request(spec, output, whole_csv=whole_csv)
-                run = _Run(request, output, run_id, started, crew, on_progress, before)
-                async with anyio.create_task_group() as watching:
-                    watching.start_soon(run.watch_silence)
-                    try:
-                        await run.through()
-                    finally:
-                        run.show()  # report the checkpointed rows even if the run fails
-                    watching.cancel_scope.cancel()
-                await crew.dismiss()
+                run = _Run(request, output, run_id, started, slots, on_progress, before)
+                try:
+                    await run.through()
+                finally:
+                    run.show()  # report the checkpointed rows even if the run fails
+                await slots.stop()
         except BaseExceptionGroup as group:
             raise _explanation(group) from group
         run.show("publishing")
@@ -152,7 +140,7 @@ class _Run:
         output: Output,
         run_id: str,
         started: float,
-        crew: Crew,
+        slots: WorkerSlots,
         on_progress: OnProgress | None,
         before: Manifest | None,
     ) -> None:
@@ -165,7 +153,7 @@ class _Run:
         self._saves = Saves(request, started, output.save)
         self._run_id = run_id
         self._started = started
-        self._crew = crew
+        self._slots = slots
         self._on_progress = on_progress
         self._plan: Plan | None = None
         """The plan for progress reports; excludes splits that an earlier run completed."""
@@ -190,7 +178,7 @@ class _Run:
             self._spec = replace(self._spec, partitions=self._compute.partitions)
         self._packs = planned.packs(self._spec.workers)
         self._stragglers = Stragglers([sum(one.size_bytes for one in of) for _, of in self._packs])
-        absent = [member.number for member in self._crew.members if not member.address]
+        absent = [member.number for member in self._slots.members if not member.address]
         scheduler = Scheduler(len(self._packs), self._spec.workers, absent=absent)
         if self._before is not None:
             self._before.check_plan(plan)
@@ -209,16 +197,17 @@ class _Run:
                 size_bytes=sum(split.size_bytes for split in due),
             )
         self.show("shuffling")
+        self._slots.supervisor.watching = True
         begun = self._begun()
-        for member in self._crew.members:
+        for member in self._slots.members:
             if member.address:
-                await member.tell(self._assignment(member, plan, begun))
+                await member.send(self._assignment(member, plan, begun))
         await self._carry_out(scheduler.begin())
         while not scheduler.done:
-            member, message = await self._crew.news.receive()
+            member, message = await self._slots.next_event()
             if isinstance(message, Ready):
                 member.address = message.address
-                await member.tell(self._assignment(member, plan, self._begun(), scheduler.reads))
+                await member.send(self._assignment(member, plan, self._begun(), scheduler.reads))
             await self._carry_out(self._take(scheduler, member, message))
             await self._carry_out(self._relieve(scheduler, member, done=isinstance(message, Done)))
             await self._carry_out(await self._saves.next(plan, scheduler, self.files))
@@ -238,7 +227,7 @@ class _Run:
         return begun
 
     def _assignment(self, to: Member, plan: Plan, begun: Counts, since: int = 0) -> Assignment:
-        members = self._crew.members
+        members = self._slots.members
         partitions = owned(to.number, self._spec.partitions, self._spec.workers)
         return Assignment(
             self._spec,
@@ -246,15 +235,13 @@ class _Run:
             self._request.place,
             self._run_id,
             tuple(member.address for member in members),
-            tuple(member.life for member in members),
+            tuple(member.incarnation for member in members),
             since,
             {partition: begun[partition] for partition in partitions if partition in begun},
             self._compute,
         )
 
-    def _take(
-        self, scheduler: Scheduler, member: Member, message: FromWorker | Ended | Overdue
-    ) -> Iterable[Order]:
+    def _take(self, scheduler: Scheduler, member: Member, message: SlotEvent) -> Iterable[Order]:
         """Handle a worker's message and return the resulting orders."""
         by = member.number
         match message:
@@ -275,15 +262,17 @@ class _Run:
             case Failure():
                 raise error_of(message, member.name)
             case Unreachable(worker, life, reason):
-                other = self._crew.members[worker]
-                if other.life == life:
+                other = self._slots.members[worker]
+                if other.incarnation == life:
                     other.process.kill(f"was unreachable from {member.name}: {reason}")
-            case Ended(how):
-                self._losses.add(self._results.lost(by, how), self._progress[by])
+            case Unresponsive():
+                self.show()
+            case Exited(reason=reason):
+                self._losses.add(self._results.lost(by, reason), self._progress[by])
                 self._progress[by] = None
                 return scheduler.lost(by)
             case Ready(address):
-                return scheduler.joined(by, member.life, address)
+                return scheduler.joined(by, member.incarnation, address)
             case _:
                 return _orders(scheduler, by, message)
         return ()
@@ -305,20 +294,20 @@ class _Run:
             if isinstance(order, Read):
                 source, splits = self._packs[order.split]
                 self._losses.reads(order.split, splits)
-                await self._crew.members[number].tell(Work(order, splits, source))
+                await self._slots.members[number].send(Work(order, splits, source))
             elif isinstance(order, Replace):
                 self._losses.replaced(order.again)
                 spread = self._plan.layout.spread if self._plan else ()
                 partitions = set(owned(number, self._spec.partitions, self._spec.workers))
                 await self._delete_begun(partitions.difference(spread))
                 self.show("shuffling")
-                await self._crew.start(number)
+                await self._slots.start(number)
             elif isinstance(order, GiveUp):
                 raise self._losses.last_straw(
                     () if order.split is None else self._packs[order.split][1]
                 )
             else:
-                await self._crew.members[number].tell(order)
+                await self._slots.members[number].send(order)
 
     async def _delete_begun(self, partitions: Container[int]) -> None:
         await anyio.to_thread.run_sync(self._output.delete_begun, partitions, frozenset(self.files))
@@ -328,43 +317,29 @@ class _Run:
         plan: Planned | None = None
         overdue = False
         planner: Member | None = None
-        while plan is None or not (overdue or all(one.address for one in self._crew.members)):
-            member, message = await self._crew.news.receive()
+        while plan is None or not (overdue or all(one.address for one in self._slots.members)):
+            member, message = await self._slots.next_event()
             match message:
                 case Failure():
                     raise error_of(message, member.name)
                 case Planned():
                     plan = message
                 case Ready():
-                    self._crew.introduce(member, message.address)
-                case Overdue():
+                    member.address = message.address
+                case WaitExpired():
                     overdue = True
-                case Ended():
-                    self._losses.add(message.how, None)
+                case Exited():
+                    self._losses.add(message.reason, None)
                     if self._losses.count >= LOSSES_MAX:
                         raise self._losses.last_straw()
                     self._losses.replaced(0)
                     self.show("starting")
-                    await self._crew.start(member.number)
-            if planner is None or planner.worker.ended:
-                planner = next((one for one in self._crew.members if one.address), None)
+                    await self._slots.start(member.number)
+            if planner is None or not planner.address:
+                planner = next((one for one in self._slots.members if one.address), None)
                 if planner is not None and plan is None:
-                    await planner.tell(self._request)
+                    await planner.send(self._request)
         return plan
-
-    async def watch_silence(self) -> None:
-        """Show unresponsive workers, and kill those that exceed their timeout."""
-
-        def timeout_s(worker: PooledWorker) -> float | None:
-            if self._phase != "shuffling":  # a worker sends nothing while it plans
-                return None
-            return SILENCE_MAX_S if worker.ready else START_MAX_S
-
-        def show(_: object) -> None:
-            if any(_notable_s(member) for member in self._crew.members):
-                self.show()
-
-        await self._crew.pool.watch(SILENCE_CHECK_S, timeout_s, show)
 
     def _check_counts(self, plan: Plan, scheduler: Scheduler) -> None:
         """Fail the job unless the planned, read and written row counts match."""
@@ -397,8 +372,8 @@ class _Run:
                 bytes_total=plan.size_bytes + self._losses.bytes_again if plan else 0,
                 files=plan.files if plan else 0,
                 workers=tuple(self._progress),
-                pids=tuple(member.process.pid for member in self._crew.members),
-                silent_s=tuple(_notable_s(member) for member in self._crew.members),
+                pids=tuple(member.process.pid for member in self._slots.members),
+                silent_s=tuple(member.unresponsive_s for member in self._slots.members),
                 lost=tuple(self._losses.progress),
                 losses=tuple(self._losses.told),
                 rows_saved=self._saves.rows,
@@ -454,7 +429,7 @@ def _empty_folder_notes(names: Iterable[str]) -> list[str]:
     ]
 
 
-def _orders(scheduler: Scheduler, by: int, message: FromWorker | Overdue) -> Iterable[Order]:
+def _orders(scheduler: Scheduler, by: int, message: SlotEvent) -> Iterable[Order]:
     """Pass a report of worker ``by`` to the scheduler and return the resulting orders."""
     match message:
         case Done(read):
@@ -468,12 +443,6 @@ def _orders(scheduler: Scheduler, by: int, message: FromWorker | Overdue) -> Ite
         case Saving(partly):
             scheduler.saving(by, partly)
     return ()
-
-
-def _notable_s(member: Member) -> float:
-    """Seconds since an unresponsive worker's last message; 0 for any other worker."""
-    silent_s = member.worker.silent_s
-    return silent_s if member.address and silent_s >= SILENCE_SHOWN_S else 0.0
 
 
 def _explanation(group: BaseExceptionGroup[BaseException]) -> BaseException:

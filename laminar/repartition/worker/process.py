@@ -1,6 +1,6 @@
 """The worker process: executes the coordinator's commands.
 
-Started as ``python -m laminar.repartition NUMBER …`` by :mod:`.worker_pool`;
+Started as ``python -m laminar.repartition NUMBER …`` by :mod:`.worker_slots`;
 speaks :mod:`laminar.repartition.protocol` on its standard input and output.
 """
 
@@ -183,7 +183,7 @@ def leave(code: int) -> NoReturn:
 
 
 def main() -> None:
-    """The entry point; the arguments come from :mod:`.worker_pool`."""
+    """The entry point; the arguments come from :mod:`.worker_slots`."""
     pa.set_cpu_count(1)
     pa.set_io_thread_count(2)
     raise_file_limit()

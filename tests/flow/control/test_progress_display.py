@@ -1,7 +1,6 @@
-import io
 from dataclasses import replace
 
-from laminar.flow.control.progress_display import ERASE, Terminal, describe, outcome
+from laminar.flow.control.progress_display import describe, outcome
 from laminar.flow.control.supervisor import Progress
 
 PROGRESS = Progress(
@@ -21,43 +20,11 @@ PROGRESS = Progress(
 )
 
 
-class Screen(io.StringIO):
-    def isatty(self):
-        return True
-
-
 def test_one_line_says_it_all():
     assert describe(PROGRESS) == (
         "4 s  2,000,000 rows read (500,000/s)  1,000 written  3 late  1.2 s behind  "
         "checkpoint 7 (3.0 MiB, 0.04 s)  2 workers  1 replaced"
     )
-
-
-def test_events_stay_above_the_line_of_progress():
-    screen = Screen()
-    terminal = Terminal(screen)
-    terminal.show(PROGRESS)
-    terminal.say("a worker died")
-    terminal.close()
-    line = describe(PROGRESS)[:79]
-    assert screen.getvalue() == f"{ERASE}{line}{ERASE}a worker died\n{line}{ERASE}"
-
-
-def test_a_log_gets_a_line_now_and_then():
-    log = io.StringIO()
-    terminal = Terminal(log)
-    terminal.show(PROGRESS)
-    terminal.say("a worker died")
-    terminal.close()
-    assert log.getvalue() == "a worker died\n"
-
-
-def test_a_terminal_that_is_gone_ends_no_job():
-    screen = Screen()
-    terminal = Terminal(screen)
-    screen.close()
-    terminal.show(PROGRESS)
-    terminal.say("a worker died")
 
 
 def test_the_last_line_has_the_final_numbers():

@@ -27,11 +27,11 @@ class Process:
         await self.end.wait()
         return -9 if self.why else 0
 
-    def kill(self, why):
+    def kill(self, why=""):
         self.why = why
         self.end.set()
 
-    def obituary(self, code):
+    def exit_reason(self, code):
         return self.why
 
     async def aclose(self):
@@ -55,7 +55,7 @@ class Host:
 async def test_the_end_of_a_job_does_not_wait_for_a_worker_that_stands_by(monkeypatch):
     monkeypatch.setattr(worker_membership, "SPARE_AFTER_S", 0.0)
     host = Host()
-    pool = JobWorkers(host, assign=str, say=print)
+    pool = JobWorkers(host, assign=str, on_event=print)
     with anyio.fail_after(10):
         async with anyio.create_task_group() as tasks:
             tasks.start_soon(pool.run)
@@ -70,7 +70,7 @@ async def test_the_end_of_a_job_does_not_wait_for_a_worker_that_stands_by(monkey
 async def test_a_worker_that_stands_still_is_named_and_then_replaced(anyio_backend):
     host, said = Host(), []
     async with anyio.create_task_group() as tasks:
-        tasks.start_soon(JobWorkers(host, assign=str, say=said.append).run)
+        tasks.start_soon(JobWorkers(host, assign=str, on_event=said.append).run)
         await host.started["worker-3"].wait()
         tasks.cancel_scope.cancel()
     assert said == [

@@ -8,9 +8,9 @@ import psutil
 import pytest
 
 from laminar.hosting.local import ChildProcess, LocalHost, environment
-from laminar.hosting.pool import PooledWorker
-from laminar.repartition.coordinator.worker_pool import Ended, Member, hire
-from laminar.repartition.protocol import Ready
+from laminar.hosting.supervisor import Exited
+from laminar.repartition.coordinator.worker_slots import start_workers
+from laminar.repartition.protocol import Ready, encode
 from laminar.repartition.scheduler import Finish
 from laminar.wire import control
 from laminar.wire.frames import encode_preface
@@ -25,22 +25,22 @@ def anyio_backend():
 
 
 async def test_workers_report_where_they_listen_and_leave_when_let_go():
-    async with hire(LocalHost(2), 2, LIMIT, "00ff") as crew:
+    async with start_workers(LocalHost(2), 2, LIMIT, "00ff") as slots:
         addresses = {}
         for _ in range(2):
-            member, message = await crew.news.receive()
+            member, message = await slots.next_event()
             assert isinstance(message, Ready)
             addresses[message.address] = member
-        assert set(addresses.values()) == set(crew.members)
-        await crew.dismiss()
-        assert [member.process.process.returncode for member in crew.members] == [0, 0]
+        assert set(addresses.values()) == set(slots.members)
+        await slots.stop()
+        assert [member.process.process.returncode for member in slots.members] == [0, 0]
 
 
 async def test_the_key_of_a_run_is_for_its_workers_only():
     """Others on this machine can read command lines, and some can read environments."""
     host = LocalHost(1)
-    async with hire(host, 1, LIMIT, "00ff") as crew:
-        member, ready = await crew.news.receive()
+    async with start_workers(host, 1, LIMIT, "00ff") as slots:
+        member, ready = await slots.next_event()
         process = psutil.Process(member.process.pid)
         assert host.network.key not in " ".join(process.cmdline())
         assert host.network.key not in repr(process.environ())
@@ -52,8 +52,8 @@ async def test_the_key_of_a_run_is_for_its_workers_only():
 
 
 async def test_leaving_the_block_leaves_no_process():
-    async with hire(LocalHost(2), 2, LIMIT, "00ff") as crew:
-        members = crew.members
+    async with start_workers(LocalHost(2), 2, LIMIT, "00ff") as slots:
+        members = slots.members
     assert [member.process.process.returncode for member in members] == [-signal.SIGKILL] * 2
 
 
@@ -62,7 +62,7 @@ async def test_the_last_word_of_a_dead_worker_is_passed_on():
         [sys.executable, "-c", "import sys; sys.exit('the disk is on fire')"],
         stdin=subprocess.PIPE,
     ) as process:
-        how = await _end_of(Member(4, PooledWorker(ChildProcess("worker 4", process))))
+        how = await _end_of(ChildProcess("worker 4", process))
     text = f"worker 4 (pid {process.pid}) exited with code 1; last output: the disk is on fire"
     assert how == text
 
@@ -73,49 +73,44 @@ async def test_the_likely_cause_of_a_death_is_named():
     async with await anyio.open_process(
         [sys.executable, "-c", code, *said], stdin=subprocess.PIPE
     ) as process:
-        how = await _end_of(Member(0, PooledWorker(ChildProcess("worker 0", process))))
+        how = await _end_of(ChildProcess("worker 0", process))
     assert "was killed by SIGABRT (probably out of memory" in how
     assert how.endswith("; last output: Fatal Python error: too bad")
 
 
-async def _end_of(member):
-    send, receive = anyio.create_memory_object_stream(1)
-    async with send, receive:
-        await member.listen(send)
-        who, news = await receive.receive()
-    assert who is member
-    assert isinstance(news, Ended)
-    return news.how
+async def _end_of(child):
+    messages = []
+    code = await child.follow(messages.append)
+    assert messages == []
+    return child.exit_reason(code)
 
 
 async def test_half_a_message_of_a_killed_worker_is_none():
     code = 'import os; os.write(1, b\'{"is":"Fini\'); os.kill(os.getpid(), 9)'
     async with await anyio.open_process([sys.executable, "-c", code]) as process:
-        assert "was killed by SIGKILL" in await _end_of(
-            Member(0, PooledWorker(ChildProcess("worker 0", process)))
-        )
+        assert "was killed by SIGKILL" in await _end_of(ChildProcess("worker 0", process))
 
 
 async def test_a_dead_worker_may_be_spoken_to():
     """Its end is told once, as news."""
     async with await anyio.open_process([sys.executable, "-c", ""]) as process:
         await process.wait()
-        member = Member(0, PooledWorker(ChildProcess("worker 0", process)))
+        member = ChildProcess("worker 0", process)
         for _ in range(1_000):
-            await member.tell(Finish())
+            await member.write(encode(Finish()))
         assert await _end_of(member) == f"{member.name} exited with code 0"
 
 
 async def test_another_process_in_a_place_is_another_life():
-    async with hire(LocalHost(2), 2, LIMIT, "00ff") as crew:
-        first = crew.members[0]
+    async with start_workers(LocalHost(2), 2, LIMIT, "00ff") as slots:
+        first = slots.members[0]
         first.process.kill("was in the way")
-        while not isinstance((news := await crew.news.receive())[1], Ended):
+        while not isinstance((news := await slots.next_event())[1], Exited):
             pass
-        assert news == (first, Ended(f"{first.name} was in the way"))
-        await crew.start(0)
-        assert crew.members[0] is not first
-        assert [member.life for member in crew.members] == [2, 1]
+        assert (news[0], news[1].reason) == (first, f"{first.name} was in the way")
+        await slots.start(0)
+        assert slots.members[0] is not first
+        assert [member.incarnation for member in slots.members] == [2, 1]
 
 
 def test_workers_import_this_package(monkeypatch, tmp_path):
