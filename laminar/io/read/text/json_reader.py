@@ -18,23 +18,13 @@ from typing import Any, Final
 import numpy as np
 import pyarrow as pa
 import pyarrow.compute as pc
-import pyarrow.json as pajson
 
 from laminar.errors import ColumnTypeError, InputError
-from laminar.io.read.text.json_blocks import (
-    TOO_DEEP,
-    Block,
-    blocks_of,
-    is_too_deep,
-    lines_before,
-    syntax_fault,
-)
+from laminar.io.read.text import json_parser
+from laminar.io.read.text.json_blocks import TOO_DEEP, Block, blocks_of, is_too_deep, lines_before
 from laminar.io.read.text.records import Record, TextFile, bisect, encoding_fault
 
 FLOAT_INTEGER_MAX: Final = 2**53
-
-_TOKEN: Final = re.compile(r"[^ \t\r\n\ufeff]")
-_DECODER: Final = json.JSONDecoder()
 
 
 class _InexactError(Exception):
@@ -102,14 +92,14 @@ class JsonReader:
         if is_too_deep(line):
             raise ValueError(TOO_DEEP)
         texts = []
-        for row, text in _objects_in(line.decode()):
+        for row, text in json_parser.objects_in(line.decode()):
             kept = {key: row[key] for key in row if self._wanted is None or key in self._wanted}
             kept = kept if kind is None else _empty_as_null(kept, kind)
             texts.append(text if kept == row else json.dumps(kept))
         return "\n".join(texts).encode() + b"\n"
 
     def _widen(self, text: bytes) -> pa.Table:
-        table = _parse(text, None, "infer")
+        table = json_parser.parse(text, None, "infer")
         found = pa.schema(
             replace_types(pa.struct(table.schema), pa.types.is_timestamp, pa.string())
         )
@@ -117,18 +107,18 @@ class JsonReader:
         return table
 
     def _conforming(self, schema: pa.Schema, text: bytes) -> pa.Table:
-        others = "error"
+        others: json_parser.Unexpected = "error"
         if self._wanted is not None:  # "ignore" would also drop new fields of wanted objects
             others = "infer" if any(map(pa.types.is_nested, schema.types)) else "ignore"
-        table = _parse(text, schema, others).select(schema.names)
+        table = json_parser.parse(text, schema, others).select(schema.names)
         if table.schema.types != schema.types:
             raise ValueError("an object has a new field")
         try:
             table.validate(full=True)
         except pa.ArrowInvalid:  # Arrow builds a corrupt array for a list of only nulls
-            table = pa.Table.from_pylist([row for row, _ in _objects_in(text.decode())], schema)
+            table = json_parser.parse_with_python(text, schema, "ignore")
         if any(_has_large_floats(chunk) for column in table.columns for chunk in column.chunks):
-            for row, _ in _objects_in(text.decode()):
+            for row, _ in json_parser.objects_in(text.decode()):
                 for field in schema:
                     for lost in _lost(row.get(field.name), field.type):
                         raise _InexactError(field.name, lost)
@@ -173,20 +163,6 @@ def _object_lines(text: bytes) -> int:
     return len(braced)
 
 
-def _objects_in(text: str) -> Iterator[tuple[dict[str, Any], str]]:
-    """Consecutive objects with their text. Raises ``ValueError`` for anything else."""
-    end = 0
-    while token := _TOKEN.search(text, end):
-        try:
-            row, end = _DECODER.raw_decode(text, token.start())
-        except json.JSONDecodeError as error:
-            raise ValueError(syntax_fault(error)) from error
-        source = text[token.start() : end]
-        if not source.startswith("{"):
-            raise ValueError(f"expected a JSON object, found {source[:20]!r}")
-        yield row, source
-
-
 def _empty_as_null(value: Any, kind: Any) -> Any:
     """Replace ``{}`` wherever the type is null."""
     if isinstance(value, dict) and pa.types.is_struct(kind):
@@ -195,16 +171,6 @@ def _empty_as_null(value: Any, kind: Any) -> Any:
     if isinstance(value, list) and pa.types.is_list(kind):
         return [_empty_as_null(item, kind.value_type) for item in value]
     return None if value == {} and pa.types.is_null(kind) else value
-
-
-def _parse(block: bytes, schema: pa.Schema | None, unexpected: str) -> pa.Table:
-    parsing: Any = pajson.ParseOptions
-    source: Any = pa.BufferReader(block)
-    return pajson.read_json(
-        source,
-        read_options=pajson.ReadOptions(use_threads=False, block_size=len(block) + 1),
-        parse_options=parsing(explicit_schema=schema, unexpected_field_behavior=unexpected),
-    )
 
 
 def _has_large_floats(column: Any) -> bool:
