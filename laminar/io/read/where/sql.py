@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 from collections.abc import Iterator
 from typing import Any, Final, TypeAlias
 
@@ -17,6 +18,9 @@ COMPARISONS: Final = {
     "COMPARE_GREATERTHAN": ">",
     "COMPARE_GREATERTHANOREQUALTO": ">=",
 }
+
+_CALL: Final = re.compile(r'(\w+)"?\(')
+_READS_SESSION: Final = re.compile(r"\bcurrent_|\bselect\b")
 
 _SETTINGS: Final[dict[str, Any]] = {
     "threads": 1,
@@ -69,11 +73,24 @@ class Engine:
             raise SqlError(str(error).partition("\n")[0]) from error
 
     def impure_functions(self) -> set[str]:
-        """Functions whose result depends on other rows, the clock or chance."""
-        query = """SELECT function_name FROM duckdb_functions()
-            WHERE function_type = 'aggregate' OR stability <> 'CONSISTENT'
-            OR regexp_matches(macro_definition, 'current_|\\b(unnest|sum|avg|list)\\(', 'i')"""
-        return {*self._query(query), "unnest", "unlist", "explode"}
+        """Functions whose result depends on other rows, the clock, the session or chance."""
+        # Overloads that use the time zone are only consistent within a query, like now(). The zone
+        # is fixed here, and such functions differ from now() in having a consistent overload too.
+        built_in = """SELECT function_name FROM duckdb_functions()
+            WHERE function_type IN ('scalar', 'aggregate', 'window') GROUP BY function_name
+            HAVING bool_or(function_type <> 'scalar' OR stability = 'VOLATILE')
+            OR NOT bool_or(stability = 'CONSISTENT')"""
+        impure = {*self._query(built_in), "unnest", "unlist", "explode"}
+        macros = """SELECT function_name || ' ' || lower(macro_definition) FROM duckdb_functions()
+            WHERE function_type = 'macro'"""
+        calls = []
+        for name, _, body in (macro.partition(" ") for macro in self._query(macros)):
+            calls.append((name, set(_CALL.findall(body)) - {"error"}))
+            if _READS_SESSION.search(body):
+                impure.add(name)
+        while callers := {name for name, called in calls if called & impure} - impure:
+            impure |= callers
+        return impure
 
     def _statement(self, sql: str) -> Node:
         (text,) = self._query(f"SELECT json_serialize_sql({_literal(sql)})")
