@@ -11,10 +11,14 @@ from functools import lru_cache, partial
 from typing import Any, Final
 
 import numpy as np
+import pyarrow as pa
+import pyarrow.parquet as pq
 from pyiceberg.catalog import load_catalog
 from pyiceberg.io import load_file_io
-from pyiceberg.io.pyarrow import _read_deletes, schema_to_pyarrow
+from pyiceberg.io.pyarrow import schema_to_pyarrow
 from pyiceberg.table import StaticTable
+from pyiceberg.table.deletion_vector import deletion_vectors_from_puffin_file
+from pyiceberg.table.puffin import PuffinFile
 from pyiceberg.transforms import IdentityTransform
 from pyiceberg.types import ListType, MapType
 
@@ -40,7 +44,7 @@ def iceberg_files(name: str) -> Iterator[SourceFile]:
     fields = _identities(columns, dict(_mapped_names(mapping.root if mapping else ())))
     names = {field.field_id: field.name for field in columns.fields}
     defaults = {field.name: field.initial_default for field in columns.fields}
-    read_deletes = lru_cache(DELETE_FILES_CACHED)(partial(_read_deletes, table.io))
+    read_deletes = lru_cache(DELETE_FILES_CACHED)(partial(_deleted_positions, table.io))
     query = "".join(name.partition("?")[1:]) if is_uri(name) else ""
     for task in table.scan().plan_files():
         file = task.file
@@ -65,6 +69,27 @@ def iceberg_files(name: str) -> Iterator[SourceFile]:
             deleted=pack_deleted(deleted) if deleted.any() else b"",
             fills=tuple(constant for constant in constants.items() if constant[1] is not None),
         )
+
+
+def _deleted_positions(io: Any, file: Any) -> dict[str, Any]:
+    """The row positions that a delete file lists, by the path of the data file."""
+    with io.new_input(file.file_path).open() as stream:
+        content = stream.read()
+    if file.file_format.name == "PUFFIN":
+        vectors = deletion_vectors_from_puffin_file(PuffinFile(content))
+        return {vector.referenced_data_file: vector.to_vector() for vector in vectors}
+    source: Any = pa.BufferReader(content)
+    if file.file_format.name == "PARQUET":
+        rows = pq.ParquetFile(source, read_dictionary=["file_path"]).read(["file_path", "pos"])
+    elif file.file_format.name == "ORC":
+        from pyarrow import orc
+
+        rows = orc.read_table(source, ["file_path", "pos"])
+    else:
+        raise InputError(f"{file.file_path}: {file.file_format.name} delete files cannot be read")
+    paths: Any = rows.unify_dictionaries().group_by("file_path").aggregate([("pos", "list")])
+    lists = (positions.values for positions in paths["pos_list"])
+    return dict(zip(paths["file_path"].to_pylist(), lists, strict=True))
 
 
 def _open(name: str) -> Any:

@@ -1,9 +1,14 @@
 """Tables that pyiceberg wrote; those with delete files are in ``tests/interop``."""
 
+from types import SimpleNamespace
+
 import pyarrow as pa
 import pyarrow.parquet as pq
 import pytest
+from pyarrow import orc
 from pyiceberg.catalog import load_catalog
+from pyiceberg.io import load_file_io
+from pyiceberg.manifest import FileFormat
 from pyiceberg.types import LongType, StringType
 
 from laminar.errors import InputError
@@ -76,3 +81,17 @@ def test_path_of_a_catalog_table_with_ambiguous_versions_is_refused(table, tmp_p
         for scheme in ("", "file://"):
             with pytest.raises(InputError, match=r"is an Iceberg table.*iceberg:CATALOG"):
                 read(f"{scheme}{path}")
+
+
+@pytest.mark.parametrize("kind", ["PARQUET", "ORC"])
+def test_position_deletes_are_grouped_by_data_file(tmp_path, kind):
+    deletes = pa.table({"file_path": [*"aabbc"], "pos": [0, 7, 1, 2, 5]})
+    path = str(tmp_path / "deletes")
+    if kind == "ORC":
+        orc.write_table(deletes, path)
+    else:
+        pq.write_table(deletes, path, row_group_size=3)
+    file = SimpleNamespace(file_path=path, file_format=FileFormat[kind])
+    found = iceberg._deleted_positions(load_file_io(), file)
+    positions = {name: sorted(it.to_numpy()) for name, it in found.items()}
+    assert positions == {"a": [0, 7], "b": [1, 2], "c": [5]}
