@@ -7,7 +7,7 @@ network are interchangeable. Failures are :class:`~laminar.errors.StreamError`.
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Protocol, TypeAlias
+from typing import Protocol, TypeAlias, cast
 
 import pyarrow as pa
 
@@ -66,6 +66,21 @@ class Network(Protocol):
 
     async def listen(self, addr: str) -> Listener:
         """Listen at ``addr`` (``host:port``; port 0 lets the system choose)."""
+
+
+def stalled_at(stream: ByteStream) -> int | None:
+    """The number of acknowledged bytes, if the network is dropping the bytes that follow them.
+
+    ``None`` while data flows or the remote process is merely not reading, and for a stream without
+    the optional method of this name. A closed stream reports its last state.
+    """
+    method = getattr(stream, "stalled_at", None)
+    return None if method is None else cast("int | None", method())
+
+
+def remote_host(stream: ByteStream) -> str:
+    """The host at the other end; empty for a stream without the optional attribute."""
+    return str(getattr(stream, "remote_host", ""))
 
 
 async def receive_exactly(stream: ByteStream, size: int) -> bytes:

@@ -12,6 +12,7 @@ import struct
 import sys
 from bisect import bisect_right
 from collections.abc import Sequence
+from contextlib import suppress
 from itertools import accumulate
 
 import anyio
@@ -20,6 +21,7 @@ from anyio.lowlevel import checkpoint
 from laminar.errors import StreamBrokenError, StreamClosedError
 from laminar.net.address import format_addr, parse_addr, shard_of
 from laminar.net.happy_eyeballs import Target, connect_first
+from laminar.net.link_failure import NameLookupError
 from laminar.net.selector import encode_selector
 from laminar.net.stream import SendBuffer
 
@@ -40,6 +42,11 @@ PROBES_MAX = 127
 _SEGMENTS_RECEIVED = struct.Struct("=140xI")
 """The ``tcpi_segs_in`` field of ``struct tcp_info``, in Linux 4.2 and later."""
 
+_RETRANSMISSION = struct.Struct("=2xB117xQ100xI")
+"""Its ``tcpi_retransmits``, ``tcpi_bytes_acked`` and ``tcpi_snd_wnd``, in Linux 5.4 and later."""
+
+_RESET_ON_CLOSE = struct.pack("ii", 1, 0)
+
 CALLS_BEFORE_YIELD = 16
 """Consecutive system calls without blocking after which the task yields to the event loop."""
 
@@ -50,6 +57,10 @@ class TcpStream:
     def __init__(self, sock: socket.socket) -> None:
         sock.setblocking(False)
         sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        self.remote_host = ""
+        with suppress(OSError):  # already reset: the first call reports that
+            self.remote_host = str(sock.getpeername()[0])
+        self._stalled_at: int | None = None
         self._socket = sock
         self._closed = False
         self._calls = 0
@@ -123,8 +134,16 @@ class TcpStream:
         before, self._segments = self._segments, _segments_received(self._socket)
         return self._segments != before
 
+    def stalled_at(self) -> int | None:
+        """See :func:`~laminar.net.stream.stalled_at`."""
+        if not self._closed:
+            self._stalled_at = _stalled_at(self._socket)
+        return self._stalled_at
+
     def close(self) -> None:
         if not self._closed:
+            if self.stalled_at() is not None:  # a FIN would wait behind the dropped data
+                self._socket.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, _RESET_ON_CLOSE)
             self._closed = True
             anyio.notify_closing(self._socket)
             self._socket.close()
@@ -174,6 +193,17 @@ def _segments_received(sock: socket.socket) -> int | None:
         return None
     count: int = _SEGMENTS_RECEIVED.unpack(info)[0]
     return count or None  # 0 after a handshake means that the system does not count segments
+
+
+def _stalled_at(sock: socket.socket) -> int | None:
+    """The acknowledged bytes, if the next ones time out repeatedly although the peer has room."""
+    if sys.platform != "linux":
+        return None
+    info = sock.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, _RETRANSMISSION.size)
+    if len(info) < _RETRANSMISSION.size:
+        return None
+    timeouts, acknowledged, window = _RETRANSMISSION.unpack(info)
+    return int(acknowledged) if timeouts > 1 and window else None
 
 
 def _unsent(buffers: Sequence[SendBuffer], sent: int) -> list[SendBuffer]:
@@ -295,5 +325,5 @@ async def _resolve(addr: str) -> list[Target]:
     try:
         found = await anyio.getaddrinfo(host, port, type=socket.SOCK_STREAM)
     except (OSError, ValueError) as error:  # ValueError: an invalid host name
-        raise StreamBrokenError(f"cannot resolve {addr}: {error}") from error
+        raise NameLookupError(f"cannot resolve {addr}: {error}") from error
     return [Target(family, address) for family, _, _, _, address in found]

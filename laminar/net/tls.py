@@ -24,7 +24,7 @@ from laminar.errors import (
     StreamUntrustedError,
 )
 from laminar.net.certificates import Certificates, reason_of
-from laminar.net.stream import ByteStream, Listener, Network, SendBuffer
+from laminar.net.stream import ByteStream, Listener, Network, SendBuffer, remote_host, stalled_at
 from laminar.reloading import ReloadStatistics
 
 CHUNK_BYTES: Final = 256 * 1024
@@ -43,6 +43,7 @@ class TlsStream:
     """
 
     def __init__(self, inner: ByteStream, context: ssl.SSLContext, *, server_side: bool) -> None:
+        self.remote_host = remote_host(inner)
         self._inner = inner
         self._incoming = ssl.MemoryBIO()
         self._outgoing = ssl.MemoryBIO()
@@ -167,6 +168,9 @@ class TlsStream:
 
     def host_heard(self) -> bool | None:
         return self._inner.host_heard()
+
+    def stalled_at(self) -> int | None:
+        return stalled_at(self._inner)
 
     def close(self) -> None:
         self._closed = True

@@ -11,6 +11,7 @@ from anyio.lowlevel import checkpoint
 
 from laminar.errors import StreamBrokenError, StreamClosedError
 from laminar.net.address import format_addr, parse_addr, shard_addr, shard_of
+from laminar.net.link_failure import NameLookupError
 from laminar.net.selector import encode_selector, split_datagram
 
 DATAGRAM_BYTES_MAX = 65535
@@ -155,7 +156,7 @@ async def _resolve(addr: str) -> list[tuple[socket.AddressFamily, tuple[str, int
     try:
         found = await anyio.getaddrinfo(host, port, type=socket.SOCK_DGRAM)
     except (OSError, ValueError) as error:  # ValueError: an invalid host name
-        raise StreamBrokenError(f"cannot resolve {addr}: {error}") from error
+        raise NameLookupError(f"cannot resolve {addr}: {error}") from error
     return [(family, (target[0], target[1])) for family, _, _, _, target in found]
 
 

@@ -6,6 +6,7 @@ import logging
 from collections import defaultdict, deque
 from collections.abc import Iterable
 from contextlib import suppress
+from copy import copy
 from functools import partial
 from math import inf
 from types import TracebackType
@@ -32,6 +33,7 @@ from laminar.shuffle.exchange_output import ExchangeOutput
 from laminar.shuffle.inbound.inbox import Item, fingerprint_of, label
 from laminar.shuffle.loopback import LocalLane
 from laminar.shuffle.outbound.unsent_parts import UnsentParts
+from laminar.shuffle.outbound_losses import OutboundLosses
 from laminar.shuffle.overtaking import overtake
 from laminar.shuffle.receiver import ShuffleReceiver
 from laminar.shuffle.sender import ShuffleSender
@@ -90,6 +92,8 @@ class Exchange:
         remote = self._aligner.inputs - {sender.local_id}
         self._inbox = receiver.open_exchange(name, epoch, remote)
         sender.closed_by_peer[channel] = self._closed_by_peer
+        sender._loss_callbacks[channel] = self._on_loss
+        self._losses = OutboundLosses(sender.config.keepalive_interval_s)
         self._partitioner = partitioner
         local = sender.local_id
         self._agreement = Agreement(name, local, partitioner, sends=local in self._aligner.inputs)
@@ -148,12 +152,27 @@ class Exchange:
         if not self.closed:
             self.closed = True
             del self._sender.closed_by_peer[self.channel]
+            del self._sender._loss_callbacks[self.channel]
             self._output.close(failure, drop=failure is not None or not self._aligner.done)
             self._receiver.close_exchange(self.channel, self._output.reason)
 
     def _closed_by_peer(self, error: ChannelClosedError) -> None:
         self._receiver.closed_by_peer(self.channel, error)
         self._output.closed_by_peer(error)
+
+    def _on_loss(self, error: RemoteError, consumed: int) -> None:
+        self._losses.add(error, consumed, anyio.current_time())
+        self._inbox.wake()
+
+    def _check_losses(self, now: float) -> None:
+        """Raise a loss of sent data that is due at ``now``."""
+        error = self._losses.take(
+            now,
+            partial(self._sender._is_unreported, self.channel),
+            lambda peer: peer in self._inbox.expected and self._receiver._is_reconnecting(peer),
+        )
+        if error is not None:
+            raise copy(error)  # the next send raises it too
 
     def _check_open(self) -> None:
         """Raise if the exchange is closed, or a new fingerprint of a peer fails it."""
@@ -217,6 +236,11 @@ class Exchange:
         """Send end-of-stream to every node."""
         await self._output.broadcast(End(self.channel))
 
+    async def _wait_consumed(self) -> None:
+        """Wait until the other nodes have consumed everything sent so far; raises a loss."""
+        for node in self._partitioner.nodes:
+            await self._sender._wait_consumed(node, self.channel)
+
     # -- receiving -----------------------------------------------------------------------
 
     def abort(self, checkpoint_id: int) -> None:
@@ -267,6 +291,7 @@ class Exchange:
         node = self._check_remote(peer)
         self._sender.peer_restarted(node, incarnation)
         self._output.readmit(node)
+        self._losses.readmit(node, self._sender.progress(node, self.channel)[0])
         if self._only_receives(node):
             return
         self._aligner.readmit(node)
@@ -322,15 +347,20 @@ class Exchange:
         :class:`~laminar.errors.ProtocolError`: once, after its received data. Iteration can
         continue without it, or you can :meth:`readmit` it. Data from a node that is not an input is
         dropped and counted, and raises :class:`~laminar.errors.ConfigError` once.
+
+        If data that this node sent is lost and no send raises that error, it is raised here, once.
+        That peer remains an input.
         """
         if self._inbox.slice.over():
             await self._inbox.slice.renew()
             self._watch_alignment()
         self._check_open()
         while (event := self.next_here()) is None:
+            if self._losses.deadline < inf:
+                self._check_losses(inf if self._aligner.done else anyio.current_time())
             if self._aligner.done:
                 raise StopAsyncIteration
-            if (deadline := self._watch_alignment()) == inf:
+            if (deadline := min(self._watch_alignment(), self._losses.deadline)) == inf:
                 await self._inbox.wait()
             else:
                 with anyio.CancelScope(deadline=deadline):
@@ -410,6 +440,7 @@ class Exchange:
                     peer=peer,
                 )
         except RemoteError:
+            self._losses.input_failed(peer)
             self._inbox.expected.pop(peer, None)
             self._events += self._aligner.leave(peer, anyio.current_time())
             self._wake_when_done()

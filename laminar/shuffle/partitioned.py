@@ -142,7 +142,7 @@ class PartitionedShuffle:
         await self._exchange.send(batch)
 
     async def finish(self) -> None:
-        """End this node's input, and wait until all nodes have ended theirs.
+        """End this node's input, and wait until all nodes have ended theirs and got its rows.
 
         Raises :class:`~laminar.errors.SpillError` if the disk is full,
         :class:`~laminar.errors.PartitionerMismatchError` or :class:`~laminar.errors.SchemaError`
@@ -157,13 +157,16 @@ class PartitionedShuffle:
             if self._unfinished and self._failure is None:
                 _log.warning(
                     "shuffle %r has waited %g s for %s: still inserting, or finish() was not "
-                    "called there; all nodes must finish their shuffles in the same order",
+                    "called there; all nodes must finish their shuffles in the same order. If "
+                    "they did, check that they can connect to TCP %s",
                     self.name,
                     self._stall_s,
                     ", ".join(sorted(self._unfinished)),
+                    self._exchange._receiver.local_addr,
                 )
             await self._received.wait()
             self._check_open()
+            await self._exchange._wait_consumed()  # a link may work in one direction only
         await self._exchange.aclose()
         self._finished = True
 

@@ -25,10 +25,10 @@ from laminar.errors import (
     PeerRestartedError,
     ProtocolError,
     RemoteError,
-    StreamError,
 )
 from laminar.model import Incarnation, NodeId, node_id
-from laminar.net.stream import Network
+from laminar.net.link_failure import LinkEnds
+from laminar.net.stream import Network, remote_host
 from laminar.net.tasks import leave
 from laminar.security.keyring import Keyring
 from laminar.shuffle.inbound.connection import InboundConnection
@@ -263,6 +263,10 @@ class ShuffleReceiver:
         """Whether there is currently a working connection from ``peer``."""
         return self._board.is_connected(node_id(peer))
 
+    def _is_reconnecting(self, peer: NodeId) -> bool:
+        """For exchanges: whether the reconnect timeout of ``peer`` is running."""
+        return peer in self._returns
+
     def watch_peers(self) -> AbstractAsyncContextManager[AsyncIterator[PeerEvent]]:
         """Stream peer states; see :meth:`ShuffleSender.watch_peers`."""
         return self._board.watch()
@@ -388,8 +392,11 @@ class ShuffleReceiver:
         elif isinstance(outcome, ProtocolError):
             self._lose(session, f"was disconnected: {outcome}")
         else:
+            host = remote_host(accepted.stream)
+            ends = LinkEnds(session.peer, self.local_id, self.local_addr, "TCP", host)
             self._note(session, PeerState.DISCONNECTED, str(outcome))
-            await self._await_return(session, outcome)
+            advice = f"check that {session.peer} is running, and see its log"
+            await self._await_return(session, ends.describe(None, f"{outcome}; {advice}"))
 
     def _note(self, session: InboundSession, state: PeerState, reason: str = "") -> None:
         self._board.note(session.peer, state, reason, session.incarnation)
@@ -409,7 +416,7 @@ class ShuffleReceiver:
             self._note(session, PeerState.RESTARTED, "a newer incarnation connected")
             self._inboxes.tell(session, PeerRestartedError(f"peer {peer} restarted", peer=peer))
 
-    async def _await_return(self, session: InboundSession, why: StreamError) -> None:
+    async def _await_return(self, session: InboundSession, why: str) -> None:
         """Wait for a disconnected peer to reconnect, and report its loss on timeout."""
         if session.awaiting is None:
             session.awaiting = self._inboxes.awaiting(session.peer, session.incarnation)

@@ -27,6 +27,7 @@ from laminar.errors import (
     FanOutError,
     LaminarError,
     PeerLostError,
+    RemoteError,
     StreamBrokenError,
     UnknownPeerError,
 )
@@ -98,6 +99,8 @@ class ShuffleSender:
         self._links: dict[str, Link] = {}
         self.closed_by_peer: dict[str, Callable[[ChannelClosedError], None]] = {}
         """Callbacks by channel, invoked as soon as a peer closes it, without waiting for a send."""
+        self._loss_callbacks: dict[str, Callable[[RemoteError, int], None]] = {}
+        """Callbacks by channel, invoked with its loss and its last consumed frame number."""
         self._rounds = 0
         """The highest round of any ended link; a peer may remember it and reject lower ones."""
         self._board = PeerBoard(self.config.peers_max)
@@ -233,6 +236,16 @@ class ShuffleSender:
             link.session.set_fingerprint(channel, fingerprint)
             link.wake_writer()
 
+    def _is_unreported(self, channel: str, error: RemoteError) -> bool:
+        """For exchanges: whether no call has raised the loss ``error`` of ``channel`` yet."""
+        link = self._links.get(error.peer)
+        return link is not None and link.session.losses.pending(channel, error)
+
+    async def _wait_consumed(self, peer: str, channel: str) -> None:
+        """For exchanges: wait until ``peer`` has consumed ``channel``; raises its loss."""
+        if (link := self._links.get(peer)) is not None:
+            await link.wait_consumed(channel)
+
     def close_channel(
         self, peer: str, channel: str, *, drop: bool = False, failure: str = ""
     ) -> None:
@@ -314,7 +327,7 @@ class ShuffleSender:
 
     def dialled_in_vain(self) -> list[NodeId]:
         """The peers being dialled whose last connection attempt failed."""
-        return [link.session.peer for link in self._links.values() if link.dials_in_vain]
+        return [link.session.peer for link in self._links.values() if link.connector.failing]
 
     def statistics(self) -> SenderStatistics:
         """Return a snapshot of the counters of all peers."""
@@ -341,6 +354,7 @@ class ShuffleSender:
         tasks = self._check_open()
         session = OutboundSession(self.local_id, peer, self.incarnation, self.config, self._keyring)
         link = Link(
+            self.local_id,
             session,
             self.config,
             self._network,
@@ -349,6 +363,7 @@ class ShuffleSender:
             lambda state, why: self._board.note(peer, state, why, session.peer_incarnation),
             lambda: self.incarnation,
             self._on_stop,
+            self._on_loss,
         )
         session.round = self._rounds
         self._links[peer] = link
@@ -358,6 +373,10 @@ class ShuffleSender:
     def _on_stop(self, channel: str, error: ChannelClosedError) -> None:
         if channel in self.closed_by_peer:
             self.closed_by_peer[channel](error)
+
+    def _on_loss(self, channel: str, error: RemoteError, consumed: int) -> None:
+        if channel in self._loss_callbacks:
+            self._loss_callbacks[channel](error, consumed)
 
     async def _run(self, link: Link) -> None:
         """Run a link until the sender closes or the link expires, then remove it."""
@@ -421,6 +440,8 @@ class ShuffleSender:
                 return
             if not link.session.outstanding:
                 continue  # the peer was just lost; the next flush reports it
+            if link.stalled:
+                continue  # the link recovers or fails within its own timeouts
             if not link.busy:
                 why = f": {link.trouble}" if link.trouble and not link.alive else ""
                 failures[peer] = PeerLostError(

@@ -82,6 +82,9 @@ class SimulatedStream:
     def host_heard(self) -> bool:
         return not self.incoming.silent
 
+    def stalled_at(self) -> int | None:
+        return self.outgoing.stalled_at
+
     def close(self) -> None:
         """Close this end. The peer sees EOF, or a reset if this end had unread data."""
         if self.closed:
@@ -90,7 +93,7 @@ class SimulatedStream:
         self.host.network.trace("close", self.name)
         self.host.network.forget(self)
         now = anyio.current_time()
-        if self.incoming.unread:
+        if self.incoming.unread or self.outgoing.stalled_at is not None:
             self.outgoing.reset(now + self.host.network.faults.delay_s)
         elif not self._finished:
             self.outgoing.finish(now)

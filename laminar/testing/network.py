@@ -13,6 +13,7 @@ each seed, under :func:`~laminar.testing.simulation.simulate`.
 
 from __future__ import annotations
 
+import errno
 import random
 from collections import Counter
 from collections.abc import Callable
@@ -75,6 +76,14 @@ class SimulatedNetwork:
             back = self.path(target, source)
             back.cut, back.bit = "partition", False
 
+    def drop_large(self, source: str, target: str, bytes_max: int) -> None:
+        """Drop larger segments from ``source`` to ``target``, as a path with a small MTU does.
+
+        A connection delivers nothing after such a segment. :meth:`heal` repairs new connections.
+        """
+        self.trace("drop_large", source, target, bytes_max)
+        self.path(source, target).bytes_max = bytes_max
+
     def refuse(self, source: str, target: str) -> None:
         """Refuse all connections from ``source`` to ``target`` until :meth:`heal`."""
         self.trace("refuse", source, target)
@@ -84,7 +93,7 @@ class SimulatedNetwork:
         """Repair the path in both directions."""
         self.trace("heal", source, target)
         for path in (self.path(source, target), self.path(target, source)):
-            path.cut, path.refuses = None, False
+            path.cut, path.refuses, path.bytes_max = None, False, inf
         self.wake_all()
 
     def reset_connections(self, source: str, target: str) -> None:
@@ -149,7 +158,8 @@ class SimulatedNetwork:
             if listener is not None:
                 self.note("refused")
             self.trace("refused", near.name, addr)
-            raise StreamBrokenError(f"cannot connect to {addr}: connection refused")
+            cause = OSError(errno.ECONNREFUSED, "Connection refused")
+            raise StreamBrokenError(f"cannot connect to {addr}: connection refused") from cause
         return self._join(near, self.host(target), listener)
 
     async def _travel(self, near: SimulatedHost, target: str) -> None:

@@ -27,6 +27,8 @@ class Path:
         """Whether the current partition has delayed any traffic."""
         self.refuses = False
         """Whether all connection attempts are refused."""
+        self.bytes_max: float = inf
+        """Larger segments are dropped."""
 
     def holds_up(self, note: Note) -> bool:
         """Whether the path is blocked. Called when there is traffic for it."""
@@ -48,6 +50,8 @@ class Pipe:
         """Total bytes written."""
         self.dead_after: float = inf
         """After this many bytes, all data is dropped silently."""
+        self.stalled_at: int | None = None
+        """The position of a segment that was too large for the path, and blocks all later ones."""
         self.single = 0
         """Number of bytes delivered one at a time."""
         self.bytes_per_s = inf
@@ -80,10 +84,12 @@ class Pipe:
         size = min(len(data), self.room, self._faults.segment_bytes)
         if self._gone:
             return size  # the reader is closed
-        if not self.dead:
+        if self.stalled_at is None and size > self._path.bytes_max:
+            self.stalled_at = self.sent
+        if self.stalled_at is None and not self.dead:
             size = min(size, max(1, int(min(self.dead_after, 2**62)) - self.sent))
             self._segments.append((self._arrival(size, now), data[:size]))
-        elif not self._noted_dead:
+        elif self.dead and not self._noted_dead:
             self._noted_dead = True
             self._note("half_open")
         self.sent += size

@@ -28,7 +28,8 @@ from laminar.errors import (
 )
 from laminar.model import NodeId
 from laminar.net.address import parse_addr, reaches_beyond_loopback
-from laminar.net.stream import ByteStream, Listener, Network
+from laminar.net.link_failure import LinkEnds, Symptom
+from laminar.net.stream import ByteStream, Listener, Network, remote_host, stalled_at
 from laminar.net.tasks import leave
 from laminar.net.tcp import TcpNetwork
 from laminar.net.tls import TlsNetwork, certified
@@ -107,6 +108,7 @@ class Acceptor:
         self.drops: Counter[str] = Counter()
         """Connections that were refused, by reason."""
         self.accept_failures = 0
+        self._stall_logged = False
         self._local = local
         self._addr = addr
         self._config = config
@@ -227,6 +229,7 @@ class Acceptor:
             self.drops[error.reason] += 1
         except TimeoutError:
             self.drops["timeout"] += 1
+            self._warn_if_stalled(stream)
         except StreamError:
             self.drops["handshake"] += 1
         except Exception:  # noqa: BLE001 - logged
@@ -234,3 +237,11 @@ class Acceptor:
             self.drops["internal"] += 1
             _log.exception("a connection failed unexpectedly in its handshake")
         return False
+
+    def _warn_if_stalled(self, stream: ByteStream) -> None:
+        """Log a dropped handshake response, once. The peer cannot tell it from a busy process."""
+        if stalled_at(stream) is not None and not self._stall_logged:
+            self._stall_logged = True
+            ends = LinkEnds("a peer", self._local, self.local_addr, "TCP", remote_host(stream))
+            detail = "the handshake response does not arrive"
+            _log.warning("%s", ends.describe(Symptom.LARGE_PACKETS, detail))

@@ -21,6 +21,8 @@ class DialBudget:
         self.accepted = False
         """Whether the peer's host accepted the latest attempt and the peer has not responded yet.
         Maintained by :func:`~laminar.wire.dialler.attempt` and the code that dials in its block."""
+        self.stalled = False
+        """Whether the host accepted the latest attempt, but the network dropped the handshake."""
         self._absent_s = config.reconnect_timeout_s
         self._busy_s = config.busy_timeout_s
 
@@ -29,7 +31,7 @@ class DialBudget:
 
         Time beyond the attempt's timeout is due to a local pause, and is not charged.
         """
-        self.accepted = self.accepted and silent
+        self.accepted = self.accepted and silent and not self.stalled
         self.spend(min(seconds, self.attempt_s))
         if self.accepted:
             self.attempt_s *= 2

@@ -17,7 +17,9 @@ from laminar.errors import (
     StreamError,
 )
 from laminar.model import Incarnation, NodeId, node_uri
-from laminar.net.stream import ByteStream, Network
+from laminar.net.interfaces import source_host
+from laminar.net.link_failure import LinkEnds, Symptom
+from laminar.net.stream import ByteStream, Network, stalled_at
 from laminar.net.tcp import TcpNetwork
 from laminar.net.tls import TlsNetwork, certified
 from laminar.security.keyring import Keyring
@@ -44,7 +46,8 @@ class Dialled:
 @contextmanager
 def attempt(budget: DialBudget) -> Iterator[None]:
     """Run one connection attempt under the timeout of ``budget``, and charge it on failure."""
-    budget.accepted, began = False, anyio.current_time()
+    budget.accepted = budget.stalled = False
+    began = anyio.current_time()
     try:
         with anyio.fail_after(budget.attempt_s):
             yield
@@ -54,11 +57,23 @@ def attempt(budget: DialBudget) -> Iterator[None]:
         raise
 
 
-def trouble(error: Exception, budget: DialBudget) -> str:
+@contextmanager
+def handshaking(stream: ByteStream, budget: DialBudget) -> Iterator[None]:
+    """Run the handshake of an attempt that the host accepted; close ``stream`` if it fails."""
+    budget.accepted = True
+    try:
+        yield
+    except BaseException:
+        budget.stalled = stalled_at(stream) is not None
+        stream.close()
+        raise
+
+
+def trouble(error: Exception, budget: DialBudget, ends: LinkEnds) -> str:
     """Describe why the latest attempt failed."""
-    if isinstance(error, TimeoutError):
-        return "it accepted the connection but did not respond" if budget.accepted else "timed out"
-    return str(error) or repr(error)
+    if budget.stalled:
+        return ends.describe(Symptom.LARGE_PACKETS)
+    return ends.describe(Symptom.BUSY) if budget.accepted else ends.explain(error)
 
 
 class Dialler:
@@ -89,15 +104,11 @@ class Dialler:
         try:
             with attempt(budget):
                 stream = await self._network.connect(addr)
-                budget.accepted = True
-                try:
+                with handshaking(stream, budget):
                     return await self._greet(stream, peer, purpose)
-                except BaseException:
-                    stream.close()
-                    raise
         except (StreamError, TimeoutError) as error:
-            why = trouble(error, budget)
-            raise PeerUnreachableError(f"{peer} at {addr}: {why}", peer=peer) from error
+            ends = LinkEnds(self._local, peer, addr, "TCP", source_host(addr))
+            raise PeerUnreachableError(trouble(error, budget, ends), peer=peer) from error
         except RemoteError as error:
             error.peer = peer
             raise

@@ -10,6 +10,9 @@ connections.)
 Each side checks once per interval whether anything has arrived. If not, it sends a ``Ping``, which
 the peer process answers regardless of its consumer, and the peer host acknowledges in any case.
 
+Data that the peer's host does not acknowledge, although it has room for it, is dropped by the
+network. Such a stall also ends the connection after ``timeout_s``, even if small packets arrive.
+
 If a check is late because the local process was busy, the delay does not count as silence: data
 that arrived meanwhile is still unread in the kernel.
 """
@@ -18,6 +21,8 @@ from __future__ import annotations
 
 from enum import Enum
 from math import inf
+
+from laminar.net.link_failure import Symptom
 
 
 class Verdict(Enum):
@@ -44,6 +49,9 @@ class Keepalive:
         """Set by the reader on every receive, which is cheaper than reading the clock."""
         self.cause = ""
         """Why the connection was declared dead; empty otherwise."""
+        self.symptom: Symptom | None = None
+        self._stalled_at: int | None = None
+        self._stalled_s = 0.0
         self._heard_at = now
         self._heard_since_look = False
         self._timeout_s = timeout_s
@@ -57,26 +65,36 @@ class Keepalive:
         """Whether the connection was declared dead."""
         return bool(self.cause)
 
-    def look(self, now: float, *, host_heard: bool = False) -> Verdict:
+    def look(
+        self, now: float, *, host_heard: bool = False, stalled_at: int | None = None
+    ) -> Verdict:
         """Check the connection at ``now``; call this once per interval.
 
         ``host_heard`` is whether the peer host has sent anything since the last call, even just an
-        acknowledgement.
+        acknowledgement. ``stalled_at`` is from :func:`~laminar.net.stream.stalled_at`.
         """
-        elapsed, self._looked = now - self._looked, now
+        elapsed, self._looked = min(now - self._looked, self.interval_s), now
         self.heard_at(now)
-        if self._heard_since_look:
-            self._heard_since_look = False
-            self._silent_s = self._busy_s = 0.0
-            return Verdict.FINE
-        elapsed = min(elapsed, self.interval_s)
-        self._busy_s += elapsed
-        self._silent_s = 0.0 if host_heard else self._silent_s + elapsed
+        heard, self._heard_since_look = self._heard_since_look, False
+        self._busy_s = 0.0 if heard else self._busy_s + elapsed
+        self._silent_s = 0.0 if heard or host_heard else self._silent_s + elapsed
+        if stalled_at != self._stalled_at:
+            self._stalled_at, self._stalled_s = stalled_at, 0.0
+        if stalled_at is not None:
+            self._stalled_s += elapsed
         if self._silent_s > self._timeout_s:
             self.cause = f"no data received for {self._timeout_s:g} s"
+            self.symptom = Symptom.NO_ANSWER
+        elif self._stalled_s > self._timeout_s and self._silent_s < self._timeout_s / 2:
+            # With a silent host this is a partition, which the first rule reports.
+            self.cause = f"small packets arrive, but no data has for {self._timeout_s:g} s"
+            self.symptom = Symptom.LARGE_PACKETS
         elif self._busy_s > self._busy_timeout_s:
             self.cause = f"the process was too busy to respond for {self._busy_timeout_s:g} s"
-        return Verdict.DEAD if self.dead else Verdict.PING
+            self.symptom = Symptom.BUSY
+        if self.dead:
+            return Verdict.DEAD
+        return Verdict.FINE if heard else Verdict.PING
 
     def heard_at(self, now: float) -> float:
         """The time of the last received data, as known at ``now``.

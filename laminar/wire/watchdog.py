@@ -8,7 +8,8 @@ import anyio
 
 from laminar.config import ShuffleConfig
 from laminar.errors import StreamBrokenError, StreamError
-from laminar.net.stream import ByteStream
+from laminar.net.link_failure import LinkEnds, Symptom
+from laminar.net.stream import ByteStream, stalled_at
 from laminar.wire.keepalive import Keepalive, Verdict
 
 
@@ -53,7 +54,9 @@ class Watchdog:
             now = anyio.current_time()
             self.alive_at(now)
             host_heard, self._host_heard = self._host_heard, False
-            verdict = self._keepalive.look(now, host_heard=host_heard)
+            verdict = self._keepalive.look(
+                now, host_heard=host_heard, stalled_at=stalled_at(self._stream)
+            )
             if verdict is Verdict.PING:
                 self._ping()
             elif verdict is Verdict.DEAD:
@@ -63,6 +66,22 @@ class Watchdog:
     def cause(self, error: StreamError) -> StreamError:
         """Why the connection ended: ``error``, unless the keepalive timed out and closed it."""
         return StreamBrokenError(self._keepalive.cause) if self.dead else error
+
+    def explain(self, error: StreamError, ends: LinkEnds) -> str:
+        """Like :meth:`cause`, with the link and a remedy."""
+        if self.dead:
+            return ends.describe(self._keepalive.symptom, self._keepalive.cause)
+        return ends.explain(error)
+
+    @property
+    def stalled(self) -> bool:
+        """Whether the network is dropping the data of this connection now."""
+        return stalled_at(self._stream) is not None
+
+    @property
+    def large_packets_dropped(self) -> bool:
+        """Whether the keepalive has timed out on a stall, while the peer's host responded."""
+        return self._keepalive.symptom is Symptom.LARGE_PACKETS
 
     @property
     def dead(self) -> bool:

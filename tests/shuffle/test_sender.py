@@ -1210,7 +1210,7 @@ async def test_anything_that_speaks_arrow_can_be_sent():
 async def test_leaving_says_why_a_peer_was_not_reached():
     impatient = replace(QUICK, close_timeout_s=0.2)
     with pytest.raises(
-        PeerLostError, match=r"within close_timeout_s \(0\.2 s\): cannot connect to"
+        PeerLostError, match=r"within close_timeout_s \(0\.2 s\): TCP from a .* refused"
     ):
         async with ShuffleSender("a", config=impatient) as sender:
             sender.register_peer("b", free_addr())

@@ -12,7 +12,7 @@ from laminar.shuffle.inbound.inbox_registry import Inboxes
 from laminar.shuffle.inbound.session import InboundSession
 from laminar.shuffle.outbound.channel import OutboundChannel
 from laminar.shuffle.outbound.channel_table import ChannelTable
-from laminar.shuffle.outbound.connection import Link
+from laminar.shuffle.outbound.connector import Connector
 from laminar.shuffle.outbound.session import OutboundSession
 from laminar.shuffle.receiver import ShuffleReceiver
 from laminar.shuffle.window import ReceiveWindow, SendWindow
@@ -89,7 +89,7 @@ BUGS = {
         {"loss", "barrier", "told"},
     ),
     "an error about one peer ends the links to all": (
-        [(Link._try_to_connect, "except Exception as error:", "except StreamError as error:")],
+        [(Connector._try_to_connect, "except Exception as error:", "except StreamError as error:")],
         {"crash", "told"},
     ),
     "the aligner lets a barrier out before the last input has delivered it": (

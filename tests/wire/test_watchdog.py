@@ -37,7 +37,7 @@ def test_both_sides_notice_a_cut_cable_and_go_on_over_the_next():
                     event = await anext(events)
                     while event.state is not PeerState.DISCONNECTED:
                         event = await anext(events)
-                    assert event.reason == "no data received for 12 s"
+                    assert "no data received for 12 s" in event.reason
             assert anyio.current_time() - cut_at <= 12 + 2 * 3
             network.heal("a", "b")
             network.heal("b", "a")

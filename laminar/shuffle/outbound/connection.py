@@ -1,4 +1,4 @@
-"""The driver of one peer's outbound session: connects, handshakes, reads, writes, reconnects.
+"""The driver of one peer's outbound session: reads, writes, reconnects.
 
 A link runs in the sender's task group. It only does I/O: the session decides what to send and
 interprets the replies.
@@ -9,54 +9,43 @@ from __future__ import annotations
 import logging
 import random
 from collections.abc import Awaitable, Callable, Iterable
-from contextlib import closing
+from contextlib import closing, suppress
 from functools import partial
 from weakref import WeakKeyDictionary
 
 import anyio
-from anyio.lowlevel import checkpoint_if_cancelled
 
-from laminar.backoff import backoff_s
 from laminar.config import ShuffleConfig
 from laminar.errors import (
     ChannelClosedError,
     ClosedError,
-    HandshakeRefusedError,
-    LaminarError,
     PeerLostError,
     PeerRestartedError,
-    PeerUnreachableError,
-    ProtocolError,
     RemoteError,
     StreamBrokenError,
-    StreamClosedError,
     StreamError,
 )
-from laminar.model import Incarnation
-from laminar.net.stream import ByteStream, Network, receive_exactly
-from laminar.net.tls import RECORD_BYTES, certified
+from laminar.model import Incarnation, NodeId
+from laminar.net.stream import ByteStream, Network
 from laminar.shuffle.arrow.codec import batches_of
 from laminar.shuffle.outbound.broadcast import Sendable, SharedData
 from laminar.shuffle.outbound.channel import OutboundChannel
+from laminar.shuffle.outbound.connector import Connector
+from laminar.shuffle.outbound.progress_budget import ProgressBudget
 from laminar.shuffle.outbound.session import OutboundSession, State
 from laminar.shuffle.outbound.waiting import SendStall, blocked, turn
+from laminar.shuffle.outbound.writer import Writer
 from laminar.shuffle.peer_events import PeerState
 from laminar.wire.close_frame import RECEIVER_DONE
-from laminar.wire.control import TOO_OLD
-from laminar.wire.dial_budget import DialBudget
-from laminar.wire.dialler import attempt, trouble
 from laminar.wire.frames import (
-    PREFACE,
+    Frame,
     FrameDecoder,
-    encode_preface,
+    Kind,
 )
-from laminar.wire.messages import NONCE_BYTES, Data
+from laminar.wire.messages import Data
 from laminar.wire.watchdog import Watchdog
 
 _log = logging.getLogger(__name__)
-
-WRITE_BYTES = 2 * 1024 * 1024
-"""Approximate size of one write to the stream."""
 
 
 class Link:
@@ -64,6 +53,7 @@ class Link:
 
     def __init__(
         self,
+        local: NodeId,
         session: OutboundSession,
         config: ShuffleConfig,
         network: Network,
@@ -72,38 +62,34 @@ class Link:
         note: Callable[[PeerState, str], None],
         incarnation: Callable[[], Incarnation],
         on_stop: Callable[[str, ChannelClosedError], None],
+        on_loss: Callable[[str, RemoteError, int], None],
     ) -> None:
         self.session = session
         self.alive = False
         """The liveness flag: whether there is a connection that works as far as we know."""
         self.connections = 0
-        self.trouble = ""
-        """Why the last attempt to connect failed, or the last connection ended."""
-        self.dials_in_vain = False
-        """Whether the link is dialling and its last attempt failed."""
+        self.connector = Connector(
+            local, session, config, network, resolve, rng, incarnation, self._receive
+        )
         self.closed = False
         """Whether the link has ended: its sender was closed."""
         self._config = config
-        self._network = network
-        self._resolve = resolve
         self._rng = rng
         self._note = note
-        self._incarnation = incarnation
         self._on_stop = on_stop
+        self._on_loss = on_loss
+        """Called with a channel, its error and the number of its last consumed frame."""
         self.watchdog: Watchdog | None = None
         """The watchdog of the current connection, if any."""
-        self._budget = DialBudget(config)
-        """The time budget for connection attempts since the last connection."""
-        self._addr = ""
-        """The address of the latest connection attempt."""
+        self._budget = ProgressBudget(config)
+        self._broken_after_s: float | None = None
+        """How long the previous connection lasted, if it broke."""
         self._newest_life = 0
         """The highest incarnation reported for the peer."""
         self._lifetime: anyio.CancelScope | None = None
         """The scope of the current connection, if any; cancelled to force a reconnection."""
-        self._attempt: anyio.CancelScope | None = None
-        """The scope of the connection attempt and its backoff; cancelled to restart dialling."""
-        self.writer_sleeps: anyio.Event | None = None
-        """Set by :meth:`wake_writer`; ``None`` while the writer is busy."""
+        self._writer = Writer(session, config)
+        self.wake_writer = self._writer.wake
         self._progress = anyio.Event()
         self._locks: WeakKeyDictionary[OutboundChannel, anyio.Lock] = WeakKeyDictionary()
         """One lock per channel that has had a waiting sender, to keep senders in order."""
@@ -118,7 +104,17 @@ class Link:
     @property
     def busy(self) -> bool:
         """Whether the peer's host is reachable, even if its process is unresponsive."""
-        return self.alive or self._budget.busy
+        return self.alive or self.connector.budget.busy
+
+    @property
+    def stalled(self) -> bool:
+        """Whether there is a connection, but the network drops its data."""
+        return self.watchdog is not None and (self.watchdog.stalled or self._budget.failing)
+
+    @property
+    def trouble(self) -> str:
+        """Why the last attempt to connect failed, or the last connection ended."""
+        return self.connector.trouble
 
     # -- the callers' side ---------------------------------------------------------------
 
@@ -126,7 +122,7 @@ class Link:
         """Queue ``message`` if there is room for it now."""
         if not self.session.offer(message):
             return False
-        if self.writer_sleeps is not None:
+        if self._writer.sleeps is not None:
             self.wake_writer()
         return True
 
@@ -155,9 +151,15 @@ class Link:
             stall = SendStall(channel.name, self.session.peer, self._config.stall_warning_s)
             with blocked(channel):
                 while not offer():
-                    await stall.wait(self._progress, lambda: "" if self.alive else self.trouble)
+                    await stall.wait(self._progress, self._obstacle)
                     self._check_open(channel)
         self.wake_writer()
+
+    def _obstacle(self) -> str:
+        """The network failure that keeps a sender waiting, if any."""
+        if self.stalled:
+            return self.connector.ends.describe(None, "the network is dropping its data")
+        return "" if self.alive else self.trouble
 
     def _check_open(self, channel: OutboundChannel) -> None:
         if channel.over is not None:
@@ -202,6 +204,14 @@ class Link:
             raise session.lost
         self._queued_at_flush = queued
 
+    async def wait_consumed(self, name: str) -> None:
+        """Wait until the peer has consumed or closed channel ``name``; raises its loss."""
+        channel = self.session.channels.get(name)
+        while channel is not None and channel.used and channel.over is None and not self.closed:
+            await self._progress.wait()
+        with suppress(ChannelClosedError):
+            self.session.losses.check(name)
+
     async def final_flush(self) -> None:
         """Flush before closing. A receiver may discard messages that a flush has confirmed."""
         confirmed = self._queued_at_flush == self.session.queued
@@ -211,12 +221,6 @@ class Link:
             if not (confirmed and str(error).endswith(RECEIVER_DONE)):
                 raise
             _log.warning("%s closed without consuming all that it received", self.session.peer)
-
-    def wake_writer(self) -> None:
-        """Wake the writer if it is idle."""
-        if self.writer_sleeps is not None:
-            self.writer_sleeps.set()
-            self.writer_sleeps = None
 
     def _made_progress(self) -> None:
         self._progress.set()
@@ -250,7 +254,7 @@ class Link:
         except _Unused:
             pass
         finally:
-            self.alive = self.dials_in_vain = False
+            self.alive = self.connector.failing = False
             self.closed = True
             self.session.detach()
             self._made_progress()
@@ -258,11 +262,50 @@ class Link:
     async def _keep_connected(self) -> None:
         """Connect and reconnect; raise when the peer is lost, return when the link is closing."""
         while not self._closing:
-            stream, decoder = await self._connect()
+            before = list(self.session.channels.values())
+            sent = [channel.window.first_unsent for channel in before]
+            connected = await self.connector.connect()
+            if connected is None:
+                await self._sleep_until_needed()
+                continue
+            stream, decoder = connected
             with closing(stream):
+                self._check_progress(zip(before, sent, strict=True))
+                self._note_connected()
                 await self._serve(stream, decoder)
             if self._fruitless > 1:  # the first retry is immediate: its Welcome may show progress
-                await anyio.sleep(self._pause_s(self._fruitless - 2))
+                await anyio.sleep(self.connector.pause_s(self._fruitless - 2))
+
+    def _check_progress(self, sent: Iterable[tuple[OutboundChannel, int]]) -> None:
+        """Raise if connections keep losing all their data; ``sent`` is from before the Welcome."""
+        lasted_s, self._broken_after_s = self._broken_after_s, None
+        rewound = any(channel.window.first_unsent < position for channel, position in sent)
+        if lasted_s is None or not rewound or self.session.advanced or self.session.over:
+            self._budget.renew()
+            return
+        self._budget.spend(lasted_s)
+        if self._budget.exceeded:
+            raise self.connector.give_up(self._config.reconnect_timeout_s)
+
+    def _note_connected(self) -> None:
+        self.connections += 1
+        self.alive = True
+        self._fruitless = 1 if self.session.advanced else self._fruitless + 1
+        over = self.session.over
+        if over is not None:
+            restarted = isinstance(over, PeerRestartedError)
+            self._note(PeerState.RESTARTED if restarted else PeerState.LOST, str(over))
+        self._note(PeerState.CONNECTED, str(over or ""))
+
+    def _report_losses(self, channels: Iterable[OutboundChannel], error: RemoteError) -> None:
+        """Report those of ``channels`` that ``error`` has failed, as no send may follow."""
+        lost = [channel for channel in channels if channel.over is error]
+        unattended = [repr(channel.name) for channel in lost if not channel.waiting]
+        if unattended and not self._draining:
+            _log.warning("data on %s may not have arrived: %s", ", ".join(unattended), error)
+        for channel in lost:
+            if not channel.released:
+                self._on_loss(channel.name, error, channel.window.consumed)
 
     def _abandon(self, error: RemoteError, unharmed: PeerState) -> None:
         """Abandon the session, and report the loss on the affected channels.
@@ -270,9 +313,11 @@ class Link:
         ``unharmed`` is the peer state to report if nothing was outstanding.
         """
         error.peer = self.session.peer
-        self.alive = self.dials_in_vain = False
-        self.trouble = str(error)
+        self.alive = self.connector.failing = False
+        self.connector.trouble = str(error)
+        channels = list(self.session.channels.values())
         lost = self.session.abandon(error)
+        self._report_losses(channels, error)
         self._note(PeerState.LOST if lost else unharmed, str(error))
         self._made_progress()
 
@@ -292,7 +337,7 @@ class Link:
 
     def follow(self, addr: str) -> None:
         """Drop a connection to any address but ``addr``; the next attempt resolves it again."""
-        if addr != self._addr:
+        if addr != self.connector.addr:
             self._begin_anew()
 
     def peer_restarted(self, incarnation: int) -> None:
@@ -308,110 +353,17 @@ class Link:
         if self._lifetime is not None:
             self.session.detach()  # now, so that later frames do not count as exposed
             self._lifetime.cancel()
-        elif self._attempt is not None and (self.session.met or self.dials_in_vain):
-            self._attempt.cancel()
-
-    async def _connect(self) -> tuple[ByteStream, FrameDecoder]:
-        """Dial until connected. On timeout, raise if data is outstanding, and otherwise go idle."""
-        vain, self._budget = 0, DialBudget(self._config)
-        while True:
-            budget = self._budget
-            with anyio.CancelScope() as self._attempt:
-                connected = await self._try_to_connect(budget, vain)
-                if connected is not None:
-                    return connected
-            vain += 1
-            if not self._attempt.cancel_called:
-                if budget.exceeded_s is None:
-                    continue
-                if self.session.outstanding:
-                    raise self._give_up(budget.exceeded_s)
-                self.dials_in_vain = False
-                await self._sleep_until_needed()
-            vain, self._budget = 0, DialBudget(self._config)
-
-    async def _try_to_connect(
-        self, budget: DialBudget, vain: int
-    ) -> tuple[ByteStream, FrameDecoder] | None:
-        """Dial once, and back off on failure; ``vain`` is the number of failed attempts so far."""
-        try:
-            with attempt(budget):
-                return await self._dial(budget)
-        except (HandshakeRefusedError, PeerLostError):
-            raise
-        except Exception as error:
-            if isinstance(error, ProtocolError) and error.reason == "release":
-                raise HandshakeRefusedError(f"peer {self.session.peer} {TOO_OLD}") from error
-            self._note_trouble(error, budget)
-        pause = self._pause_s(vain)
-        budget.spend(pause)
-        if budget.exceeded_s is None:
-            await anyio.sleep(pause)
-        return None
-
-    def _note_trouble(self, error: Exception, budget: DialBudget) -> None:
-        """Record a failed connection attempt; only unexpected errors are logged."""
-        why = trouble(error, budget)
-        if not isinstance(error, LaminarError | TimeoutError) and why != self.trouble:
-            _log.warning("cannot connect to %s", self.session.peer, exc_info=error)
-        self.trouble = why
-        self.dials_in_vain = not budget.accepted and isinstance(
-            error, StreamError | ProtocolError | TimeoutError
-        )
-
-    def _pause_s(self, attempt: int) -> float:
-        config = self._config
-        return backoff_s(attempt, config.backoff_initial_s, config.backoff_max_s, self._rng)
-
-    def _give_up(self, after_s: float) -> RemoteError:
-        after = f"after {after_s:g} s of trying"
-        if self.session.met:
-            return PeerLostError(f"peer {self.session.peer} is lost {after}: {self.trouble}")
-        return PeerUnreachableError(
-            f"peer {self.session.peer} is unreachable {after}: {self.trouble}"
-        )
-
-    async def _dial(self, budget: DialBudget) -> tuple[ByteStream, FrameDecoder]:
-        """Resolve the peer's current address, connect and perform the handshake, once."""
-        self._addr = await self._resolve()
-        stream = await self._network.connect(self._addr)
-        budget.accepted = True
-        if not self.session.met:
-            self.session.incarnation = self._incarnation()
-        try:
-            self.session.check_certificate(await certified(stream))
-            nonce = self._rng.randbytes(NONCE_BYTES)
-            await stream.send_vectored([encode_preface(), self.session.hello(nonce)])
-            self.session.on_preface(await receive_exactly(stream, PREFACE.size))
-            decoder = FrameDecoder(_no_data)
-            decoder.open_for_data(_no_data, 0)
-            while self.session.state is State.GREETING:
-                await self._receive(stream, decoder)
-                if proof := self.session.take_proof():
-                    await stream.send_vectored([proof])
-            await checkpoint_if_cancelled()  # the attempt may have been cancelled meanwhile
-        except BaseException:
-            self.session.detach()
-            stream.close()
-            raise
-        self.connections += 1
-        self.alive = True
-        self.dials_in_vain = False
-        self._fruitless = 1 if self.session.advanced else self._fruitless + 1
-        over = self.session.over
-        if over is not None:
-            restarted = isinstance(over, PeerRestartedError)
-            self._note(PeerState.RESTARTED if restarted else PeerState.LOST, str(over))
-        self._note(PeerState.CONNECTED, str(over or ""))
-        return stream, decoder
+        else:
+            self.connector.restart()
 
     async def _serve(self, stream: ByteStream, decoder: FrameDecoder) -> None:
         """Read and write until the connection ends; raise if that also ends the session."""
         failure: RemoteError | None = None
         lifetime_s = self._config.connection_age_max_s * (1 - self._rng.random() / 4)
         self.watchdog = watchdog = Watchdog(stream, self._config, self._ping)
+        began = anyio.current_time()
         async with anyio.create_task_group() as tasks:
-            tasks.start_soon(self._write, stream)
+            tasks.start_soon(self._writer.run, stream, self._renew)
             tasks.start_soon(watchdog.keep)
             try:
                 with anyio.move_on_after(lifetime_s) as self._lifetime:
@@ -419,11 +371,12 @@ class Link:
                         await self._receive(stream, decoder)
                         watchdog.heard()
                         self._fruitless = 0
-                raise StreamClosedError("the connection reached its age or byte limit")
+                self._note_disconnected("the connection reached its age or byte limit")
             except StreamError as error:
-                # Only this connection is gone: the session resumes on the next one.
-                self.trouble = str(watchdog.cause(error))
-                self._note(PeerState.DISCONNECTED, self.trouble)
+                self._broken_after_s = anyio.current_time() - began
+                self._note_disconnected(watchdog.explain(error, self.connector.ends))
+                if watchdog.large_packets_dropped:
+                    _log.warning("reconnecting: %s", self.trouble)
             except RemoteError as error:
                 failure = error
             finally:
@@ -435,6 +388,23 @@ class Link:
         self._made_progress()
         if failure is not None and not left:
             raise failure
+
+    def _note_disconnected(self, why: str) -> None:
+        """Only this connection is gone: the session resumes on the next one."""
+        self.connector.trouble = why
+        self._note(PeerState.DISCONNECTED, why)
+
+    def _on_frame(self, frame: Frame) -> None:
+        session = self.session
+        if session.state is State.OPEN:
+            session.on_frame(frame)
+            if frame.kind == Kind.CREDIT:
+                self._budget.renew()
+            return
+        channels = list(session.channels.values())
+        session.on_frame(frame)
+        if session.over is not None:  # a Welcome shows that the peer has lost the session
+            self._report_losses(channels, session.over)
 
     def _ping(self) -> None:
         self.session.ping()
@@ -449,32 +419,16 @@ class Link:
                 raise StreamBrokenError(f"peer {self.session.peer} closed the connection")
             frames = received = decoder.received(count)
             for frame in received:
-                self.session.on_frame(frame)
+                self._on_frame(frame)
         while self.session.stopped:
             self._on_stop(*self.session.stopped.pop())
         self._made_progress()
         if self.session.has_work:
             self.wake_writer()
 
-    async def _write(self, stream: ByteStream) -> None:
-        """Send what the session has to send, and sleep while there is nothing."""
-        bytes_max = self.session.scheduler.bytes_sent + self._config.connection_bytes_max
-        try:
-            while not self.session.said_goodbye:
-                buffers = self.session.take(WRITE_BYTES)
-                if buffers:
-                    await stream.send_vectored(buffers)
-                    bytes_max -= len(buffers) * RECORD_BYTES  # each takes at least one TLS record
-                    if self.session.scheduler.bytes_sent > bytes_max and self._lifetime is not None:
-                        self._lifetime.cancel()
-                else:
-                    self.writer_sleeps = sleeps = anyio.Event()
-                    await sleeps.wait()
-            await stream.send_eof()
-        except StreamError:
-            stream.close()  # the reader then fails and ends the connection
-        finally:
-            self.writer_sleeps = None
+    def _renew(self) -> None:
+        if self._lifetime is not None:
+            self._lifetime.cancel()
 
     async def _sleep_until_needed(self) -> None:
         """Wait, disconnected, until there is something to send to the peer.
@@ -482,7 +436,7 @@ class Link:
         Raises :class:`_Unused` if the session is unused and idle for ``reconnect_timeout_s``.
         """
         while not self._closing:
-            self.writer_sleeps = sleeps = anyio.Event()
+            self._writer.sleeps = sleeps = anyio.Event()
             with anyio.move_on_after(self._config.reconnect_timeout_s):
                 await sleeps.wait()
             if self.session.waits_for_peer and sleeps.is_set():
@@ -493,7 +447,3 @@ class Link:
 
 class _Unused(Exception):
     """Raised to end a link that is idle and unused."""
-
-
-def _no_data(channel: int, length: int) -> None:
-    raise ProtocolError("order", f"unexpected body of {length} bytes from a receiver")

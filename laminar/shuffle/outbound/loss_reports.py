@@ -22,6 +22,10 @@ class LossReports:
     def __bool__(self) -> bool:
         return bool(self._due)
 
+    def pending(self, channel: str, error: RemoteError) -> bool:
+        """Whether ``error`` has yet to be raised on ``channel``."""
+        return self._due.get(channel) is error
+
     def add(self, channel: str, error: RemoteError) -> None:
         """Record a loss on ``channel``, to be raised by its next use."""
         self._due[channel] = error

@@ -22,7 +22,7 @@ from laminar.model import CheckpointBarrier
 from laminar.security.keyring import Keyring, key_id
 from laminar.shuffle.arrow.codec import BatchDecoder, size_of
 from laminar.shuffle.outbound.channel_scheduler import TURN_BYTES
-from laminar.shuffle.outbound.connection import _no_data
+from laminar.shuffle.outbound.connector import _no_data
 from laminar.shuffle.outbound.session import OutboundSession, State, join_small
 from laminar.wire import control
 from laminar.wire.authentication import Challenger

@@ -1,0 +1,175 @@
+"""Connector: dials one peer and performs the handshake, with backoff, within the dial budget."""
+
+from __future__ import annotations
+
+import logging
+import random
+from collections.abc import Awaitable, Callable
+from typing import TypeAlias
+
+import anyio
+from anyio.lowlevel import checkpoint_if_cancelled
+
+from laminar.backoff import backoff_s
+from laminar.config import ShuffleConfig
+from laminar.errors import (
+    HandshakeRefusedError,
+    LaminarError,
+    PeerLostError,
+    PeerUnreachableError,
+    ProtocolError,
+    RemoteError,
+    StreamError,
+)
+from laminar.model import Incarnation, NodeId
+from laminar.net.interfaces import source_host
+from laminar.net.link_failure import LinkEnds
+from laminar.net.stream import ByteStream, Network, receive_exactly
+from laminar.net.tls import certified
+from laminar.shuffle.outbound.session import OutboundSession, State
+from laminar.wire.control import TOO_OLD
+from laminar.wire.dial_budget import DialBudget
+from laminar.wire.dialler import attempt, handshaking, trouble
+from laminar.wire.frames import PREFACE, FrameDecoder, encode_preface
+from laminar.wire.messages import NONCE_BYTES
+
+_log = logging.getLogger(__name__)
+
+Connected: TypeAlias = tuple[ByteStream, FrameDecoder]
+
+
+class Connector:
+    """Makes the connections of ``session``. ``receive`` reads frames and passes them to it."""
+
+    def __init__(
+        self,
+        local: NodeId,
+        session: OutboundSession,
+        config: ShuffleConfig,
+        network: Network,
+        resolve: Callable[[], Awaitable[str]],
+        rng: random.Random,
+        incarnation: Callable[[], Incarnation],
+        receive: Callable[[ByteStream, FrameDecoder], Awaitable[None]],
+    ) -> None:
+        self.addr = ""
+        """The address of the latest attempt."""
+        self.trouble = ""
+        """Why the last attempt failed, or the last connection ended."""
+        self.failing = False
+        """Whether it is dialling and its last attempt failed."""
+        self.budget = DialBudget(config)
+        """The time budget for attempts since the last connection."""
+        self._local = local
+        self._session = session
+        self._config = config
+        self._network = network
+        self._resolve = resolve
+        self._rng = rng
+        self._incarnation = incarnation
+        self._receive = receive
+        self._attempt: anyio.CancelScope | None = None
+        """The scope of the attempt and its backoff; cancelled to restart dialling."""
+
+    @property
+    def ends(self) -> LinkEnds:
+        """The link of the latest attempt, for error messages."""
+        return LinkEnds(self._local, self._session.peer, self.addr, "TCP", source_host(self.addr))
+
+    def restart(self) -> None:
+        """Cancel the current attempt and renew the budget, because the target is stale."""
+        if self._attempt is not None and (self._session.met or self.failing):
+            self._attempt.cancel()
+
+    async def connect(self) -> Connected | None:
+        """Dial until connected. On timeout, raise if data is outstanding, or return ``None``."""
+        failures, self.budget = 0, DialBudget(self._config)
+        while (exceeded_s := self.budget.exceeded_s) is None:
+            with anyio.CancelScope() as self._attempt:
+                connected = await self._try_to_connect(self.budget, failures)
+                if connected is not None:
+                    return connected
+            failures += 1
+            if self._attempt.cancel_called:
+                failures, self.budget = 0, DialBudget(self._config)
+        error = self.give_up(exceeded_s)
+        if self._session.outstanding:
+            raise error
+        if self._session.waits_for_peer and not self._session.met:
+            _log.warning("%s", error)  # a channel is open, but no send has failed yet
+        self.failing = False
+        return None
+
+    def pause_s(self, failures: int) -> float:
+        """The backoff after that many failures."""
+        config = self._config
+        return backoff_s(failures, config.backoff_initial_s, config.backoff_max_s, self._rng)
+
+    def give_up(self, after_s: float) -> RemoteError:
+        """The error for a peer that was not reached in ``after_s``."""
+        peer, why = self._session.peer, f"after {after_s:g} s of trying: {self.trouble}"
+        if self._session.met:
+            return PeerLostError(f"peer {peer} is lost {why}")
+        return PeerUnreachableError(f"peer {peer} is unreachable {why}")
+
+    async def _try_to_connect(self, budget: DialBudget, failures: int) -> Connected | None:
+        """Dial once, and back off on failure."""
+        resolved = False
+        try:
+            with attempt(budget):
+                self.addr = await self._resolve()
+                resolved = True
+                return await self._dial(budget)
+        except (HandshakeRefusedError, PeerLostError):
+            raise
+        except Exception as error:
+            if isinstance(error, ProtocolError) and error.reason == "release":
+                raise HandshakeRefusedError(f"peer {self._session.peer} {TOO_OLD}") from error
+            self._note_failure(error, budget, resolved=resolved)
+        pause = self.pause_s(failures)
+        budget.spend(pause)
+        if budget.exceeded_s is None:
+            await anyio.sleep(pause)
+        return None
+
+    def _note_failure(self, error: Exception, budget: DialBudget, *, resolved: bool) -> None:
+        """Record a failed attempt; only unexpected errors are logged."""
+        if resolved:
+            why = trouble(error, budget, self.ends)
+        else:
+            why = f"cannot look up its address: {str(error) or repr(error)}"
+        if not isinstance(error, LaminarError | TimeoutError) and why != self.trouble:
+            _log.warning("cannot connect to %s", self._session.peer, exc_info=error)
+        self.trouble = why
+        self.failing = not budget.accepted and isinstance(
+            error, StreamError | ProtocolError | TimeoutError
+        )
+
+    async def _dial(self, budget: DialBudget) -> Connected:
+        """Connect and perform the handshake, once."""
+        session = self._session
+        stream = await self._network.connect(self.addr)
+        if not session.met:
+            session.incarnation = self._incarnation()
+        try:
+            with handshaking(stream, budget):
+                session.check_certificate(await certified(stream))
+                nonce = self._rng.randbytes(NONCE_BYTES)
+                await stream.send_vectored([encode_preface(), session.hello(nonce)])
+                session.on_preface(await receive_exactly(stream, PREFACE.size))
+                decoder = FrameDecoder(_no_data)
+                decoder.open_for_data(_no_data, 0)
+                while session.state is State.GREETING:
+                    await self._receive(stream, decoder)
+                    if proof := session.take_proof():
+                        await stream.send_vectored([proof])
+                await checkpoint_if_cancelled()  # the attempt may have been cancelled meanwhile
+        except BaseException:
+            session.detach()
+            raise
+        self.failing = False
+        return stream, decoder
+
+
+def _no_data(channel: int, length: int) -> None:
+    raise ProtocolError("order", f"unexpected body of {length} bytes from a receiver")

@@ -1,0 +1,39 @@
+"""Progress budget: how long connections may open without delivering anything. Pure.
+
+Invariant: a link on which handshakes succeed but data never arrives is lost after
+``reconnect_timeout_s``, and a link that delivers any frame, however slowly, is not.
+"""
+
+from __future__ import annotations
+
+from laminar.config import ShuffleConfig
+
+
+class ProgressBudget:
+    """The time spent on consecutive connections that lost all the data sent on them."""
+
+    def __init__(self, config: ShuffleConfig) -> None:
+        self._limit_s = config.reconnect_timeout_s
+        self._charge_max_s = config.keepalive_timeout_s + 2 * config.keepalive_interval_s
+        """A stall is detected within this time; a longer connection was idle or its peer busy."""
+        self._spent_s = 0.0
+        self._connections = 0
+
+    def renew(self) -> None:
+        """Record that data has arrived, or that none is missing."""
+        self._spent_s, self._connections = 0.0, 0
+
+    def spend(self, seconds: float) -> None:
+        """Record a connection that lasted ``seconds``, and delivered none of its data."""
+        self._spent_s += min(seconds, self._charge_max_s)
+        self._connections += 1
+
+    @property
+    def failing(self) -> bool:
+        """Whether the previous connection delivered nothing, and no data has arrived since."""
+        return self._connections > 0
+
+    @property
+    def exceeded(self) -> bool:
+        """Whether the peer is lost. A single broken connection is never enough."""
+        return self._connections > 1 and self._spent_s >= self._limit_s
