@@ -39,7 +39,7 @@ spec:
           type: RuntimeDefault
       containers:
         - name: node
-          image: laminar:0.2.0
+          image: laminar:0.3.0
           securityContext:
             allowPrivilegeEscalation: false
             capabilities:

@@ -1,7 +1,8 @@
 """Fixture archives: folders that a release wrote, packed and unpacked elsewhere.
 
-Laminar identifies inputs and replicas by path, time and inode, which archives lose. Unpacking
-substitutes the new ones and updates the checksums around them. Every other byte is the release's.
+Laminar identifies inputs and replicas by path, time and inode, and Kafka topics by id, which
+archives lose. Unpacking substitutes the new ones and updates the checksums around them. Every other
+byte is the release's.
 """
 
 import json
@@ -25,16 +26,16 @@ def _location(folder):
     return [str(folder), *(f" {status.st_mtime_ns} {status.st_ino} " for status in files)]
 
 
-def pack(commit, name, folder):
-    (folder / "location.json").write_text(json.dumps(_location(folder)))
+def pack(commit, name, folder, ids=()):
+    (folder / "location.json").write_text(json.dumps([*_location(folder), *ids]))
     shutil.make_archive(FIXTURES / commit / name, "xztar", folder)
 
 
-def unpack(commit, name, folder):
+def unpack(commit, name, folder, ids=()):
     with tarfile.open(FIXTURES / commit / f"{name}.tar.xz") as archive:
         archive.extractall(folder, filter="data")
     origin = json.loads((folder / "location.json").read_text())
-    moves = dict(zip(origin, _location(folder), strict=True))
+    moves = dict(zip(origin, [*_location(folder), *ids], strict=True))
 
     def moved(data):
         for old, new in moves.items():  # the mark keeps a reused inode from being replaced twice

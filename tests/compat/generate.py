@@ -17,12 +17,27 @@ from tests.metadata.kubernetes_server import KubernetesServer
 
 HERE = Path(__file__).parent
 PROGRAMS = HERE / "programs.py"
-NAMES = ("surface", "operators", "folder", "unaligned", "shuffle", "node", "etcd", "config_map")
+NAMES = (
+    "surface",
+    "operators",
+    "folder",
+    "rolling",
+    "unaligned",
+    "shuffle",
+    "node",
+    "backup",
+    "etcd",
+    "config_map",
+)
 
 # Without this, a shuffle of a small input finishes before its first resume checkpoint.
 SLOW_WORKERS = """
 import time
-from laminar.repartition import readers, saves
+try:
+    from laminar.io.read import readers
+    from laminar.repartition.coordinator import saves
+except ImportError:  # 964ac68
+    from laminar.repartition import readers, saves
 saves.SHARE = 0
 batches = readers.Reader.batches
 def slowly(reader, split):
@@ -55,7 +70,7 @@ def _write(old, name, folder, scratch):
         _etcd(old, folder, scratch)
     else:
         (old.root / "sitecustomize.py").write_text(SLOW_WORKERS * (name == "shuffle"))
-        if name == "node":
+        if name in ("node", "backup"):
             old.run("-m", "laminar.cli", "keys", "new", folder / "laminar.keys")
         old.run(PROGRAMS, name, folder)
 

@@ -122,6 +122,13 @@ def folder_job(folder, wrap=unchanged):
     )
 
 
+def rolling_job(folder, wrap=unchanged):
+    """Writes partitioned files that span checkpoints, which takes file sink format 2."""
+    batches = EVENTS.select(["n", "name"]).to_batches(2)
+    rows = flow.read(wrap(flow.batches(lambda start: batches[start:])))
+    return rows.write(flow.parquet(folder / "out", partition_by="name", file_age_s=3600))
+
+
 async def unaligned_job(folder, *, interrupt):
     """Stores each row in keyed state. Returns the state, and the rows that this run received."""
     state, received = laminar.KeyedState(["n"]), []
@@ -186,8 +193,9 @@ def _run_until(job, folder, rows):
             if progress.checkpoint > reached[0]:
                 raise Stop
 
+    # The first checkpoint must start after the rows are read, also on a loaded machine.
     with suppress(Stop):
-        flow.run(job, workers=2, store=folder / "state", checkpoint_every_s=6, on_progress=stop)
+        flow.run(job, workers=2, store=folder / "state", checkpoint_every_s=30, on_progress=stop)
         raise AssertionError("the job finished before it was interrupted")
 
 
@@ -208,6 +216,10 @@ def start_folder(folder):
         (folder / f"out/{name}.parquet").rename(pending)
 
 
+def start_rolling(folder):
+    _run_until(rolling_job(folder, Stalling), folder, CHECKPOINTED_ROWS)
+
+
 def start_unaligned(folder):
     anyio.run(lambda: unaligned_job(folder, interrupt=True))
 
@@ -224,7 +236,7 @@ def start_shuffle(folder):
     raise AssertionError("the shuffle finished before it was interrupted")
 
 
-async def _fill(config, folder):
+async def _fill(config, folder, backup=False):
     async with laminar.Node(config) as node:
         await node.kv.write("colour/eyes", "grün")
         await node.metadata.commit({"deleted": b""})
@@ -233,12 +245,19 @@ async def _fill(config, folder):
         async with node.lead("reports") as token:
             revision = await node.metadata.commit({"deleted": None})
         (folder / "last.json").write_text(json.dumps({"revision": revision, "token": token}))
+        if backup:
+            (folder / "backup").write_bytes(await node.voters.backup())
         os._exit(0)  # a clean exit would delete the node's keys
 
 
 def start_node(folder):
     (folder / "node.toml").write_text(NODE_TOML)
     anyio.run(_fill, read_config(folder / "node.toml"), folder)
+
+
+def start_backup(folder):
+    (folder / "node.toml").write_text(NODE_TOML)
+    anyio.run(_fill, read_config(folder / "node.toml"), folder, True)
 
 
 def start_etcd(folder, endpoint):

@@ -19,7 +19,9 @@ from pathlib import Path
 
 import pytest
 
-RELEASES = ("5d7eed5", "964ac68")
+RELEASES = ("5d7eed5", "964ac68", "d677ae3")
+PEER_RELEASES = RELEASES[1:]
+"""The releases that stored data, and whose nodes can join a cluster of the current code."""
 PROJECT = Path(__file__).parents[2]
 
 
@@ -48,6 +50,11 @@ class Release:
         )
         assert done.returncode == 0, done.stderr
         return done.stdout
+
+
+def record(commit):
+    """The lines of the release's surface record."""
+    return Path(__file__).with_name("records").joinpath(f"{commit}.txt").read_text().splitlines()
 
 
 @cache

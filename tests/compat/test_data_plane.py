@@ -1,4 +1,4 @@
-"""The data plane against real processes of both releases, and its deprecated API."""
+"""The data plane against real processes of each release, and its deprecated API."""
 
 import subprocess
 from contextlib import AsyncExitStack, asynccontextmanager
@@ -13,7 +13,7 @@ from laminar import Data, End, ShuffleReceiver, ShuffleSender
 from laminar.net.tcp import TcpNetwork
 from laminar.wire.messages import SchemaChanged
 from laminar.wire.probe import Prober
-from tests.compat.releases import release
+from tests.compat.releases import PEER_RELEASES, release
 from tests.shuffle.test_exchange import SMALL, cluster
 from tests.wiring import eventually, limited, numbered, rows_of
 
@@ -79,9 +79,10 @@ async def beside(commit, play):
                 peer.kill()
 
 
+@pytest.mark.parametrize("commit", PEER_RELEASES)
 @limited
-async def test_964ac68_exchanges_rows_in_both_directions():
-    async with beside("964ac68", EXCHANGES) as (node, _, line):
+async def test_a_release_exchanges_rows_in_both_directions(commit):
+    async with beside(commit, EXCHANGES) as (node, _, line):
         async with node.exchange(["new", "old"], "rows") as exchange:
             await exchange.send(numbered(0, 100))
             await exchange.end()

@@ -1,4 +1,4 @@
-"""Three busy voters are upgraded one by one from 964ac68."""
+"""Three busy voters are upgraded one by one from each release."""
 
 import json
 import shutil
@@ -60,19 +60,24 @@ def check_rows(events):
         assert found == list(range(found[0], found[-1] + 1))
 
 
+@pytest.mark.parametrize(
+    ("commit", "version", "cluster_version"), [("964ac68", "0.1.0", 1), ("d677ae3", "0.2.0", 2)]
+)
 @pytest.mark.parametrize("leader_first", [True, False])
-def test_no_write_is_lost_and_leadership_stays_exclusive(tmp_path, leader_first):
+def test_no_write_is_lost_and_leadership_stays_exclusive(
+    tmp_path, leader_first, commit, version, cluster_version
+):
     shutil.copy(Path(__file__).with_name("voter.py"), tmp_path)
     (tmp_path / "journal").touch()
     with closing(VoterProcesses(tmp_path)) as voters:
-        voters.start("abc", "--call=voter:main", release=release("964ac68"))
+        voters.start("abc", "--call=voter:main", release=release(commit))
         wait_for_progress(tmp_path)
         old = list("abc")
         while old:
             status = voters.get("a", "/voters")
-            assert status.get("cluster_version", 1) == 1
+            assert status.get("cluster_version", 1) == cluster_version
             name = max(old, key=lambda each: (each == status["leader"]) == leader_first)
-            assert voters.get(name, "/statistics")["version"] == "0.1.0"
+            assert voters.get(name, "/statistics")["version"] == version
             old.remove(name)
             voters.stop(name)
             voters.start(name, "--call=voter:main")

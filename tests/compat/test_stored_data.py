@@ -1,7 +1,8 @@
-"""The current code opens and continues what release 964ac68 stored."""
+"""The current code opens and continues what each release stored."""
 
 import json
 import os
+import shutil
 from base64 import b64decode
 from collections import Counter
 from dataclasses import replace
@@ -13,15 +14,15 @@ import pytest
 
 from laminar import LaminarError, Node, NodeConfig, flow
 from laminar.cluster.etcd.layout import Layout
+from laminar.metadata.backup import decode_backup, restore
 from laminar.metadata.etcd_requests import MetadataLayout
 from laminar.node.settings import read_config
 from laminar.repartition import manifest
 from tests import etcd_server
 from tests.compat import archives, programs
 from tests.compat.programs import EVENTS, METADATA, ROWS
+from tests.compat.releases import PEER_RELEASES
 from tests.metadata.kubernetes_server import KubernetesServer
-
-unpack = partial(archives.unpack, "964ac68")
 
 OPERATOR_RESULTS = """
 with hopping as (select name, n, unnest([n // 10, n // 10 - 1]) as w from events)
@@ -38,6 +39,11 @@ def anyio_backend():
     return "asyncio"
 
 
+@pytest.fixture(params=PEER_RELEASES)
+def unpack(request):
+    return partial(archives.unpack, request.param)
+
+
 def output(folder):
     tables = map(pq.read_table, folder.glob("out/*.parquet"))
     return sorted(tuple(row.values()) for table in tables for row in table.to_pylist())
@@ -48,14 +54,14 @@ def expected(query):
         return sorted(database.register("events", EVENTS).execute(query).fetchall())
 
 
-def test_every_operator_and_bounded_source_resumes(tmp_path):
+def test_every_operator_and_bounded_source_resumes(tmp_path, unpack):
     job = programs.operators_job(unpack("operators", tmp_path))
     done = flow.run(job, workers=1, store=tmp_path / "state")
     assert done.rows_read == 6 * (ROWS - programs.CHECKPOINTED_ROWS)
     assert output(tmp_path) == expected(OPERATOR_RESULTS)
 
 
-def test_a_watched_folder_a_fold_and_a_pending_parquet_commit_resume(tmp_path):
+def test_a_watched_folder_a_fold_and_a_pending_parquet_commit_resume(tmp_path, unpack):
     def stop(progress):
         if len(output(tmp_path)) >= ROWS or progress.seconds > 60:
             raise programs.Stop
@@ -68,14 +74,23 @@ def test_a_watched_folder_a_fold_and_a_pending_parquet_commit_resume(tmp_path):
     assert output(tmp_path) == expected(numbered)
 
 
-async def test_an_unaligned_checkpoint_resumes(tmp_path):
+def test_pending_segments_of_partitioned_files_are_published(tmp_path):
+    job = programs.rolling_job(archives.unpack("d677ae3", "rolling", tmp_path))
+    assert not list(tmp_path.glob("out/*/*.parquet"))
+    done = flow.run(job, workers=1, store=tmp_path / "state")
+    assert done.rows_read == ROWS - programs.CHECKPOINTED_ROWS
+    rows = pq.read_table(tmp_path / "out").sort_by("n")
+    assert rows.to_pylist() == EVENTS.select(["n", "name"]).to_pylist()
+
+
+async def test_an_unaligned_checkpoint_resumes(tmp_path, unpack):
     state, received = await programs.unaligned_job(unpack("unaligned", tmp_path), interrupt=False)
     assert state.select(EVENTS.column_names).sort_by("n").to_pylist() == EVENTS.to_pylist()
     assert received[0] > 0
     assert received == list(range(received[0], ROWS))
 
 
-def test_a_shuffle_resumes(tmp_path):
+def test_a_shuffle_resumes(tmp_path, unpack):
     summary = programs.shuffle(unpack("shuffle", tmp_path), resume=True)
     assert any(note.startswith("resumed") for note in summary.notes)
     found = Counter(pq.read_table(tmp_path / "out")["n"].to_pylist())
@@ -96,7 +111,7 @@ def last(folder):
     return json.loads((folder / "last.json").read_text())
 
 
-async def test_a_node_restarts_from_its_toml_keys_incarnation_and_raft_snapshot(tmp_path):
+async def test_a_node_restarts_from_its_toml_keys_incarnation_and_raft_snapshot(tmp_path, unpack):
     config = read_config(unpack("node", tmp_path) / "node.toml")
     incarnation = int((tmp_path / "incarnation").read_text())
     key = b64decode((tmp_path / "laminar.keys").read_text().splitlines()[-1])
@@ -110,8 +125,17 @@ async def test_a_node_restarts_from_its_toml_keys_incarnation_and_raft_snapshot(
         assert (await node.metadata.get("key/0")).value == b"new"
 
 
+async def test_a_metadata_backup_is_restored(tmp_path):
+    config = read_config(archives.unpack("d677ae3", "backup", tmp_path) / "node.toml")
+    shutil.rmtree(tmp_path / "replica")
+    state = decode_backup((tmp_path / "backup").read_bytes(), "backup")
+    restore(state, tmp_path / "replica", "a", ["a"])
+    async with Node(config) as node:
+        await continue_metadata(node, **last(tmp_path))
+
+
 @etcd_server.missing
-async def test_the_etcd_layout_is_continued(tmp_path):
+async def test_the_etcd_layout_is_continued(tmp_path, unpack):
     items = json.loads((unpack("etcd", tmp_path) / "keys.json").read_text())
     server = etcd_server.EtcdServer(tmp_path)
     try:
@@ -126,13 +150,16 @@ async def test_the_etcd_layout_is_continued(tmp_path):
         server.kill()
 
 
-async def test_the_config_map_layout_is_continued(tmp_path):
+async def test_the_config_map_layout_is_continued(tmp_path, unpack):
     objects = json.loads((unpack("config_map", tmp_path) / "objects.json").read_text())
     async with KubernetesServer(tmp_path).running() as server:
         for whole in objects.values():
             server._note("ADDED", whole)
         async with Node(programs.config_map_node("new", server.url, tmp_path)) as node:
             await continue_metadata(node, **last(tmp_path))
+
+
+OLDEST = partial(archives.unpack, PEER_RELEASES[0])
 
 
 @pytest.mark.parametrize(
@@ -151,7 +178,7 @@ async def test_the_config_map_layout_is_continued(tmp_path):
 async def test_a_planted_format_change_fails_its_guard(guard, target, value, tmp_path, monkeypatch):
     monkeypatch.setattr(f"laminar.{target}", value)
     with pytest.raises((AssertionError, LaminarError)):
-        await guard(tmp_path)
+        await guard(tmp_path, OLDEST)
 
 
 @etcd_server.missing
@@ -161,7 +188,7 @@ async def test_a_planted_etcd_prefix_fails_its_guard(layout, lost, tmp_path, mon
     original = layout.__init__
     monkeypatch.setattr(layout, "__init__", lambda self, prefix: original(self, prefix + "2"))
     with pytest.raises(AssertionError, match=lost):
-        await test_the_etcd_layout_is_continued(tmp_path)
+        await test_the_etcd_layout_is_continued(tmp_path, OLDEST)
 
 
 def test_a_planted_manifest_key_fails_its_guard(tmp_path, monkeypatch):
@@ -169,7 +196,7 @@ def test_a_planted_manifest_key_fails_its_guard(tmp_path, monkeypatch):
     options["--renamed"] = options.pop("--partitions")
     monkeypatch.setattr(manifest, "OPTIONS", options)
     with pytest.raises(LaminarError, match="cannot resume: --renamed"):
-        test_a_shuffle_resumes(tmp_path)
+        test_a_shuffle_resumes(tmp_path, OLDEST)
 
 
 OPERATORS = test_every_operator_and_bounded_source_resumes
@@ -180,7 +207,7 @@ FOLDER = test_a_watched_folder_a_fold_and_a_pending_parquet_commit_resume
 def test_a_planted_step_description_fails_its_guard(guard, tmp_path, monkeypatch):
     monkeypatch.setattr("laminar.flow.control.plan_record._as_text", str)
     with pytest.raises(LaminarError, match="step 1 was"):
-        guard(tmp_path)
+        guard(tmp_path, OLDEST)
 
 
 @pytest.mark.interop
@@ -192,4 +219,4 @@ def test_a_planted_loss_of_positions_in_the_workers_fails_its_guard(tmp_path_fac
     )
     monkeypatch.setenv("PYTHONPATH", str(site), prepend=os.pathsep)
     with pytest.raises(AssertionError, match="rows_read"):
-        OPERATORS(tmp_path_factory.mktemp("job"))
+        OPERATORS(tmp_path_factory.mktemp("job"), OLDEST)

@@ -2,7 +2,6 @@
 
 import re
 import sys
-from pathlib import Path
 
 import pytest
 
@@ -10,14 +9,12 @@ import laminar
 from laminar.admin import metrics, routes
 from laminar.admin.statistics import NodeStatistics
 from tests.compat import surface
+from tests.compat.releases import RELEASES, record
 
 
-def record(commit):
-    return Path(__file__).with_name("records").joinpath(f"{commit}.txt").read_text().splitlines()
-
-
-def test_the_surface_of_964ac68_is_kept():
-    assert surface.breaks(record("964ac68")) == []
+@pytest.mark.parametrize("commit", RELEASES[1:])
+def test_the_surface_of_a_release_is_kept(commit):
+    assert surface.breaks(record(commit)) == []
 
 
 def test_the_surface_of_5d7eed5_is_kept_unless_964ac68_contradicts_it():

@@ -1,4 +1,4 @@
-"""A voter that writes, leads, claims a job and exchanges rows, on this release or on 964ac68.
+"""A voter that writes, leads, claims a job and exchanges rows, on this or an earlier release.
 
 It appends its events to a journal that all voters share, which orders them.
 """

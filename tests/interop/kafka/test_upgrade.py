@@ -1,4 +1,6 @@
-"""A checkpoint that release 964ac68 wrote, with source positions and pending commits."""
+"""A checkpoint that a release wrote, with source positions and pending commits."""
+
+import json
 
 import pytest
 
@@ -6,30 +8,28 @@ from laminar import flow
 from laminar.errors import OutputError
 from laminar.flow import kafka
 from tests.compat.archives import unpack
-from tests.compat.releases import release
-from tests.interop.kafka.release_fixture import INPUT, create_input
+from tests.compat.releases import PEER_RELEASES, release
+from tests.interop.kafka.release_fixture import create_input
 
 pytestmark = pytest.mark.interop
 
 COMMIT = """
-import sys
+import json, sys
 from laminar.flow import kafka
-kafka.sink(*sys.argv[1:3], waiting=sys.argv[3]).commit(sys.argv[4:])
+sink = kafka.sink(*sys.argv[1:3], waiting=sys.argv[3])
+sink.planned(resuming=True).commit(json.loads(sys.argv[4]))
 """
 
 
-@pytest.fixture
-def waiting(tmp_path):
-    return unpack("964ac68", "kafka", tmp_path) / "waiting"
-
-
-def test_the_job_continues_exactly_once_and_in_order(broker, tmp_path, waiting):
-    create_input(broker)
-    broker.grow(INPUT, 3)
+@pytest.mark.parametrize("commit", PEER_RELEASES)
+def test_the_job_continues_exactly_once_and_in_order(broker, commit, tmp_path):
+    topic, ids = create_input(broker, commit)
+    waiting = unpack(commit, "kafka", tmp_path, ids) / "waiting"
+    broker.grow(topic, 3)
     for partition in range(3):
-        broker.send(INPUT, [20 + partition], partition)
+        broker.send(topic, [20 + partition], partition)
     output = broker.create()
-    source = kafka.source(broker.servers, INPUT, endless=False)
+    source = kafka.source(broker.servers, topic, endless=False)
     job = flow.read(source).write(kafka.sink(broker.servers, output, waiting=waiting))
     assert flow.run(job, workers=2, store=tmp_path / "state").rows_read == 3
     found = [int(message.value()) for message in broker.messages(output)]
@@ -37,10 +37,23 @@ def test_the_job_continues_exactly_once_and_in_order(broker, tmp_path, waiting):
     assert not list(waiting.glob("*.arrow"))
 
 
-def test_a_commit_of_the_release_is_not_repeated(broker, waiting, caplog):
+def test_a_commit_of_d677ae3_is_not_repeated(broker, tmp_path):
+    waiting = unpack("d677ae3", "kafka", tmp_path, ["unused"]) / "waiting"
+    record = json.loads(max(tmp_path.glob("state/job/log/*")).read_bytes().partition(b"\n")[2])
+    (prepared,) = record["transactions"].values()
+    output, files = broker.create(), {file: file.read_bytes() for file in waiting.glob("*.arrow")}
+    release("d677ae3").run("-c", COMMIT, broker.servers, output, waiting, json.dumps(prepared))
+    for file, rows in files.items():  # as after a crash between the commit and the cleanup
+        file.write_bytes(rows)
+    kafka.sink(broker.servers, output, waiting=waiting).planned(resuming=True).commit(prepared)
+    assert sorted(int(message.value()) for message in broker.messages(output)) == list(range(20))
+
+
+def test_a_commit_of_964ac68_is_not_repeated(broker, tmp_path, caplog):
+    waiting = unpack("964ac68", "kafka", tmp_path) / "waiting"
     output, file = broker.create(), min(waiting.glob("*.arrow"))
     rows = file.read_bytes()
-    release("964ac68").run("-c", COMMIT, broker.servers, output, waiting, file.stem)
+    release("964ac68").run("-c", COMMIT, broker.servers, output, waiting, json.dumps([file.stem]))
     file.write_bytes(rows)  # as after a crash between the commit and the cleanup
     with pytest.raises(OutputError, match="same waiting="):
         kafka.sink(broker.servers, output).commit([file.stem])
