@@ -6,9 +6,10 @@ import argparse
 import signal
 from collections.abc import Sequence
 from importlib import import_module
-from typing import Final, NoReturn
+from typing import Any, Final, NoReturn
 
 import laminar
+from laminar.cli.abbreviations import earliest_flags
 from laminar.cli.options import (
     checkpoints,
     control_plane,
@@ -57,7 +58,14 @@ Run `laminar COMMAND --help` for the options of a command.
 
 
 class _Parser(argparse.ArgumentParser):
-    """Reports bad usage in one line instead of the whole synopsis."""
+    """Keeps released abbreviations, and reports bad usage in one line."""
+
+    def _get_option_tuples(self, option_string: str) -> list[Any]:
+        # argparse has no public hook for prefix matching. Rewriting the arguments beforehand
+        # would also change values, and the command that `laminar manifest` passes on.
+        matches = super()._get_option_tuples(option_string)
+        flags = earliest_flags(self.prog, [match[1] for match in matches])
+        return [match for match in matches if match[1] in flags]
 
     def error(self, message: str) -> NoReturn:
         self.exit(EXIT_USAGE, f"{self.prog}: {message} (see {self.prog} --help)\n")
