@@ -4,7 +4,8 @@
 #   make test      run the tests
 #   make test-clusters  run the tests on clusters of Ray and Dask
 #   make test-interop  run the tests against Spark, Kafka, MinIO, Kubernetes and older releases
-#   make test-lowest  run a shuffle and a stream with the oldest supported dependencies
+#   make test-lowest  run a shuffle, a stream and the I/O tests with the oldest dependencies
+#   make test-latest  run the tests with the newest releases of all dependencies
 #   make nightly   run the long tests, and all simulators:
 #   make simulate  run 50,000 seeds of the fabric simulator
 #   make simulate-gossip  run 10,000 seeds of the gossip simulator
@@ -58,8 +59,9 @@ WHEEL_DIR := $(BUILD)/wheel
 
 .DEFAULT_GOAL := help
 .DELETE_ON_ERROR:
-.PHONY: help demo test test-wheel test-clusters test-interop test-lowest nightly simulate \
-    simulate-gossip simulate-jobs simulate-consensus verify check docs bench fuzz fmt requirements clean
+.PHONY: help demo test test-wheel test-clusters test-interop test-lowest test-latest nightly \
+    simulate simulate-gossip simulate-jobs simulate-consensus verify check docs bench fuzz fmt \
+    requirements clean
 
 help:
 	@sed -n 's/^#   //p' Makefile
@@ -165,6 +167,17 @@ test-lowest: $(VENV)/dev/.ready
 	$(DEV)/uv pip install --quiet --python $(VENV)/lowest/bin/python --resolution lowest-direct \
 	    --requirements pyproject.toml $(LOWEST_EXTRAS:%=--extra %)
 	$(VENV)/lowest/bin/python -m tests.lowest_versions
+	$(DEV)/uv pip freeze --quiet --python $(VENV)/lowest/bin/python > $(VENV)/lowest/versions.txt
+	$(DEV)/uv pip install --quiet --python $(VENV)/lowest/bin/python \
+	    --requirements requirements/lowest.in --constraints $(VENV)/lowest/versions.txt
+	PYTHONPATH=$(CURDIR) $(VENV)/lowest/bin/$(PYTEST) tests/io $(PYTEST_ARGS)
+
+# Not pinned either: what a fresh installation gets today.
+test-latest: $(VENV)/dev/.ready
+	$(DEV)/python -m venv --clear --without-pip $(VENV)/latest
+	$(DEV)/uv pip install --quiet --python $(VENV)/latest/bin/python --upgrade \
+	    --editable ".[testing]" --requirements requirements/dev.in
+	$(VENV)/latest/bin/$(PYTEST) $(PYTEST_ARGS)
 
 # --- nightly -----------------------------------------------------------------------------
 
@@ -172,6 +185,7 @@ nightly: $(VENV)/dev/.ready
 	$(DEV)/$(PYTEST) -m "nightly and not interop" $(PYTEST_ARGS)
 	$(DEV)/$(PYTEST) --every-loop $(PYTEST_ARGS)
 	HYPOTHESIS_PROFILE=explore $(DEV)/$(PYTEST) -m hypothesis --timeout 3600 $(PYTEST_ARGS)
+	@$(MAKE) test-latest
 	@$(MAKE) test-clusters PYTEST_ARGS="-m nightly"
 	@$(MAKE) test-interop PYTEST_ARGS="-m 'interop and nightly'"
 	@$(MAKE) simulate simulate-gossip simulate-jobs simulate-consensus

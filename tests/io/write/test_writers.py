@@ -49,6 +49,9 @@ def read_back(path, output_format):
 @pytest.mark.parametrize("output_format", ["parquet", "arrow"])
 @pytest.mark.parametrize("field", FIELDS.values(), ids=FIELDS.keys())
 def test_the_schema_comes_back_as_it_was(field, output_format, tmp_path):
+    nulls_of_fixed_size = output_format == "parquet" and pa.types.is_fixed_size_list(field.type)
+    if nulls_of_fixed_size and pa.cpp_version_info.major < 26:
+        pytest.skip("pyarrow 25 cannot read a null list of fixed size from Parquet")
     logical = pa.schema([field], metadata={"made": "here", "pandas": "{}"})
     column = pa.array([], field.type) if not field.nullable else pa.nulls(3, field.type)
     if output_format == "parquet":  # what Parquet itself keeps is what a Parquet input has

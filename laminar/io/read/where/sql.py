@@ -79,7 +79,7 @@ class Engine:
         built_in = """SELECT function_name FROM duckdb_functions()
             WHERE function_type IN ('scalar', 'aggregate', 'window') GROUP BY function_name
             HAVING bool_or(function_type <> 'scalar' OR stability = 'VOLATILE')
-            OR NOT bool_or(stability = 'CONSISTENT')"""
+            OR NOT bool_or(stability = 'CONSISTENT') OR starts_with(function_name, 'current_')"""
         impure = {*self._query(built_in), "unnest", "unlist", "explode"}
         macros = """SELECT function_name || ' ' || lower(macro_definition) FROM duckdb_functions()
             WHERE function_type = 'macro'"""
