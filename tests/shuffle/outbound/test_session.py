@@ -617,9 +617,9 @@ COLUMNS = {
 @given(st.data())
 def test_what_was_accepted_can_be_sent(data):
     """However small the largest frame is, and whatever is joined: an error is the caller's."""
-    largest = data.draw(st.integers(300, 5000), "max_frame_bytes")
-    target = data.draw(st.integers(1, largest), "target_frame_bytes")
-    coalesce = data.draw(st.integers(1, target), "coalesce_bytes")
+    largest = data.draw(st.integers(300, 5000), label="max_frame_bytes")
+    target = data.draw(st.integers(1, largest), label="target_frame_bytes")
+    coalesce = data.draw(st.integers(1, target), label="coalesce_bytes")
     compression = data.draw(st.sampled_from([None, "lz4", "zstd"]))
     out = opened(
         max_frame_bytes=largest,
