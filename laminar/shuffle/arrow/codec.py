@@ -193,6 +193,15 @@ class BatchEncoder:
         return pa.ipc.new_stream(_file(self._sink, "w"), schema, options=self._options)
 
 
+def stream_buffers(batches: list[pa.RecordBatch]) -> tuple[list[bytes | pa.Buffer], int]:
+    """``batches`` as a complete IPC stream, in buffers that share their memory, and its size."""
+    sink = _Sink()
+    with pa.ipc.new_stream(_file(sink, "w"), batches[0].schema) as writer:
+        for batch in batches:
+            writer.write_batch(batch)
+    return sink.take()
+
+
 def _file(handle: object, mode: Literal["r", "w"]) -> pa.PythonFile:
     """Wrap ``handle``, which implements only the methods that pyarrow calls."""
     return pa.PythonFile(cast(io.IOBase, handle), mode)

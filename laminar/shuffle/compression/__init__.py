@@ -1,0 +1,1 @@
+"""Adaptive compression of Arrow IPC bytes; see ``docs/design/compression.md``."""

@@ -1,0 +1,41 @@
+"""Runs compression and decompression off the event loop."""
+
+from __future__ import annotations
+
+import os
+import sys
+from collections.abc import Callable
+from typing import Final, TypeVar
+
+import anyio
+from anyio.lowlevel import RunVar
+
+Result = TypeVar("Result")
+
+THREAD_BYTES_MIN: Final = 64 << 10
+"""Less data is processed on the event loop, in about the time that a thread switch takes."""
+
+_limiter: RunVar[anyio.CapacityLimiter] = RunVar("laminar_compression_limiter")
+
+
+async def offload(work: Callable[[], Result], size: int) -> Result:
+    """Run ``work`` on ``size`` bytes, in a worker thread if it is large."""
+    if size < THREAD_BYTES_MIN or _time_is_virtual():
+        return work()
+    # Not the default limiter: the application's threads may hold all of it while they wait to send.
+    limiter = _limiter.get(None)
+    if limiter is None:
+        limiter = anyio.CapacityLimiter(os.cpu_count() or 1)
+        _limiter.set(limiter)
+    return await anyio.to_thread.run_sync(work, limiter=limiter)
+
+
+def _time_is_virtual() -> bool:
+    """Whether this is a simulation, whose clock would jump ahead while a thread works."""
+    testing = sys.modules.get("trio.testing")
+    if testing is None:
+        return False
+    try:
+        return isinstance(sys.modules["trio"].lowlevel.current_clock(), testing.MockClock)
+    except RuntimeError:  # another event loop is running
+        return False

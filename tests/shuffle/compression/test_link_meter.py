@@ -1,0 +1,46 @@
+from math import inf
+
+import pytest
+
+from laminar.shuffle.compression.link_meter import LinkMeter
+
+SEGMENT = 64_000
+
+
+def reports(reads):
+    """``reads`` are the seconds since the previous one, the size, and whether a frame is open."""
+    meter, now, found = LinkMeter(), 0.0, []
+    for wait_s, size, partial in reads:
+        now += wait_s
+        found.append(meter.record(now, size, drained=True, partial=partial))
+    return [rate for rate in found if rate is not None]
+
+
+def frame(first_wait_s, wait_s):
+    return [
+        (first_wait_s, SEGMENT, True),
+        *[(wait_s, SEGMENT, True)] * 14,
+        (wait_s, SEGMENT, False),
+    ]
+
+
+@pytest.mark.parametrize("pause_s", [0.005, 3])
+def test_the_rate_within_frames_is_that_of_the_link(pause_s):
+    found = reports(frame(pause_s, 0.005) * 10)
+    assert len(found) >= 10
+    assert found == pytest.approx([12.8e6] * len(found))
+
+
+def test_a_sender_that_waits_for_credit_does_not_look_like_a_slow_link():
+    assert min(reports(frame(1, 0.00002) * 10)) > 3e9
+
+
+def test_a_process_that_stalls_within_frames_does_not_either():
+    assert min(reports([(0.2, SEGMENT, True), *[(0.00002, SEGMENT, True)] * 5] * 30)) > 3e9
+    assert reports([(0.1, 1_000_000, True)] * 50) == []
+
+
+def test_the_end_of_a_limit_is_reported_once():
+    found = reports(frame(0.005, 0.005) * 2 + [(0.01, 500, False)] * 200)
+    assert found[-1] == inf
+    assert found.count(inf) == 1
