@@ -27,7 +27,7 @@ from laminar.shuffle.arrow.codec import any_type, concat, has_dictionaries, size
 from laminar.shuffle.arrow.compaction import trim
 from laminar.shuffle.arrow.ipc_limits import check_carried
 from laminar.shuffle.buffer.row_buffer import Holding, Run, pieces
-from laminar.shuffle.buffer.spill import Spill
+from laminar.shuffle.buffer.spill import DiskCompression, IndexedSpill, Spill
 
 BATCH_BYTES: Final = 2 << 20
 """Runs are concatenated up to this size when they are spilled or read."""
@@ -49,6 +49,7 @@ class BufferPool:
         self.memory_limit_bytes = memory_limit_bytes
         self.spill_dir = Path(tempfile.gettempdir() if spill_dir is None else spill_dir)
         self._lock = RLock()
+        self._compression = DiskCompression()
         self._buffers: list[PartitionBuffer] = []
         with _spill_errors(self.spill_dir), closing(Spill(self.spill_dir)):
             pass
@@ -102,7 +103,7 @@ class PartitionBuffer:
         self._has_dictionaries = has_dictionaries(schema)
         self._dictionary_addresses: set[int] = set()
         self._dictionary_bytes = 0
-        self._spill: Spill | None = None
+        self._spill: IndexedSpill | None = None
         self._spilled: dict[int, list[int]] = {}
         self._error: ClosedError | SpillError | None = None
 
@@ -143,9 +144,11 @@ class PartitionBuffer:
         """Move all resident rows to disk."""
         with self._pool._lock, self._disk():
             for partition, runs in self._take_resident().items():
-                self._spill = self._spill or Spill(self._pool.spill_dir)
+                self._spill = self._spill or IndexedSpill(
+                    self._pool.spill_dir, self._pool._compression
+                )
                 for piece in pieces(runs, BATCH_BYTES):
-                    index = self._spill.append(map(trim, _concatenated(piece)))
+                    index = self._spill.append(list(map(trim, _concatenated(piece))))
                     self._spilled.setdefault(partition, []).append(index)
                 self.spilled_bytes = self._spill.size_bytes
 
