@@ -28,6 +28,7 @@ BYTES_MAX = {
     "control": 1024,
     "inbound": 1024,
     "arrow": 4096,
+    "compression": 4096,
     "seal": 1024,
     "gossip": 256,
 }

@@ -44,7 +44,7 @@ def main() -> None:
 
         check = target(name).check
     how = {}
-    if name == "arrow":
+    if name in ("arrow", "compression"):
         from fuzz import guidance
 
         guidance.guide(atheris.instrument_func)

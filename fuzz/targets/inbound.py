@@ -19,6 +19,7 @@ from laminar.config import ShuffleConfig
 from laminar.errors import ProtocolError
 from laminar.model import BarrierFlags, CheckpointBarrier, CheckpointId, Epoch, Incarnation, NodeId
 from laminar.shuffle.arrow.codec import BatchEncoder
+from laminar.shuffle.compression.codec import Level, compress
 from laminar.shuffle.inbound.session import InboundChannel, InboundSession
 from laminar.wire import control
 from laminar.wire.frames import HEADER, HEADER_BYTES, SEQUENCED_MAX, Flag, Frame, Kind
@@ -44,7 +45,7 @@ BARRIER = CheckpointBarrier(CheckpointId(1), Epoch(1), BarrierFlags(0))
 
 
 def _bodies() -> list[tuple[int, bytes]]:
-    """DATA bodies of one stream: each with its flags."""
+    """DATA bodies of one stream, each with its flags: two plain ones, then both compressed."""
     encoder = BatchEncoder(WINDOW_BYTES)
     found = []
     for rows in (1, 30):
@@ -52,6 +53,9 @@ def _bodies() -> list[tuple[int, bytes]]:
         starts, buffers, _ = encoder.encode(batch)
         body = b"".join(bytes(buffer) for buffer in buffers)
         found.append((Flag.STREAM_START if starts else 0, body))
+    for flags, body in found.copy():
+        smaller = b"".join(compress([body], (), Level.ZSTD).buffers)
+        found.append((flags | Flag.COMPRESSED, smaller))
     return found
 
 
@@ -143,7 +147,7 @@ def _body(source: Bytes, kind: int, shape: int, sequence: int) -> tuple[int, byt
     if shape & 0x20:
         return 0, source.take(source.u8())
     if kind == Kind.DATA:
-        return BODIES[shape & 1]
+        return BODIES[shape & 3]
     if kind in (Kind.OPEN, Kind.RESET):
         return 0, control.encode_channel_name(f"c{shape & 7}")
     if kind == Kind.BARRIER:
@@ -226,6 +230,9 @@ def seeds() -> Iterator[tuple[str, bytes]]:
     yield "gap", opened + data + step(Kind.DATA, 1, 0x85)
     yield "far-gap", opened + step(Kind.DATA, 1, 0xC0, *b"\xff" * 8)
     yield "overdrawn", opened + data + more * 12
+    compressed = step(Kind.DATA, 1, 2) + step(Kind.DATA, 1, 3)
+    yield "compressed", opened + compressed + more + take * 3 + replies
+    yield "overdrawn-compressed", opened + compressed * 6
     yield "overdrawn-control", opened + step(Kind.WATERMARK, 1, 0) * 5
     yield "after-the-end", opened + step(Kind.END, 1, 0) * 2
     yield "close", opened + data + step(Kind.CLOSE, 0, 0) + take

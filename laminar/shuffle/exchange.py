@@ -354,8 +354,12 @@ class Exchange:
         if self._inbox.slice.over():
             await self._inbox.slice.renew()
             self._watch_alignment()
-        self._check_open()
-        while (event := self.next_here()) is None:
+        while True:
+            while self._inbox.needs_prefetch():
+                await self._inbox.prefetch()
+            self._check_open()
+            if (event := self.next_here()) is not None:
+                return event
             if self._losses.deadline < inf:
                 self._check_losses(inf if self._aligner.done else anyio.current_time())
             if self._aligner.done:
@@ -365,8 +369,6 @@ class Exchange:
             else:
                 with anyio.CancelScope(deadline=deadline):
                     await self._inbox.wait()
-            self._check_open()
-        return event
 
     def _watch_alignment(self) -> float:
         """Log a stalled alignment once; return the time of the next check."""

@@ -489,5 +489,6 @@ def _statistics(link: Link, now: float) -> LinkStatistics:
         trouble=link.trouble,
         frames_sent=session.scheduler.frames_sent,
         bytes_sent=session.scheduler.bytes_sent,
+        bytes_unencoded=session.scheduler.bytes_unencoded,
         channels={name: channel.statistics(now) for name, channel in session.channels.items()},
     )

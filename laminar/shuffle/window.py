@@ -15,6 +15,7 @@ from typing import NamedTuple, TypeAlias
 import pyarrow as pa
 
 from laminar.errors import ProtocolError
+from laminar.shuffle.compression.bodies import CompressibleBody
 
 SendBuffer: TypeAlias = bytes | pa.Buffer
 
@@ -28,6 +29,9 @@ class SentFrame(NamedTuple):
     size: int
     """Bytes on the wire, header included."""
     buffers: Sequence[SendBuffer]
+    """The header and the body, never compressed: the next connection may be to an older release."""
+    body: CompressibleBody | None = None
+    """Its DATA body, if a connection may compress it."""
 
 
 _new_frame = tuple.__new__
@@ -68,9 +72,15 @@ class SendWindow:
         """Whether a control frame may be queued now."""
         return self.retained_control < self.control_frames
 
-    def push(self, charge: int, size: int, buffers: Sequence[SendBuffer]) -> None:
+    def push(
+        self,
+        charge: int,
+        size: int,
+        buffers: Sequence[SendBuffer],
+        body: CompressibleBody | None = None,
+    ) -> None:
         """Queue a frame with the next sequence number. The caller must have checked for room."""
-        frame = _new_frame(SentFrame, (self.next_sequence, charge, size, buffers))
+        frame = _new_frame(SentFrame, (self.next_sequence, charge, size, buffers, body))
         self.next_sequence += 1
         self.retained.append(frame)
         self.unsent.append(frame)

@@ -25,8 +25,9 @@ MAGIC = b"LMNR"
 _TLS = (b"\x15\x03", b"\x16\x03")
 """The first bytes of a TLS alert record and of a TLS handshake record."""
 VERSION_MIN = 1
-VERSION_MAX = 2
-"""Version 2 adds the FINGERPRINT frame and the VNODE flag."""
+VERSION_MAX = 3
+"""Version 2 adds the FINGERPRINT frame and the VNODE flag; version 3 RATE and COMPRESSED."""
+VERSION_COMPRESSED = 3
 
 HEADER = struct.Struct("<IBBHQ")
 HEADER_BYTES = HEADER.size
@@ -72,6 +73,7 @@ class Kind:
     MESSAGE: Final = 27
     STOP: Final = 28
     FINGERPRINT: Final = 29
+    RATE: Final = 30
 
 
 KIND_NAMES: Final = {value: name for name, value in vars(Kind).items() if isinstance(value, int)}
@@ -85,6 +87,8 @@ class Flag:
     """The body starts with the deprecated ``Data.vnode``."""
     STREAM_START: Final = 2
     """The body starts a new Arrow IPC stream: it begins with the schema."""
+    COMPRESSED: Final = 4
+    """The body is compressed; see ``docs/design/compression.md``."""
 
 
 Body: TypeAlias = bytes | pa.Buffer

@@ -26,6 +26,7 @@ from laminar.security.datagram_seal import DatagramSealer
 from laminar.security.replay_window import ReplayWindow
 from laminar.shuffle import window
 from laminar.shuffle.arrow.codec import BatchDecoder
+from laminar.shuffle.compression import codec as compression
 from laminar.shuffle.inbound import session
 from laminar.wire import control, frames
 
@@ -113,6 +114,10 @@ class TestPlantedBugs:
         decoder = msgspec.msgpack.Decoder(control._Barrier)
         monkeypatch.setattr(control, "_decode_barrier", decoder.decode)
         assert isinstance(self.broken("control"), msgspec.MsgspecError)
+
+    def test_integers_that_are_not_restored(self, monkeypatch):
+        monkeypatch.setattr(compression, "widen", lambda *args: None)
+        assert isinstance(self.broken("compression"), Broken)
 
     def test_duplicates_let_through(self, monkeypatch):
         receive = window.ReceiveWindow.receive

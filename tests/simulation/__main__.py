@@ -34,6 +34,7 @@ SHARES_MIN = {
     "byte_by_byte": 0.075,
     "half_open": 0.0375,
     "crash": 0.02,
+    "compression": 0.03,
 }
 """In what share of the seeds each fault bites at the least."""
 SEEDS_ENOUGH = 2000

@@ -4,7 +4,7 @@ Everything is drawn before the simulation begins, so that a plan can be printed.
 """
 
 import random
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Literal, NamedTuple
 
 from laminar.config import ShuffleConfig
@@ -80,10 +80,47 @@ class Plan:
     with_kv: bool
     kv_errors: float
     """Chance that a look into the KV fails, while things go wrong."""
+    old_receivers: frozenset[tuple[str, int]] = frozenset()
+    """The incarnations, by node and number, whose release cannot decompress."""
 
 
 def plan_of(seed: int) -> Plan:
     """The plan that belongs to ``seed``."""
+    plan, rng = _uncompressed_plan(seed), random.Random(f"compression {seed}")
+    return _with_compression(plan, rng) if rng.random() < 0.15 else plan
+
+
+def _with_compression(plan: Plan, rng: random.Random) -> Plan:
+    """``plan`` with large batches on slow links, and receivers of which some are old."""
+    for name, config in plan.configs.items():
+        plan.configs[name] = replace(
+            config,
+            compression=rng.choice(("auto", "auto", "auto", "auto", "zstd", None)),
+            window_bytes=rng.choice((3000, 20_000, 40_000)),
+            target_frame_bytes=rng.choice((4000, 30_000)),
+        )
+    for flow in plan.flows:
+        for index, op in enumerate(flow.ops):
+            if rng.random() < 0.8:
+                flow.ops[index] = op._replace(rows=rng.choice((100, 600, 600)), pad_bytes=10)
+    plan.faults = replace(
+        plan.faults,
+        delay_s=0.02,
+        buffer_bytes=rng.choice((1500, 1500, 16_000)),
+        segment_bytes=1500,
+        reset_bytes_max=rng.choice((30_000, 100_000)),
+        half_open_bytes_max=40_000,
+        slow_reader=1.0,
+        slow_bytes_per_s=60_000.0,
+    )
+    plan.fate_at_s *= 2
+    if not plan.configs[plan.victim].keys:
+        receivers = [(name, incarnation) for name in plan.nodes for incarnation in (0, 1)]
+        plan.old_receivers = frozenset(r for r in receivers if rng.random() < 0.2 + 0.4 * r[1])
+    return plan
+
+
+def _uncompressed_plan(seed: int) -> Plan:
     rng = random.Random(f"plan {seed}")
     nodes = NAMES[: rng.choice([2, 2, 2, 3, 3, 4])]
     shape = rng.choice(("flows", "flows", "serial", "exchange"))

@@ -1,5 +1,6 @@
 """What must hold of every window at all times, looked at from outside."""
 
+from collections import Counter
 from collections.abc import Callable, Mapping
 
 from laminar.shuffle.exchange import Exchange
@@ -8,6 +9,7 @@ from laminar.shuffle.inbound.session import InboundSession
 from laminar.shuffle.outbound.session import OutboundSession, State
 from laminar.shuffle.receiver import ShuffleReceiver
 from laminar.shuffle.sender import ShuffleSender
+from laminar.wire.frames import VERSION_COMPRESSED
 
 HARMLESS_DROPS = {"handshake", "timeout", "silent", "round", "incarnation"}
 """Reasons that a bad network alone can bring about."""
@@ -24,7 +26,9 @@ class WindowWatch:
         senders: Mapping[str, ShuffleSender],
         receivers: Mapping[str, ShuffleReceiver],
         fail: Callable[[str, str], None],
+        fired: Counter[str],
     ) -> None:
+        self._fired = fired
         self._senders = senders
         self._receivers = receivers
         self._fail = fail
@@ -65,6 +69,11 @@ class WindowWatch:
                 self._look_at_session(name, link.session)
 
     def _look_at_session(self, name: str, session: OutboundSession) -> None:
+        scheduler = session.scheduler
+        if scheduler.bytes_sent < scheduler.bytes_unencoded:
+            self._fired["compression"] = 1
+            if scheduler.version < VERSION_COMPRESSED:
+                self._fired["downgrade"] = 1
         receiver = self._receivers.get(session.peer)
         inbound = receiver._peers.sessions.get(name) if receiver is not None else None
         met = inbound is not None and session.state is State.OPEN
@@ -83,7 +92,8 @@ class WindowWatch:
             # Some may have been queued before the peer said how little it takes, and a batch is
             # admitted by the size of its rows.
             rows = window.retained_bytes - METADATA_BYTES_MAX * len(window.retained)
-            if rows > session._config.window_bytes and len(window.retained) > 1:
+            data_frames = len(window.retained) - window.retained_control
+            if rows > session._config.window_bytes and data_frames > 1:
                 self._fail("memory", f"{where}: {window.retained_bytes} bytes retained")
             if inbound is not None:
                 self._compare(where, window.consumed, inbound, channel.name)

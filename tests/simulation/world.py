@@ -16,6 +16,7 @@ from laminar.testing.simulation import Outcome, Simulation, SimulationHungError,
 from laminar.wire.messages import Barrier, Close, Data, End, Watermark
 from tests.simulation.flaky_kv import BAD_PEER, FlakyKv
 from tests.simulation.ledger import Lane, Ledger, Violation
+from tests.simulation.old_release import OldRelease
 from tests.simulation.partition import ByTarget, mixed
 from tests.simulation.plan import CALM_S, RECONNECT_S, Flow, Op, Plan, plan_of
 from tests.simulation.windows import WindowWatch
@@ -56,7 +57,7 @@ class World:
         self.sender_scopes: dict[str, anyio.CancelScope] = {}
         self.receiver_scopes: dict[str, anyio.CancelScope] = {}
         self.reborn: dict[str, anyio.Event] = {}
-        self.watch = WindowWatch(self.senders, self.receivers, self.fail)
+        self.watch = WindowWatch(self.senders, self.receivers, self.fail, self.network.fired)
         self.network.watch(self.look)
 
     def fail(self, invariant: str, detail: str) -> None:
@@ -397,12 +398,13 @@ class World:
             await self.receive_life(name)
 
     async def receive_life(self, name: str) -> None:
+        old = (name, self.lives_of_receivers[name]) in self.plan.old_receivers
         receiver = ShuffleReceiver.bind(
             name,
             self.addresses.get(name, f"{name}:0") if not self.kvs else f"{name}:0",
             kv=self.kvs.get(name),
             config=self.plan.configs[name],
-            network=self.network.host(name),
+            network=OldRelease(self.network.host(name)) if old else self.network.host(name),
             rng=random.Random(self.rng.random()),
             incarnation=1 + self.lives_of_receivers[name],
         )

@@ -132,7 +132,7 @@ def test_a_certificate_does_not_replace_the_key():
     ("preface", "expected"),
     [
         (PREFACE.pack(b"HTTP", 1, 1), "magic"),
-        (PREFACE.pack(MAGIC, 3, 9), "version"),
+        (PREFACE.pack(MAGIC, 8, 9), "version"),
         (b"\x16\x03\x01\x02\x00\x01\x00\x01", "magic"),
     ],
 )

@@ -107,7 +107,8 @@ class InboundConnection:
         """Receive until the peer sends CLOSE."""
         session, stream, watchdog = self.session, self._stream, self.watchdog
         while True:
-            count = await stream.receive_into(decoder.buffer())
+            buffer = decoder.buffer()
+            count = await stream.receive_into(buffer)
             if self._superseded:
                 raise StreamClosedError("superseded by a newer connection from the peer")
             if count == 0:
@@ -116,6 +117,10 @@ class InboundConnection:
             close = session.on_frames(decoder.received(count))
             if close is not None:
                 return close
+            if session.meter is not None:
+                now, drained = anyio.current_time(), count < len(buffer)
+                rate = session.meter.record(now, count, drained=drained, partial=not decoder.idle)
+                session.report_rate(rate)
             if self._sleeps is not None and session.has_work:
                 self.wake()
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import logging
 from collections import Counter, deque
 from collections.abc import Callable, Iterable, Mapping
+from itertools import islice
 from typing import NamedTuple, Self, TypeAlias, cast
 
 import anyio
@@ -12,13 +13,18 @@ import anyio
 from laminar.config import CHANNELS_MAX
 from laminar.errors import ChannelClosedError, ClosedError, ProtocolError, RemoteError
 from laminar.model import NodeId
-from laminar.shuffle.inbound.session import InboundChannel
+from laminar.shuffle.compression.threads import THREAD_BYTES_MIN, offload
+from laminar.shuffle.inbound.session import InboundChannel, compressed_body
 from laminar.shuffle.loopback import LocalLane
 from laminar.time_slice import TimeSlice
-from laminar.wire.frames import Frame, Kind
+from laminar.wire.frames import Flag, Frame, Kind
 from laminar.wire.messages import Barrier, ChannelMessage, Close, End, Message, SchemaChanged
 
 logger = logging.getLogger(__name__)
+
+PREFETCH_BYTES = 2 << 20
+PREFETCH_ITEMS_MAX = 16
+"""How far one thread switch decompresses ahead of the consumer."""
 
 Envelope: TypeAlias = tuple[NodeId, Message]
 """The peer a message came from, and the message."""
@@ -230,7 +236,11 @@ class Inbox:
         if self.slice.over():
             await self.slice.renew()
         while True:
-            while self._queue:  # nothing is awaited from here on
+            while self._queue:
+                if self.needs_prefetch():
+                    await self.prefetch()
+                    continue
+                # Nothing is awaited between dequeuing a message and returning it.
                 envelope = self.open(self._queue.popleft(), announce=True)
                 if envelope is not None:
                     return envelope
@@ -277,6 +287,30 @@ class Inbox:
             if not isinstance(item, _Arrived) or item.channel.mailbox is not None:
                 return item
         return None
+
+    def needs_prefetch(self) -> bool:
+        """Whether the oldest item is too large to be decompressed on the event loop."""
+        item = self._queue[0] if self._queue else None
+        if type(item) is not _Arrived or not item.frame.flags & Flag.COMPRESSED:
+            return False
+        body = compressed_body(item.frame)
+        return body is not None and not body.prefetched and len(body) >= THREAD_BYTES_MIN
+
+    async def prefetch(self) -> None:
+        """Decompress the oldest items in a thread. They stay queued, so it can be cancelled."""
+        bodies, size = [], 0
+        for item in islice(self._queue, PREFETCH_ITEMS_MAX):
+            body = compressed_body(item.frame) if isinstance(item, _Arrived) else None
+            if body is not None and size < PREFETCH_BYTES:
+                body.prefetched = True  # a caller that is always cancelled must still progress
+                bodies.append(body)
+                size += len(body)
+
+        def decompress() -> None:
+            for body in bodies:
+                body.prefetch()
+
+        await offload(decompress, size)
 
     async def wait(self) -> None:
         """Wait until an item arrives or :meth:`wake` is called.

@@ -7,20 +7,25 @@ Pure: takes frames, and returns messages and replies. The I/O driver is
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping
-from typing import Protocol
+from math import inf
+from typing import Protocol, cast
 
 from laminar.config import ShuffleConfig
 from laminar.errors import ChannelClosedError, ProtocolError, SchemaError
 from laminar.model import Incarnation, NodeId
 from laminar.shuffle.arrow.codec import BatchDecoder
 from laminar.shuffle.arrow.known_schema import SchemaWatch
+from laminar.shuffle.compression.bodies import CompressedBody
+from laminar.shuffle.compression.link_meter import LinkMeter
 from laminar.shuffle.statistics import ChannelStatistics
 from laminar.shuffle.window import ReceiveWindow
 from laminar.wire import control
 from laminar.wire.frames import (
     KIND_NAMES,
     SEQUENCED_MAX,
+    VERSION_COMPRESSED,
     VERSION_MAX,
+    Body,
     Flag,
     Frame,
     Kind,
@@ -53,6 +58,12 @@ class Mailbox(Protocol):
 
     def put_fingerprint(self, channel: InboundChannel) -> None:
         """``channel`` has a new fingerprint."""
+
+
+def compressed_body(frame: Frame) -> CompressedBody | None:
+    """The body of a frame in a mailbox, if it arrived compressed."""
+    body: object = frame.body
+    return body if isinstance(body, CompressedBody) else None
 
 
 class InboundChannel:
@@ -149,9 +160,11 @@ class InboundChannel:
             return data
         start = control.VNODE.size if frame.flags & Flag.VNODE else 0
         starts_stream = frame.flags & Flag.STREAM_START != 0
-        data = Data(self._decoder.decode(frame.body[start:], starts_stream), self.name)
+        compressed = compressed_body(frame)
+        body = frame.body if compressed is None else compressed.original()
+        data = Data(self._decoder.decode(body[start:], starts_stream), self.name)
         if start:
-            data.vnode = control.decode_vnode(bytes(frame.body[:start]))
+            data.vnode = control.decode_vnode(bytes(body[:start]))
         try:
             self._schema_changed = self._schemas.changed(data.batch.schema)
         except SchemaError as error:
@@ -210,6 +223,11 @@ class InboundSession:
         """The newest token to confirm, which confirms those before."""
         self._ping = False
         """Whether a keepalive PING is due."""
+        self._version = VERSION_MAX
+        self.meter: LinkMeter | None = None
+        """Measures the current connection, if the peer has asked for that."""
+        self._rate: int | None = None
+        """The measurement to report."""
 
     # -- the connection ------------------------------------------------------------------
 
@@ -234,6 +252,7 @@ class InboundSession:
         self._resets.clear()
         self._pong = None
         self._ping = False
+        self._version, self.meter, self._rate = version, None, None
         welcome = Welcome(
             node=local,
             incarnation=incarnation,
@@ -275,7 +294,8 @@ class InboundSession:
                 if charge == 0:
                     raise ProtocolError("arrow", "a DATA frame without body")
                 if flags & ~(Flag.STREAM_START | Flag.VNODE):
-                    raise ProtocolError("flags", f"unknown flags {flags:#x}")
+                    frame = self._compressed(frame)  # noqa: PLW2901
+                    charge = len(frame.body)
             elif len(body) > CONTROL_MESSAGE_BYTES_MAX:
                 raise ProtocolError("size", f"a {KIND_NAMES[kind]} of {len(body)} bytes")
             if channel.ended and sequence > channel.window.received:
@@ -291,6 +311,14 @@ class InboundSession:
                 channel.mailbox.put(channel, frame)
         return None
 
+    def _compressed(self, frame: Frame) -> Frame:
+        """``frame`` with a body that has the length of its original, and is restored on demand."""
+        known = Flag.STREAM_START | Flag.VNODE | Flag.COMPRESSED
+        if frame.flags & ~known or self._version < VERSION_COMPRESSED:
+            raise ProtocolError("flags", f"unknown flags {frame.flags:#x}")
+        body = CompressedBody(frame.body, self.config.max_frame_bytes)
+        return frame._replace(body=cast(Body, body))
+
     def _on_connection_frame(self, frame: Frame) -> Close | None:
         self.spoke = True
         body = frame.body_bytes()
@@ -305,6 +333,8 @@ class InboundSession:
                 channel.mailbox.put_fingerprint(channel)
         elif frame.kind == Kind.PING:
             self._pong = max(frame.sequence, self._pong or 0)
+        elif frame.kind == Kind.RATE and self._version >= VERSION_COMPRESSED:
+            self.meter = LinkMeter()
         elif frame.kind == Kind.CLOSE:
             return control.decode_close(body)
         elif frame.kind != Kind.PONG:
@@ -365,6 +395,11 @@ class InboundSession:
         """Request a keepalive PING."""
         self._ping = True
 
+    def report_rate(self, bytes_per_s: float | None) -> None:
+        """Schedule a result of :attr:`meter` for the peer."""
+        if bytes_per_s is not None:
+            self._rate = 0 if bytes_per_s == inf else max(1, round(bytes_per_s))
+
     # -- what the user takes -------------------------------------------------------------
 
     def owe_all(self) -> None:
@@ -381,7 +416,8 @@ class InboundSession:
     @property
     def has_work(self) -> bool:
         """Whether :meth:`take` would return something."""
-        return bool(self.owing or self._resets or self._pong is not None or self._ping)
+        due = self._pong is not None or self._rate is not None
+        return bool(self.owing or self._resets or self._ping or due)
 
     def take(self) -> list[bytes]:
         """The replies to send now."""
@@ -392,6 +428,9 @@ class InboundSession:
         if self._ping:
             replies.append(encode_frame(Kind.PING))
             self._ping = False
+        if self._rate is not None:
+            replies.append(encode_frame(Kind.RATE, sequence=self._rate))
+            self._rate = None
         for number, channel in self._by_number.items():
             if channel.name not in self.owing:
                 continue

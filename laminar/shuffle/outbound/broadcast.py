@@ -15,6 +15,7 @@ import pyarrow as pa
 
 from laminar.config import ShuffleConfig
 from laminar.shuffle.arrow.codec import BatchEncoder, EncodedBatch, split_rows
+from laminar.shuffle.compression.bodies import CompressibleBody
 from laminar.wire.messages import ChannelMessage
 
 Position: TypeAlias = tuple[object, int]
@@ -34,6 +35,7 @@ class SharedPiece:
         self._body = body
         self._standing_alone = body if body.starts else None
         self._config = config
+        self._compressible: dict[bool, CompressibleBody] = {}
 
     def body_after(self, last: Position | None) -> EncodedBatch:
         """The body for a channel whose previous body was the shared piece at ``last``, if any.
@@ -47,6 +49,13 @@ class SharedPiece:
             encoder = BatchEncoder(self._config.max_frame_bytes, self._config.ipc_compression)
             self._standing_alone = encoder.encode(self._batch)
         return self._standing_alone
+
+    def compressible(self, body: EncodedBatch) -> CompressibleBody:
+        """A result of :meth:`body_after`, as one object for all connections to compress."""
+        if body.starts not in self._compressible:
+            shared = CompressibleBody(body.buffers, self.schema, shared=True)
+            self._compressible[body.starts] = shared
+        return self._compressible[body.starts]
 
 
 class SharedData(NamedTuple):

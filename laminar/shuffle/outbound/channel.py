@@ -22,6 +22,7 @@ from laminar.shuffle.arrow.codec import (
 )
 from laminar.shuffle.arrow.ipc_limits import check_carried
 from laminar.shuffle.arrow.known_schema import KnownSchema, SchemaWatch
+from laminar.shuffle.compression.bodies import CompressibleBody
 from laminar.shuffle.outbound.broadcast import Position, SharedPiece
 from laminar.shuffle.outbound.wait_time import Blocked
 from laminar.shuffle.statistics import OutboundChannelStatistics
@@ -70,6 +71,7 @@ class OutboundChannel:
         """All frames of this channel have higher sequence numbers than this."""
         self._config = config
         self._encoder = BatchEncoder(config.max_frame_bytes, config.ipc_compression)
+        self._adaptive = config.compression == "auto"
         self._schemas = SchemaWatch(name, config.schema_change)
         self._sealed_batches = 0
         self._data_bytes = 0
@@ -149,7 +151,7 @@ class OutboundChannel:
             self._company_bytes_max = self._limit_company(batch)
             self._join_bytes_max = min(self._config.coalesce_bytes, self._company_bytes_max)
         if size > self._join_bytes_max or prefix:
-            self._push_body(self._encoder.encode(batch), 1, prefix=prefix)
+            self._push_batch(batch, 1, prefix)
             return
         window = self.window
         self._pending.append(batch)
@@ -181,7 +183,9 @@ class OutboundChannel:
     def push_shared(self, piece: SharedPiece) -> None:
         """Queue ``piece``, for which there is room."""
         self.seal()
-        self._push_body(piece.body_after(self._in_step_with), 1, piece.position)
+        body = piece.body_after(self._in_step_with)
+        self._push_body(body, 1, piece.compressible(body) if self._adaptive else None)
+        self._in_step_with = piece.position
         self._encoder.restart()
 
     def push_message(self, message: Barrier | Watermark | End) -> None:
@@ -208,7 +212,7 @@ class OutboundChannel:
             return
         self._pending, self._pending_bytes = [], 0
         batch = pending[0] if len(pending) == 1 else concat(pending)
-        self._push_body(self._encoder.encode(batch), len(pending))
+        self._push_batch(batch, len(pending))
 
     def _check_open(self) -> None:
         if self.ended:
@@ -216,11 +220,18 @@ class OutboundChannel:
                 f"channel {self.name!r} was ended; nothing can be sent after End"
             )
 
+    def _push_batch(self, batch: pa.RecordBatch, batches: int, prefix: bytes = b"") -> None:
+        body, compressible = self._encoder.encode(batch), None
+        if self._adaptive and not prefix:
+            compressible = CompressibleBody(body.buffers, batch.schema)
+        self._push_body(body, batches, compressible, prefix)
+        self._in_step_with = None
+
     def _push_body(
         self,
         body: EncodedBatch,
         batches: int,
-        position: Position | None = None,
+        compressible: CompressibleBody | None,
         prefix: bytes = b"",
     ) -> None:
         starts, buffers, size = body
@@ -228,10 +239,9 @@ class OutboundChannel:
         if prefix:
             flags, buffers, size = flags | Flag.VNODE, [prefix, *buffers], size + len(prefix)
         header = HEADER.pack(size, Kind.DATA, flags, self.number, self.window.next_sequence)
-        self.window.push(size, HEADER_BYTES + size, (header, *buffers))
+        self.window.push(size, HEADER_BYTES + size, (header, *buffers), compressible)
         self._sealed_batches += batches
         self._data_bytes += size
-        self._in_step_with = position
 
     def disconnected(self) -> None:
         """Restart the IPC stream after a disconnect, so later frames are independent of it.

@@ -6,23 +6,45 @@ Invariant: a channel that may have something to send is in the ready queue exact
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
+from math import inf
+from typing import NamedTuple, TypeAlias
 
+from laminar.errors import ProtocolError
+from laminar.shuffle.compression.bodies import CompressibleBody
+from laminar.shuffle.compression.codec import Compressed, Level
+from laminar.shuffle.compression.rule import CompressionRule
 from laminar.shuffle.outbound.channel import OutboundChannel
-from laminar.shuffle.window import SendBuffer
+from laminar.shuffle.window import SendBuffer, SentFrame
 from laminar.wire import control
-from laminar.wire.frames import Kind, encode_frame
+from laminar.wire.frames import HEADER, HEADER_BYTES, VERSION_COMPRESSED, Flag, Kind, encode_frame
 
 TURN_BYTES = 256 * 1024
 """How much one channel may send before the next one gets its turn."""
 
 
+class ToCompress(NamedTuple):
+    """A frame that the driver must compress, and pass to :meth:`ChannelScheduler.finish`."""
+
+    frame: SentFrame
+    body: CompressibleBody
+    level: Level
+
+
+Outgoing: TypeAlias = SendBuffer | ToCompress
+
+
 class ChannelScheduler:
     """Serves the ready channels of one peer round-robin."""
 
-    def __init__(self) -> None:
+    def __init__(self, *, adaptive: bool = False) -> None:
         self.frames_sent = 0
         self.bytes_sent = 0
+        self.bytes_unencoded = 0
+        self.rule: CompressionRule | None = None
+        """The compression rule of the current connection, if it may compress."""
+        self._adaptive = adaptive
+        self._subscribed = False
         self.version = 1
         """The protocol version of the current connection."""
         self._ready: deque[OutboundChannel] = deque()
@@ -38,13 +60,28 @@ class ChannelScheduler:
             self._ready.append(channel)
 
     def clear(self) -> None:
-        """Empty the ready queue for a new connection."""
+        """Start a new connection, which may take another path or reach another release."""
         self._ready.clear()
+        compresses = self._adaptive and self.version >= VERSION_COMPRESSED
+        self.rule, self._subscribed = CompressionRule() if compresses else None, False
+
+    def on_rate(self, bytes_per_s: int) -> None:
+        """Process the receiver's measurement of the link; 0 if it found no limit."""
+        if self.rule is None or not self._subscribed:
+            raise ProtocolError("order", "a RATE frame that was not requested")
+        self.rule.measure(bytes_per_s or inf)
 
     def take(
-        self, bytes_max: int, channels: Mapping[str, OutboundChannel], buffers: list[SendBuffer]
+        self,
+        bytes_max: int,
+        channels: Mapping[str, OutboundChannel],
+        buffers: list[Outgoing],
+        now: float,
     ) -> None:
         """Add about ``bytes_max`` of the open ``channels`` to ``buffers``."""
+        if self.rule is not None and not self._subscribed:
+            self._subscribed = True
+            buffers.append(encode_frame(Kind.RATE))
         room = bytes_max
         while self._ready and room > 0:
             channel = self._ready.popleft()
@@ -58,16 +95,16 @@ class ChannelScheduler:
                 body = control.encode_fingerprint(channel.fingerprint)
                 buffers.append(encode_frame(Kind.FINGERPRINT, body, channel=channel.number))
             turn_bytes = min(room, TURN_BYTES) if self._ready else room
-            taken, more = self._take_turn(channel, turn_bytes, buffers)
+            taken, more = self._take_turn(channel, turn_bytes, buffers, now)
             room -= taken
             if more:
                 self.add(channel)
 
     def _take_turn(
-        self, channel: OutboundChannel, bytes_max: int, buffers: list[SendBuffer]
+        self, channel: OutboundChannel, bytes_max: int, buffers: list[Outgoing], now: float
     ) -> tuple[int, bool]:
         """Take up to ``bytes_max`` of one channel; return the bytes taken and if more is ready."""
-        window, taken, frames = channel.window, 0, 0
+        window, rule, taken, deferred, frames = channel.window, self.rule, 0, 0, 0
         while taken < bytes_max:
             frame = window.take()
             if frame is None:
@@ -75,12 +112,30 @@ class ChannelScheduler:
                     break
                 channel.seal()
                 continue
-            buffers.extend(frame.buffers)
+            if rule and frame.body and (level := rule.choose(frame.charge, now)):
+                buffers.append(ToCompress(frame, frame.body, level))
+                deferred += frame.size
+            else:
+                buffers.extend(frame.buffers)
             taken += frame.size
             frames += 1
         self.frames_sent += frames
-        self.bytes_sent += taken
+        self.bytes_sent += taken - deferred
+        self.bytes_unencoded += taken - deferred
         return taken, taken >= bytes_max and not channel.idle
+
+    def finish(self, frame: SentFrame, body: Compressed) -> Sequence[SendBuffer | memoryview]:
+        """The buffers to send for ``frame``, given its compressed ``body``."""
+        if self.rule is not None:
+            self.rule.observe(body)
+        self.bytes_unencoded += frame.size
+        if not body.worthwhile:
+            self.bytes_sent += frame.size
+            return frame.buffers
+        self.bytes_sent += HEADER_BYTES + body.size
+        _, kind, flags, channel, sequence = HEADER.unpack(frame.buffers[0])
+        header = HEADER.pack(body.size, kind, flags | Flag.COMPRESSED, channel, sequence)
+        return [header, *body.buffers]
 
 
 def _announce(channel: OutboundChannel) -> bytes:

@@ -19,6 +19,7 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable, Iterator, Mapping
 from enum import Enum
 from itertools import groupby
+from typing import cast
 
 import pyarrow as pa
 
@@ -35,18 +36,12 @@ from laminar.security.keyring import Keyring
 from laminar.shuffle.arrow.codec import Piece, size_of, split_rows
 from laminar.shuffle.outbound.broadcast import Sendable, SharedData, SharedPiece, check_message
 from laminar.shuffle.outbound.channel import OutboundChannel
-from laminar.shuffle.outbound.channel_scheduler import ChannelScheduler
+from laminar.shuffle.outbound.channel_scheduler import ChannelScheduler, Outgoing
 from laminar.shuffle.outbound.channel_table import ChannelTable
-from laminar.shuffle.window import SendBuffer
 from laminar.wire import control
 from laminar.wire.frames import KIND_NAMES, Frame, Kind, encode_frame, negotiate
 from laminar.wire.handshake import ClientHandshake
-from laminar.wire.messages import (
-    Close,
-    Data,
-    Hello,
-    Welcome,
-)
+from laminar.wire.messages import Close, Data, Hello, Welcome
 
 
 class State(Enum):
@@ -78,7 +73,7 @@ class OutboundSession:
         self.channels = self._table.by_name
         self.losses = self._table.losses
         self.stopped = self._table.stopped
-        self.scheduler = ChannelScheduler()
+        self.scheduler = ChannelScheduler(adaptive=config.compression == "auto")
         self.flushed = 0
         """The newest flush token that the peer has confirmed."""
         self.advanced = False
@@ -348,6 +343,8 @@ class OutboundSession:
             self.flushed = max(self.flushed, frame.sequence)
         elif frame.kind == Kind.PING:
             self._pong = frame.sequence
+        elif frame.kind == Kind.RATE:
+            self.scheduler.on_rate(frame.sequence)
         else:
             raise ProtocolError(
                 "order", f"unexpected {KIND_NAMES[frame.kind]} frame from a receiver"
@@ -446,17 +443,17 @@ class OutboundSession:
             or (self._goodbye and not self.said_goodbye)
         )
 
-    def take(self, bytes_max: int) -> list[SendBuffer]:
+    def take(self, bytes_max: int, now: float = 0.0) -> list[Outgoing]:
         """The next buffers to send, about ``bytes_max`` in all; empty when there is nothing."""
-        buffers: list[SendBuffer] = self._take_signs_of_life()
+        buffers: list[Outgoing] = self._take_signs_of_life()
         for name, failure in self._table.take_resets().items():
             buffers.append(encode_frame(Kind.RESET, control.encode_reset(name, failure)))
-        self.scheduler.take(bytes_max, self.channels, buffers)
+        self.scheduler.take(bytes_max, self.channels, buffers, now)
         self._take_requests(buffers)
         return join_small(buffers)
 
-    def _take_signs_of_life(self) -> list[SendBuffer]:
-        signs: list[SendBuffer] = []
+    def _take_signs_of_life(self) -> list[Outgoing]:
+        signs: list[Outgoing] = []
         if self._pong is not None:
             signs.append(encode_frame(Kind.PONG, sequence=self._pong))
             self._pong = None
@@ -465,7 +462,7 @@ class OutboundSession:
             self._ping = False
         return signs
 
-    def _take_requests(self, buffers: list[SendBuffer]) -> None:
+    def _take_requests(self, buffers: list[Outgoing]) -> None:
         """Append a flush PING after the frames that it covers, and CLOSE after all frames."""
         if self._flush_sent < self._flush_wanted and all(
             channel.past_flush_mark for channel in self._by_number.values()
@@ -480,12 +477,12 @@ class OutboundSession:
         return all(channel.idle for channel in self._by_number.values())
 
 
-def join_small(buffers: Iterable[SendBuffer]) -> list[SendBuffer]:
+def join_small(buffers: Iterable[Outgoing]) -> list[Outgoing]:
     """Join neighbouring byte strings: frame headers, metadata, control frames."""
-    joined: list[SendBuffer] = []
+    joined: list[Outgoing] = []
     for kind, run in groupby(buffers, type):
         if kind is bytes:
-            joined.append(b"".join(run))
+            joined.append(b"".join(cast("Iterable[bytes]", run)))
         else:
             joined += run
     return joined

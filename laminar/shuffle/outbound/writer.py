@@ -2,18 +2,25 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
+from threading import Lock
+from typing import cast
 
 import anyio
 
 from laminar.config import ShuffleConfig
 from laminar.errors import StreamError
-from laminar.net.stream import ByteStream
+from laminar.net.stream import ByteStream, SendBuffer
 from laminar.net.tls import RECORD_BYTES
+from laminar.shuffle.compression.threads import offload
+from laminar.shuffle.outbound.channel_scheduler import ToCompress
 from laminar.shuffle.outbound.session import OutboundSession
 
 WRITE_BYTES = 2 * 1024 * 1024
 """Approximate size of one write to the stream."""
+
+ADAPTIVE_WRITE_BYTES = 512 * 1024
+"""The same with compression, whose level cannot change within a write."""
 
 
 class Writer:
@@ -36,11 +43,11 @@ class Writer:
 
         Calls ``renew`` when the connection has reached its byte limit.
         """
-        session = self._session
+        session, adaptive = self._session, self._session.scheduler.rule is not None
         bytes_max = session.scheduler.bytes_sent + self._config.connection_bytes_max
         try:
             while not session.said_goodbye:
-                buffers = session.take(WRITE_BYTES)
+                buffers = await self._take_compressed() if adaptive else self._take_plain()
                 if buffers:
                     await stream.send_vectored(buffers)
                     bytes_max -= len(buffers) * RECORD_BYTES  # each takes at least one TLS record
@@ -54,3 +61,25 @@ class Writer:
             stream.close()  # the reader then fails and ends the connection
         finally:
             self.sleeps = None
+
+    def _take_plain(self) -> Sequence[SendBuffer]:
+        return cast("list[SendBuffer]", self._session.take(WRITE_BYTES))
+
+    async def _take_compressed(self) -> Sequence[SendBuffer]:
+        """Take the next buffers, with the frames compressed that the rule has chosen."""
+        taken = self._session.take(ADAPTIVE_WRITE_BYTES, anyio.current_time())
+        tasks = [item for item in taken if isinstance(item, ToCompress)]
+        if not tasks:
+            return cast("list[SendBuffer]", taken)
+        for task in tasks:
+            if task.body.shared and task.body.lock is None:
+                task.body.lock = Lock()
+        size = sum(task.frame.size for task in tasks)
+        results = iter(await offload(lambda: [t.body.compress(t.level) for t in tasks], size))
+        buffers: list[SendBuffer] = []
+        for item in taken:
+            if isinstance(item, ToCompress):
+                buffers += self._session.scheduler.finish(item.frame, next(results))
+            else:
+                buffers.append(item)
+        return buffers
