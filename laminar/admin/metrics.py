@@ -122,6 +122,11 @@ METRICS: Final[tuple[Metric, ...]] = (
             "Bytes written, including retransmissions.",
         ),
         (
+            "laminar_shuffle_wire_unencoded_bytes_total",
+            "bytes_unencoded",
+            "Bytes that would have been written without compression.",
+        ),
+        (
             "laminar_shuffle_wire_sent_frames_total",
             "frames_sent",
             "Frames written, including retransmissions.",

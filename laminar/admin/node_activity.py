@@ -20,6 +20,7 @@ def node_activity(node: NodeStatistics) -> Activity:
     """The activity of a node, and of its peers as it sees them."""
     names = sorted({*node.members, *node.sender.peers, *node.receiver.peers, node.node})
     sent = {peer: link.bytes_sent for peer, link in node.sender.peers.items()}
+    unencoded = {peer: link.bytes_unencoded for peer, link in node.sender.peers.items()}
     received = {
         peer: sum(channel.bytes for channel in session.channels.values())
         for peer, session in node.receiver.peers.items()
@@ -28,7 +29,7 @@ def node_activity(node: NodeStatistics) -> Activity:
         peer: sum(channel.window_used_bytes for channel in session.channels.values())
         for peer, session in node.receiver.peers.items()
     }
-    for bytes_by_peer in (sent, received, unconsumed):
+    for bytes_by_peer in (sent, unencoded, received, unconsumed):
         bytes_by_peer[node.node] = sum(bytes_by_peer.values())
     jobs = node.jobs.values()
     rows = (
@@ -40,6 +41,7 @@ def node_activity(node: NodeStatistics) -> Activity:
         totals=(
             *(rows if jobs else ()),
             Figure("sent", sent[node.node], "bytes"),
+            Figure("before compression", unencoded[node.node], "bytes"),
             Figure("received", received[node.node], "bytes"),
         ),
         workers=tuple(
@@ -48,6 +50,7 @@ def node_activity(node: NodeStatistics) -> Activity:
                 _state(node, name),
                 (
                     Figure("sent", sent.get(name, 0), "bytes"),
+                    Figure("before compression", unencoded.get(name, 0), "bytes"),
                     Figure("received", received.get(name, 0), "bytes"),
                     Figure("not consumed", unconsumed.get(name, 0), "bytes"),
                 ),

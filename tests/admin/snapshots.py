@@ -42,6 +42,7 @@ LINK = LinkStatistics(
     frames_sent=23,
     bytes_sent=24,
     channels={"orders": SENT},
+    bytes_unencoded=25,
 )
 PEER = PeerStatistics(
     alive=False, silent_s=None, connections=31, duplicates=32, channels={"orders": RECEIVED}

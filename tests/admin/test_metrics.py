@@ -53,6 +53,7 @@ VALUES = [
     ("shuffle_send_blocked_seconds_total", TO_B, 7.5),
     ("shuffle_send_reconnects_total", B, 21),
     ("shuffle_wire_sent_bytes_total", B, 24),
+    ("shuffle_wire_unencoded_bytes_total", B, 25),
     ("shuffle_wire_sent_frames_total", B, 23),
     ("shuffle_send_connected", B, 1),
     ("shuffle_send_silence_seconds", B, 20.5),

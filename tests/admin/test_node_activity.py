@@ -12,6 +12,7 @@ def test_all_that_a_node_knows_of_the_others():
         ("rows read", 101),
         ("rows written", 102),
         ("sent", 24),
+        ("before compression", 25),
         ("received", 13),
     ]
     assert [(worker.name, worker.state) for worker in found.workers] == [
@@ -20,7 +21,7 @@ def test_all_that_a_node_knows_of_the_others():
         ("c", "dead"),
     ]
     for worker in found.workers[:2]:  # what is with b is all that there is
-        assert [figure.value for figure in worker.figures] == [24, 13, 14]
+        assert [figure.value for figure in worker.figures] == [24, 25, 13, 14]
     assert found.waited_s == {("a", "b"): 7.5}
     assert found.notes == (
         "job sums: 104 workers, checkpoint 107 took 108.5 s, 106.5 s behind",
