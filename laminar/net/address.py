@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import ipaddress
+import re
 from functools import lru_cache
 from typing import Final
 
@@ -29,6 +30,32 @@ def parse_addr(addr: str) -> tuple[str, int]:
     if not colon or not host or not port.isascii() or not port.isdigit() or int(port) > 65535:
         raise ConfigError(f"an address must have the form 127.0.0.1:4000, got {addr!r}")
     return host, int(port)
+
+
+def listen_addrs(listen: str) -> list[str]:
+    """The addresses to try for ``listen``: itself, or one per port of ``host:9000-9100``.
+
+    Raises :class:`~laminar.errors.ConfigError` when it has neither form.
+    """
+    host, _, ports = str(listen).rpartition(":")
+    if not host or "-" not in ports:
+        parse_addr(listen)
+        return [listen]
+    addrs = [f"{host}:{port}" for port in parse_ports(ports)]
+    parse_addr(addrs[0])
+    return addrs
+
+
+def parse_ports(text: str) -> range:
+    """The ports of ``9000-9100``, both ends included, or of a single ``9000``.
+
+    Raises :class:`~laminar.errors.ConfigError` for anything else.
+    """
+    found = re.fullmatch(r"([0-9]{1,5})(?:-([0-9]{1,5}))?", text)
+    first, last = (int(found[1]), int(found[2] or found[1])) if found else (0, 0)
+    if not 1 <= first <= last <= 65535:
+        raise ConfigError(f"expected ports from 1 to 65535 like 9000-9100, got {text!r}")
+    return range(first, last + 1)
 
 
 def shard_of(addr: str) -> int:
@@ -66,7 +93,7 @@ def reaches_beyond_loopback(addr: str) -> bool:
 
     A host that is not an IP address does not belong to the system's network.
     """
-    ip = ip_of(addr)
+    ip = _listen_ip(addr)
     return ip is not None and not (getattr(ip, "ipv4_mapped", None) or ip).is_loopback
 
 
@@ -75,5 +102,10 @@ def is_unspecified(addr: str) -> bool:
 
     Peers cannot connect to such an address.
     """
-    ip = ip_of(addr)
+    ip = _listen_ip(addr)
     return ip is not None and ip.is_unspecified
+
+
+def _listen_ip(addr: str) -> ipaddress.IPv4Address | ipaddress.IPv6Address | None:
+    """Like :func:`ip_of`, also for a range of ports."""
+    return ip_of(re.sub(r"(:[0-9]+)-[0-9]+$", r"\1", addr))

@@ -47,6 +47,10 @@ class Symptom(Enum):
             "path (tunnel, VPN or overlay), or allow ICMP"
         ),
     )
+    LARGE_DATAGRAMS = (
+        "small datagrams arrive but large ones do not",
+        "lower datagrams.datagram_bytes_max on all nodes to fit the MTU of the path",
+    )
     RESET = (
         "the connection was reset",
         (

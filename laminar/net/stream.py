@@ -12,6 +12,7 @@ from typing import Protocol, TypeAlias, cast
 import pyarrow as pa
 
 from laminar.errors import StreamBrokenError
+from laminar.net.address import parse_addr
 
 SendBuffer: TypeAlias = bytes | bytearray | memoryview | pa.Buffer
 """Anything with the buffer protocol that is not changed while it is being sent."""
@@ -78,9 +79,15 @@ def stalled_at(stream: ByteStream) -> int | None:
     return None if method is None else cast("int | None", method())
 
 
+def remote_addr(stream: ByteStream) -> str:
+    """The ``host:port`` at the other end; a placeholder without the optional attribute."""
+    return str(getattr(stream, "remote_addr", "")) or "unknown:0"
+
+
 def remote_host(stream: ByteStream) -> str:
-    """The host at the other end; empty for a stream without the optional attribute."""
-    return str(getattr(stream, "remote_host", ""))
+    """The host of :func:`remote_addr`; empty if it is unknown."""
+    host, port = parse_addr(remote_addr(stream))
+    return host if port else ""
 
 
 async def receive_exactly(stream: ByteStream, size: int) -> bytes:

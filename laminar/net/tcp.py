@@ -7,6 +7,7 @@ buffer. The transports of asyncio would copy both ways.
 
 from __future__ import annotations
 
+import errno
 import socket
 import struct
 import sys
@@ -19,7 +20,7 @@ import anyio
 from anyio.lowlevel import checkpoint
 
 from laminar.errors import StreamBrokenError, StreamClosedError
-from laminar.net.address import format_addr, parse_addr, shard_of
+from laminar.net.address import format_addr, listen_addrs, parse_addr, shard_of
 from laminar.net.happy_eyeballs import Target, connect_first
 from laminar.net.link_failure import NameLookupError
 from laminar.net.selector import encode_selector
@@ -57,9 +58,9 @@ class TcpStream:
     def __init__(self, sock: socket.socket) -> None:
         sock.setblocking(False)
         sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-        self.remote_host = ""
+        self.remote_addr = ""
         with suppress(OSError):  # already reset: the first call reports that
-            self.remote_host = str(sock.getpeername()[0])
+            self.remote_addr = format_addr(*sock.getpeername()[:2])
         self._stalled_at: int | None = None
         self._socket = sock
         self._closed = False
@@ -285,7 +286,7 @@ class TcpNetwork:
         return stream
 
     async def listen(self, addr: str) -> TcpListener:
-        """Listen at the first address the name resolves to.
+        """Listen as :func:`listening_socket` does.
 
         Raises :class:`~laminar.errors.StreamBrokenError` when it cannot be bound.
         """
@@ -301,22 +302,47 @@ def check_answers(addr: str, timeout_s: float) -> None:
 
 
 async def listening_socket(addr: str) -> socket.socket:
-    """A socket that listens at the first address the name resolves to.
+    """A socket that listens at ``addr``, or at the first free port of ``host:9000-9100``.
 
-    Raises :class:`~laminar.errors.StreamBrokenError` when it cannot be bound.
+    Of a name's addresses, the first one that this host has is used. Raises
+    :class:`~laminar.errors.StreamBrokenError` when it cannot be bound.
     """
-    target = (await _resolve(addr))[0]
+    addrs = listen_addrs(addr)
+    # Outside Linux, SO_REUSEADDR also lets a wildcard and a specific address share a port.
+    reuse = len(addrs) == 1 or sys.platform == "linux"
+    failure: OSError | None = None
+    for family, (host, *_) in await _resolve(addrs[0]):
+        for each in addrs:
+            try:
+                return _listen(family, (host, parse_addr(each)[1]), reuse=reuse)
+            except OSError as error:
+                failure = error
+                if error.errno != errno.EADDRINUSE:
+                    break
+        else:
+            if len(addrs) > 1:
+                raise no_free_port(addr) from failure
+            break
+    raise StreamBrokenError(f"cannot listen at {addr}: {failure}") from failure
+
+
+def no_free_port(listen: str) -> StreamBrokenError:
+    """The error for a range of ports that are all in use."""
+    return StreamBrokenError(
+        f"cannot listen at {listen}: all ports of the range are in use; widen it to at least one "
+        "port per process on this host"
+    )
+
+
+def _listen(family: int, address: tuple[str, int], *, reuse: bool) -> socket.socket:
+    sock = socket.socket(family, socket.SOCK_STREAM)
     try:
-        sock = socket.socket(target.family, socket.SOCK_STREAM)
-    except OSError as error:
-        raise StreamBrokenError(f"cannot listen at {addr}: {error}") from error
-    try:
-        sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-        sock.bind(target.address)
-        sock.listen(BACKLOG)
-    except OSError as error:
+        sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, reuse)
+        sock.bind(address)
+        sock.listen(BACKLOG)  # two sockets may bind one port, but only one can listen
+    except OSError:
         sock.close()
-        raise StreamBrokenError(f"cannot listen at {addr}: {error}") from error
+        raise
     return sock
 
 

@@ -24,7 +24,7 @@ from laminar.errors import (
     StreamUntrustedError,
 )
 from laminar.net.certificates import Certificates, reason_of
-from laminar.net.stream import ByteStream, Listener, Network, SendBuffer, remote_host, stalled_at
+from laminar.net.stream import ByteStream, Listener, Network, SendBuffer, remote_addr, stalled_at
 from laminar.reloading import ReloadStatistics
 
 CHUNK_BYTES: Final = 256 * 1024
@@ -43,7 +43,7 @@ class TlsStream:
     """
 
     def __init__(self, inner: ByteStream, context: ssl.SSLContext, *, server_side: bool) -> None:
-        self.remote_host = remote_host(inner)
+        self.remote_addr = remote_addr(inner)
         self._inner = inner
         self._incoming = ssl.MemoryBIO()
         self._outgoing = ssl.MemoryBIO()

@@ -4,13 +4,15 @@ from __future__ import annotations
 
 import ipaddress
 import socket
+import sys
+from contextlib import suppress
 from functools import lru_cache
 
 import anyio
 from anyio.lowlevel import checkpoint
 
 from laminar.errors import StreamBrokenError, StreamClosedError
-from laminar.net.address import format_addr, parse_addr, shard_addr, shard_of
+from laminar.net.address import format_addr, ip_of, is_unspecified, parse_addr, shard_addr, shard_of
 from laminar.net.link_failure import NameLookupError
 from laminar.net.selector import encode_selector, split_datagram
 
@@ -21,6 +23,12 @@ RECEIVE_BUFFER_BYTES = 1 << 20
 
 CALLS_BEFORE_YIELD = 16
 """Consecutive system calls without blocking after which the task yields to the event loop."""
+
+_IP_PKTINFO, _IPV6_PKTINFO = (8, 50) if sys.platform == "linux" else (26, 46)
+"""Python does not define these on every version and system."""
+
+_MAPPED = bytes(10) + b"\xff\xff"
+"""The prefix of an IPv4 address on an IPv6 socket."""
 
 
 class UdpSocket:
@@ -35,6 +43,26 @@ class UdpSocket:
         self._calls = 0
         host, port = sock.getsockname()[:2]
         self._local_addr = format_addr(host, port)
+        self.dual_stack = host == "::" and not sock.getsockopt(
+            socket.IPPROTO_IPV6, socket.IPV6_V6ONLY
+        )
+        """Whether this IPv6 socket also carries IPv4."""
+        self._source: tuple[int, int, bytes] | None = None
+        """The control message that selects the source address."""
+
+    def send_from(self, addr: str) -> None:
+        """Prefer the IP address of ``addr`` as the source, if this socket has a wildcard address.
+
+        The system would choose the first address of an interface, which peers may not know.
+        """
+        ip = ip_of(addr)
+        if ip is None or not is_unspecified(self._local_addr):
+            return
+        if self._socket.family == socket.AF_INET6:
+            packed = ip.packed if ip.version == 6 else _MAPPED + ip.packed
+            self._source = socket.IPPROTO_IPV6, _IPV6_PKTINFO, packed + bytes(4)
+        elif ip.version == 4:
+            self._source = socket.IPPROTO_IP, _IP_PKTINFO, bytes(4) + ip.packed + bytes(4)
 
     @property
     def local_addr(self) -> str:
@@ -62,8 +90,12 @@ class UdpSocket:
         seconds, and waiting would block the traffic to all other hosts.
         """
         try:
-            target = _numeric(addr, self._socket.family)
+            target = _numeric(addr, self._socket.family, self.dual_stack)
             selector = encode_selector(shard_of(addr), self.shard or 0)
+            if self._source is not None:
+                with suppress(OSError):  # not a local address, as behind NAT, or not for this route
+                    self._socket.sendmsg([selector, datagram], [self._source], 0, target)
+                    return
             self._socket.sendto(selector + datagram, target)
         except (OSError, OverflowError) as error:
             raise self._translate(f"sending to {addr}", error) from error
@@ -95,7 +127,8 @@ class UdpSocket:
     def _take(self) -> tuple[str, bytes]:
         """Receive the next raw datagram, with its source address."""
         datagram, source = self._socket.recvfrom(DATAGRAM_BYTES_MAX)
-        return format_addr(source[0], source[1]), datagram
+        host = source[0].removeprefix("::ffff:") if "." in source[0] else source[0]
+        return format_addr(host, source[1]), datagram
 
     async def _breathe(self) -> None:
         """Yield to the event loop, so that a socket that never blocks does not starve tasks."""
@@ -141,14 +174,15 @@ async def source_host(addr: str) -> str:
 
     Raises :class:`~laminar.errors.StreamBrokenError` when there is no route to ``addr``.
     """
-    family, target = (await _resolve(addr))[0]
-    try:
-        with socket.socket(family, socket.SOCK_DGRAM) as sock:
-            sock.connect(target)  # sends nothing
-            host: str = sock.getsockname()[0]
-    except OSError as error:
-        raise StreamBrokenError(f"no route to {addr}: {error}") from error
-    return host
+    failure: OSError | None = None
+    for family, target in await _resolve(addr):  # a name may have addresses of both IP versions
+        try:
+            with socket.socket(family, socket.SOCK_DGRAM) as sock:
+                sock.connect(target)  # sends nothing
+                return str(sock.getsockname()[0])
+        except OSError as error:
+            failure = error
+    raise StreamBrokenError(f"no route to {addr}: {failure}") from failure
 
 
 async def _resolve(addr: str) -> list[tuple[socket.AddressFamily, tuple[str, int]]]:
@@ -161,13 +195,15 @@ async def _resolve(addr: str) -> list[tuple[socket.AddressFamily, tuple[str, int
 
 
 @lru_cache(maxsize=4096)
-def _numeric(addr: str, family: int) -> tuple[str, int]:
+def _numeric(addr: str, family: int, dual_stack: bool) -> tuple[str, int]:
     """Parse a numeric destination. DNS names are rejected, because resolving them would block."""
     try:
         host, port = parse_addr(addr)
         version = ipaddress.ip_address(host).version
     except ValueError as error:
         raise StreamBrokenError(f"{addr!r} is not a numeric address: {error}") from error
+    if version == 4 and dual_stack:
+        return f"::ffff:{host}", port
     if version != (4 if family == socket.AF_INET else 6):
         raise StreamBrokenError(f"{addr} does not match the IP version of this socket")
     return host, port

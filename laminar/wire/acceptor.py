@@ -27,7 +27,7 @@ from laminar.errors import (
     StreamUntrustedError,
 )
 from laminar.model import NodeId
-from laminar.net.address import parse_addr, reaches_beyond_loopback
+from laminar.net.address import listen_addrs, reaches_beyond_loopback
 from laminar.net.link_failure import LinkEnds, Symptom
 from laminar.net.stream import ByteStream, Listener, Network, remote_host, stalled_at
 from laminar.net.tasks import leave
@@ -101,7 +101,7 @@ class Acceptor:
         network: Network | None = None,
         rng: random.Random | None = None,
     ) -> None:
-        parse_addr(addr)
+        listen_addrs(addr)
         self.handlers: dict[Purpose, Handler] = {}
         self.status: Callable[[], bytes] = bytes
         """Returns the status that is sent to a probe along with this node's id."""

@@ -144,6 +144,7 @@ class GossipAgent(KeyMethods):
             sock.close()
             raise
         if isinstance(sock, UdpSocket):
+            sock.send_from(self._advertise or sock.local_addr)
             self._backup = BackupDriver(shared, sock, self._config, self._errors)
             self._backup.thread.start()
         self._tasks = tasks
@@ -316,11 +317,16 @@ class GossipAgent(KeyMethods):
     async def _resolve(self, name: str, limiter: anyio.CapacityLimiter) -> None:
         """Resolve ``name``, and give the core the addresses of this socket's IP version."""
         version = ip_version(self.local_addr)
+        dual_stack = isinstance(self._socket, UdpSocket) and self._socket.dual_stack
+        if dual_stack:
+            version = ip_version(self._advertise or self.local_addr) or version
         found: list[str] = []
         async with limiter:
             with suppress(StreamError, ConfigError):  # a peer may advertise an invalid address
                 found = await self._network.resolve(name)
         fitting = tuple(addr for addr in found if ip_version(addr) == version)
+        if dual_stack and not fitting:
+            fitting = tuple(found)
         if not fitting:
             self._errors["resolve"] += 1
         with self._require_core() as core:
