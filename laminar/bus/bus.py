@@ -32,6 +32,8 @@ from laminar.errors import (
     ProtocolError,
 )
 from laminar.model import Incarnation, NodeId
+from laminar.net.interfaces import source_host
+from laminar.net.link_failure import LinkEnds, Symptom
 from laminar.net.stream import ByteStream
 from laminar.net.tasks import leave
 from laminar.watching import Watchers
@@ -95,6 +97,8 @@ class Bus:
         """Cancel scope of each peer's connection task."""
         self._budgets: dict[NodeId, DialBudget] = {}
         """Dial budgets of the peers that have not connected since they were dialled."""
+        self._failing: dict[NodeId, tuple[float, str]] = {}
+        """Since when attempts to connect to a member have failed, and the latest reason."""
         self._generation = 0
         self._events: dict[NodeId, BusPeerEvent] = {}
         self._watchers: Watchers[NodeId, BusPeerEvent] = Watchers()
@@ -201,6 +205,11 @@ class Bus:
         """Disconnected members whose host accepts connections but whose process is silent."""
         return [peer for peer, budget in self._budgets.items() if budget.busy]
 
+    def failures(self) -> dict[NodeId, str]:
+        """Why each member is unreachable, for those that have been for half a reconnect timeout."""
+        since = anyio.current_time() - self._shuffle.reconnect_timeout_s / 2
+        return {peer: why for peer, (began, why) in self._failing.items() if began <= since}
+
     async def wait_connected(self, peer: str) -> None:
         """Wait until messages to ``peer`` can be sent."""
         async with self.watch_peers() as events:
@@ -232,6 +241,7 @@ class Bus:
     def leave(self, peer: NodeId) -> None:
         """Stop reconnecting to ``peer``, which is no longer a member."""
         self._addrs.pop(peer, None)
+        self._failing.pop(peer, None)
         if peer not in self._connections:
             self._events.pop(peer, None)
             self._budgets.pop(peer, None)
@@ -287,12 +297,17 @@ class Bus:
     async def _try_dial(self, peer: NodeId, purpose: Purpose) -> Dialled | None:
         addr, budget = self._addrs[peer], self._budgets.setdefault(peer, DialBudget(self._shuffle))
         try:
-            return await self._dial(peer, addr, purpose, budget)
+            dialled = await self._dial(peer, addr, purpose, budget)
         except Exception as error:  # noqa: BLE001 - no error may affect other peers
             _log.debug("no connection to %s at %s: %r", peer, addr, error)
             if peer not in self._connections:
                 self._note(BusPeerEvent(peer, False, 0, Incarnation(0), str(error)))
+                began, _ = self._failing.pop(peer, (anyio.current_time(), ""))
+                if peer in self._addrs and not budget.busy:
+                    self._failing[peer] = began, str(error)
             return None
+        self._failing.pop(peer, None)
+        return dialled
 
     async def _connect(self, peer: NodeId) -> bool:
         """Dial once and serve the connection until it ends; return whether a message arrived."""
@@ -312,6 +327,7 @@ class Bus:
             peer, generation, stream, self._shuffle, self._config, self._deliver, first
         )
         self._budgets.pop(peer, None)
+        self._failing.pop(peer, None)
         superseded = self._connections.get(peer)
         self._connections[peer] = connection
         if superseded is not None:
@@ -334,6 +350,12 @@ class Bus:
             if self._connections.get(peer) is connection:
                 del self._connections[peer]
                 generation, why = connection.generation, ending.reason
+                if ending.symptom is not None:
+                    addr = self._addrs.get(peer) or connection.remote_addr
+                    ends = LinkEnds(self._local, peer, addr, "TCP", source_host(addr))
+                    why = ends.describe(ending.symptom, why)
+                if ending.symptom is Symptom.LARGE_PACKETS:  # reconnecting would hide it
+                    _log.warning("control messages were lost: %s", why)
                 self._note(BusPeerEvent(peer, False, generation, incarnation, why, ending.goodbye))
 
     def _note(self, event: BusPeerEvent) -> None:

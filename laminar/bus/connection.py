@@ -18,7 +18,8 @@ from laminar.bus.queue import BoundedQueue
 from laminar.config import BusConfig, ShuffleConfig
 from laminar.errors import ProtocolError, StreamBrokenError, StreamError
 from laminar.model import NodeId
-from laminar.net.stream import ByteStream
+from laminar.net.link_failure import Symptom
+from laminar.net.stream import ByteStream, remote_addr
 from laminar.wire import control
 from laminar.wire.close_frame import close_frame
 from laminar.wire.frames import KIND_NAMES, Frame, FrameDecoder, Kind, encode_frame
@@ -36,6 +37,8 @@ class Ending:
     reason: str
     goodbye: bool = False
     """Whether the peer closed the connection gracefully."""
+    symptom: Symptom | None = None
+    """How the link failed, if the keepalive timed out."""
 
 
 class BusConnection:
@@ -60,6 +63,7 @@ class BusConnection:
         self.drained = anyio.Event()
         """Set when nothing more is written: after :meth:`close`, or at the end."""
         self.ended = anyio.Event()
+        self.remote_addr = remote_addr(stream)
         self._stream = stream
         self._deliver = deliver
         self._watchdog = Watchdog(stream, shuffle, self._ping)
@@ -108,7 +112,7 @@ class BusConnection:
                 try:
                     ending = await self._read(decoder, frames)
                 except StreamError as error:
-                    ending = Ending(str(self._watchdog.cause(error)))
+                    ending = Ending(str(self._watchdog.cause(error)), False, self._watchdog.symptom)
                 except ProtocolError as error:
                     ending = Ending(f"{self.peer} was disconnected: {error}")
                 except Exception as error:  # noqa: BLE001 - an internal bug; logged

@@ -18,7 +18,7 @@ from laminar.config import (
 )
 from laminar.errors import ConfigError
 from laminar.model import node_id
-from laminar.net.address import is_unspecified, parse_addr
+from laminar.net.address import is_unspecified, listen_addrs, parse_addr
 
 
 @dataclass(frozen=True, slots=True)
@@ -35,7 +35,8 @@ class NodeConfig:
     """The node's id, unique in its cluster."""
 
     listen: str = "127.0.0.1:0"
-    """``host:port`` for data over TCP and gossip over UDP; port 0 lets the system choose."""
+    """``host:port`` for data over TCP and gossip over UDP; port 0 lets the system choose, and
+    ``host:9000-9100`` takes the first free port of that range."""
 
     advertise: str | None = None
     """The ``host:port`` that peers connect to, if not ``listen``. The host can be a DNS name."""
@@ -112,7 +113,11 @@ class NodeConfig:
                 "seeds must be a tuple of addresses, even for one address: ('host:port',)"
             )
         self._check_voters()
-        parse_addr(self.listen)
+        if len(listen_addrs(self.listen)) > 1 and self.advertise is not None:
+            raise ConfigError(
+                f"`advertise` has one port, but `listen` is the range {self.listen}: listen on a "
+                "reachable address without `advertise`, or on one port"
+            )
         for addr in (*self.seeds, *self.peers.values()):
             parse_addr(addr)
         for peer in self.peers:

@@ -18,6 +18,7 @@ from laminar.consensus.membership import CLUSTER_VERSION
 from laminar.consensus.statistics import NO_QUORUM_ADVICE, UPGRADE_ADVICE, ConsensusStatistics
 from laminar.errors import NAMED_MAX
 from laminar.model import NodeId
+from laminar.net.link_failure import Symptom
 from laminar.node.status import Status
 
 ABSENT: Final = (
@@ -40,6 +41,8 @@ class Answer:
     """The same as a human-readable message."""
     gossips: bool = True
     """Whether the UDP probe succeeded; true if it does not apply."""
+    small_datagrams: bool = False
+    """Whether a small UDP probe succeeded after the full-size one failed."""
 
 
 @dataclass(slots=True)
@@ -146,6 +149,7 @@ def diagnose(findings: Findings, expected: int | Collection[str] | None) -> list
     verdicts += _quorum(findings)
     for node, status in findings.statuses.items():
         verdicts += [Verdict(Level.NOTE, f"node {node}", text) for text in status.refused]
+        verdicts += [Verdict(Level.WRONG, f"node {node}", text) for text in status.failed_links]
     verdicts.append(_presence(findings, expected))
     return verdicts
 
@@ -188,6 +192,9 @@ def _answered(addr: str, answer: Answer, missing: Collection[NodeId]) -> Iterato
             text,
             "the node is still starting, or this is a standalone ShuffleReceiver",
         )
+    elif answer.small_datagrams:
+        text, advice = Symptom.LARGE_DATAGRAMS.value
+        yield Verdict(Level.WRONG, about, f"{addr}: over UDP, {text}", advice, "UDP")
     elif not answer.gossips:
         advice = "open its port for UDP in both directions; gossip requires it"
         yield Verdict(

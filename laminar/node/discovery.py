@@ -10,7 +10,7 @@ from laminar.cluster.kv import SHUFFLE_ADDR_KEY, ClusterKv
 from laminar.cluster.memory import InMemoryKv
 from laminar.errors import ConfigError
 from laminar.model import Incarnation, NodeId
-from laminar.net.address import reaches_beyond_loopback
+from laminar.net.address import ip_of, reaches_beyond_loopback
 from laminar.net.datagram import DatagramNetwork
 from laminar.net.stream import Network
 from laminar.node.config import NodeConfig
@@ -43,12 +43,14 @@ async def join_gossip(
     """
     own = await stack.enter_async_context(AsyncExitStack())
 
-    async def join(_: int) -> tuple[Network, GossipAgent]:
-        listener = await network.listen(config.listen)
+    async def join(listen: str) -> tuple[Network, GossipAgent]:
+        listener = await network.listen(listen)
         own.callback(listener.close)
+        bound = listener.local_addr
         agent = GossipAgent(
             config.node,
-            at_port_of(config.listen, listener.local_addr),
+            # A name may have several addresses, of which the listener has chosen one.
+            bound if ip_of(bound) and not ip_of(listen) else at_port_of(listen, bound),
             seeds=config.seeds,
             advertise=config.advertise,
             cluster=config.shuffle.cluster,

@@ -131,13 +131,15 @@ class Doctor:
         except StreamError as error:
             answer.reason, answer.detail = "unreachable", str(error)
         if answer.node is not None and self._gossips:
-            answer.gossips = await self._gossips_at(addr)
+            answer.gossips = await self._gossips_at(addr, full_size=True)
+            if not answer.gossips:
+                answer.small_datagrams = await self._gossips_at(addr, full_size=False)
         found.append(answer)
 
-    async def _gossips_at(self, addr: str) -> bool:
+    async def _gossips_at(self, addr: str, *, full_size: bool) -> bool:
         config, network = self._config, self._datagrams
         settings = (config.shuffle.cluster, self._keyring, config.datagrams, network)
         try:
-            return await ping(addr, *settings, self._timeout_s) is not None
+            return await ping(addr, *settings, self._timeout_s, full_size=full_size) is not None
         except StreamError:  # this machine cannot send to that address
             return False

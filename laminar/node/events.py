@@ -73,6 +73,8 @@ FATES: Final[Mapping[MemberState, tuple[str, str]]] = {
 WARNINGS: Final = frozenset(
     (
         "alone",
+        "link_failed",
+        "not_ready",
         "renewed",
         "suspected",
         "died",

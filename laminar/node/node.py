@@ -28,6 +28,7 @@ from laminar.metadata.store import MetadataStore
 from laminar.metadata.voters import Voters
 from laminar.model import Incarnation, NodeId, node_id
 from laminar.net.datagram import DatagramNetwork
+from laminar.net.handover import HandedNetwork
 from laminar.net.stream import Network
 from laminar.net.tasks import leave, leave_with
 from laminar.net.tcp import TcpNetwork
@@ -41,8 +42,10 @@ from laminar.node.events import Event
 from laminar.node.incarnation_file import IncarnationFile
 from laminar.node.keys import NodeKeys
 from laminar.node.kv_membership import KvMembership
+from laminar.node.link_monitor import LinkMonitor
 from laminar.node.membership import Membership
 from laminar.node.peer_tracker import PeerTracker
+from laminar.node.readiness import wait_ready
 from laminar.node.status import Status, encode
 from laminar.partition.hash_names import HashName
 from laminar.partition.partitioner import Partitioner
@@ -108,6 +111,7 @@ class Node:
         self.jobs: dict[str, Callable[[], JobStatistics]] = {}
         """Callbacks for :meth:`statistics`, one per job that this node supervises, by name."""
         self._bus: Bus | None = None
+        self._links: LinkMonitor | None = None
         self._control_plane: ControlPlane | None = None
         self._sender: ShuffleSender | None = None
         self._receiver: ShuffleReceiver | None = None
@@ -148,6 +152,10 @@ class Node:
         tasks.start_soon(tracker.run, self.config.gossip.interval_s, self._stop)
         logger = EventLogger(self.id, membership, self.sender, self.receiver, self._agent)
         tasks.start_soon(logger.run)
+        self._links = LinkMonitor(self.config, self._keys.ring, self.bus, self._agent)
+        networks = self._network, self._datagram_network
+        if all(each is None or isinstance(each, HandedNetwork) for each in networks):
+            tasks.start_soon(self._links.run, self.local_addr)  # it probes with real sockets
         self.receiver.acceptor.status = partial(self._status, logger)
         tasks.start_soon(self._keys.follow, self.kv)
         if self._agent is not None:
@@ -328,27 +336,14 @@ class Node:
     async def ready(self, min_members: int = 1) -> list[NodeId]:
         """Wait until ``min_members`` nodes, this one included, are alive and reachable.
 
-        Returns their ids, sorted.
+        Returns their ids, sorted. After ``stall_warning_s``, it logs the links that fail.
         """
-        changed = anyio.Event()
-        members, addresses = self.watch_members(), self.kv.watch(SHUFFLE_ADDR_KEY)
-
-        async def note(watch: AbstractAsyncContextManager[AsyncIterator[object]]) -> None:
-            async with watch as changes:
-                async for _ in changes:
-                    changed.set()
-
-        async with anyio.create_task_group() as tasks:
-            tasks.start_soon(note, members)
-            tasks.start_soon(note, addresses)
-            while True:
-                changed = anyio.Event()
-                nodes = await self.reachable()
-                if len(nodes) >= min_members:
-                    tasks.cancel_scope.cancel()
-                    return nodes
-                await changed.wait()
-        raise ClosedError("unreachable")
+        watches = self.watch_members(), self.kv.watch(SHUFFLE_ADDR_KEY)
+        problems, warning_s = (
+            self._require(self._links).problems,
+            self.config.shuffle.stall_warning_s,
+        )
+        return await wait_ready(min_members, self.reachable, watches, problems, warning_s)
 
     def exchange(
         self,
@@ -469,7 +464,8 @@ class Node:
             self._require(self._control_plane).statistics(),
         )
         voters, calls_back = self.config.voters, self._agent is not None
-        return encode(Status(tuple(members), logger.refusals(), voters, consensus, calls_back))
+        refused, links = logger.refusals(), self._require(self._links).failures()
+        return encode(Status(tuple(members), refused, voters, consensus, calls_back, links))
 
     def _require(self, part: _T | None) -> _T:
         if part is None:

@@ -2,13 +2,15 @@
 
 from __future__ import annotations
 
+import errno
 from collections.abc import Awaitable, Callable
 from contextlib import AsyncExitStack
 from typing import Final, TypeVar
 
 from laminar.errors import StreamBrokenError
-from laminar.net.address import format_addr, parse_addr
+from laminar.net.address import format_addr, listen_addrs, parse_addr
 from laminar.net.stream import Listener, Network
+from laminar.net.tcp import no_free_port
 
 T = TypeVar("T")
 
@@ -17,22 +19,26 @@ PORT_ATTEMPTS: Final = 8
 
 
 async def open_at_one_port(
-    listen: str, stack: AsyncExitStack, parts: Callable[[int], Awaitable[T]]
+    listen: str, stack: AsyncExitStack, parts: Callable[[str], Awaitable[T]]
 ) -> T:
-    """Call ``parts`` to bind all listeners at ``listen`` into ``stack``, and return its result.
+    """Call ``parts`` with an address to bind all listeners into ``stack``, and return its result.
 
-    With port 0 it is retried, with the attempt number from 0, until a port is free for all of them.
-    Raises :class:`~laminar.errors.StreamBrokenError` if none is.
+    With port 0 or a range of ports, it is retried until a port is free for all of them. Raises
+    :class:`~laminar.errors.StreamBrokenError` if none is.
     """
-    _, port = parse_addr(listen)
-    attempt = 0
+    addrs = listen_addrs(listen)
+    is_range = len(addrs) > 1
+    if not parse_addr(addrs[0])[1]:
+        addrs *= PORT_ATTEMPTS
     while True:
         try:
-            return await parts(attempt)
-        except StreamBrokenError:
+            return await parts(addrs.pop(0))
+        except StreamBrokenError as error:
             await stack.aclose()
-            attempt += 1
-            if port or attempt == PORT_ATTEMPTS:
+            in_use = getattr(error.__cause__, "errno", errno.EADDRINUSE) == errno.EADDRINUSE
+            if is_range and in_use and not addrs:
+                raise no_free_port(listen) from error
+            if not addrs or (is_range and not in_use):
                 raise
 
 

@@ -26,6 +26,8 @@ class Status:
     """The state of its replica, if it has one. Laminar 0.1.0 does not report it."""
     calls_back: bool = False
     """Whether it serves reverse probes, which need gossip and Laminar 0.2."""
+    failed_links: tuple[str, ...] = ()
+    """Descriptions of its links to other nodes that fail now."""
 
 
 def encode(status: Status) -> bytes:

@@ -34,7 +34,7 @@ from laminar.net.udp import UdpNetwork, UdpSocket
 from laminar.node.config import NodeConfig
 from laminar.node.event_logger import log
 from laminar.node.events import Event
-from laminar.node.shared_port import at_port_of, open_at_one_port
+from laminar.node.shared_port import open_at_one_port
 from laminar.sharding.process import ShardProcess
 from laminar.sharding.shard import Shard, ShardFunction
 
@@ -143,10 +143,10 @@ class Supervisor:
         listen, shuffle = self._config.listen, self._config.shuffle
         own = await stack.enter_async_context(AsyncExitStack())
 
-        async def bind(_: int) -> tuple[TcpListener, UdpSocket]:
-            listener = await TcpNetwork().listen(listen)
+        async def bind(addr: str) -> tuple[TcpListener, UdpSocket]:
+            listener = await TcpNetwork().listen(addr)
             own.callback(listener.close)
-            sock = await UdpNetwork().bind(at_port_of(listen, listener.local_addr))
+            sock = await UdpNetwork().bind(listener.local_addr)
             own.callback(sock.close)
             return listener, sock
 

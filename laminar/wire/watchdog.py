@@ -79,6 +79,11 @@ class Watchdog:
         return stalled_at(self._stream) is not None
 
     @property
+    def symptom(self) -> Symptom | None:
+        """Why the keepalive has timed out, if it has."""
+        return self._keepalive.symptom
+
+    @property
     def large_packets_dropped(self) -> bool:
         """Whether the keepalive has timed out on a stall, while the peer's host responded."""
         return self._keepalive.symptom is Symptom.LARGE_PACKETS

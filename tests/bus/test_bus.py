@@ -325,6 +325,36 @@ def test_who_is_too_busy_to_connect_is_told_from_who_is_not_there(busy, newcomer
     simulate(1, scenario)
 
 
+def test_a_path_that_drops_large_messages_is_reported(caplog):
+    async def scenario(simulation):
+        async with Buses(simulation, "ab") as buses:
+            simulation.network.drop_large("b", "a", 1280)
+            buses["b"].try_send("a", "code", bytes(5000))
+            await anyio.sleep(SHUFFLE.keepalive_timeout_s + 2 * SHUFFLE.keepalive_interval_s)
+
+    simulate(1, scenario)
+    (warning,) = caplog.messages
+    assert warning.startswith("control messages were lost: TCP from b to a at a:1: ")
+    assert "MTU" in warning
+
+
+def test_an_unreachable_member_is_a_failure_until_it_connects_and_a_busy_one_is_not():
+    async def scenario(simulation):
+        async with Buses(simulation, "abc", connect=False) as buses:
+            simulation.network.cut("b", "a", one_way=True)
+            simulation.network.host("c").pause()
+            for peer in "bc":
+                buses["a"].join(peer, f"{peer}:1")
+            await anyio.sleep(SHUFFLE.reconnect_timeout_s)
+            assert buses["a"].failures().keys() == {"b"}
+            assert buses["a"].failures()["b"].startswith("TCP from a to b at b:1: no answer; ")
+            simulation.network.calm()
+            await buses["a"].wait_connected("b")
+            assert buses["a"].failures() == {}
+
+    simulate(1, scenario)
+
+
 class DeafStream:
     """Takes nothing more, and its peer's host gives signs of life only now and then."""
 

@@ -6,6 +6,7 @@ kernel that lets everybody make namespaces of their own.
 """
 
 import itertools
+import json
 import os
 import shutil
 import subprocess
@@ -18,6 +19,7 @@ from typing import NamedTuple
 import pytest
 
 NETWORK = "10.77.0"
+NETWORK6 = "fd77:"
 NOWHERE = "02:00:00:00:00:00"
 """A hardware address that nobody has: a switch carries what goes there, and it ends there."""
 
@@ -44,7 +46,7 @@ class Lan:
             subprocess.run([*lan.inside("a"), "ping", "-c1", lan.ip("b")])
     """
 
-    def __init__(self, *hosts: str, rootless: bool | None = None) -> None:
+    def __init__(self, *hosts: str, rootless: bool | None = None, ipv6: bool = False) -> None:
         """``rootless``: as a user who is nobody; where root is not needed that is the way."""
         self._hosts = hosts
         self._rootless = _way.rootless if rootless is None else rootless
@@ -54,7 +56,10 @@ class Lan:
         self._ips: dict[str, str] = {}
         self._names = ""
         """A file in the form of ``/etc/hosts``."""
-        self._free = map(f"{NETWORK}.{{}}".format, itertools.count(1))
+        self._aliases: list[str] = []
+        self._free = map(
+            (f"{NETWORK6}:{{}}" if ipv6 else f"{NETWORK}.{{}}").format, itertools.count(1)
+        )
         self._stack = ExitStack()
 
     def __enter__(self):
@@ -79,6 +84,11 @@ class Lan:
     def ip(self, host: str) -> str:
         """The address of ``host``."""
         return self._ips[host]
+
+    def addr(self, host: str, port: int | str) -> str:
+        """``host:port`` with the address of ``host``."""
+        ip = self._ips[host]
+        return f"[{ip}]:{port}" if ":" in ip else f"{ip}:{port}"
 
     def name(self, host: str) -> str:
         """The name that ``host`` has whatever its address; all hosts know it."""
@@ -109,6 +119,36 @@ class Lan:
     def unblock(self, source: str, target: str) -> None:
         """Let it through again."""
         self._ip(source, "neigh", "del", self._ips[target], "dev", "eth0")
+
+    def drop(self, host: str, *matches: str) -> None:
+        """Silently drop what arrives at ``host`` and fits an nftables match; replaces earlier ones.
+
+        For example ``udp dport 7946`` or ``meta length > 1280``. Mark the test ``needs("nft")``.
+        """
+        rules = "".join(f"iifname != lo {match} drop; " for match in matches)
+        chain = f"chain arriving {{ type filter hook prerouting priority -500; {rules}}}"
+        _run(*self.inside(host), "nft", f"flush ruleset; table inet faults {{ {chain}; }}")
+
+    def limit(self, host: str, mbit: float) -> None:
+        """Limit the rate at which ``host`` sends. Mark the test ``needs("tc")``."""
+        shape = f"root tbf rate {mbit}mbit burst 16kb latency 50ms"
+        _run(*self.inside(host), "tc", "qdisc", "replace", "dev", "eth0", *shape.split())
+
+    def sent_bytes(self, host: str) -> int:
+        """The bytes that ``host`` has put on the network."""
+        (link,) = json.loads(self._ip(host, "-json", "-stats", "link", "show", "eth0"))
+        return link["stats64"]["tx"]["bytes"]
+
+    def add_address(self, host: str) -> str:
+        """Give ``host`` another address, which the system does not choose as a source."""
+        ip = next(self._free)
+        self._add_ip(host, ip, *(("preferred_lft", "0") if ":" in ip else ()))
+        return ip
+
+    def add_name(self, name: str, *ips: str) -> None:
+        """Let ``name`` resolve to ``ips`` on all hosts."""
+        self._aliases += [f"{ip} {name}\n" for ip in ips]
+        self._write_names()
 
     def renumber(self, host: str) -> None:
         """Take the address of ``host`` away, and give it one that nobody has had."""
@@ -141,12 +181,19 @@ class Lan:
 
     def _number(self, host: str) -> None:
         self._ips[host] = next(self._free)
-        self._ip(host, "addr", "add", f"{self._ips[host]}/24", "dev", "eth0")
-        names = [f"{ip} {self.name(each)}\n" for each, ip in self._ips.items()]
-        Path(self._names).write_text("".join(["127.0.0.1 localhost\n", *names]))
+        self._add_ip(host, self._ips[host])
+        self._write_names()
 
-    def _ip(self, host: str, *what: str) -> None:
-        _run(*self._enter, "ip", "-netns", self._namespace(host), *what)
+    def _add_ip(self, host: str, ip: str, *options: str) -> None:
+        address = (f"{ip}/64", "nodad") if ":" in ip else (f"{ip}/24",)
+        self._ip(host, "addr", "add", *address, "dev", "eth0", *options)
+
+    def _write_names(self) -> None:
+        names = [f"{ip} {self.name(each)}\n" for each, ip in self._ips.items()]
+        Path(self._names).write_text("".join(["127.0.0.1 localhost\n", *names, *self._aliases]))
+
+    def _ip(self, host: str, *what: str) -> str:
+        return _run(*self._enter, "ip", "-netns", self._namespace(host), *what)
 
 
 @contextmanager
@@ -192,3 +239,9 @@ def _find_way() -> _Way:
 
 _way = _find_way()
 missing = pytest.mark.skipif(bool(_way.why_not), reason=f"NOT TESTED ON REAL HOSTS: {_way.why_not}")
+
+
+def needs(command: str) -> pytest.MarkDecorator:
+    """Skip a test, and say so, if ``command`` is not installed."""
+    reason = f"NOT TESTED ON REAL HOSTS: no `{command}` on the path"
+    return pytest.mark.skipif(shutil.which(command) is None, reason=reason)

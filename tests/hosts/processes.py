@@ -2,6 +2,7 @@
 
 import json
 import os
+import re
 import subprocess
 import sys
 import threading
@@ -101,6 +102,18 @@ class NodeProcess:
     def wait_told(self, event: str, **fields) -> dict:
         """Wait for the first such event."""
         return self._wait(f"{event} {fields}", lambda: self.told(event, **fields))[0]
+
+    def wait_text(self, event: str, pattern: str) -> str:
+        """Wait for such an event whose text matches ``pattern``."""
+
+        def texts() -> list[str]:
+            return [it["text"] for it in self.told(event) if re.search(pattern, it["text"])]
+
+        return self._wait(f"{event} {pattern!r}", texts)[0]
+
+    def resume(self) -> None:
+        """End the pause of a process that waits for a line."""
+        self._order("")
 
     def wait_members(self, **states: str) -> None:
         """Wait until these members are in these states."""

@@ -1,11 +1,15 @@
 """One port for TCP and UDP, or none."""
 
-from contextlib import AsyncExitStack
+from contextlib import AsyncExitStack, closing
 
 import pytest
 
-from laminar.errors import StreamBrokenError
+from laminar import Node, NodeConfig
+from laminar.errors import ConfigError, StreamBrokenError
+from laminar.net.udp import UdpNetwork
+from laminar.node.discovery import check_exposure
 from laminar.node.shared_port import PORT_ATTEMPTS, at_port_of, open_at_one_port
+from tests.net.ports import free_range
 
 
 class Parts:
@@ -16,7 +20,8 @@ class Parts:
         self._stack = stack
         self._succeeds_at = succeeds_at
 
-    async def open(self, attempt):
+    async def open(self, addr):
+        attempt = self.left
         self._stack.callback(self._leave)
         if attempt < self._succeeds_at:
             raise StreamBrokenError("taken")
@@ -47,3 +52,22 @@ async def test_there_is_an_end_to_it(listen, attempts):
 def test_the_port_of_another():
     assert at_port_of("example:0", "127.0.0.1:7946") == "example:7946"
     assert at_port_of("[::1]:0", "[::1]:7946") == "[::1]:7946"
+
+
+async def test_nodes_take_the_first_port_of_a_range_that_is_free_for_tcp_and_udp():
+    ports = free_range(3)
+    listen = f"127.0.0.1:{ports[0]}-{ports[-1]}"
+    with closing(await UdpNetwork().bind(f"127.0.0.1:{ports[0]}")):
+        async with Node(NodeConfig("a", listen)) as a, Node(NodeConfig("b", listen)) as b:
+            assert [a.local_addr, b.local_addr] == [f"127.0.0.1:{port}" for port in ports[1:]]
+            with pytest.raises(StreamBrokenError, match=f"{listen}: all ports of the range"):
+                await Node(NodeConfig("c", listen)).__aenter__()
+
+
+async def test_a_range_does_not_evade_the_checks_of_an_address():
+    with pytest.raises(ConfigError, match="set `advertise`"):
+        NodeConfig("a", "0.0.0.0:9000-9100")
+    with pytest.raises(ConfigError, match="is the range"):
+        NodeConfig("a", "0.0.0.0:9000-9100", advertise="a:9000")
+    with pytest.raises(ConfigError, match="without authentication"):
+        check_exposure(NodeConfig("a", "10.0.0.1:9000-9100"), None)

@@ -1,6 +1,8 @@
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from laminar.net.link_failure import Symptom
 from laminar.wire.keepalive import Keepalive, Verdict
 
 INTERVAL_S, TIMEOUT_S = 1.0, 4.0
@@ -84,3 +86,22 @@ def test_to_ask_when_takes_nothing_away_from_the_next_look():
     assert keepalive.look(102.0) is Verdict.FINE
     keepalive.heard_at(102.5)
     assert keepalive.look(103.0) is Verdict.PING
+
+
+@pytest.mark.parametrize(
+    ("stalled_at", "host_heard", "symptom"),
+    [
+        (lambda look: 7, True, Symptom.LARGE_PACKETS),
+        (lambda look: 7, False, Symptom.NO_ANSWER),
+        (lambda look: look // 4, True, None),  # lossy, but it progresses
+        (lambda look: None, True, None),  # busy
+    ],
+)
+def test_only_a_stall_without_progress_ends_a_connection(stalled_at, host_heard, symptom):
+    keepalive = Keepalive(3, 12, 0)
+    for look in range(1, 100):
+        verdict = keepalive.look(3 * look, host_heard=host_heard, stalled_at=stalled_at(look))
+        if verdict is Verdict.DEAD:
+            assert 12 < 3 * look <= 18
+            break
+    assert keepalive.symptom is symptom

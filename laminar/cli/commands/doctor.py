@@ -23,7 +23,7 @@ from laminar.cli.text import plural, printable
 from laminar.deprecation import deprecated
 from laminar.errors import ConfigError
 from laminar.model import NODE_ID_LENGTH_MAX
-from laminar.net.address import format_addr, parse_addr
+from laminar.net.address import format_addr, listen_addrs, parse_addr
 from laminar.net.tcp import TcpNetwork
 from laminar.node.callback import REACHED, request_callbacks
 from laminar.node.config import NodeConfig
@@ -95,12 +95,13 @@ def _local_addr(arguments: argparse.Namespace, config: NodeConfig) -> str | None
     if not arguments.config or arguments.seed or arguments.listen or arguments.advertise:
         return None
     addresses = filter(None, (config.advertise, config.listen))
-    return next((addr for addr in addresses if parse_addr(addr)[1]), None)
+    single = (addr for addr in addresses if listen_addrs(addr) == [addr])
+    return next((addr for addr in single if parse_addr(addr)[1]), None)
 
 
 async def _at_free_port(config: NodeConfig, advertise: str) -> NodeConfig:
     """The configured port may belong to a running node."""
-    host, _ = parse_addr(config.listen)
+    host, _ = parse_addr(listen_addrs(config.listen)[0])
     with closing(await TcpNetwork().listen(format_addr(host, 0))) as listener:
         free = listener.local_addr
     return replace(config, listen=free, advertise=at_port_of(advertise, free))

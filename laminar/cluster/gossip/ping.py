@@ -14,6 +14,7 @@ from typing import Final
 import anyio
 
 from laminar.cluster.gossip.codec import MessageWriter
+from laminar.cluster.gossip.message_builder import SYN_BYTES_MIN
 from laminar.cluster.gossip.messages import TAG_BYTES, Digest, Heartbeats, Kind
 from laminar.config import DatagramConfig
 from laminar.errors import ProtocolError
@@ -34,9 +35,12 @@ async def ping(
     config: DatagramConfig,
     network: DatagramNetwork,
     timeout_s: float,
+    *,
+    full_size: bool = True,
 ) -> NodeId | None:
     """Return the node that gossips at the numeric address ``addr``, or ``None`` on timeout.
 
+    The request is as large as a datagram may be, or small without ``full_size``.
     Raises :class:`~laminar.errors.StreamBrokenError` when the system refuses to send.
     """
     name = NodeId(f"ping-{secrets.token_hex(8)}")  # unique, or a node would drop it as an echo
@@ -45,7 +49,8 @@ async def ping(
     writer = MessageWriter(Kind.SYN, own, sealer.payload_bytes_max)
     writer.add(Heartbeats(0, b"", bytes(TAG_BYTES)))
     writer.leaves_out_own = True
-    writer.pad(sealer.payload_bytes_max)  # the reply is limited to the request's size
+    # The reply is limited to the request's size.
+    writer.pad(sealer.payload_bytes_max if full_size else SYN_BYTES_MIN)
     question = writer.finish()
     version = ipaddress.ip_address(parse_addr(addr)[0]).version
     sock = await network.bind("0.0.0.0:0" if version == 4 else "[::]:0")
