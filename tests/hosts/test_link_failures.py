@@ -142,7 +142,7 @@ def test_udp_that_fails_later_is_named_although_tcp_keeps_the_members_alive(stac
     doctor = [
         sys.executable,
         "-m",
-        "laminar",
+        "laminar.cli",
         "doctor",
         "--keys",
         keys,
