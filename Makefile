@@ -123,7 +123,7 @@ $(DEMO_DIR)/lineitem.parquet: | $(VENV)/demo/.ready
 
 demo: $(VENV)/demo/.ready $(DEMO_DIR)/lineitem.parquet
 	$(DEMO)/laminar shuffle $(DEMO_DIR)/lineitem.parquet --by l_orderkey \
-	    --out $(DEMO_DIR)/out --partitions 16 --overwrite
+	    --out $(DEMO_DIR)/out --partitions 16 --workers 2 --overwrite
 	$(DEMO)/python examples/verify_repartition.py $(DEMO_DIR)/lineitem.parquet \
 	    $(DEMO_DIR)/out --by l_orderkey
 

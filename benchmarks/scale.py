@@ -14,7 +14,7 @@ from collections import Counter
 from collections.abc import Callable, Iterable, Mapping
 from itertools import count
 
-from laminar.io.read.plan import SPLITS_PER_WORKER, Split
+from laminar.io.read.plan import SPLITS_PER_READER, Split
 from laminar.repartition.protocol import (
     AnyMessage,
     Done,
@@ -48,7 +48,7 @@ class Fleet:
     """Workers that do what they are told; ``slow`` ones take so many times as long."""
 
     def __init__(self, workers: int, slow: Mapping[int, float] | None = None) -> None:
-        self.splits = workers * SPLITS_PER_WORKER
+        self.splits = workers * SPLITS_PER_READER
         self.heard: Counter[str] = Counter()
         """Messages by kind,"""
         self.heard_bytes = self.said_bytes = 0
@@ -115,8 +115,8 @@ class Fleet:
             self._at(end, lambda: self._end_read(worker, life, order))
         elif isinstance(order, Forget):
             self._tell_received(worker)
-            lost = order.lost
-            self._say(Forgot(lost, None, {}), lambda: scheduler.forgot(worker, lost, None, {}))
+            lost, reads = order.lost, order.reads
+            self._say(Forgot(lost, reads, ()), lambda: scheduler.forgot(worker, lost, reads, ()))
         elif isinstance(order, Readmit):
             back, life = order.back, order.life
             self._say(Readmitted(back, life), lambda: scheduler.readmitted(worker, back, life))
@@ -158,7 +158,7 @@ def main() -> None:
     cases: dict[str, tuple[dict[int, float], dict[float, int]]] = {
         "all goes well": ({}, {}),
         "one worker is four times as slow": ({1: 4.0}, {}),
-        "one worker is lost half-way": ({}, {SPLITS_PER_WORKER / 2 + 0.01: 1}),
+        "one worker is lost half-way": ({}, {SPLITS_PER_READER / 2 + 0.01: 1}),
     }
     for name, (slow, losses) in cases.items():
         fleet = Fleet(workers, slow)

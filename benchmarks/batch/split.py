@@ -21,10 +21,13 @@ from laminar.partition.hashing import hash_columns
 from laminar.repartition.placement import owners
 from laminar.repartition.planner.planning import make_plan
 from laminar.repartition.planner.split_reader import SplitReader
+from laminar.repartition.scheduler import Read
 from laminar.repartition.spec import JobSpec
 from laminar.repartition.worker.collector import Collector
-from laminar.repartition.worker.fabric import Router, node_name
+from laminar.repartition.worker.deliveries import decode, encode_rows
+from laminar.repartition.worker.fabric import node_name
 from laminar.repartition.worker.process import FRAME_BYTES_MAX
+from laminar.repartition.worker.router import Router, Routes
 from laminar.shuffle.arrow.codec import BatchDecoder, BatchEncoder, concat, size_of, split_rows
 
 DESTINATIONS = (2, 100, 300, 1000)
@@ -68,8 +71,8 @@ def _worker(settings: Settings, count: int) -> Iterator[Trial]:
     batches = _read(settings)
     budget = divide(MEMORY_LIMIT_BYTES, count, partitions=count)
     nodes = list(map(node_name, range(count)))
-    router = Router(HashPartitioner([KEY], nodes, count, placement=owners(count, count)))
-    router.to = set(range(count))
+    routes = Routes(HashPartitioner([KEY], nodes, count, placement=owners(count, count)))
+    router, receivers = Router(routes, Read(0, 0, ())), set(range(count))
     channels = [(BatchEncoder(FRAME_BYTES_MAX), BatchDecoder(FRAME_BYTES_MAX)) for _ in nodes]
     collector = Collector(count, budget.batch_bytes)
     expected = _checksum(batches)
@@ -78,11 +81,13 @@ def _worker(settings: Settings, count: int) -> Iterator[Trial]:
         received = []
         started = time.process_time()
         for batch in [*(it for one in batches for it in collector.add(one)), *collector.flush()]:
-            for owner, part in router.split(batch):
-                encoder, decoder = channels[owner]
-                for piece in split_rows(part, budget.frame_bytes, FRAME_BYTES_MAX):
+            for part in router.split(batch, receivers):
+                encoder, decoder = channels[part.owner]
+                labelled = encode_rows(part, 0, 0, first=False)
+                for piece in split_rows(labelled, budget.frame_bytes, FRAME_BYTES_MAX):
                     body = encoder.encode(piece.rows)
-                    received.append(decoder.decode(b"".join(body.buffers), body.starts))
+                    (rows,) = decode(decoder.decode(b"".join(body.buffers), body.starts))
+                    received.append(rows.batch)
         seconds = time.process_time() - started
         if _checksum(received) != expected:
             raise ChildError(f"the rows changed on their way to {count} destinations")

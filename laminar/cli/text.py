@@ -59,6 +59,8 @@ def summary_lines(summary: Summary) -> list[str]:
     head = f"{rows} in {plural(summary.partitions, 'partition')} in {duration(summary.seconds)}"
     # Not a subset of the shuffled bytes: framing makes small batches larger on the wire.
     wire = f", {size(summary.bytes_sent)} on the wire between {plural(summary.workers, 'worker')}"
+    if summary.bytes_sent < summary.bytes_unencoded:
+        wire += f" ({size(summary.bytes_unencoded)} before encoding)"
     return [
         f"{head} ({rate(summary.rows_per_second)})",
         f"  shuffled {size(summary.bytes_shuffled)} of rows{wire if summary.workers > 1 else ''}",

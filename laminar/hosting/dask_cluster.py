@@ -9,10 +9,10 @@ from typing import Any, Final
 import dask
 from distributed import Client, Future, secede
 
-from laminar.config import WORKERS_MAX
 from laminar.errors import ConfigError, WorkerError
 from laminar.hosting import agent
 from laminar.hosting.agent import Ticket
+from laminar.hosting.cores import Sizer
 
 CONNECT_S: Final = 10.0
 RETURN_S: Final = 30.0
@@ -59,8 +59,8 @@ class DaskCluster:
 
     start_max_s = 20.0
 
-    def __init__(self, address: str | None, workers: int | None) -> None:
-        """``workers`` defaults to the number of free threads.
+    def __init__(self, address: str | None, sizer: Sizer) -> None:
+        """``sizer`` is given the free threads of each Dask worker, which may have its own CPUs.
 
         Raises :class:`~laminar.errors.ConfigError` if there is no scheduler, and
         :class:`~laminar.errors.WorkerError` if the cluster lacks capacity.
@@ -69,22 +69,24 @@ class DaskCluster:
         self.address: str = self._client.scheduler.address.rpartition("://")[2]
         self._tasks: dict[str, tuple[str, Future]] = {}
         """The Dask worker and the future of each agent."""
-        free = sum(max(0, free) for free in self._free_threads().values())
-        self.workers = workers or min(WORKERS_MAX, free)
-        if not free >= self.workers > 0:
+        cores = [max(0, free) for free in self._free_threads().values()]
+        self.size = workers, threads, _ = sizer(cores)
+        if not sum(cores) >= workers * threads > 0:
             self.close()
+            each = f" of {threads} threads" if threads > 1 else ""
+            lower = f", or lower --workers{' or --threads' if each else ''}" if any(cores) else ""
             raise WorkerError(
-                f"the Dask cluster has no capacity for {self.workers or 'any'} workers: {free} of "
-                f"its threads are free. Add Dask workers{', or lower --workers' if free else ''}"
+                f"the Dask cluster has no capacity for {workers or 'any'} workers{each}: "
+                f"{sum(cores)} of its threads are free. Add Dask workers{lower}"
             )
 
     def _free_threads(self) -> Mapping[str, int]:
         """The number of free threads of each Dask worker; negative if tasks are queued."""
-        tasks = {name: set(keys) for name, keys in self._client.processing().items()}
+        tasks = {name: dict.fromkeys(keys, 1) for name, keys in self._client.processing().items()}
         for place, task in self._tasks.values():  # the scheduler may not know them yet
-            tasks.setdefault(place, set()).add(task.key)
+            tasks.setdefault(place, {})[task.key] = self.size.threads
         return {
-            name: worker["nthreads"] - len(tasks.get(name, ()))
+            name: worker["nthreads"] - sum(tasks.get(name, {}).values())
             for name, worker in self._workers().items()
         }
 

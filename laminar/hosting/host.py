@@ -20,7 +20,7 @@ from typing import BinaryIO, Final, Protocol, Self
 
 import laminar
 
-WORKER_PROTOCOL: Final = 2
+WORKER_PROTOCOL: Final = 3
 """Version of the messages between a job, its agents and its workers. Release 0.1.0 is version 1."""
 
 STDERR_LINES_KEPT: Final = 50

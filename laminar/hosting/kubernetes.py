@@ -15,6 +15,7 @@ from typing import Final
 from laminar.errors import ConfigError, PeerLostError, PeerUnreachableError
 from laminar.hosting import agent
 from laminar.hosting.agent import Ticket, new_agent
+from laminar.hosting.cores import Sizer
 from laminar.security import keyring_file
 
 INDEX: Final = "JOB_COMPLETION_INDEX"
@@ -33,11 +34,11 @@ class KubernetesCluster:
 
     start_max_s = 600.0
 
-    def __init__(self, workers: int | None) -> None:
+    def __init__(self, sizer: Sizer) -> None:
         """Raises :class:`~laminar.errors.ConfigError` outside of such a pod."""
-        if workers is None:
+        self.size = sizer(())
+        if not self.size.workers:
             raise ConfigError("specify the number of pods: --workers N")
-        self.workers = workers
         self.key = _key()
         self.address = f"{_variable(API_HOST)}:443"
         self._launched = 0
@@ -45,7 +46,7 @@ class KubernetesCluster:
     def launch(self, ticket: Ticket) -> None:
         """Start the first agent, and any replacement, in this pod; other pods start their own."""
         self._launched += 1
-        if 1 < self._launched <= self.workers:
+        if 1 < self._launched <= self.size.workers:
             return
         own = threading.Timer(0 if self._launched == 1 else REPLACE_S, serve, [ticket.address])
         own.daemon = True

@@ -120,6 +120,7 @@ def manifest(
     key: bytes | str,
     pods: int,
     *,
+    cpus: int = 1,
     memory_bytes: int | None = None,
     volumes: Sequence[Volume] = (),
     secrets: Sequence[str] = (),
@@ -128,11 +129,11 @@ def manifest(
 ) -> str:
     """YAML for ``kubectl apply``: ``pods`` pods that run ``command`` and share ``key``.
 
-    Each pod requests one CPU, and ``memory_bytes`` if given. It runs under the service ``account``,
-    with the keys of ``secrets`` as environment variables, and as ``user``, a UID and a GID. A
-    ``key`` that is a string names an existing Secret.
+    Each pod requests ``cpus``, and ``memory_bytes`` if given. It runs under the service
+    ``account``, with the keys of ``secrets`` as environment variables, and as ``user``, a UID and a
+    GID. A ``key`` that is a string names an existing Secret.
     """
-    requests = {"cpu": "1", **({"memory": str(memory_bytes)} if memory_bytes else {})}
+    requests = {"cpu": str(cpus), **({"memory": str(memory_bytes)} if memory_bytes else {})}
     where = ["--on", "kubernetes", "--advertise", f"{name}-0.{name}:{PORT}"]
     numbered = list(enumerate(volumes))
     if isinstance(key, str):

@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Final
 from laminar.errors import ConfigError
 
 if TYPE_CHECKING:
+    from laminar.hosting.cores import Sizer
     from laminar.hosting.remote import Cluster, RemoteHost
 
 KINDS: Final = ("ray", "dask", "kubernetes")
@@ -34,17 +35,16 @@ def serve_elsewhere(on: str | None, advertise: str | None, scheduler: str | None
 
 def cluster_host(
     on: str,
-    workers: int | None = None,
+    sizer: Sizer,
     *,
-    memory_bytes: int = 0,
     scheduler: str | None = None,
     advertise: str | None = None,
 ) -> RemoteHost:
     """Run workers on a cluster of ``ray``, ``dask`` or ``kubernetes``.
 
-    ``workers`` defaults to the cluster's free capacity. ``memory_bytes`` is the memory per worker,
-    if known. ``scheduler`` is the cluster's address, and ``advertise`` is the ``host:port`` at
-    which its machines reach this process; both are detected where possible.
+    ``sizer`` is given the cluster's free cores. ``scheduler`` is the cluster's address, and
+    ``advertise`` is the ``host:port`` at which its machines reach this process; both are detected
+    where possible.
 
     Raises :class:`~laminar.errors.ConfigError` if there is no such cluster, and
     :class:`~laminar.errors.WorkerError` if it lacks capacity.
@@ -56,15 +56,15 @@ def cluster_host(
         if on == "ray":
             from laminar.hosting.ray_cluster import RayCluster
 
-            cluster = RayCluster(scheduler, workers, memory_bytes)
+            cluster = RayCluster(scheduler, sizer)
         elif on == "dask":
             from laminar.hosting.dask_cluster import DaskCluster
 
-            cluster = DaskCluster(scheduler, workers)
+            cluster = DaskCluster(scheduler, sizer)
         elif on == "kubernetes":
             from laminar.hosting.kubernetes import KubernetesCluster
 
-            pods = KubernetesCluster(workers)
+            pods = KubernetesCluster(sizer)
             return RemoteHost(pods, advertise, pods.key)
         else:
             raise ConfigError(f"--on must be one of {', '.join(KINDS)}, got {on!r}")

@@ -12,10 +12,11 @@ from ray.exceptions import RayActorError, RayError, RayTaskError
 from ray.util import placement_group, remove_placement_group
 from ray.util.scheduling_strategies import PlacementGroupSchedulingStrategy
 
-from laminar.config import WORKERS_MAX
 from laminar.errors import ConfigError, StreamBrokenError, WorkerError
 from laminar.hosting import agent
 from laminar.hosting.agent import Ticket
+from laminar.hosting.cores import Sizer, WorkerSize
+from laminar.io.memory_budget import FIXED_PART_BYTES
 from laminar.net.tcp import check_answers
 
 CONNECT_S: Final = 5.0
@@ -36,8 +37,8 @@ class RayCluster:
 
     start_max_s = 60.0
 
-    def __init__(self, address: str | None, workers: int | None, memory_bytes: int) -> None:
-        """Reserve a CPU and ``memory_bytes`` per worker; by default, one worker per free CPU.
+    def __init__(self, address: str | None, sizer: Sizer) -> None:
+        """Reserve CPUs and memory for the workers that ``sizer`` asks for.
 
         Raises :class:`~laminar.errors.ConfigError` if there is no cluster, and
         :class:`~laminar.errors.WorkerError` if it lacks capacity.
@@ -57,17 +58,17 @@ class RayCluster:
         self.address: str = ray.get_runtime_context().gcs_address
         self._actors: dict[str, tuple[Any, Any]] = {}
         """The actor and the result reference of each agent."""
-        free = ray.available_resources().get("CPU", 0)
-        self.workers = workers or min(WORKERS_MAX, max(1, int(free)))
-        bundle = {"CPU": 1.0, **({"memory": float(memory_bytes)} if memory_bytes else {})}
-        self._group = placement_group([bundle] * self.workers, strategy="SPREAD")
-        self._places = list(range(self.workers))
+        self.size = workers, threads, limit_bytes = _size(sizer)
+        memory_bytes = limit_bytes and limit_bytes + FIXED_PART_BYTES
+        bundle = {"CPU": float(threads), **({"memory": float(memory_bytes)} if limit_bytes else {})}
+        self._group = placement_group([bundle] * workers, strategy="SPREAD")
+        self._places = list(range(workers))
         """The indices of the unused placement group bundles."""
         if not self._group.wait(ROOM_S):
             free = ray.available_resources()
             self.close()
             raise WorkerError(
-                f"the Ray cluster has no capacity for {self.workers} workers with a CPU and "
+                f"the Ray cluster has no capacity for {workers} workers with {threads} CPUs and "
                 f"{memory_bytes >> 20:,} MiB each: {free.get('CPU', 0):g} CPUs and "
                 f"{int(free.get('memory', 0)) >> 20:,} MiB are free. Lower --workers or "
                 "--memory-limit"
@@ -76,7 +77,7 @@ class RayCluster:
     def launch(self, ticket: Ticket) -> None:
         if self._places:
             place = PlacementGroupSchedulingStrategy(self._group, self._places.pop(0))
-            options: dict[str, Any] = {"num_cpus": 1, "scheduling_strategy": place}
+            options: dict[str, Any] = {"num_cpus": self.size.threads, "scheduling_strategy": place}
         else:  # replaces a lost agent: oversubscribe a machine rather than wait
             options = {"num_cpus": 0, "scheduling_strategy": "SPREAD"}
         actor = ray.remote(Agent).options(max_restarts=0, **options).remote()
@@ -98,6 +99,16 @@ class RayCluster:
         remove_placement_group(self._group)
         if self._connected_here:
             ray.shutdown()
+
+
+def _size(sizer: Sizer) -> WorkerSize:
+    """Ray tells the CPUs of each node, but of the free ones only the total."""
+    nodes = [int(node["Resources"].get("CPU", 0)) for node in ray.nodes() if node["Alive"]]
+    free = max(1, int(ray.available_resources().get("CPU", 0)))
+    if free == sum(nodes):
+        return sizer(nodes)
+    scattered = sizer([1] * free)
+    return scattered if scattered.threads == 1 else sizer([free])  # unless threads were requested
 
 
 def _reason(result: Any) -> str:

@@ -26,6 +26,7 @@ from laminar.errors import ProtocolError, WorkerError
 from laminar.hosting.agent import Ticket, new_agent
 from laminar.hosting.agent_pool import AgentPool
 from laminar.hosting.conversation import JOB, TOPIC, Conversation, bus_config
+from laminar.hosting.cores import WorkerSize
 from laminar.hosting.host import (
     WORKER_PROTOCOL,
     LineSplitter,
@@ -71,8 +72,8 @@ T = TypeVar("T")
 class Cluster(Protocol):
     """A cluster manager that launches agents. Methods may block, and are called one at a time."""
 
-    workers: int
-    """The number of workers requested, or else the number that the cluster has capacity for."""
+    size: WorkerSize
+    """What it has reserved."""
     address: str
     """``host:port`` of its scheduler, or of any other host on its network."""
     start_max_s: float
@@ -180,7 +181,8 @@ class RemoteHost:
 
         ``key`` is the pre-shared key, for clusters that start the agents on their own.
         """
-        self.workers = cluster.workers
+        self.size = cluster.size
+        self.workers = cluster.size.workers
         self.network = WorkerNetwork(key or new_key())
         self._cluster = cluster
         self._advertise = advertise

@@ -9,6 +9,8 @@ The limit covers the rows a worker holds, wherever they are::
                 groups that are being encoded
     pages       of the Parquet columns that are read together       1/8
 
+The threads that read divide the first and the last share among them.
+
 The process itself (interpreter, Arrow, numpy, polars) is not covered: it is a fixed part
 that does not depend on the input, see ``FIXED_PART_BYTES``.
 """
@@ -16,7 +18,7 @@ that does not depend on the input, see ``FIXED_PART_BYTES``.
 from __future__ import annotations
 
 from dataclasses import dataclass
-from typing import Final
+from typing import Final, NamedTuple
 
 MIB: Final = 1 << 20
 
@@ -26,7 +28,10 @@ FIXED_PART_BYTES: Final = 256 * MIB
 """The memory that a worker process may use beyond its limit, regardless of input size."""
 
 READING_BATCHES: Final = 5
-"""Live copies of a batch: decoded, cast, queued, being processed, and ordered by partition."""
+"""Live copies of a batch per reader: decoded, cast, collected, ordered by partition, and sent."""
+
+READER_BYTES_MIN: Final = 10 * MIB
+"""The batches of one of several readers; smaller batches would cost more than the thread gains."""
 
 BATCH_BYTES_MAX: Final = 16 * MIB
 COLUMN_BYTES: Final = 64 << 10
@@ -53,9 +58,18 @@ WINDOW_BYTES_MAX: Final = 8 * MIB
 FRAME_BYTES_MAX: Final = 2 * MIB
 
 
+class ReaderNeeds(NamedTuple):
+    """The estimated memory with which a thread reads an input at full speed, besides batches."""
+
+    pages_bytes: int = 0
+    """One page of every column."""
+    prefetch_bytes: int = 0
+    """A row group of a remote file."""
+
+
 @dataclass(frozen=True, slots=True)
 class Budget:
-    """Limits of one worker, in bytes unless the name says otherwise."""
+    """Limits of one worker in bytes; those on reading apply to each of its readers."""
 
     batch_bytes: int
     """Target size of the batches read from a file."""
@@ -85,22 +99,46 @@ def beyond_pages(unit_bytes: int) -> int:
     return max(0, unit_bytes - PAGES_BYTES_MIN)
 
 
+def readers_max(memory_limit_bytes: int, unit_bytes: int, needs: ReaderNeeds) -> int:
+    """How many threads of a worker can read at the same time; see :func:`divide`."""
+    reading, pages = _reading_shares(memory_limit_bytes - beyond_pages(unit_bytes), unit_bytes)
+    batches = READER_BYTES_MIN + _prefetch_bytes(needs, reading)
+    whole = batches + max(needs.pages_bytes, unit_bytes)
+    return max(1, min(reading // batches, (reading + pages) // whole))
+
+
+def _reading_shares(limit_bytes: int, unit_bytes: int) -> tuple[int, int]:
+    return limit_bytes // 4, max(PAGES_BYTES_MIN, limit_bytes // 8, unit_bytes)
+
+
+def _prefetch_bytes(needs: ReaderNeeds, reading_bytes: int) -> int:
+    """Row groups that a single reader could not prefetch either are read through a buffer."""
+    return needs.prefetch_bytes if needs.prefetch_bytes + READER_BYTES_MIN <= reading_bytes else 0
+
+
 def divide(
     memory_limit_bytes: int,
     workers: int,
     unit_bytes: int = 0,
     columns: int = 1,
     partitions: int = 1,
+    readers: int = 1,
+    needs: ReaderNeeds = ReaderNeeds(),  # noqa: B008 - immutable
 ) -> Budget:
     """Divide one worker's limit; ``workers`` is the job's total number of workers.
 
     ``unit_bytes`` is the largest input unit that must fit in memory at once: a Parquet page, or a
     compressed record batch. ``columns`` and ``partitions`` are the numbers of columns and of output
-    partitions.
+    partitions. ``readers`` is at most :func:`readers_max`.
     """
     record = max(RECORD_BYTES_MIN, min(RECORD_BYTES_MAX, memory_limit_bytes // RECORD_COPIES))
     memory_limit_bytes -= beyond_pages(unit_bytes)
-    reading = memory_limit_bytes // 4
+    reading, pages = _reading_shares(memory_limit_bytes, unit_bytes)
+    prefetch = 0
+    if readers > 1:  # pages may borrow from the batches
+        prefetch, whole = _prefetch_bytes(needs, reading), (reading + pages) // readers
+        pages = max(pages // readers, needs.pages_bytes, unit_bytes)
+        reading = whole - pages - prefetch
     fabric = memory_limit_bytes // 8
     holding = memory_limit_bytes // 2
     lanes = 2 * max(1, workers - 1) + 1  # out to and in from every other worker, and to itself
@@ -110,11 +148,11 @@ def divide(
         batch = max(batch, min(2 * BATCH_BYTES_MAX, reading // 8))
     return Budget(
         batch_bytes=batch,
-        pages_bytes=max(PAGES_BYTES_MIN, memory_limit_bytes // 8, unit_bytes),
+        pages_bytes=pages,
         window_bytes=window,
         frame_bytes=min(FRAME_BYTES_MAX, max(window // 4, WINDOW_BYTES_MIN // 2)),
         holding_bytes=holding // 2,
         footers_bytes=max(FOOTERS_BYTES_MIN, memory_limit_bytes // 64),
-        ahead_bytes=reading - READING_BATCHES * batch,
+        ahead_bytes=prefetch + reading - READING_BATCHES * batch,
         record_bytes=record,
     )

@@ -26,7 +26,7 @@ from laminar.repartition.protocol import PlanRequest
 from laminar.repartition.scheduler import Received
 from laminar.repartition.spec import JobSpec, Location
 
-FORMAT: Final = 3
+FORMAT: Final = 4
 
 OPTIONS: Final = {
     "INPUT": "inputs",
@@ -85,7 +85,7 @@ _FLAGS: Final = bytes.maketrans(b"01", b"\0\1")
 
 
 class _Stored(msgspec.Struct):
-    """Format version 3."""
+    """Format version 4."""
 
     options: dict[str, Any]
     whole_csv: bool
@@ -96,6 +96,8 @@ class _Stored(msgspec.Struct):
     files: list[dict[str, Any]]
     received: list[tuple[str, dict[int, dict[int, int]]]]
     rows: dict[int, int]
+    readers: int
+    """The number of readers that the splits were grouped for; ``received`` is by group."""
     legacy: bool = False
     format: int = FORMAT
 
@@ -126,6 +128,7 @@ class Manifest:
                 files=[_values(file, FILE_FIELDS) for file in request.files],
                 received=[(one.whole.translate(_DIGITS).decode(), one.partly) for one in received],
                 rows=dict(rows),
+                readers=request.readers,
                 legacy=any(split.legacy for split in plan.splits),
             )
         )
@@ -135,6 +138,11 @@ class Manifest:
         """The finished files."""
         named = [{FILE_FIELDS[key]: file[key] for key in file} for file in self._stored.files]
         return msgspec.convert(named, tuple[File, ...], str_keys=True)
+
+    @property
+    def workers(self) -> int:
+        """The number of workers, which own the partitions."""
+        return len(self._stored.received)
 
     @property
     def received(self) -> tuple[Received, ...]:
@@ -153,7 +161,14 @@ class Manifest:
         """The request that plans the resumed run like the earlier one."""
         stored = self._stored
         return PlanRequest(
-            spec, stored.whole_csv, place, self.files, stored.schema, stored.division, stored.legacy
+            spec,
+            stored.whole_csv,
+            place,
+            self.files,
+            stored.schema,
+            stored.division,
+            stored.legacy,
+            stored.readers,
         )
 
     def encode(self) -> bytes:
@@ -176,8 +191,11 @@ class Manifest:
         try:
             content = json.loads(body)
             check_version("resume manifest", path, content["format"], FORMAT)
-            if content["format"] < FORMAT:
+            version = content["format"]
+            if version < 3:
                 content = _from_version_2(content)
+            if version < 4:  # each worker had one reader
+                content |= {"readers": len(content["received"]), "format": FORMAT}
             return cls(msgspec.convert(content, _Stored, str_keys=True))
         except NewerFormatError:  # a ValueError too
             raise

@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, TypeAlias, TypeVar, overload
 
 from laminar.errors import ConfigError
-from laminar.hosting.cores import default_workers
+from laminar.hosting.cores import WorkerSize
 from laminar.hosting.opening import serve_elsewhere
 from laminar.io.input_options import CsvOptions, InputOptions
 from laminar.io.output_options import OutputFormat, OutputOptions
@@ -28,6 +28,7 @@ from laminar.repartition.run_shuffle import (
     run_blocking,
     staged,
 )
+from laminar.repartition.sizing import Sizing
 from laminar.repartition.spec import Compute, JobSpec, NamedInput
 from laminar.repartition.summary import OnProgress, Summary
 
@@ -74,7 +75,8 @@ def map_partitions(  # type: ignore[misc] # the overloads take these options and
     compression: str | None = None,
     overwrite: bool = False,
     workers: int | None = None,
-    memory_limit_bytes: int = 1 << 30,
+    threads: int | None = None,
+    memory_limit_bytes: int | None = None,
     on: str | None = None,
     scheduler: str | None = None,
     advertise: str | None = None,
@@ -98,7 +100,8 @@ def map_partitions(  # type: ignore[misc] # the overloads take these options and
     ``broadcast`` names inputs that every call receives whole, or maps further names to data.
     ``by``, ``select``, ``where`` and the format options take one value, or a mapping by input name.
     ``partitions`` defaults to a count that fits the inputs and ``memory_limit_bytes``, which is per
-    worker. The other options are those of :func:`~laminar.run_shuffle`.
+    worker. There is one worker per core by default; further ``threads`` only speed up reading. The
+    other options are those of :func:`~laminar.run_shuffle`.
 
     Returns a summary once ``out`` is published, or without ``out`` a reader of all results. Raises
     a :class:`~laminar.errors.LaminarError` and publishes nothing on failure; a
@@ -134,6 +137,7 @@ def map_partitions(  # type: ignore[misc] # the overloads take these options and
         table=table,
         replace_rows=replace_rows,
     )
+    sizing = Sizing.of_function(workers, threads, memory_limit_bytes)
     serve_elsewhere(on, advertise, scheduler)
     # Inputs may be staged inside the result's temporary folder, so they are deleted first.
     with ExitStack() as result_kept, ExitStack() as inputs_kept:
@@ -141,26 +145,20 @@ def map_partitions(  # type: ignore[misc] # the overloads take these options and
             function,
             named,
             partitions,
-            1 if on and workers is None else workers,  # the cluster chooses below
+            sizing.on_cluster([1]) if on else sizing.on_this_machine(),  # a cluster chooses below
+            sizing=sizing,
             remote=on is not None,
             out=_temporary(result_kept) if out is None else os.fspath(out),
             writing=writing,
-            memory_limit_bytes=memory_limit_bytes,
             output_format="arrow" if out is None else output_format,
             compression=compression,
             overwrite=overwrite,
         )
         spec = _with_staged(spec, data, inputs_kept, staging=staging, on=on, scheduler=scheduler)
-        host = open_cluster(
-            on,
-            workers,
-            memory_limit_bytes=memory_limit_bytes,
-            scheduler=scheduler,
-            advertise=advertise,
-        )
+        host = open_cluster(on, sizing, scheduler=scheduler, advertise=advertise)
         if host is not None:
             inputs_kept.callback(host.close)
-            spec = replace(spec, workers=host.workers)
+            spec = spec.resized(host.size)
         summary = run_blocking(spec, on_progress, host)
         return _result(Path(spec.out), result_kept) if out is None else summary
 
@@ -213,7 +211,7 @@ def compute_spec(
     function: Callable[..., object],
     inputs: tuple[NamedInput, ...],
     partitions: int | None,
-    workers: int | None,
+    size: WorkerSize,
     *,
     remote: bool = False,
     **options: Any,
@@ -224,7 +222,7 @@ def compute_spec(
         inputs=tuple(source for one in inputs for source in one.sources),
         compute=Compute(packed, inputs, choose_partitions=partitions is None),
         partitions=1 if partitions is None else partitions,
-        workers=default_workers() if workers is None else workers,
+        **size._asdict(),
         save_every_s=math.inf,  # a later run could not tell whether the function has changed
         **options,
     )

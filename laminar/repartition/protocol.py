@@ -59,7 +59,16 @@ from laminar.io.memory_budget import OUT_OF_MEMORY
 from laminar.io.read.plan import Division, Layout, Plan, Split, pack
 from laminar.io.target import File
 from laminar.partition.hash_names import HashName
-from laminar.repartition.scheduler import Counts, Finish, Forget, Read, Readmit, Recall, Save
+from laminar.repartition.scheduler import (
+    Counts,
+    Finish,
+    Forget,
+    Partly,
+    Read,
+    Readmit,
+    Recall,
+    Save,
+)
 from laminar.repartition.spec import JobSpec, Location
 
 FailureKind: TypeAlias = Literal[
@@ -102,6 +111,13 @@ class PlanRequest:
     """The splits of that run."""
     legacy: bool = False
     """Whether that run inferred types and ordered files as release 0.1 did."""
+    packed_for: int = 0
+    """The number of readers that its splits were grouped for."""
+
+    @property
+    def readers(self) -> int:
+        """The number of readers to divide the input for; a resumed run keeps its units."""
+        return self.packed_for or self.spec.cores
 
 
 @dataclass(frozen=True, slots=True)
@@ -138,12 +154,12 @@ class Planned:
     """With a function, only the totals of the shuffled inputs."""
     compute: ComputePlan | None = None
 
-    def packs(self, workers: int) -> list[tuple[int, tuple[Split, ...]]]:
+    def packs(self, readers: int) -> list[tuple[int, tuple[Split, ...]]]:
         """The units that the scheduler hands out, each with the index of its input."""
         inputs = [self.plan.splits]
         if self.compute is not None:
             inputs = [one.splits if one.shuffled else () for one in self.compute.inputs]
-        return [(i, one) for i, splits in enumerate(inputs) for one in pack(splits, workers)]
+        return [(i, one) for i, splits in enumerate(inputs) for one in pack(splits, readers)]
 
 
 @dataclass(frozen=True, slots=True)
@@ -200,6 +216,8 @@ class Progress:
     """Rows received per partition; :func:`packed`, so that they are decoded only on demand."""
     waited_s: str = ""
     """Total seconds of backpressure per receiver, also packed."""
+    bytes_unencoded: int = 0
+    """What ``bytes_sent`` would be without the wire encoding."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -227,11 +245,11 @@ class Received:
 
 @dataclass(frozen=True, slots=True)
 class Forgot:
-    """The answer to ``Forget`` and ``Recall``: the rows received of the read in flight, if any."""
+    """The answer to ``Forget`` and ``Recall``: the rows received of the reads in flight."""
 
     lost: int
-    read: int | None
-    counts: Counts
+    reads: int
+    partly: Partly
 
 
 @dataclass(frozen=True, slots=True)
@@ -255,7 +273,7 @@ class Unreachable:
 class Saving:
     """The answer to ``Save``: the files are being finished, with these rows of reads in flight."""
 
-    partly: tuple[tuple[int, Counts], ...]
+    partly: Partly
 
 
 @dataclass(frozen=True, slots=True)

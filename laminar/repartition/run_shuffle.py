@@ -20,16 +20,15 @@ from typing import (
 )
 
 from laminar.errors import ConfigError
-from laminar.hosting.cores import default_workers
 from laminar.hosting.host import Host
 from laminar.hosting.opening import cluster_host, serve_elsewhere
 from laminar.io.input_options import CsvOptions, InputOptions
-from laminar.io.memory_budget import FIXED_PART_BYTES
 from laminar.io.output_options import OutputFormat, OutputOptions
 from laminar.io.read.plan import SourceFormat
 from laminar.partition.hash_names import HashName
 from laminar.repartition.coordinator.job import run_job
 from laminar.repartition.distributed_input import DaskFrame, RayDataset, engine_of, staged_blocks
+from laminar.repartition.sizing import Sizing
 from laminar.repartition.spec import JobSpec
 from laminar.repartition.summary import OnProgress, Summary
 from laminar.threads import run_in_thread
@@ -85,7 +84,8 @@ def run_shuffle(
     resume: bool = ...,
     save_every_s: float = ...,
     workers: int | None = ...,
-    memory_limit_bytes: int = ...,
+    threads: int | None = ...,
+    memory_limit_bytes: int | None = ...,
     on: str | None = ...,
     scheduler: str | None = ...,
     advertise: str | None = ...,
@@ -121,7 +121,8 @@ def run_shuffle(  # type: ignore[misc] # a dry run takes the same options, and n
     resume: bool = False,
     save_every_s: float = 120.0,
     workers: int | None = None,
-    memory_limit_bytes: int = 1 << 30,
+    threads: int | None = None,
+    memory_limit_bytes: int | None = None,
     on: str | None = None,
     scheduler: str | None = None,
     advertise: str | None = None,
@@ -159,18 +160,12 @@ def run_shuffle(  # type: ignore[misc] # a dry run takes the same options, and n
             data = stack.enter_context(
                 staged_blocks(data, STREAM, out=out, staging=staging, on=on, scheduler=scheduler)
             )
+        sizing = Sizing(workers, threads, memory_limit_bytes, partitions)
         host = None
         if not dry_run:
-            host = open_cluster(
-                on,
-                workers,
-                memory_limit_bytes=memory_limit_bytes,
-                scheduler=scheduler,
-                advertise=advertise,
-            )
+            host = open_cluster(on, sizing, scheduler=scheduler, advertise=advertise)
         if host is not None:
             stack.callback(host.close)
-            workers = host.workers
         spec = JobSpec(
             inputs=input_names(data),
             by=column_names(by),
@@ -196,8 +191,8 @@ def run_shuffle(  # type: ignore[misc] # a dry run takes the same options, and n
             ),
             partitions=partitions,
             hash=hash,
-            workers=default_workers() if workers is None else workers,
-            memory_limit_bytes=memory_limit_bytes,
+            sizing=sizing,
+            **(host.size if host else sizing.on_this_machine())._asdict(),
             output_format=output_format,
             compression=compression,
             overwrite=overwrite,
@@ -211,12 +206,7 @@ def run_shuffle(  # type: ignore[misc] # a dry run takes the same options, and n
 
 
 def open_cluster(
-    on: str | None,
-    workers: int | None,
-    *,
-    memory_limit_bytes: int,
-    scheduler: str | None,
-    advertise: str | None,
+    on: str | None, sizing: Sizing, *, scheduler: str | None, advertise: str | None
 ) -> RemoteHost | None:
     """Reserve capacity for the workers on a cluster; None means this machine.
 
@@ -225,13 +215,7 @@ def open_cluster(
     serve_elsewhere(on, advertise, scheduler)
     if on is None:
         return None
-    return cluster_host(
-        on,
-        workers,
-        memory_bytes=memory_limit_bytes + FIXED_PART_BYTES,
-        scheduler=scheduler,
-        advertise=advertise,
-    )
+    return cluster_host(on, sizing.on_cluster, scheduler=scheduler, advertise=advertise)
 
 
 def run_blocking(spec: JobSpec, on_progress: OnProgress | None, host: Host | None) -> Summary:

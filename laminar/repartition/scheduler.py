@@ -16,11 +16,12 @@ from collections import deque
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from enum import Enum, auto
+from itertools import islice
 from types import MappingProxyType
 from typing import Final, TypeAlias
 
 OUTSTANDING_READS: Final = 2
-"""Reads assigned to a worker at a time: one in progress and one queued."""
+"""Reads assigned per reading thread: one in progress and one queued."""
 
 LOSSES_MAX: Final = 3
 """The run fails after this many losses while reading the same split, or in the same slot without a
@@ -28,6 +29,9 @@ save in between."""
 
 Counts: TypeAlias = Mapping[int, int]
 """Rows by partition."""
+
+Partly: TypeAlias = tuple[tuple[int, Counts], ...]
+"""Reads in flight by number, each with the rows that a worker has received from it."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -52,7 +56,7 @@ class Replace:
 
 @dataclass(frozen=True, slots=True)
 class Forget:
-    """Drop ``lost`` and report the rows received of its last read: :meth:`Scheduler.forgot`."""
+    """Drop ``lost`` and report the rows received of its reads: :meth:`Scheduler.forgot`."""
 
     lost: int
     reads: int
@@ -156,7 +160,7 @@ class Scheduler:
     """Tracks ``splits`` and ``workers``; all workers but ``absent`` are initially present.
 
     For a resumed run, ``saved`` has the rows in each worker's finished files, and ``rows`` the
-    known row counts of the splits.
+    known row counts of the splits. A worker executes up to ``threads`` reads at a time, in order.
     """
 
     def __init__(
@@ -166,7 +170,9 @@ class Scheduler:
         saved: Sequence[Received] = (),
         rows: Mapping[int, int] = MappingProxyType({}),
         absent: Iterable[int] = (),
+        threads: int = 1,
     ) -> None:
+        self._threads = threads
         savers = [to for to, one in enumerate(saved) if 1 in one.whole]
         saved = saved or [Received(bytearray(splits)) for _ in range(workers)]
         self._workers = [_Worker(one.copy(), one) for one in saved]
@@ -234,16 +240,22 @@ class Scheduler:
 
     # -- stragglers -----------------------------------------------------------------------
 
-    def reading(self, by: int) -> Read | None:
-        """The current read of worker ``by``."""
-        return next(iter(self._workers[by].reading), None)
+    def reading(self, by: int) -> list[Read]:
+        """The reads that worker ``by`` is executing."""
+        return list(islice(self._workers[by].reading, self._threads))
 
     def recall(self, slow: int) -> list[Order]:
-        """Reassign the reads of worker ``slow``, if another reader is idle."""
+        """Reassign the reads of ``slow`` if another worker has an idle thread.
+
+        The only worker that reads may take them again, in its own idle threads.
+        """
         worker = self._workers[slow]
-        if not worker.reading or all(self._workers[by].reading for by in self._readers()):
+        others = [by for by in self._readers() if by != slow]
+        if not worker.reading or all(
+            len(self.reading(by)) == self._threads for by in others or [slow]
+        ):
             return []
-        worker.straggles = True
+        worker.straggles = bool(others)
         worker.reading.clear()
         self._recalled |= {number for number, (by, *_) in self._reads.items() if by == slow}
         return [(by, Recall(slow, self._next)) for by in self._living()]
@@ -257,8 +269,7 @@ class Scheduler:
         for number in list(self._reads):
             self._settle(number, lost)
         again = {read.split for read in worker.reading}
-        if worker.reading:
-            suspect = worker.reading[0].split
+        for suspect in (read.split for read in self.reading(lost)):
             self._blame[suspect] += 1
             if self._blame[suspect] >= LOSSES_MAX:
                 return [(lost, GiveUp(suspect))]
@@ -280,16 +291,17 @@ class Scheduler:
             other.awaits.discard(lost)
         return [*orders, *self._let_in()]
 
-    def forgot(self, by: int, lost: int, number: int | None, counts: Counts) -> list[Order]:
-        """Of the pending reads of ``lost``, ``by`` has received only ``counts`` of ``number``."""
+    def forgot(self, by: int, lost: int, reads: int, partly: Partly) -> list[Order]:
+        """Of the pending reads of ``lost`` below ``reads``, ``by`` has received only ``partly``."""
+        counts = dict(partly)
         missing = [
             (other, read.split)
             for other, (reader, read, waiting) in self._reads.items()
-            if reader == lost and by in waiting
+            if reader == lost and other < reads and by in waiting
         ]
         for other, split in missing:
-            if other == number:
-                self._workers[by].received.add(split, counts)
+            if other in counts:
+                self._workers[by].received.add(split, counts[other])
             self._settle(other, by)
             self._owe(split, by)
         return list(self._assign())
@@ -326,7 +338,7 @@ class Scheduler:
                 orders.append((by, Save()))
         return orders
 
-    def saving(self, by: int, partly: Iterable[tuple[int, Counts]]) -> None:
+    def saving(self, by: int, partly: Partly) -> None:
         """Worker ``by`` is saving all rows received so far, including ``partly`` received reads."""
         worker = self._workers[by]
         worker.saving = worker.received.copy()
@@ -390,23 +402,30 @@ class Scheduler:
             return
         present = self._present()
         typical = sum(self._workers[by].reads for by in present) / max(1, len(present))
-        for depth in range(1, OUTSTANDING_READS + 1):
+        for depth in range(1, OUTSTANDING_READS * self._threads + 1):
             for by in present:
                 worker = self._workers[by]
                 if worker.straggles or len(worker.reading) >= depth:
                     continue
-                if depth > 1 and worker.reads < typical / 2:
+                if depth > self._threads and worker.reads < typical / 2:
                     continue  # a read queued on a slow worker would delay the end of the job
-                read = self._take(present)
-                if read is None:
+                read = self._take(present, worker)
+                if read is None and not self._queue:
                     return
+                if read is None:
+                    continue
                 worker.reading.append(read)
                 self._reads[read.number] = by, read, set(read.to)
                 yield by, read
 
-    def _take(self, present: Sequence[int]) -> Read | None:
+    def _take(self, present: Sequence[int], reader: _Worker) -> Read | None:
         """A read of the next queued split, for the present workers that are owed it."""
         while self._queue:
+            # Splits that were read together share the blame. Apart, only the cause fails the run.
+            if self._is_suspect(self._queue[0]) and any(
+                self._is_suspect(read.split) for read in reader.reading
+            ):
+                return None
             split = self._queue.popleft()
             owed = self._owed[split]
             to = tuple(number for number in present if number in owed)
@@ -420,6 +439,9 @@ class Scheduler:
                 self._next += 1
                 return Read(self._next - 1, split, to, skip)
         return None
+
+    def _is_suspect(self, split: int) -> bool:
+        return self._blame[split] >= LOSSES_MAX - 1
 
     def _let_in(self) -> Iterator[Order]:
         """Mark joining workers as present once all others have readmitted them."""

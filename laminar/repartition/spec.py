@@ -10,14 +10,17 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from laminar.errors import ConfigError
-from laminar.hosting.cores import default_workers
+from laminar.hosting.cores import WorkerSize, default_workers
 from laminar.io.input_options import InputOptions
 from laminar.io.location import location
+from laminar.io.memory_budget import Budget, divide
 from laminar.io.output_options import ICEBERG, OutputFormat, OutputOptions
+from laminar.io.read.plan import Layout
 from laminar.io.sort_key import SortKey
 from laminar.io.target import Target
 from laminar.partition.hash_names import HashName, check_hash
 from laminar.repartition.function import PackedFunction
+from laminar.repartition.sizing import Sizing, least_memory_bytes
 
 if TYPE_CHECKING:
     Location = Path | str
@@ -29,24 +32,9 @@ else:
     Location.register(Path)
     Location.register(str)
 
-PARTITIONS_MAX: Final = 100_000
-"""File names have five digits for the partition."""
-
-SHUFFLE_WORKERS_MAX: Final = 1000
-"""Each worker has a connection to and from every other one."""
-
-MEMORY_LIMIT_BYTES_MIN: Final = 64 << 20
-"""Below this a worker cannot hold a few Parquet pages of every column and still make progress."""
-
-PARTITION_BYTES_MIN: Final = 512 << 10
-"""Additional memory per owned partition: its file writer, and enough rows for a row group."""
-
-PEER_BYTES_MIN: Final = 1 << 20
-"""An eighth of the limit is for the windows to and from all other workers."""
-
 SAVED_COUNTS_MAX: Final = 4_000_000
-"""Resume checkpoints are disabled when workers times partitions exceeds this. A worker receives one
-read from every worker at a time, and a save records a row count per read and owned partition. Over
+"""Resume checkpoints are disabled when threads times partitions exceeds this. A worker receives one
+read from every thread at a time, and a save records a row count per read and owned partition. Over
 all workers, the coordinator would hold gigabytes of counts."""
 
 CODECS: Final[dict[str, tuple[str, ...]]] = {
@@ -102,6 +90,8 @@ class JobSpec:
     writing: OutputOptions = OutputOptions()  # noqa: RUF009 - a value that never changes
     partitions: int = 16
     workers: int = field(default_factory=default_workers)
+    threads: int = 1
+    """Threads per worker that read and split, and as many that encode."""
     memory_limit_bytes: int = 1 << 30
     """Memory limit for row data per worker, excluding the fixed overhead of its process."""
     output_format: OutputFormat = "parquet"
@@ -115,6 +105,8 @@ class JobSpec:
     """The function that assigns a key to its partition."""
     compute: Compute | None = None
     """With it, the output is the function's results, and keys and filters are per input."""
+    sizing: Sizing | None = None
+    """The user's options from which the workers, threads and memory limit were derived."""
 
     def __post_init__(self) -> None:
         if not self.inputs or not all(self.inputs):
@@ -132,8 +124,7 @@ class JobSpec:
         check_hash(self.hash, self.by)
         if self.hash == "spark":
             self._follow_spark()
-        _check_range("--partitions", self.partitions, 1, PARTITIONS_MAX)
-        _check_range("--workers", self.workers, 1, SHUFFLE_WORKERS_MAX)
+        Sizing(*self.size, self.partitions)  # checks the ranges
         if self.writing.append and self.overwrite:
             raise ConfigError("--append and --overwrite are mutually exclusive")
         if self.writing.append and isinstance(self.out, str):
@@ -146,6 +137,20 @@ class JobSpec:
             )
         self._check_memory()
         self._check_codec()
+
+    @property
+    def size(self) -> WorkerSize:
+        """The workers, their threads and their memory limit."""
+        return WorkerSize(self.workers, self.threads, self.memory_limit_bytes)
+
+    @property
+    def cores(self) -> int:
+        """The threads of all workers."""
+        return self.workers * self.threads
+
+    def resized(self, size: WorkerSize) -> JobSpec:
+        """This job with other workers."""
+        return replace(self, **size._asdict())
 
     @property
     def target(self) -> Target:
@@ -197,7 +202,7 @@ class JobSpec:
     @property
     def has_saves(self) -> bool:
         """Whether a run can be resumed."""
-        return self.workers * self.partitions <= SAVED_COUNTS_MAX
+        return self.cores * self.partitions <= SAVED_COUNTS_MAX
 
     def _follow_spark(self) -> None:
         if both := set(self.by) & set(self.writing.partition_by):
@@ -245,16 +250,22 @@ class JobSpec:
     def least_memory_bytes(self) -> int:
         """The minimum memory limit for these workers and partitions; the input may need more."""
         # A function writes one partition at a time.
-        owned = 1 if self.compute else -(-self.partitions // self.workers)
-        return max(
-            MEMORY_LIMIT_BYTES_MIN,
-            (MEMORY_LIMIT_BYTES_MIN >> 1) + owned * PARTITION_BYTES_MIN,
-            self.workers * PEER_BYTES_MIN,
+        return least_memory_bytes(1 if self.compute else self.partitions, self.workers)
+
+    def budget(self, layout: Layout, columns: int) -> Budget:
+        """How a worker divides its memory for an input of ``columns`` columns."""
+        return divide(
+            self.memory_limit_bytes,
+            self.workers,
+            layout.unit_bytes,
+            columns,
+            self.partitions,
+            layout.readers,
+            layout.reader_needs,
         )
 
     def _check_memory(self) -> None:
         least = self.least_memory_bytes
-        _check_range("--memory-limit, in bytes,", self.memory_limit_bytes, 0, 1 << 60)
         if self.memory_limit_bytes < least:
             raise ConfigError(
                 f"--memory-limit must be at least {-(-least >> 20):,}MiB per worker for "
@@ -278,10 +289,3 @@ class JobSpec:
     def codec(self) -> str:
         """The codec to write with, the format's default filled in."""
         return self.compression or CODECS[self.output_format][0]
-
-
-def _check_range(option: str, value: int, low: int, high: int) -> None:
-    if not hasattr(value, "__index__"):
-        raise ConfigError(f"{option} must be a whole number, got {value!r}")
-    if not low <= value <= high:
-        raise ConfigError(f"{option} must be between {low:,} and {high:,}, got {value:,}")

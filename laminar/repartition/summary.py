@@ -93,3 +93,7 @@ class Summary:
     """With ``hash="spark"``: the statement that registers the output as a bucketed table."""
     bytes_spilled: int = 0
     """For ``map_partitions``: bytes of input spilled to disk."""
+    threads: int = 1
+    """Threads per worker."""
+    bytes_unencoded: int = 0
+    """What ``bytes_sent`` would have been without the wire encoding."""

@@ -36,7 +36,7 @@ def test_nonsense_sizes(text):
 def test_defaults():
     arguments = build_parser().parse_args(["shuffle", "in", "--by", "a", "--out", "o"])
     assert arguments.inputs == ["in"]
-    assert (arguments.partitions, arguments.workers, arguments.memory_limit) == (16, None, 1 << 30)
+    assert (arguments.partitions, arguments.workers, arguments.memory_limit) == (16, None, None)
     assert (arguments.compression, arguments.format) == (None, "parquet")
     assert not any((arguments.overwrite, arguments.json, arguments.quiet))
 

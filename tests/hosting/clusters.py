@@ -11,6 +11,7 @@ import psutil
 import pytest
 
 from benchmarks.namespace import is_isolated
+from laminar.hosting.cores import one_per_core
 from tests.wiring import free_addr
 
 START_LIMIT_S = 60
@@ -118,7 +119,7 @@ class DaskServers(_Servers):
         """As a job does."""
         from laminar.hosting.dask_cluster import DaskCluster
 
-        return DaskCluster(self.address, 1)
+        return DaskCluster(self.address, one_per_core(1))
 
     def told(self):
         """What the cluster shows of its tasks, and logs."""
@@ -199,7 +200,7 @@ class RayServers(_Servers):
         """As a job does."""
         from laminar.hosting.ray_cluster import RayCluster
 
-        return RayCluster(self.address, 1, 0)
+        return RayCluster(self.address, one_per_core(1))
 
     def told(self):
         """What the cluster shows of its tasks, and logs."""

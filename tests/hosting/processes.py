@@ -4,6 +4,7 @@ import pickle
 import subprocess
 import sys
 
+from laminar.hosting.cores import WorkerSize
 from laminar.hosting.local import environment
 
 PROGRAM = """
@@ -20,7 +21,7 @@ class ProcessCluster:
     address = "127.0.0.1:9"
 
     def __init__(self, workers: int, program: str = PROGRAM) -> None:
-        self.workers = workers
+        self.size = WorkerSize(workers, 1, 64 << 20)
         self.program = program
         self.agents: dict[str, subprocess.Popen] = {}
         self.tickets = []

@@ -9,10 +9,12 @@ from laminar.io.memory_budget import (
     MIB,
     PAGES_BYTES_MIN,
     READING_BATCHES,
+    ReaderNeeds,
     beyond_pages,
     divide,
+    readers_max,
 )
-from laminar.repartition.spec import MEMORY_LIMIT_BYTES_MIN, PEER_BYTES_MIN, SHUFFLE_WORKERS_MAX
+from laminar.repartition.sizing import MEMORY_LIMIT_BYTES_MIN, PEER_BYTES_MIN, SHUFFLE_WORKERS_MAX
 from laminar.repartition.worker.process import shuffle_config
 
 
@@ -29,6 +31,24 @@ def test_the_parts_fit_whatever_the_input_is_like(limit, workers, unit_bytes):
     assert budget.footers_bytes <= max(FOOTERS_BYTES_MIN, limit // 64)
     # The process itself takes up to 150 MiB.
     assert PAGES_BYTES_MIN + FOOTERS_BYTES_MIN + 150 * MIB <= FIXED_PART_BYTES
+
+
+SIZES = st.integers(0, 1 << 28)
+
+
+@given(st.integers(MEMORY_LIMIT_BYTES_MIN, 1 << 34), SIZES, SIZES, SIZES, st.integers(1, 256))
+def test_several_readers_take_no_more_memory_than_one(limit, unit_bytes, pages, prefetch, threads):
+    limit, needs = limit + beyond_pages(unit_bytes), ReaderNeeds(pages, prefetch)
+    readers = min(threads, readers_max(limit, unit_bytes, needs))
+    one, each = (divide(limit, 2, unit_bytes, 1, 64, count, needs) for count in (1, readers))
+
+    def total(budget):
+        return READING_BATCHES * budget.batch_bytes + budget.ahead_bytes + budget.pages_bytes
+
+    assert readers * total(each) <= total(one)
+    assert each.pages_bytes >= max(unit_bytes, min(pages, one.pages_bytes))
+    assert each.ahead_bytes >= (prefetch if prefetch <= one.ahead_bytes - 10 * MIB else 0)
+    assert each.batch_bytes >= MIB
 
 
 @given(st.integers(MEMORY_LIMIT_BYTES_MIN, 1 << 40), st.integers(1, WORKERS_MAX))

@@ -38,7 +38,14 @@ def lineitem(tmp_path_factory):
 
 def start(source, out, *options):
     command = [sys.executable, "-m", "laminar.cli", "shuffle", source, "--by=l_orderkey"]
-    command += [f"--out={out}", "--workers=2", "--save-every=0.1", "--json", *options]
+    command += [
+        f"--out={out}",
+        "--workers=2",
+        "--threads=2",
+        "--save-every=0.1",
+        "--json",
+        *options,
+    ]
     return subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True)
 
 

@@ -25,14 +25,14 @@ def test_it_comes_back_as_it_was_written():
     assert Manifest.decode(WHOLE.encode(), "left") == WHOLE
 
 
-@pytest.mark.parametrize("version", [2, 3])
+@pytest.mark.parametrize("version", [2, 3, 4])
 def test_stored_versions_are_read(version):
     stored = Manifest.decode(Path(__file__).with_name(f"manifest-v{version}").read_bytes(), "left")
     stored.check_options(SPEC)
     stored.check_plan(dataclasses.replace(PLAN, notes=("a reworded note",)))
     division = tuple((split.source, split.pieces, split.size_bytes) for split in PLAN.splits)
     assert stored.request(SPEC, "left") == PlanRequest(
-        SPEC, True, "left", FILES, "schema", division, legacy=version == 2
+        SPEC, True, "left", FILES, "schema", division, legacy=version == 2, packed_for=2
     )
     assert (stored.received, stored.rows) == (RECEIVED, {0: 10, 2: 10})
     with pytest.raises(OutputError, match="--partitions was 16 and is 4"):
@@ -49,6 +49,7 @@ def test_every_option_and_file_field_has_an_identifier():
                 yield prefix + field.name
 
     may_change = {"out", "memory_limit_bytes", "overwrite", "resume", "save_every_s", "compute"}
+    may_change |= {"threads", "sizing"}
     assert (
         set(attributes(SPEC, "")) - {*OPTIONS.values(), "compression", "writing.derived"}
         == may_change

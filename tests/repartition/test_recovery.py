@@ -83,6 +83,12 @@ async def check(killer, orders, source, out, multiset, **changes):
     return summary
 
 
+@pytest.mark.parametrize("workers", [1, 3])
+async def test_concurrent_reads_are_recovered(orders, source, multiset, tmp_path, workers):
+    killer = Killer((after(300), 0), (after(900), workers - 1))
+    await check(killer, orders, source, tmp_path / "out", multiset, workers=workers, threads=3)
+
+
 @pytest.mark.parametrize(
     ("moment", "victim"),
     [(at_the_start, 0), pytest.param(after(0), 0, marks=pytest.mark.nightly), (after(700), 1)],
@@ -168,7 +174,7 @@ async def test_a_file_that_crashes_whoever_reads_it_is_named(orders, write, tmp_
     (tmp_path / "sitecustomize.py").write_text(CRASHING)  # which every worker process runs first
     monkeypatch.setenv("PYTHONPATH", str(tmp_path))
     with anyio.fail_after(TEST_LIMIT_S), pytest.raises(WorkerError) as refused:
-        await run_job(spec(tmp_path / "in", tmp_path / "out"))
+        await run_job(spec(tmp_path / "in", tmp_path / "out", threads=3))
     assert "was killed by SIGABRT" in str(refused.value)
     assert f"every worker fails while reading {tmp_path}/in/poison.parquet (" in str(refused.value)
 
@@ -205,3 +211,15 @@ async def test_the_splits_of_a_straggler_go_to_others(
     assert multiset((tmp_path / "out").iterdir()) == multiset(orders)
     slow = f"worker 1 (pid {snapshots[-1].pids[1]})"
     assert snapshots[-1].losses == (f"{slow} reads slowly; others take over its splits",)
+
+
+async def test_a_hung_read_of_the_only_worker_moves_to_another_thread(
+    orders, source, multiset, tmp_path, monkeypatch
+):
+    hangs_once = HANGING.replace('sys.argv[1] == "1"', "once.acquire(blocking=False)")
+    (tmp_path / "sitecustomize.py").write_text(f"{hangs_once}once = threading.Lock()")
+    monkeypatch.setenv("PYTHONPATH", str(tmp_path))
+    monkeypatch.setattr(stragglers, "OVERDUE_MIN_S", 0.5)
+    with anyio.fail_after(TEST_LIMIT_S):
+        await run_job(spec(source, tmp_path / "out", workers=1, threads=2))
+    assert multiset((tmp_path / "out").iterdir()) == multiset(orders)

@@ -14,6 +14,7 @@ from laminar.io.input_options import InputOptions
 from laminar.io.naming import MANIFEST
 from laminar.io.output_options import OutputOptions
 from laminar.repartition.coordinator.job import run_job
+from laminar.repartition.sizing import Sizing
 from laminar.repartition.spec import JobSpec
 from tests.repartition.stopping import saved_file, stop_at_the_first_save
 from tests.wiring import TEST_LIMIT_S
@@ -59,6 +60,20 @@ async def test_a_run_goes_on_with_what_was_finished(stopped, rows, multiset):
     assert MANIFEST not in files
     assert len({name.split("-")[2][:8] for name in files}) == 2  # of both runs
     assert multiset((stopped / "out").iterdir()) == multiset(rows)
+
+
+@pytest.mark.parametrize(("before", "now"), [(1, 6), (4, 2)])
+async def test_a_run_with_default_workers_resumes_on_another_machine(
+    rows, write, multiset, tmp_path, before, now
+):
+    await stop_a_run(rows, write, tmp_path, threads=before)
+    with anyio.fail_after(TEST_LIMIT_S):
+        summary = await run_job(
+            spec(tmp_path, resume=True, sizing=Sizing(), workers=1, threads=now)
+        )
+    assert summary.notes[0].startswith("resumed: ")
+    assert (summary.workers, summary.threads) == (2, now // 2)
+    assert multiset((tmp_path / "out").iterdir()) == multiset(rows)
 
 
 async def test_sorted_files_in_folders_are_resumed(rows, write, multiset, tmp_path):

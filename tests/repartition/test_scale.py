@@ -5,7 +5,7 @@ import tracemalloc
 import pytest
 
 from benchmarks.scale import Fleet
-from laminar.io.read.plan import SPLITS_PER_WORKER
+from laminar.io.read.plan import SPLITS_PER_READER
 from laminar.repartition.scheduler import Scheduler
 
 
@@ -33,11 +33,11 @@ def test_the_job_of_more_workers_hears_no_more_of_each():
 def test_the_others_wait_for_one_split_of_a_slow_worker_not_for_two(slow):
     fleet = Fleet(20, slow={1: slow})
     fleet.run()
-    assert fleet.now <= SPLITS_PER_WORKER + slow
+    assert fleet.now <= SPLITS_PER_READER + slow
 
 
 def test_for_a_lost_worker_each_split_is_read_again_once():
     """Not once for each of the others, who tell one after the other what they miss."""
     fleet = Fleet(20)
-    fleet.run({SPLITS_PER_WORKER / 2 + 0.1: 1})
+    fleet.run({SPLITS_PER_READER / 2 + 0.1: 1})
     assert fleet.reads <= fleet.splits * 1.75

@@ -32,12 +32,12 @@ class Process:
     orders: deque = field(default_factory=deque)
     said: deque = field(default_factory=deque)
     reads: deque = field(default_factory=deque)
-    sending: list = field(default_factory=list)
-    """The rest of what it reads: (to, message)."""
+    sending: dict = field(default_factory=dict)
+    """By thread: the rest of its read, as (to, message)."""
     arriving: dict = field(default_factory=dict)
     """From each worker, in order: what is on its way."""
     current: dict = field(default_factory=dict)
-    """Of each worker: the read that is arriving, and how much of it has."""
+    """By read in flight: its sender, and how much of it has arrived."""
     absent: set = field(default_factory=set)
     """Who was forgotten."""
     since: int = 0
@@ -52,14 +52,15 @@ class Process:
 class Model:
     """Everything but the scheduler. Each step of each process happens at a moment of its own."""
 
-    def __init__(self, splits, workers, seed, late=()):
+    def __init__(self, splits, workers, seed, late=(), threads=1):
+        self.threads = threads
         self.rng = random.Random(seed)
         self.splits = [
             [(split, row, self.rng.randrange(PARTITIONS)) for row in range(self.rng.randrange(9))]
             for split in range(splits)
         ]
         self.workers = workers
-        self.scheduler = Scheduler(splits, workers, absent=late)
+        self.scheduler = Scheduler(splits, workers, absent=late, threads=threads)
         self.processes = [
             None if worker in late else Process(absent=set(late)) for worker in range(workers)
         ]
@@ -118,8 +119,9 @@ class Model:
                 steps.append(lambda worker=worker: self.obey(worker))
             if process.said:
                 steps.append(lambda worker=worker: self.hear(worker))
-            if process.reads or process.sending:
-                steps.append(lambda worker=worker: self.send(worker))
+            for thread in range(self.threads):
+                if process.reads or process.sending.get(thread):
+                    steps.append(lambda worker=worker, thread=thread: self.send(worker, thread))
             for sender, queue in process.arriving.items():
                 if queue:
                     steps.append(lambda worker=worker, sender=sender: self.arrive(worker, sender))
@@ -144,20 +146,20 @@ class Model:
         elif isinstance(order, Forget):
             process.absent.add(order.lost)
             process.arriving.pop(order.lost, None)
-            number, counts = process.current.pop(order.lost, (None, Counter()))
-            process.said.append(("forgot", worker, order.lost, number, counts))
+            self.forget(worker, order.lost, order.reads)
             process.reads = deque(
                 Read(r.number, r.split, tuple(set(r.to) - {order.lost}), r.skip)
                 for r in process.reads
             )
-            process.sending = [(to, what) for to, what in process.sending if to != order.lost]
+            for rest in process.sending.values():
+                rest[:] = [(to, what) for to, what in rest if to != order.lost]
         elif isinstance(order, Recall):
             process.recalled[order.reader] = order.reads
-            number, counts = process.current.pop(order.reader, (None, Counter()))
-            process.said.append(("forgot", worker, order.reader, number, counts))
+            self.forget(worker, order.reader, order.reads)
             if order.reader == worker:
                 process.reads.clear()
-                del process.sending[self.rng.randrange(4) :]
+                for rest in process.sending.values():
+                    del rest[self.rng.randrange(4) :]
         elif isinstance(order, Readmit):
             process.absent.discard(order.back)
             process.said.append(("readmitted", worker, order.back, order.life))
@@ -166,10 +168,17 @@ class Model:
             process.rows, process.saving = [], None
             process.said.append(("finished", worker))
 
-    def send(self, worker):
+    def forget(self, worker, sender, reads):
+        process = self.processes[worker]
+        partly = [(read, counts) for read, (by, counts) in process.current.items() if by == sender]
+        for read, _ in partly:
+            del process.current[read]
+        process.said.append(("forgot", worker, sender, reads, partly))
+
+    def send(self, worker, thread):
         """A message of a read; when it is over, the scheduler hears of it."""
         process = self.processes[worker]
-        if not process.sending:
+        if not process.sending.get(thread):
             read = process.reads.popleft()
             split, skip = self.splits[read.split], Counter(read.skip)
             fresh = []
@@ -178,15 +187,16 @@ class Model:
                     skip[row[2]] -= 1
                 else:
                     fresh.append(row)
-            process.sending = [(to, ("begin", read.number)) for to in read.to]
-            process.sending += [
-                (row[2] % self.workers, ("row", row))
-                for row in fresh
-                if row[2] % self.workers in read.to
+            process.sending[thread] = [
+                *(
+                    (row[2] % self.workers, (read.number, "row", row))
+                    for row in fresh
+                    if row[2] % self.workers in read.to
+                ),
+                *((to, (read.number, "end", len(split))) for to in read.to),
+                (None, read.number),
             ]
-            process.sending += [(to, ("end", len(split))) for to in read.to]
-            process.sending.append((None, read.number))
-        to, message = process.sending.pop(0)
+        to, message = process.sending[thread].pop(0)
         if to is None:
             process.said.append(("read", worker, message))
         elif to not in process.absent and self.processes[to] is not None:
@@ -194,17 +204,14 @@ class Model:
 
     def arrive(self, worker, sender):
         process = self.processes[worker]
-        what, value = process.arriving[sender].popleft()
-        if what == "begin":
-            if value >= process.recalled.get(sender, process.since):
-                process.current[sender] = value, Counter()
-        elif sender not in process.current:
-            pass  # sent to the life before
+        number, what, value = process.arriving[sender].popleft()
+        if number < process.recalled.get(sender, process.since):
+            pass  # recalled, or sent to the previous incarnation
         elif what == "row":
-            process.current[sender][1][value[2]] += 1
+            process.current.setdefault(number, (sender, Counter()))[1][value[2]] += 1
             process.rows.append(value)
         else:
-            number, _ = process.current.pop(sender)
+            process.current.pop(number, None)
             process.said.append(("received", worker, {number: value}))
 
     def save(self, worker):
@@ -212,7 +219,7 @@ class Model:
         process = self.processes[worker]
         if process.saving is None:
             process.saving, process.rows = process.rows, []
-            partly = [(number, Counter(counts)) for number, counts in process.current.values()]
+            partly = [(number, Counter(counts)) for number, (_, counts) in process.current.items()]
             process.said.append(("saving", worker, partly))
         else:
             self.files[worker] += process.saving
@@ -234,11 +241,14 @@ class Model:
     seed=st.integers(0, 1 << 32),
     losses=st.integers(0, 12),
     late=st.sets(st.integers(0, 3), max_size=3),
+    threads=st.integers(1, 4),
 )
-def test_every_row_is_written_once_whatever_is_lost_and_when(splits, workers, seed, losses, late):
+def test_every_row_is_written_once_whatever_is_lost_and_when(
+    splits, workers, seed, losses, late, threads
+):
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(module, "LOSSES_MAX", 100)
-        model = Model(splits, workers, seed, late & set(range(workers)))
+        model = Model(splits, workers, seed, late & set(range(workers)), threads)
         model.run(losses)
     model.check()
 
@@ -247,7 +257,7 @@ def test_every_row_is_written_once_whatever_is_lost_and_when(splits, workers, se
 def test_every_row_is_written_once_whatever_is_recalled_and_when(losses, monkeypatch):
     monkeypatch.setattr(module, "LOSSES_MAX", 100)
     for seed in range(200):
-        model = Model(6, 2 + seed % 3, seed)
+        model = Model(6, 1 + seed % 4, seed, threads=1 + seed % 3)
         model.run(losses, recalls=True)
         model.check()
 
@@ -258,20 +268,20 @@ def test_the_rest_of_a_recalled_split_is_read_once_for_all_by_an_idle_worker():
     assert scheduler.recall(0) == []  # nobody has time for it
     scheduler.read(2, 2)
     assert scheduler.recall(0) == [(by, Recall(0, 3)) for by in range(3)]
-    orders = [order for by in range(3) for order in scheduler.forgot(by, 0, 0, {by: 7})]
+    orders = [order for by in range(3) for order in scheduler.forgot(by, 0, 3, [(0, {by: 7})])]
     assert orders == [(2, Read(3, 0, (0, 1, 2), {0: 7, 1: 7, 2: 7}))]
     assert scheduler.recall(2) == []  # the straggler is idle, but no help
 
 
-def _takes_all_again(scheduler, by, lost, number, counts):
-    return Scheduler.forgot(scheduler, by, lost, None, {})
+def _takes_all_again(scheduler, by, lost, reads, partly):
+    return Scheduler.forgot(scheduler, by, lost, reads, ())
 
 
 def _drops_what_is_partly_saved(scheduler, by, partly):
     Scheduler.saving(scheduler, by, ())
 
 
-def _owes_nothing_again(scheduler, by, lost, number, counts):
+def _owes_nothing_again(scheduler, by, lost, reads, partly):
     for other, (reader, _, waiting) in list(scheduler._reads.items()):
         if reader == lost and by in waiting:
             scheduler._settle(other, by)
@@ -323,18 +333,19 @@ def test_the_model_catches_bugs(method, planted, monkeypatch):
 class Poisoned(Model):
     """Whoever reads the second split dies of it."""
 
-    def send(self, worker):
+    def send(self, worker, thread):
         process = self.processes[worker]
-        if not process.sending and process.reads[0].split == 1:
+        if not process.sending.get(thread) and process.reads[0].split == 1:
             self.lose(worker)
         else:
-            super().send(worker)
+            super().send(worker, thread)
 
 
+@pytest.mark.parametrize("threads", [1, 4])
 @pytest.mark.parametrize("workers", [1, 2, 5])
-def test_a_split_that_ends_every_reader_ends_the_run_and_is_named(workers):
+def test_a_split_that_ends_every_reader_ends_the_run_and_is_named(workers, threads):
     for seed in range(20):
-        model = Poisoned(4, workers, seed)
+        model = Poisoned(4, workers, seed, threads=threads)
         model.run(0)
         assert model.gave_up == GiveUp(1)
         assert model.losses == LOSSES_MAX

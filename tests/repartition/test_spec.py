@@ -4,7 +4,8 @@ import pytest
 
 from laminar.errors import ConfigError
 from laminar.hosting.cores import default_workers
-from laminar.repartition.spec import MEMORY_LIMIT_BYTES_MIN, JobSpec
+from laminar.repartition.sizing import MEMORY_LIMIT_BYTES_MIN
+from laminar.repartition.spec import JobSpec
 
 
 def spec(**changes):

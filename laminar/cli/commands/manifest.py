@@ -8,8 +8,8 @@ import secrets
 from pathlib import PurePosixPath
 from typing import Final
 
-from laminar.cli.commands.map import job_spec as map_spec
-from laminar.cli.commands.shuffle import job_spec as shuffle_spec
+from laminar.cli.commands import map as map_command
+from laminar.cli.commands import shuffle
 from laminar.cli.main import build_parser
 from laminar.config import KEY_BYTES_TYPICAL
 from laminar.errors import ConfigError
@@ -44,9 +44,11 @@ def run(arguments: argparse.Namespace) -> int:
         raise ConfigError(
             f"pods do not share {shared}: mount a volume there with --volume CLAIM:PATH"
         )
-    memory_bytes = None
+    cpus, memory_bytes = 1, None
     if arguments.job != "run":
-        spec = map_spec(job) if arguments.job == "map" else shuffle_spec(job)
+        kind = map_command if arguments.job == "map" else shuffle
+        spec = kind.job_spec(job, kind.sizing_of(job).on_cluster(()))
+        cpus = spec.threads
         # A fixed part for the worker, and one for the command itself.
         memory_bytes = spec.memory_limit_bytes + 2 * FIXED_PART_BYTES
         if arguments.job == "shuffle" and not job.resume:
@@ -61,6 +63,7 @@ def run(arguments: argparse.Namespace) -> int:
             ["laminar", *command],
             key,
             job.workers,
+            cpus=cpus,
             memory_bytes=memory_bytes,
             volumes=volumes,
             secrets=arguments.env_secret,

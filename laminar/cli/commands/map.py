@@ -11,17 +11,24 @@ from laminar.cli.commands import shuffle
 from laminar.cli.options.inputs import input_options
 from laminar.cli.options.outputs import output_options
 from laminar.errors import ConfigError
+from laminar.hosting.cores import WorkerSize
 from laminar.repartition.function import Query
 from laminar.repartition.map_partitions import compute_spec, named_inputs
+from laminar.repartition.sizing import Sizing
 from laminar.repartition.spec import JobSpec
 
 
 def run(arguments: argparse.Namespace) -> int:
     """Run the job; returns the exit code. Raises :class:`~laminar.errors.ConfigError`."""
-    return shuffle.run_batch_job(arguments, job_spec)
+    return shuffle.run_batch_job(arguments, sizing_of(arguments), job_spec)
 
 
-def job_spec(arguments: argparse.Namespace) -> JobSpec:
+def sizing_of(arguments: argparse.Namespace) -> Sizing:
+    """The options that size the workers."""
+    return Sizing.of_function(arguments.workers, arguments.threads, arguments.memory_limit)
+
+
+def job_spec(arguments: argparse.Namespace, size: WorkerSize) -> JobSpec:
     """The job that the arguments describe."""
     utf8(arguments.out, "--out")
     sources = _by_name(arguments.named_input, "--input")
@@ -46,10 +53,10 @@ def job_spec(arguments: argparse.Namespace) -> JobSpec:
         Query(utf8(arguments.sql, "--sql")),
         inputs,
         arguments.partitions,
-        arguments.workers,
+        size,
+        sizing=sizing_of(arguments),
         out=arguments.out,
         writing=output_options(arguments),
-        memory_limit_bytes=arguments.memory_limit,
         output_format=arguments.format,
         compression=arguments.compression,
         overwrite=arguments.overwrite,

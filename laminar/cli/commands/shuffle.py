@@ -24,11 +24,12 @@ from laminar.cli.signals import EXIT_SIGNAL, until_signal
 from laminar.cli.streams import complain, settle
 from laminar.cli.text import count, one_line, preview_lines, summary_lines
 from laminar.errors import ConfigError, LaminarError, ResumeError, WorkerError
-from laminar.hosting.cores import default_workers
+from laminar.hosting.cores import WorkerSize
 from laminar.hosting.host import Host
 from laminar.hosting.prefork import PreforkHost
 from laminar.repartition.coordinator.job import run_job
 from laminar.repartition.run_shuffle import open_cluster
+from laminar.repartition.sizing import Sizing
 from laminar.repartition.spec import JobSpec
 from laminar.repartition.summary import Snapshot, Summary
 
@@ -42,31 +43,27 @@ def run(arguments: argparse.Namespace) -> int:
 
     Raises :class:`~laminar.errors.ConfigError` for invalid arguments.
     """
-    return run_batch_job(arguments, job_spec)
+    return run_batch_job(arguments, sizing_of(arguments), job_spec)
 
 
 def run_batch_job(
-    arguments: argparse.Namespace, spec_of: Callable[[argparse.Namespace], JobSpec]
+    arguments: argparse.Namespace,
+    sizing: Sizing,
+    spec_of: Callable[[argparse.Namespace, WorkerSize], JobSpec],
 ) -> int:
     """Run and display the job that ``spec_of`` makes of the arguments; returns the exit code."""
     atexit.register(gc.freeze)  # skips a full garbage collection at exit
     os.environ.setdefault("OPENBLAS_NUM_THREADS", "1")  # saves the start of threads we never use
     if arguments.dry_run:
-        return _dry_run(spec_of(arguments), arguments.json)
+        return _dry_run(spec_of(arguments, sizing.on_this_machine()), arguments.json)
     try:
         cluster = open_cluster(
-            arguments.on,
-            arguments.workers,
-            memory_limit_bytes=arguments.memory_limit,
-            scheduler=arguments.scheduler,
-            advertise=arguments.advertise,
+            arguments.on, sizing, scheduler=arguments.scheduler, advertise=arguments.advertise
         )
     except WorkerError as error:
         complain(f"laminar: {one_line(error)}")
         return EXIT_FAILURE
-    if cluster is not None:
-        arguments.workers = cluster.workers
-    spec = spec_of(arguments)
+    spec = spec_of(arguments, cluster.size if cluster else sizing.on_this_machine())
     host = cluster or PreforkHost(spec.workers, "laminar.repartition")
     display = Display() if arguments.quiet else StreamDisplay(sys.stderr)
     code = anyio.run(_start, arguments, spec, host, display)
@@ -76,7 +73,14 @@ def run_batch_job(
     return code
 
 
-def job_spec(arguments: argparse.Namespace) -> JobSpec:
+def sizing_of(arguments: argparse.Namespace) -> Sizing:
+    """The options that size the workers."""
+    return Sizing(
+        arguments.workers, arguments.threads, arguments.memory_limit, arguments.partitions
+    )
+
+
+def job_spec(arguments: argparse.Namespace, size: WorkerSize) -> JobSpec:
     """The job that the arguments describe."""
     utf8(arguments.out, "--out")
     return JobSpec(
@@ -87,8 +91,8 @@ def job_spec(arguments: argparse.Namespace) -> JobSpec:
         writing=output_options(arguments),
         partitions=arguments.partitions,
         hash=arguments.hash,
-        workers=default_workers() if arguments.workers is None else arguments.workers,
-        memory_limit_bytes=arguments.memory_limit,
+        sizing=sizing_of(arguments),
+        **size._asdict(),
         output_format=arguments.format,
         compression=arguments.compression,
         overwrite=arguments.overwrite,
@@ -104,7 +108,10 @@ def json_object(summary: Summary) -> dict[str, Any]:
         "seconds": round(summary.seconds, 3),
         "rows_per_second": round(summary.rows_per_second),
         "bytes_shuffled": summary.bytes_shuffled,
+        "bytes_unencoded": summary.bytes_unencoded,
+        "bytes_sent": summary.bytes_sent,
         "workers": summary.workers,
+        "threads": summary.threads,
         "partitions": summary.partitions,
         "peak_rss_bytes": summary.peak_rss_bytes,
         "output": utf8(summary.output, "--out"),

@@ -111,13 +111,25 @@ def add_job_options(parser: argparse.ArgumentParser) -> None:
         help="output folder or object storage URI (s3://, gs://, az://); must be empty or not "
         "exist",
     )
-    add("--workers", type=int, metavar="N", help="worker processes (default: one per core)")
+    add(
+        "--workers",
+        type=int,
+        metavar="N",
+        help="worker processes (default: as many as the cores have room for)",
+    )
+    add(
+        "--threads",
+        type=int,
+        metavar="N",
+        help="cores on which each worker reads, splits and encodes (default: about 4 for shuffle, "
+        "1 for map)",
+    )
     add(
         "--memory-limit",
         type=size,
-        default=1 << 30,
         metavar="SIZE",
-        help="memory limit for row data, per worker (default 1GiB)",
+        help="memory limit for row data, per worker (default: 1GiB per thread, or 1GiB with "
+        "--workers alone)",
     )
     add(
         "--compression",

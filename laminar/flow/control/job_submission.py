@@ -26,7 +26,7 @@ from laminar.flow.control.progress_display import LOG_INTERVAL_S, outcome, show
 from laminar.flow.control.supervisor import Progress, Supervisor
 from laminar.flow.execution_plan import Branch, Plan, make_plan
 from laminar.flow.stream import Job
-from laminar.hosting.cores import default_workers
+from laminar.hosting.cores import default_workers, one_per_core
 from laminar.hosting.host import Host
 from laminar.hosting.local import LocalHost
 from laminar.hosting.opening import cluster_host, serve_elsewhere
@@ -106,7 +106,7 @@ def run(
     else:
         host: Host = LocalHost(workers or default_workers())
         if on is not None:
-            host = cluster_host(on, workers, scheduler=scheduler, advertise=advertise)
+            host = cluster_host(on, one_per_core(workers), scheduler=scheduler, advertise=advertise)
         supervisor = begin(host)
         if supervisor is None:
             return None

@@ -6,6 +6,8 @@ from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Final, Literal, TypeAlias
 
+from laminar.io.memory_budget import ReaderNeeds
+
 SourceFormat: TypeAlias = Literal["parquet", "arrow", "csv", "json"]
 
 FORMATS: Final[dict[SourceFormat, str]] = {
@@ -19,8 +21,8 @@ FORMATS: Final[dict[SourceFormat, str]] = {
 Division: TypeAlias = tuple[tuple[str, tuple[int, ...], int], ...]
 """The source, pieces and size of each split."""
 
-SPLITS_PER_WORKER: Final = 12
-"""Small enough pieces that workers finish together, large enough that a split costs little."""
+SPLITS_PER_READER: Final = 12
+"""Small enough pieces that readers finish together, large enough that a split costs little."""
 
 PACKED_MAX: Final = 256
 """The maximum number of small splits that are assigned together."""
@@ -81,6 +83,9 @@ class Layout:
     """Skewed partitions that all workers write; see ``placement.owners``."""
     decimal_columns: tuple[str, ...] = ()
     """Decimals that are held in 64 bits."""
+    readers: int = 1
+    """The threads of a worker that read at the same time: as many as its memory permits."""
+    reader_needs: ReaderNeeds = ReaderNeeds()  # noqa: RUF009 - immutable
 
 
 @dataclass(frozen=True, slots=True)
@@ -99,9 +104,9 @@ class Plan:
     """The statement that registers the output in Spark."""
 
 
-def pack(splits: Sequence[Split], workers: int) -> Iterator[tuple[Split, ...]]:
+def pack(splits: Sequence[Split], readers: int) -> Iterator[tuple[Split, ...]]:
     """Group splits into units of assignment: one split, or several small adjacent ones."""
-    target = sum(split.size_bytes for split in splits) // (workers * SPLITS_PER_WORKER)
+    target = sum(split.size_bytes for split in splits) // (readers * SPLITS_PER_READER)
     held: list[Split] = []
     size = 0
     for split in splits:

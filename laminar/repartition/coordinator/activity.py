@@ -13,12 +13,14 @@ def run_activity(spec: JobSpec, snapshot: Snapshot, outcome: str = "") -> Activi
     """The current activity of a run, or its ``outcome`` once it has ended."""
     rows = snapshot.partition_rows
     partitions = snapshot.computed[1] if snapshot.computed else spec.partitions
+    unencoded = sum(worker.bytes_unencoded for worker in snapshot.workers if worker)
     return Activity(
         headline=_headline(spec, snapshot, outcome),
         totals=(
             Figure("rows read", snapshot.rows_read, "rows"),
             Figure("rows written", snapshot.rows_written, "rows"),
             Figure("input read", snapshot.bytes_read, "bytes"),
+            Figure("before encoding", unencoded, "bytes"),
             Figure("exchanged", sum(_sent(it) for it in snapshot.workers), "bytes"),
         ),
         workers=tuple(

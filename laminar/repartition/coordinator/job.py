@@ -12,6 +12,7 @@ from collections import Counter
 from collections.abc import Container, Iterable, Mapping
 from contextlib import ExitStack
 from dataclasses import replace
+from functools import cache, partial
 
 import anyio.to_thread
 
@@ -98,11 +99,17 @@ async def _attempt(
     table = await anyio.to_thread.run_sync(open_table, spec.target)
     spec = spec.for_table(table.writing if table else None)
     with ExitStack() as stack:
+
+        @cache
+        def opened() -> tuple[Output, PlanRequest, Manifest | None]:
+            output = stack.enter_context(open_output(spec.target, run_id))
+            return output, *_request(spec, output, whole_csv=whole_csv)
+
+        workers, _, limit = (opened()[1].spec if spec.resume else spec).size
         try:
-            async with start_workers(host, spec.workers, spec.memory_limit_bytes, run_id) as slots:
+            async with start_workers(host, workers, limit, run_id) as slots:
                 # Opened while the workers load, and cleaned up after all have stopped writing.
-                output = stack.enter_context(open_output(spec.target, run_id))
-                request, before = _request(spec, output, whole_csv=whole_csv)
+                output, request, before = opened()
                 run = _Run(request, output, run_id, started, slots, on_progress, before)
                 try:
                     await run.through()
@@ -127,6 +134,8 @@ def _request(
     if not output.resumed:
         return PlanRequest(spec, whole_csv, output.place), None
     before = Manifest.decode(output.saved(), output.place)
+    if spec.sizing is not None:
+        spec = spec.resized(spec.sizing.resumed(spec.size, before.workers))
     before.check_options(spec)
     return before.request(spec, output.place), before
 
@@ -176,20 +185,21 @@ class _Run:
         if planned.compute is not None:
             self._compute = planned.compute.for_workers()
             self._spec = replace(self._spec, partitions=self._compute.partitions)
-        self._packs = planned.packs(self._spec.workers)
+        self._packs = planned.packs(self._request.readers)
         self._stragglers = Stragglers([sum(one.size_bytes for one in of) for _, of in self._packs])
         absent = [member.number for member in self._slots.members if not member.address]
-        scheduler = Scheduler(len(self._packs), self._spec.workers, absent=absent)
+        schedule = partial(
+            Scheduler,
+            len(self._packs),
+            self._spec.workers,
+            absent=absent,
+            threads=plan.layout.readers,
+        )
+        scheduler = schedule()
         if self._before is not None:
             self._before.check_plan(plan)
             await self._delete_begun(range(self._spec.partitions))
-            scheduler = Scheduler(
-                len(self._packs),
-                self._spec.workers,
-                self._before.received,
-                self._before.rows,
-                absent,
-            )
+            scheduler = schedule(self._before.received, self._before.rows)
             due = [one for i, (_, of) in enumerate(self._packs) if scheduler.owes(i) for one in of]
             self._plan = replace(
                 plan,
@@ -209,7 +219,7 @@ class _Run:
                 member.address = message.address
                 await member.send(self._assignment(member, plan, self._begun(), scheduler.reads))
             await self._carry_out(self._take(scheduler, member, message))
-            await self._carry_out(self._relieve(scheduler, member, done=isinstance(message, Done)))
+            await self._carry_out(self._relieve(scheduler, member, message))
             await self._carry_out(await self._saves.next(plan, scheduler, self.files))
         if self._compute:
             kept = [file for file in self.files.values() if self._results.keeps(file.partition)]
@@ -277,11 +287,11 @@ class _Run:
                 return _orders(scheduler, by, message)
         return ()
 
-    def _relieve(self, scheduler: Scheduler, member: Member, *, done: bool) -> list[Order]:
+    def _relieve(self, scheduler: Scheduler, member: Member, message: SlotEvent) -> list[Order]:
         """Time the reads of the worker that just reported, and recall them if it straggles."""
         by, now = member.number, time.perf_counter()
-        if done:
-            self._stragglers.done(by, now)
+        if isinstance(message, Done):
+            self._stragglers.done(by, message.read, now)
         self._stragglers.observe(by, scheduler.reading(by), now)
         orders = scheduler.recall(by) if self._stragglers.is_overdue(by, now) else []
         if orders:
@@ -408,6 +418,8 @@ class _Run:
             output=shown(self._spec.out),
             create_table=self._plan.create_table if self._plan else None,
             bytes_spilled=sum(self._results.spilled_bytes.values()),
+            threads=self._spec.threads,
+            bytes_unencoded=sum(report.bytes_unencoded for report in progress),
             notes=(
                 *(self._plan.notes if self._plan else ()),
                 *(() if self._spec.writing.table else _empty_folder_notes(self.files)),
@@ -436,8 +448,8 @@ def _orders(scheduler: Scheduler, by: int, message: SlotEvent) -> Iterable[Order
             return scheduler.read(by, read)
         case Received(whole):
             return scheduler.received(by, whole)
-        case Forgot(lost, read, counts):
-            return scheduler.forgot(by, lost, read, counts)
+        case Forgot(lost, reads, partly):
+            return scheduler.forgot(by, lost, reads, partly)
         case Readmitted(back, life):
             return scheduler.readmitted(by, back, life)
         case Saving(partly):

@@ -5,8 +5,8 @@ Invariant: a split is recalled at most once, because the split itself may be slo
 
 from __future__ import annotations
 
-from collections import deque
-from collections.abc import Sequence
+from collections import defaultdict, deque
+from collections.abc import Iterable, Sequence
 from statistics import median
 from typing import Final
 
@@ -26,33 +26,31 @@ class Stragglers:
 
     def __init__(self, sizes_bytes: Sequence[int]) -> None:
         self._sizes = [max(1, size) for size in sizes_bytes]
-        self._under_way: dict[int, tuple[Read, float]] = {}
-        """By worker: its current read and the start time."""
+        self._in_progress: dict[int, dict[int, tuple[int, float]]] = defaultdict(dict)
+        """By worker and read number: the split and the start time."""
         self._s_per_byte: deque[float] = deque(maxlen=SAMPLES_MAX)
         self._recalled: set[int] = set()
 
-    def observe(self, by: int, read: Read | None, now: float) -> None:
-        """Record the current read of worker ``by``; None if it is idle."""
-        if read is None:
-            self._under_way.pop(by, None)
-        elif by not in self._under_way or self._under_way[by][0].number != read.number:
-            self._under_way[by] = read, now
+    def observe(self, by: int, reads: Iterable[Read], now: float) -> None:
+        """Record the reads that worker ``by`` is executing."""
+        known = self._in_progress[by]
+        self._in_progress[by] = {it.number: known.get(it.number, (it.split, now)) for it in reads}
 
-    def done(self, by: int, now: float) -> None:
-        """Record that worker ``by`` has completed its read."""
-        if by in self._under_way:
-            read, since = self._under_way.pop(by)
-            self._s_per_byte.append((now - since) / self._sizes[read.split])
+    def done(self, by: int, number: int, now: float) -> None:
+        """Record that worker ``by`` has completed a read."""
+        if number in self._in_progress[by]:
+            split, since = self._in_progress[by].pop(number)
+            self._s_per_byte.append((now - since) / self._sizes[split])
 
     def is_overdue(self, by: int, now: float) -> bool:
-        """Whether another worker would likely have finished what ``by`` is still reading."""
-        if by not in self._under_way or not self._s_per_byte:
-            return False
-        read, since = self._under_way[by]
-        expected_s = median(self._s_per_byte) * self._sizes[read.split]
-        limit_s = max(OVERDUE_MIN_S, SLOWDOWN_MAX * expected_s)
-        return now - since > limit_s and read.split not in self._recalled
+        """Whether another worker would likely have finished a split that ``by`` still reads."""
+        return bool(self._s_per_byte) and any(
+            now - since > OVERDUE_MIN_S
+            and now - since > SLOWDOWN_MAX * median(self._s_per_byte) * self._sizes[split]
+            for split, since in self._in_progress[by].values()
+            if split not in self._recalled
+        )
 
     def recalled(self, by: int) -> None:
-        """Record that the current read of worker ``by`` is reassigned."""
-        self._recalled.add(self._under_way.pop(by)[0].split)
+        """Record that the reads of worker ``by`` are reassigned."""
+        self._recalled.update(split for split, _ in self._in_progress.pop(by).values())

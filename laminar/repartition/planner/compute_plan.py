@@ -25,7 +25,8 @@ from laminar.repartition.planner.key_types import aligned
 from laminar.repartition.planner.planning import check_apart, make_plan
 from laminar.repartition.planner.split_reader import SplitReader
 from laminar.repartition.protocol import ComputePlan, InputPlan, Planned
-from laminar.repartition.spec import PARTITIONS_MAX, Compute, JobSpec
+from laminar.repartition.sizing import PARTITIONS_MAX
+from laminar.repartition.spec import Compute, JobSpec
 
 PARTITIONS_IN_MEMORY: Final = 8
 """This many partitions must fit the memory limit: an engine needs a multiple of its input."""
@@ -87,7 +88,7 @@ def plan_compute(spec: JobSpec, compute: Compute, *, cautious: bool = False) -> 
     moved = [plan for plan, one in zip(plans.values(), inputs, strict=True) if one.shuffled]
     rows = [plan.rows for plan in moved if plan.rows is not None]
     totals = Plan(
-        layout=max((one.layout for one in inputs), key=lambda layout: layout.unit_bytes),
+        layout=max((one.layout for one in inputs), key=lambda it: (-it.readers, it.unit_bytes)),
         splits=(),
         files=sum(plan.files for plan in plans.values()),
         rows=sum(rows) if len(rows) == len(moved) else None,

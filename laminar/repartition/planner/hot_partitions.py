@@ -15,8 +15,9 @@ import numpy as np
 from laminar.io.read.plan import Plan
 from laminar.partition.hash_partitioner import HashPartitioner
 from laminar.repartition.planner.split_reader import SplitReader
+from laminar.repartition.sizing import PARTITIONS_MAX
 from laminar.repartition.skew import hot_share
-from laminar.repartition.spec import PARTITIONS_MAX, JobSpec
+from laminar.repartition.spec import JobSpec
 
 SAMPLED_SPLITS: Final = 32
 """Splits to sample, evenly spaced over the input; only the keys of their first batch are read."""

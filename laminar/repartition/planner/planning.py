@@ -17,14 +17,14 @@ from laminar.io.commit.tables import Table, as_stored, open_table
 from laminar.io.dialects.spark import with_calendar
 from laminar.io.hive import check_folders
 from laminar.io.location import shown
-from laminar.io.memory_budget import MIB, beyond_pages
+from laminar.io.memory_budget import MIB, ReaderNeeds, beyond_pages, readers_max
 from laminar.io.nested import leaves
 from laminar.io.read.dataset import split_of, unify
 from laminar.io.read.discovery import find_sources
 from laminar.io.read.file_facts import FileFacts, Piece
 from laminar.io.read.footers import inspect
 from laminar.io.read.inspection import check_report_path, inspect_all
-from laminar.io.read.plan import SPLITS_PER_WORKER, Division, Layout, Plan, Split
+from laminar.io.read.plan import SPLITS_PER_READER, Division, Layout, Plan, Split
 from laminar.io.read.reconcile import reconcile
 from laminar.io.read.sources import Kinds, format_of, local_path
 from laminar.io.read.text.csv_hints import hints
@@ -51,6 +51,9 @@ from laminar.repartition.planner.hot_partitions import with_spread
 from laminar.repartition.planner.spark_table import spark_schema, with_create_table
 from laminar.repartition.protocol import PlanRequest
 from laminar.repartition.spec import JobSpec
+
+PAGE_BYTES: Final = 1 << 20
+"""The default size of a Parquet page in all common writers."""
 
 SPLIT_BYTES_MAX: Final = 64 << 20
 SPLITS_TOGETHER: Final = 8
@@ -176,7 +179,7 @@ def divide(
         unfiltered = without(schema, [column.name for column in spec.writing.derived])
         rows = _row_filter(spec.reading.where, unfiltered, facts)
         wanted, found = _filtered(rows, facts), found + rows.notes
-    splits = tuple(arrange(wanted, spec.workers))
+    splits = tuple(arrange(wanted, spec.cores))
     if request and request.division:
         splits, wanted = _as_before(request.division, facts, splits), facts
     _check_memory(spec, facts)
@@ -188,13 +191,17 @@ def divide(
     check_folders(kept, by_value)
     notes = check_writable(kept, dictionaries, spec.output_format, spec.codec)
     known = [split.rows for split in splits if split.rows is not None]
+    unit_bytes, needs = max(fact.unit.size_bytes for fact in facts), _reader_needs(facts, schema)
+    readers = min(spec.threads, readers_max(spec.memory_limit_bytes, unit_bytes, needs))
     return Plan(
         layout=Layout(
             schema=packed,
             dictionary_columns=dictionaries,
             decimal_columns=_decimal_columns(spec, schema, facts),
             row_bytes=max(fact.row_bytes for fact in facts),
-            unit_bytes=max(fact.unit.size_bytes for fact in facts),
+            unit_bytes=unit_bytes,
+            readers=readers,
+            reader_needs=needs,
         ),
         splits=splits,
         files=len(facts),
@@ -206,6 +213,7 @@ def divide(
             *found,
             *hints([fact.options for fact in facts], kept),
             *_save_notes(spec),
+            *_thread_notes(spec, readers),
             *notes,
         ),
     )
@@ -322,6 +330,25 @@ def _check_memory(spec: JobSpec, facts: Sequence[FileFacts]) -> None:
         )
 
 
+def _reader_needs(facts: Sequence[FileFacts], schema: pa.Schema) -> ReaderNeeds:
+    """Estimated from the largest row groups; a reader spills columns if their pages are larger."""
+    pages = prefetch = 0
+    for fact in facts:
+        if fact.source.format == "parquet" and fact.pieces:
+            pages = max(pages, round(fact.row_bytes * max(it.rows or 0 for it in fact.pieces)))
+            if local_path(fact.source.name) is None:
+                prefetch = max(prefetch, *(piece.size_bytes for piece in fact.pieces))
+    return ReaderNeeds(min(pages, PAGE_BYTES * len(list(leaves(schema)))), prefetch)
+
+
+def _thread_notes(spec: JobSpec, readers: int) -> tuple[str, ...]:
+    note = (
+        f"{readers} of the {spec.threads} threads of a worker read this input at a time: "
+        "raise --memory-limit to use all"
+    )
+    return (note,) if readers < spec.threads and spec.sizing and spec.sizing.threads else ()
+
+
 def _folder_notes(first: FileFacts, kept: pa.Schema) -> tuple[str, ...]:
     names = ", ".join(repr(name) for name, _ in first.constants if name in kept.names)
     return (f"partition columns from folder names: {names}",) if names else ()
@@ -329,16 +356,16 @@ def _folder_notes(first: FileFacts, kept: pa.Schema) -> tuple[str, ...]:
 
 def _save_notes(spec: JobSpec) -> tuple[str, ...]:
     note = (
-        f"this run cannot be resumed: {spec.workers:,} workers and {spec.partitions:,} partitions "
+        f"this run cannot be resumed: {spec.cores:,} threads and {spec.partitions:,} partitions "
         "are too many to checkpoint their progress"
     )
     return () if spec.has_saves else (note,)
 
 
-def arrange(facts: Sequence[FileFacts], workers: int) -> Iterator[Split]:
+def arrange(facts: Sequence[FileFacts], readers: int) -> Iterator[Split]:
     """Splits of about equal size, each of consecutive pieces of one file."""
     total = sum(piece.size_bytes for fact in facts for piece in fact.pieces)
-    share = total // (workers * SPLITS_PER_WORKER)
+    share = total // (readers * SPLITS_PER_READER)
     target = min(share, max(SPLIT_BYTES_MAX, share // SPLITS_TOGETHER))
     for fact in facts:
         held: list[Piece] = []

@@ -7,7 +7,6 @@ from pathlib import Path
 
 import pyarrow as pa
 
-from laminar.io.memory_budget import divide
 from laminar.io.read.plan import Layout, Split
 from laminar.io.read.readers import Reader
 from laminar.io.schema import physical_schema, selected, unpack_schema, without
@@ -36,13 +35,7 @@ class SplitReader:
             stored,
             physical_schema(stored, layout.dictionary_columns, layout.decimal_columns),
             layout.row_bytes,
-            divide(
-                spec.memory_limit_bytes,
-                spec.workers,
-                layout.unit_bytes,
-                len(logical),
-                spec.partitions,
-            ),
+            spec.budget(layout, len(logical)),
             scratch,
             columns and spec.writing.sources(columns),
             spec.reading,

@@ -9,9 +9,11 @@ boundaries.
 from __future__ import annotations
 
 from collections import Counter, defaultdict
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterator, Mapping
 
-from laminar.repartition.scheduler import Counts
+from laminar.errors import PeerLostError
+from laminar.repartition.scheduler import Counts, Partly
+from laminar.repartition.worker.deliveries import ReadEnd, Rows
 
 
 class Arrivals:
@@ -22,53 +24,69 @@ class Arrivals:
     """
 
     def __init__(self, since: int = 0, rows: Counts | None = None) -> None:
-        self.rows = Counter(rows)
-        """All rows received, by partition."""
+        self._rows = Counter(rows)
+        """By partition, without the reads in flight."""
         self._since: defaultdict[int, int] = defaultdict(lambda: since)
         """By sender: the lowest read number that is accepted."""
-        self._under_way: dict[int, tuple[int, dict[int, int]]] = {}
-        """By sender: the read, and its rows by partition."""
+        self._in_flight: dict[int, tuple[int, dict[int, int]]] = {}
+        """By read: its sender, and its rows by partition."""
         self._ended: dict[int, int] = {}
 
-    def begin(self, sender: int, read: int) -> None:
-        """Attribute the following rows of ``sender`` to ``read``."""
-        if read >= self._since[sender]:
-            self._under_way[sender] = read, {}
+    @property
+    def rows(self) -> Counts:
+        """All rows received, by partition."""
+        rows = self._rows.copy()
+        for _, counts in self._in_flight.values():
+            rows.update(counts)
+        return rows
 
-    def expects(self, sender: int) -> bool:
-        """Whether a read of ``sender`` is in flight."""
-        return sender in self._under_way
+    def add(self, sender: int, rows: Rows) -> bool:
+        """Count ``rows``; False if their read is rejected.
 
-    def add(self, sender: int, stretches: Iterable[tuple[int, int, int]]) -> bool:
-        """Count rows given as ``(partition, start, stop)``; False if no read expects them."""
-        if sender not in self._under_way:
+        Raises :class:`~laminar.errors.PeerLostError` if earlier rows of the read are missing.
+        """
+        if rows.read < self._since[sender]:
             return False
-        counts = self._under_way[sender][1]
-        for partition, start, stop in stretches:
+        if rows.read not in self._in_flight:
+            if not rows.first:
+                raise _incomplete(sender)
+            self._in_flight[rows.read] = sender, {}
+        counts = self._in_flight[rows.read][1]
+        for partition, start, stop in rows.runs:
             counts[partition] = counts.get(partition, 0) + stop - start
-            self.rows[partition] += stop - start
         return True
 
-    def end(self, sender: int, rows: int) -> bool:
-        """End the sender's read, of ``rows`` in total; returns whether no read is in flight."""
-        if sender in self._under_way:
-            read, _ = self._under_way.pop(sender)
-            self._ended[read] = rows
-        return not self._under_way
+    def end(self, sender: int, end: ReadEnd) -> bool:
+        """End a read, and return whether none is in flight. Raises as :meth:`add` does."""
+        if end.read >= self._since[sender]:
+            _, counts = self._in_flight.pop(end.read, (sender, {}))
+            if sum(counts.values()) != end.delivered:
+                raise _incomplete(sender)
+            self._rows.update(counts)
+            self._ended[end.read] = end.rows
+        return not self._in_flight
 
     def take_ended(self) -> Mapping[int, int]:
         """The reads for this worker that have ended since the last call, and their rows."""
         ended, self._ended = self._ended, {}
         return ended
 
-    def forget(self, sender: int, reads: int) -> tuple[int | None, Counts]:
+    def forget(self, sender: int, reads: int) -> Partly:
         """Reject further rows of ``sender`` from reads numbered below ``reads``.
 
-        Returns the read that was in flight, if any, and the rows received from it.
+        Returns its reads that were in flight, each with the rows received from it.
         """
         self._since[sender] = reads
-        return self._under_way.pop(sender, (None, {}))
+        partly = tuple((read, of) for read, (by, of) in self._in_flight.items() if by == sender)
+        for read, counts in partly:
+            self._rows.update(counts)
+            del self._in_flight[read]
+        return partly
 
     def __iter__(self) -> Iterator[tuple[int, Counts]]:
         """The reads in flight, each with the rows received from it."""
-        return ((read, dict(counts)) for read, counts in self._under_way.values())
+        return ((read, dict(counts)) for read, (_, counts) in self._in_flight.items())
+
+
+def _incomplete(sender: int) -> PeerLostError:
+    return PeerLostError(f"rows from worker {sender} were lost while it was unreachable")

@@ -11,7 +11,6 @@ import anyio.to_thread
 import pyarrow as pa
 from anyio.abc import TaskGroup
 
-from laminar.hosting.cores import default_workers
 from laminar.io.memory_budget import MIB, Budget
 from laminar.io.naming import part_name
 from laminar.io.read.plan import Layout
@@ -25,8 +24,6 @@ from laminar.repartition.placement import owned
 from laminar.repartition.protocol import Assignment
 from laminar.repartition.spec import JobSpec
 from laminar.shuffle.buffer.row_buffer import Holding, Run, sample
-
-ENCODE_THREADS_MAX: Final = 4
 
 ROW_GROUP_ROWS: Final = 122_880
 ROW_GROUP_BYTES_MIN: Final = 8 * MIB
@@ -55,7 +52,7 @@ class FileSink:
         self._holding = Holding(budget.holding_bytes)
         self._rows_seen = self._bytes_seen = 0
         self._encoding = encoding_of(job.spec, job.layout)
-        self._threads = max(1, min(ENCODE_THREADS_MAX, default_workers() // job.spec.workers))
+        self._threads = job.spec.threads
         self._flusher = Flusher(
             self._open_output, self._threads, slices=not job.spec.writing.arranges
         )

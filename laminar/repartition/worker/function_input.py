@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import closing
 from typing import Final
 
@@ -46,23 +46,29 @@ class FunctionInput:
         self._scratch = pool.spill_dir
         self._schema = unpack_schema(plan.schema)
         self.buffer = pool.buffer(physical_schema(self._schema, plan.layout.dictionary_columns))
-        self._reader = SplitReader(spec, plan.layout, scratch=self._scratch)
         self._broadcast_bytes = 0
         self._in_place = bool(spec.by) and not plan.shuffled
         self._splits: dict[int | None, list[Split]] = defaultdict(list)
         for split in plan.splits if self._in_place else ():
             self._splits[partition_of(split.source)].append(split)
 
-    def batches(self, split: Split) -> Iterator[pa.RecordBatch]:
-        """The rows of a split, with their keys cast for the shuffle."""
-        batches = filter(len, self._reader.batches(split))  # an empty input's key may not cast
-        return (conform(batch, self.buffer.schema) for batch in batches)
+    def split_reader(self) -> Callable[[Split], Iterator[pa.RecordBatch]]:
+        """A function for one thread that reads splits, with their keys cast for the shuffle."""
+        reader = SplitReader(self._spec, self._plan.layout, scratch=self._scratch)
+
+        def read(split: Split) -> Iterator[pa.RecordBatch]:
+            batches = filter(len, reader.batches(split))  # an empty input's key may not cast
+            return (conform(batch, self.buffer.schema) for batch in batches)
+
+        return read
 
     def load_broadcast(self) -> None:
         """Read the whole input if it is broadcast."""
-        limit = self._spec.memory_limit_bytes
-        for split in () if self._spec.by else self._plan.splits:
-            for batch in self.batches(split):
+        if self._spec.by:
+            return
+        limit, read = self._spec.memory_limit_bytes, self.split_reader()
+        for split in self._plan.splits:
+            for batch in read(split):
                 self.buffer.add(batch, [(0, 0, batch.num_rows)])
                 self._broadcast_bytes += self._decoded_bytes(batch)
                 if max(self._broadcast_bytes, self.buffer.size_bytes[0]) > limit:

@@ -1,32 +1,32 @@
 """A worker's part of a job: reads splits, exchanges rows with its peers, writes its partitions.
 
-Four tasks, connected by single-item queues::
+Each reading thread splits its own batches. Only rows for other workers pass through the fabric::
 
-    files ──read──▶ send ──▶ (fabric: all workers) ──▶ collect ──▶ sink ──▶ files
+    files ──▶ read and split ──┬─▶ fabric ──▶ other workers
+              (threads)        └─▶ sink ◀──── fabric
+                                   └─▶ encode (threads) ──▶ files
 
-The slowest task backpressures the others, across processes through the flow-control window. The
+The slowest stage backpressures the others, across processes through the flow-control window. The
 coordinator decides what to read and when to finish.
 """
 
 from __future__ import annotations
 
 import math
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Container, Iterator, Sequence
+from functools import partial
 from itertools import count
-from typing import TypeAlias
 
 import anyio
 import anyio.to_thread
 import pyarrow as pa
 from anyio import CapacityLimiter
-from anyio.abc import TaskGroup
-from anyio.streams.memory import MemoryObjectReceiveStream, MemoryObjectSendStream
+from anyio.streams.memory import MemoryObjectReceiveStream
 
-from laminar.io.memory_budget import divide
-from laminar.io.read.plan import Split
 from laminar.io.schema import unpack_schema
 from laminar.io.write.part_files import part_files
-from laminar.repartition.placement import owned, shares
+from laminar.partition.hash_partitioner import HashPartitioner
+from laminar.repartition.placement import owned, owners, shares
 from laminar.repartition.planner.split_reader import SplitReader
 from laminar.repartition.protocol import (
     AnyMessage,
@@ -47,13 +47,13 @@ from laminar.repartition.protocol import (
 from laminar.repartition.scheduler import Finish, Forget, Readmit, Recall, Save
 from laminar.repartition.worker.arrivals import Arrivals
 from laminar.repartition.worker.collector import Collector
-from laminar.repartition.worker.fabric import BEGINS, SOURCE, Fabric, marked
+from laminar.repartition.worker.deliveries import Delivery, ReadEnd
+from laminar.repartition.worker.fabric import Fabric, node_name
 from laminar.repartition.worker.file_sink import FileSink
-from laminar.repartition.worker.function_input import FunctionInput
 from laminar.repartition.worker.function_sink import FunctionSink
-from laminar.repartition.worker.heavy_hitters import HeavyHitters
 from laminar.repartition.worker.process_memory import peak_rss_bytes, rss_bytes
-from laminar.shuffle.arrow.codec import size_of
+from laminar.repartition.worker.reading import ReadSplit, ReadThread, ReadTotals, Step
+from laminar.repartition.worker.router import Routes
 from laminar.shuffle.receiver import ShuffleReceiver
 from laminar.shuffle.sender import ShuffleSender
 
@@ -67,52 +67,52 @@ PEERS_PER_S_MAX = 32
 REPORTS_WITH_OLD_ROWS = 5
 """Rows per partition are recomputed once in this many reports: there may be many partitions."""
 
-Piece: TypeAlias = Work | pa.RecordBatch | int
-"""An item from the reader to the sender: a read, then its batches, then its row count."""
-
 
 class Worker:
     """The state of one worker from its assignment on."""
 
-    def __init__(self, number: int, job: Assignment, say: Callable[[FromWorker], None]) -> None:
+    def __init__(self, number: int, job: Assignment, send: Callable[[FromWorker], None]) -> None:
         self._number = number
         self._job = job
-        self._tell = say
+        self._to_coordinator = send
         spec, layout = job.spec, job.layout
-        columns = len(unpack_schema(layout.schema))
-        budget = divide(
-            spec.memory_limit_bytes, spec.workers, layout.unit_bytes, columns, spec.partitions
-        )
+        budget = spec.budget(layout, len(unpack_schema(layout.schema)))
         own = shares(number, spec.partitions, spec.workers, layout.spread)
         self._shared = {share: partition for partition, share in own.items()}
         """Maps each of this worker's shares to its spread partition."""
         files = part_files(job.place)
         self._sink: FileSink | FunctionSink
-        self._readers: Sequence[SplitReader | FunctionInput]
+        readers: Sequence[Callable[[], ReadSplit]]
         if spec.compute and job.compute:
             self._sink = FunctionSink(
-                number, job, spec.compute.function, job.compute, budget, files, self._say
+                number, job, spec.compute.function, job.compute, budget, files, self._send
             )
-            self._readers = self._sink.inputs
-            self._keys = [one.by for one in spec.compute.inputs]
+            readers = [one.split_reader for one in self._sink.inputs]
+            keys = [one.by for one in spec.compute.inputs]
         else:
             self._sink = FileSink(number, job, budget, files, self._shared)
-            self._readers = [SplitReader(spec, layout, scratch=files.scratch)]
-            self._keys = [spec.by]
-        self._collector = Collector(spec.partitions, budget.batch_bytes)
-        self._sample = HeavyHitters(spec.by)
+            readers = [lambda: SplitReader(spec, layout, scratch=files.scratch).batches]
+            keys = [spec.by]
+        routes = {source: _routes(job, by) for source, by in enumerate(keys) if by}
+        self._totals = ReadTotals(spec.by)
+        self._threads = [
+            ReadThread(
+                number,
+                {source: (one, readers[source]()) for source, one in routes.items()},
+                partial(Collector, spec.partitions, budget.batch_bytes),
+                self._totals,
+            )
+            for _ in range(layout.readers)
+        ]
         partitions = set(owned(number, spec.partitions, spec.workers)).difference(layout.spread)
         before = {partition: job.begun.get(partition, 0) for partition in partitions}
         self._arrivals = Arrivals(job.since, before)
-        self._sources: dict[int, int] = {}
-        """By sender: the index of the input that it is reading."""
         self._partition_rows = ""
-        self._read_limiter = CapacityLimiter(1)
-        self._read_scope = anyio.CancelScope()
-        self._rows_read = 0
-        self._bytes_read = 0.0
-        self._bytes_held = 0
-        self._reading = self._finishing = self._finished = False
+        self._limiter = CapacityLimiter(layout.readers)
+        self._sink_turn = anyio.Lock(fast_acquire=True)
+        self._reads: set[int] = set()
+        """The reads that are assigned, and neither done nor recalled."""
+        self._finishing = self._finished = False
         self._save_asked = False
 
     async def run(
@@ -125,138 +125,111 @@ class Worker:
 
         Raises a :class:`~laminar.errors.LaminarError` if the job fails.
         """
-        spec, spread = self._job.spec, self._job.layout.spread
         peers = list(zip(self._job.addresses, self._job.lives, strict=True))
-        hash_name = (self._job.compute or spec).hash
-        fabric = Fabric(
-            sender, receiver, peers, self._keys, spec.partitions, self._miss, spread, hash_name
-        )
-        works = anyio.create_memory_object_stream[Work](math.inf)
-        batches = anyio.create_memory_object_stream[Piece](0)
-        async with anyio.create_task_group() as tasks:
-            tasks.start_soon(self._report, fabric)
-            tasks.start_soon(self._read, works[1], batches[0])
-            tasks.start_soon(self._ship, batches[1], fabric)
-            self._sink.start(tasks)
-            tasks.start_soon(self._collect, fabric, tasks)
+        fabric = Fabric(sender, receiver, peers, self._report_unreachable)
+        assign, works = anyio.create_memory_object_stream[Work](math.inf)
+        async with anyio.create_task_group() as self._tasks:
+            self._tasks.start_soon(self._report, fabric)
+            for thread in self._threads:
+                self._tasks.start_soon(self._read, thread, works, fabric)
+            self._sink.start(self._tasks)
+            self._tasks.start_soon(self._receive, fabric)
             async for message in messages:
                 if isinstance(message, Work):
-                    works[0].send_nowait(message)
+                    self._reads.add(message.read.number)
+                    assign.send_nowait(message)
                 elif isinstance(message, Forget):
                     fabric.forget(message.lost, message.reads)
-                    partly = self._arrivals.forget(message.lost, message.reads)
-                    self._say(Forgot(message.lost, *partly))
+                    self._forget(message.lost, message.reads)
                 elif isinstance(message, Recall):
                     self._recall(message)
                 elif isinstance(message, Readmit):
                     fabric.readmit(message.back, message.life, message.address)
-                    self._say(Readmitted(message.back, message.life))
+                    self._send(Readmitted(message.back, message.life))
                 elif isinstance(message, Save):
                     self._save_asked = True
                 elif isinstance(message, Finish):
-                    tasks.start_soon(self._finish, fabric)
+                    self._tasks.start_soon(self._finish, fabric)
 
-    def _say(self, *messages: FromWorker) -> None:
+    def _send(self, *messages: FromWorker) -> None:
         """Send messages to the coordinator, after reporting any reads received since the last."""
         if ended := self._arrivals.take_ended():
-            self._tell(Received(ended))
+            self._to_coordinator(Received(ended))
         for message in messages:
-            self._tell(message)
+            self._to_coordinator(message)
 
-    def _miss(self, worker: int, life: int, reason: str) -> None:
-        self._say(Unreachable(worker, life, reason))
+    def _report_unreachable(self, worker: int, incarnation: int, reason: str) -> None:
+        self._send(Unreachable(worker, incarnation, reason))
+
+    def _forget(self, sender: int, reads: int) -> None:
+        self._send(Forgot(sender, reads, self._arrivals.forget(sender, reads)))
 
     def _recall(self, order: Recall) -> None:
         if order.reader == self._number:
-            self._read_scope.cancel()
-        self._say(Forgot(order.reader, *self._arrivals.forget(order.reader, order.reads)))
+            self._reads.clear()
+        self._forget(order.reader, order.reads)
 
     async def _read(
-        self, works: MemoryObjectReceiveStream[Work], pieces: MemoryObjectSendStream[Piece]
+        self, thread: ReadThread, works: MemoryObjectReceiveStream[Work], fabric: Fabric
     ) -> None:
-        with self._read_scope:
-            async for work in works:
-                self._reading = True
-                await pieces.send(work)
-                rows = [await self._read_split(work.source, one, pieces) for one in work.splits]
-                await pieces.send(sum(rows))
-                self._reading = works.statistics().current_buffer_used > 0
-        self._reading = False
+        """Execute reads in ``thread``; a recalled one ends after its current batch."""
+        async for work in works:
+            number = work.read.number
+            with fabric.receivers(work.read) as receivers:
+                steps = thread.steps(work, receivers)
+                while number in self._reads and (step := await self._next(steps)) is not None:
+                    await self._deliver(step, receivers, fabric)
+            if number in self._reads:
+                self._reads.remove(number)
+                self._send(Done(number))
 
-    async def _read_split(
-        self, source: int, split: Split, pieces: MemoryObjectSendStream[Piece]
-    ) -> int:
-        """Forward the batches of a split, and return its row count."""
-        batches = self._readers[source].batches(split)
-        counted, rows = 0.0, 0
-        while (batch := await self._next(batches)) is not None:
-            rows += batch.num_rows
-            self._sample.add(batch)
-            self._rows_read += batch.num_rows
-            self._bytes_held += size_of(batch)
-            if split.rows:
-                step = split.size_bytes * batch.num_rows / split.rows
-                counted += step
-                self._bytes_read += step
-            await pieces.send(batch)
-            del batch
-        self._bytes_read += split.size_bytes - counted
-        return rows
-
-    async def _next(self, batches: Iterator[pa.RecordBatch]) -> pa.RecordBatch | None:
+    async def _next(self, steps: Iterator[Step]) -> Step | None:
         return await anyio.to_thread.run_sync(
-            next, batches, None, limiter=self._read_limiter, abandon_on_cancel=True
+            next, steps, None, limiter=self._limiter, abandon_on_cancel=True
         )
 
-    async def _ship(self, pieces: MemoryObjectReceiveStream[Piece], fabric: Fabric) -> None:
-        read = -1
-        async for piece in pieces:
-            if isinstance(piece, Work):
-                read = piece.read.number
-                await fabric.begin(piece.read, piece.source)
-            elif isinstance(piece, int):
-                await _send(fabric, self._collector.flush())
-                await fabric.end(piece)
-                self._say(Done(read))
+    async def _deliver(self, step: Step, receivers: Container[int], fabric: Fabric) -> None:
+        """Empty ``step``. Workers start with different peers, and keep their own rows for last."""
+        step.sort(key=lambda entry: (entry[0] - self._number) % self._job.spec.workers)
+        while step:
+            to, delivery = step.pop()
+            if to not in receivers:
+                continue
+            if isinstance(delivery, pa.RecordBatch):
+                await fabric.send(to, delivery)
             else:
-                await _send(fabric, self._collector.add(piece))
-            del piece
+                await self._accept(to, delivery)
 
-    async def _collect(self, fabric: Fabric, tasks: TaskGroup) -> None:
-        async for sender, batch in fabric:
-            # Accept the batch before any await, during which its sender may be forgotten.
-            if (found := marked(batch)) is not None:
-                self._take_mark(sender, *found)
-            elif self._arrivals.expects(sender):
-                source = self._sources[sender]
-                self._arrivals.add(sender, runs := fabric.runs(batch, source))
-                self._sink.hold(source, batch, runs)
-                del batch
+    async def _receive(self, fabric: Fabric) -> None:
+        async for sender, delivery in fabric:
+            await self._accept(sender, delivery)
+            del delivery
+
+    async def _accept(self, sender: int, delivery: Delivery) -> None:
+        async with self._sink_turn:
+            # Rows are counted and held in one step: their sender may be forgotten at any await.
+            if isinstance(delivery, ReadEnd):
+                if self._arrivals.end(sender, delivery):
+                    self._send()  # else piggyback on the next message: 1,000 workers end many reads
+            elif self._arrivals.add(sender, delivery):
+                self._sink.hold(delivery.source, delivery.batch, delivery.runs)
                 await self._sink.drain()
             if self._save_asked and isinstance(self._sink, FileSink):
-                await self._sink.save(tasks, self._saving, lambda files: self._say(Saved(files)))
-
-    def _take_mark(self, sender: int, kind: bytes, number: int) -> None:
-        if kind == BEGINS:
-            self._arrivals.begin(sender, number)
-            self._sources[sender] = 0
-        elif kind == SOURCE:
-            self._sources[sender] = number
-        elif self._arrivals.end(sender, rows=number):
-            self._say()  # else piggyback on the next message: 1,000 workers end many reads
+                await self._sink.save(self._tasks, self._saving, lambda it: self._send(Saved(it)))
 
     def _saving(self) -> None:
         self._save_asked = False
-        self._say(Saving(tuple(self._arrivals)))
+        self._send(Saving(tuple(self._arrivals)))
 
     async def _finish(self, fabric: Fabric) -> None:
         """Write the remaining rows after all input has arrived."""
         self._save_asked, self._finishing = False, True
-        finished = Finished(await self._sink.finish(), self._sample.rows, self._sample.top())
+        files = await self._sink.finish()
+        finished = Finished(files, *self._totals.sampled())
         self._finished = True
         self._count_rows()
-        self._say(self._progress(fabric))
-        self._say(finished)
+        self._send(self._progress(fabric))
+        self._send(finished)
 
     async def _report(self, fabric: Fabric) -> None:
         workers = self._job.spec.workers
@@ -266,7 +239,7 @@ class Worker:
         for number in count():
             if number % REPORTS_WITH_OLD_ROWS == 0:
                 self._count_rows()
-            self._say(self._progress(fabric))
+            self._send(self._progress(fabric))
             await anyio.sleep(interval_s)
 
     def _count_rows(self) -> None:
@@ -274,7 +247,7 @@ class Worker:
         self._partition_rows = packed(rows)
 
     def _state(self) -> str:
-        if self._reading:
+        if self._reads:
             return "reading and writing" if self._sink.busy else "reading"
         if self._finished:
             return "done"
@@ -283,20 +256,29 @@ class Worker:
         return "receiving"
 
     def _progress(self, fabric: Fabric) -> Progress:
+        sent, unencoded, waited_s = fabric.traffic()
         return Progress(
             state=self._state(),
-            rows_read=self._rows_read,
-            bytes_read=round(self._bytes_read),
-            bytes_held=self._bytes_held,
+            rows_read=self._totals.rows,
+            bytes_read=round(self._totals.file_bytes),
+            bytes_held=self._totals.memory_bytes,
             rows_written=self._sink.rows_written,
-            bytes_sent=fabric.bytes_sent,
+            bytes_sent=sent,
             rss_bytes=rss_bytes(),
             peak_rss_bytes=peak_rss_bytes(),
             partition_rows=self._partition_rows,
-            waited_s=packed(fabric.waited_s),
+            waited_s=packed(waited_s),
+            bytes_unencoded=unencoded,
         )
 
 
-async def _send(fabric: Fabric, batches: list[pa.RecordBatch]) -> None:
-    while batches:
-        await fabric.send(batches.pop(0))
+def _routes(job: Assignment, by: Sequence[str]) -> Routes:
+    spec = job.spec
+    partitioner = HashPartitioner(
+        by,
+        [node_name(worker) for worker in range(spec.workers)],
+        spec.partitions,
+        placement=owners(spec.partitions, spec.workers),
+        hash=(job.compute or spec).hash,
+    )
+    return Routes(partitioner, job.layout.spread)

@@ -12,6 +12,7 @@ import pytest
 
 from laminar import HashPartitioner, LaminarError, map_partitions
 from laminar.errors import ConfigError, FunctionError, InputError, UnsupportedKeyError
+from laminar.hosting.cores import WorkerSize
 from laminar.io.input_options import InputOptions
 from laminar.io.memory_budget import MIB, divide
 from laminar.io.naming import part_name
@@ -50,7 +51,7 @@ def compute(tmp_path, monkeypatch):
             {name: (str(it),) for name, it in inputs.items()}, by, broadcast, InputOptions()
         )
         spec = compute_spec(
-            function, named, partitions, 1, out=out, memory_limit_bytes=64 * MIB, **options
+            function, named, partitions, WorkerSize(1, 1, 64 * MIB), out=out, **options
         )
         planned, results = plan_compute(spec, spec.compute), Results()
         job = Assignment(spec, planned.plan.layout, out, "ab", ("",), (1,))
@@ -65,7 +66,8 @@ def compute(tmp_path, monkeypatch):
         )
         for source, splits in planned.packs(1):
             keys = HashPartitioner(named[source].by, ["a"], partitions, hash=planned.compute.hash)
-            for batch in (one for split in splits for one in sink.inputs[source].batches(split)):
+            read = sink.inputs[source].split_reader()
+            for batch in (one for split in splits for one in read(split)):
                 ((_, part),) = keys.split(batch)
                 sink.hold(source, part, runs(keys.vnodes(part)))
                 await sink.drain()
@@ -111,7 +113,7 @@ def test_a_bad_rows_report_replaces_no_other_input_or_output(rows, tmp_path, pat
     (tmp_path / "a.csv").write_text("k\n1\n")
     sources = {"a": (str(tmp_path / "a.csv"),), "b": (str(rows["rows"]),)}
     named = named_inputs(sources, "k", (), InputOptions(), bad_rows={"a": tmp_path / path})
-    spec = compute_spec(Query("from a"), named, 1, 1, out=tmp_path / "out")
+    spec = compute_spec(Query("from a"), named, 1, WorkerSize(1, 1, 64 * MIB), out=tmp_path / "out")
     with pytest.raises(LaminarError, match=why):
         plan_compute(spec, spec.compute)
 

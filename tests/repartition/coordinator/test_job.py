@@ -61,7 +61,8 @@ async def test_parquet_to_parquet(orders, write, multiset, tmp_path):
     write(orders.slice(0, 1200), tmp_path / "in" / "a.parquet", row_group_size=100)
     write(orders.slice(1200), tmp_path / "in" / "deep" / "b.parquet", row_group_size=300)
     seen = []
-    summary = await run_job(spec(tmp_path / "in", tmp_path / "out", workers=2), seen.append)
+    job = spec(tmp_path / "in", tmp_path / "out", workers=2, threads=3)
+    summary = await run_job(job, seen.append)
     check_whole(tmp_path / "out", orders, ["id"], multiset)
     assert summary.rows == 2_000
     assert summary.bytes_shuffled > summary.bytes_sent > 10_000
@@ -246,14 +247,15 @@ async def test_text_of_parquet_to_arrow(orders, write, multiset, tmp_path):
 
 
 @pytest.mark.nightly
-async def test_memory_is_bounded_whatever_the_input(write, tmp_path):
-    rows = 4_000_000  # 300 MiB in memory, five times the limit
+@pytest.mark.parametrize(("threads", "limit"), [(1, 64 << 20), (8, 64 << 20), (8, 128 << 20)])
+async def test_memory_is_bounded_whatever_the_input(write, tmp_path, threads, limit):
+    rows = limit // 16  # in memory, four and a half times the limit
     rng = np.random.default_rng(3)
     columns = {name: rng.integers(0, 1 << 62, rows) for name in ("id", *"abcdefgh")}
     source = write(pa.table(columns), tmp_path / "in.parquet", use_dictionary=False)
     del columns
-    limit = 64 << 20
-    summary = await run_job(spec(source, tmp_path / "out", workers=2, memory_limit_bytes=limit))
+    job = spec(source, tmp_path / "out", workers=2, threads=threads, memory_limit_bytes=limit)
+    summary = await run_job(job)
     assert summary.bytes_shuffled > 4 * limit
     assert summary.peak_rss_bytes <= limit + FIXED_PART_BYTES
 
@@ -277,7 +279,7 @@ def table_of_long_text():
 async def test_memory_is_bounded_by_bytes_not_by_rows(write, tmp_path, make, suffix):
     source = write(make(), tmp_path / f"in.{suffix}")
     limit = 64 << 20
-    job = spec(source, tmp_path / "out", by=("c0",), workers=2, memory_limit_bytes=limit)
+    job = spec(source, tmp_path / "out", by=("c0",), workers=2, threads=4, memory_limit_bytes=limit)
     summary = await run_job(job)
     assert summary.peak_rss_bytes <= limit + FIXED_PART_BYTES
 

@@ -12,7 +12,7 @@ from laminar.errors import ConfigError, InputError, OutputError, UnsupportedKeyE
 from laminar.io.input_options import InputOptions
 from laminar.io.memory_budget import MIB
 from laminar.io.read.file_facts import FileFacts, Piece
-from laminar.io.read.plan import SPLITS_PER_WORKER
+from laminar.io.read.plan import SPLITS_PER_READER
 from laminar.io.read.sources import SourceFile
 from laminar.repartition.planner.planning import (
     SPLIT_BYTES_MAX,
@@ -47,7 +47,7 @@ def test_splits_hold_every_piece_once_in_order(files, workers):
     pieces = [(split.source, piece) for split in splits for piece in split.pieces]
     assert pieces == [(f.source.name, p.index) for f in given_facts for p in f.pieces]
     total = sum(split.size_bytes for split in splits)
-    most = max(SPLIT_BYTES_MAX, total // (workers * SPLITS_PER_WORKER * SPLITS_TOGETHER))
+    most = max(SPLIT_BYTES_MAX, total // (workers * SPLITS_PER_READER * SPLITS_TOGETHER))
     for split in splits:
         assert split.size_bytes <= most or len(split.pieces) == 1
     assert sum(split.rows for split in splits) == sum(
@@ -58,7 +58,7 @@ def test_splits_hold_every_piece_once_in_order(files, workers):
 def test_the_plan_of_a_large_input_stays_small():
     """The job's process has all splits: of 100 TB, pieces of 64 MiB were 1.6 million."""
     files = [facts([128 << 20] * 80, f"{i}.parquet") for i in range(100)]
-    assert len(list(arrange(files, 4))) <= 4 * SPLITS_PER_WORKER * SPLITS_TOGETHER * 2
+    assert len(list(arrange(files, 4))) <= 4 * SPLITS_PER_READER * SPLITS_TOGETHER * 2
 
 
 def test_one_big_file_occupies_all_workers():

@@ -1,0 +1,107 @@
+"""A worker's reads: each is decoded, split and labelled in one thread, without hand-offs."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Callable, Collection, Iterator, Sequence
+from threading import Lock
+from typing import TypeAlias
+
+import pyarrow as pa
+
+from laminar.io.read.plan import Split
+from laminar.repartition.protocol import Work
+from laminar.repartition.worker.collector import Collector
+from laminar.repartition.worker.deliveries import (
+    Delivery,
+    ReadEnd,
+    encode_end,
+    encode_rows,
+    local_rows,
+)
+from laminar.repartition.worker.heavy_hitters import HeavyHitters
+from laminar.repartition.worker.router import Router, Routes
+from laminar.shuffle.arrow.codec import size_of
+
+ReadSplit: TypeAlias = Callable[[Split], Iterator[pa.RecordBatch]]
+
+Step: TypeAlias = list[tuple[int, Delivery | pa.RecordBatch]]
+"""Receivers and what each gets: a delivery for this worker, and an encoded one for the others."""
+
+
+class ReadTotals:
+    """What all threads of a worker have read."""
+
+    def __init__(self, key: Sequence[str]) -> None:
+        self.rows = 0
+        self.file_bytes = 0.0
+        self.memory_bytes = 0
+        self._sample = HeavyHitters(key)
+        self._lock = Lock()
+
+    def add(self, file_bytes: float, batch: pa.RecordBatch | None = None) -> None:
+        """Count a batch and its share of the input files."""
+        with self._lock:
+            self.file_bytes += file_bytes
+            if batch is not None:
+                self.rows += batch.num_rows
+                self.memory_bytes += size_of(batch)
+                self._sample.add(batch)
+
+    def sampled(self) -> tuple[int, dict[str, int]]:
+        """The size of the key sample, and its most frequent keys."""
+        with self._lock:
+            return self._sample.rows, self._sample.top()
+
+
+class ReadThread:
+    """Executes one read at a time for worker ``number``.
+
+    ``inputs`` has, by the index of a shuffled input, its routes and a reader for this thread alone.
+    """
+
+    def __init__(
+        self,
+        number: int,
+        inputs: dict[int, tuple[Routes, ReadSplit]],
+        new_collector: Callable[[], Collector],
+        totals: ReadTotals,
+    ) -> None:
+        self._number = number
+        self._inputs = inputs
+        self._new_collector = new_collector
+        self._totals = totals
+
+    def steps(self, work: Work, receivers: Collection[int]) -> Iterator[Step]:
+        """What to deliver for each batch, and then the ends; ``receivers`` may shrink meanwhile."""
+        routes, read_split = self._inputs[work.source]
+        router, number = Router(routes, work.read), work.read.number
+        delivered, rows = Counter[int](), 0
+        for batch in self._batches(work.splits, read_split):
+            rows += batch.num_rows
+            step: Step = []
+            for part in router.split(batch, receivers):
+                deliver = local_rows if part.owner == self._number else encode_rows
+                first = not delivered[part.owner]
+                step.append((part.owner, deliver(part, number, work.source, first=first)))
+                delivered[part.owner] += part.rows.num_rows
+                del part
+            del batch
+            yield step
+        ends = {to: ReadEnd(number, rows, delivered[to]) for to in work.read.to}
+        yield [(to, end if to == self._number else encode_end(end)) for to, end in ends.items()]
+
+    def _batches(self, splits: Sequence[Split], read_split: ReadSplit) -> Iterator[pa.RecordBatch]:
+        collector = self._new_collector()
+        for split in splits:
+            remaining = float(split.size_bytes)
+            for batch in read_split(split):
+                share = split.size_bytes * batch.num_rows / split.rows if split.rows else 0.0
+                remaining -= share
+                self._totals.add(share, batch)
+                ready = collector.add(batch)
+                del batch
+                while ready:
+                    yield ready.pop(0)
+            self._totals.add(remaining)
+        yield from collector.flush()

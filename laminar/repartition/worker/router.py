@@ -1,0 +1,123 @@
+"""Splits the batches of one read by the workers that own their rows. No I/O."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterator, Sequence
+from itertools import accumulate, pairwise
+from typing import Final, NamedTuple
+
+import numpy as np
+import numpy.typing as npt
+import pyarrow as pa
+
+from laminar.partition.gather import Positions, gather_rows, ranges
+from laminar.partition.hash_partitioner import HashPartitioner
+from laminar.partition.hashing import VNodes
+from laminar.repartition.placement import shares
+from laminar.repartition.scheduler import Read
+from laminar.shuffle.arrow.codec import concat
+from laminar.shuffle.buffer.row_buffer import is_flat
+
+TURN_ROWS: Final = 4096
+"""A spread partition is distributed round-robin in chunks of this many rows."""
+
+GATHER_ROWS: Final = 16_384
+GATHER_PARTS_MIN: Final = 8
+"""Small parts are gathered together and then copied apart: a copy has a far lower fixed cost."""
+
+
+class Part(NamedTuple):
+    """The rows of a batch for one worker, grouped by partition."""
+
+    owner: int
+    rows: pa.RecordBatch
+    partitions: npt.NDArray[np.int64]
+    ends: npt.NDArray[np.int64]
+    """The position after the last row of each of the ``partitions``."""
+
+
+class Routes:
+    """The owner of every partition and share; see :mod:`~laminar.repartition.placement`."""
+
+    def __init__(self, partitioner: HashPartitioner, spread: Sequence[int] = ()) -> None:
+        self.partitioner = partitioner
+        self.workers = workers = len(partitioner.nodes)
+        self.shares = shares(0, partitioner.vnode_count, workers, spread)
+        """For each spread partition, the number of its first share."""
+        owners = np.concatenate([partitioner.placement, np.tile(np.arange(workers), len(spread))])
+        self.by_rank = np.argsort(owners, kind="stable")
+        """The partitions in order of owner."""
+        # The narrowest type is fastest: numpy uses a radix sort for up to 16 bits.
+        self.ranks = np.empty(len(owners), np.min_scalar_type(len(owners) - 1))
+        self.ranks[self.by_rank] = np.arange(len(owners))
+        self.first_ranks = np.searchsorted(owners[self.by_rank], np.arange(workers + 1))
+
+
+class Router:
+    """Splits the batches of ``read``, which must be passed in order.
+
+    Each part is copied into its own buffers: workers buffer the parts that they receive, and a
+    slice would keep the rows of all other workers alive too.
+    """
+
+    def __init__(self, routes: Routes, read: Read) -> None:
+        self._routes = routes
+        self._turns = dict.fromkeys(routes.shares, read.split * TURN_ROWS)
+        """The row offset in each spread partition, which selects the next worker."""
+        self._skip: npt.NDArray[np.int64] | None = None
+        """By rank: the rows that were already delivered and remain to be skipped."""
+        if read.skip:
+            self._skip = np.zeros(len(routes.ranks), np.int64)
+            self._skip[routes.ranks[list(read.skip)]] = list(read.skip.values())
+
+    def split(self, batch: pa.RecordBatch, receivers: Collection[int]) -> list[Part]:
+        """The part of each of the ``receivers`` that gets any rows."""
+        routes = self._routes
+        partitions = routes.partitioner.vnodes(batch)
+        for partition in routes.shares:
+            self._share_out(partition, partitions)
+        ranks = routes.ranks.take(partitions)
+        order = np.argsort(ranks, kind="stable")
+        counts = np.bincount(ranks, minlength=len(routes.ranks))
+        if self._skip is not None:
+            skipped = np.minimum(self._skip, counts)
+            order = order[ranges(np.cumsum(counts) - counts + skipped, counts - skipped)]
+            self._skip -= skipped
+            counts -= skipped
+        present = np.flatnonzero(counts)
+        found, starts = routes.by_rank[present], np.append(0, np.cumsum(counts[present]))
+        spans = {
+            owner: (low, high)
+            for owner, (low, high) in enumerate(
+                pairwise(np.searchsorted(present, routes.first_ranks).tolist())
+            )
+            if high > low and owner in receivers
+        }
+        positions = [order[starts[low] : starts[high]] for low, high in spans.values()]
+        return [
+            Part(owner, rows, found[low:high], starts[low + 1 : high + 1] - starts[low])
+            for (owner, (low, high)), rows in zip(
+                spans.items(), _gathered(batch, positions), strict=True
+            )
+        ]
+
+    def _share_out(self, partition: int, partitions: VNodes) -> None:
+        """Distribute a partition's rows round-robin, independently of batch boundaries."""
+        places = np.flatnonzero(partitions == partition)
+        turns = (self._turns[partition] + np.arange(len(places))) // TURN_ROWS
+        partitions[places] = self._routes.shares[partition] + turns % self._routes.workers
+        self._turns[partition] += len(places)
+
+
+def _gathered(batch: pa.RecordBatch, parts: Sequence[Positions]) -> Iterator[pa.RecordBatch]:
+    """The rows at each list of positions, copied into separate buffers."""
+    together = GATHER_ROWS * len(parts) // max(1, sum(map(len, parts)))
+    if min(together, len(parts)) < GATHER_PARTS_MIN or not is_flat(batch.schema):
+        yield from (gather_rows(batch, positions) for positions in parts)
+        return
+    together = min(together, len(parts) // 4)  # bounds the temporary copy
+    for first in range(0, len(parts), together):
+        group = parts[first : first + together]
+        rows = gather_rows(batch, np.concatenate(group))
+        for start, stop in pairwise(accumulate(map(len, group), initial=0)):
+            yield concat([rows.slice(start, stop - start)])

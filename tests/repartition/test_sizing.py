@@ -1,0 +1,75 @@
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from laminar.errors import ConfigError
+from laminar.repartition import sizing
+from laminar.repartition.sizing import PARTITIONS_MAX, Sizing, least_memory_bytes
+
+MIB, GIB = 1 << 20, 1 << 30
+
+
+@pytest.mark.parametrize(
+    ("options", "cores", "expected"),
+    [
+        (Sizing(), 1, (1, 1, GIB)),
+        (Sizing(), 2, (1, 2, 2 * GIB)),
+        (Sizing(), 6, (2, 3, 3 * GIB)),
+        (Sizing(), 32, (8, 4, 4 * GIB)),
+        (Sizing(workers=32), 32, (32, 1, GIB)),
+        (Sizing(workers=2), 32, (2, 4, GIB)),
+        (Sizing(workers=8), 2, (8, 1, GIB)),
+        (Sizing(threads=8), 32, (4, 8, 8 * GIB)),
+        (Sizing(threads=8), 2, (1, 8, 8 * GIB)),
+        (Sizing(3, 5, 64 * MIB), 2, (3, 5, 64 * MIB)),
+        (Sizing(memory_limit_bytes=512 * MIB), 32, (16, 2, 512 * MIB)),
+        (Sizing(memory_limit_bytes=GIB, partitions=5000), 8, (4, 2, GIB)),
+        (Sizing.of_function(None, None, None), 32, (32, 1, GIB)),
+        (Sizing.of_function(2, None, None), 32, (2, 1, GIB)),
+    ],
+)
+def test_defaults_on_one_machine(monkeypatch, options, cores, expected):
+    monkeypatch.setattr(sizing, "default_workers", lambda: cores)
+    assert options.on_this_machine() == expected
+
+
+@pytest.mark.parametrize(
+    ("options", "cores", "expected"),
+    [
+        (Sizing(), [16, 16], (8, 4)),
+        (Sizing(), [1] * 8, (8, 1)),
+        (Sizing(), [2, 2, 8], (6, 2)),
+        (Sizing(workers=2), [16, 16], (2, 1)),
+        (Sizing(), [0, 0], (0, 1)),
+    ],
+)
+def test_defaults_on_a_cluster(options, cores, expected):
+    assert options.on_cluster(cores)[:2] == expected
+
+
+@given(
+    st.lists(st.integers(1, 64), min_size=1, max_size=4),
+    st.none() | st.integers(64 * MIB, 8 * GIB),
+    st.integers(1, PARTITIONS_MAX),
+)
+def test_the_default_uses_the_cores_and_runs_what_one_process_per_core_runs(
+    cores, limit, partitions
+):
+    workers, threads, chosen = Sizing(None, None, limit, partitions).on_cluster(cores)
+    assert workers <= sum(free // threads for free in cores)
+    assert 0.85 * sum(cores) <= workers * threads <= sum(cores)
+    if (limit or GIB) >= least_memory_bytes(partitions, sum(cores)):
+        assert chosen >= least_memory_bytes(partitions, workers)
+
+
+def test_a_resumed_run_keeps_its_workers_unless_they_are_given():
+    chosen = Sizing().on_cluster([32])
+    assert Sizing().resumed(chosen, 32) == (32, 1, GIB)
+    assert Sizing().resumed(chosen, 8) == chosen
+    assert Sizing(workers=8).resumed(chosen, 32) == chosen
+
+
+@pytest.mark.parametrize("threads", [0, -1, 257, 1.5, "4"])
+def test_invalid_threads_are_refused(threads):
+    with pytest.raises(ConfigError, match="--threads must be"):
+        Sizing(threads=threads)
