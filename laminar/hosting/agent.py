@@ -8,10 +8,11 @@ from __future__ import annotations
 import platform
 import secrets
 import time
+from collections.abc import Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field
 from math import inf
-from typing import Final
+from typing import Any, Final
 
 import anyio
 from anyio.abc import Process, TaskGroup
@@ -19,8 +20,8 @@ from anyio.abc import Process, TaskGroup
 from laminar.bus.bus import Bus, Dial
 from laminar.bus.subscription import Subscription
 from laminar.errors import PeerLostError, PeerUnreachableError, WorkerError
+from laminar.hosting.addresses import own_host
 from laminar.hosting.conversation import JOB, TOPIC, Conversation, bus_config
-from laminar.hosting.host import WORKER_PROTOCOL, WorkerNetwork
 from laminar.hosting.local import Piecewise, follow, kill, start
 from laminar.hosting.messages import (
     PIECE_BYTES,
@@ -35,9 +36,8 @@ from laminar.hosting.messages import (
     Started,
     decode_order,
 )
+from laminar.hosting.network import WORKER_PROTOCOL, NetworkOptions, WorkerNetwork
 from laminar.model import Incarnation, NodeId
-from laminar.net.address import format_addr
-from laminar.net.udp import source_host
 from laminar.security.keyring import Keyring
 from laminar.wire.dial_budget import DialBudget
 from laminar.wire.dialler import Dialled, Dialler
@@ -60,6 +60,10 @@ class Ticket:
     """The driver's address."""
     key: str = field(repr=False)
     """Omitted from the repr, because clusters log and display task arguments."""
+    options: Mapping[str, Any] = field(default_factory=dict)
+    """The fields of ``NetworkOptions``: built-in types, which any release can unpickle."""
+    cluster: tuple[str, ...] = ()
+    """Other addresses in the cluster, in case the driver's resolves to loopback on its machine."""
 
 
 def new_agent() -> str:
@@ -78,14 +82,16 @@ async def serve(ticket: Ticket) -> None:
     Raises :class:`~laminar.errors.PeerUnreachableError` if the driver is unreachable, and
     :class:`~laminar.errors.PeerLostError` if it disconnects without a goodbye.
     """
-    local, config = NodeId(ticket.agent), bus_config(ticket.key)
+    local, options = NodeId(ticket.agent), NetworkOptions(**ticket.options)
+    config = bus_config(ticket.key, options, local)
     life = Incarnation(time.time_ns())
     dial = _to_one_process(Dialler(local, life, config, Keyring(config.keys), None).dial)
     async with Bus(local, life, dial, secrets.SystemRandom(), config) as bus:
         packets = bus.subscribe(TOPIC)
         bus.join(JOB, ticket.address)
         await _reach(bus, ticket.address)
-        network = WorkerNetwork(ticket.key, format_addr(await source_host(ticket.address), 0))
+        host = await own_host([ticket.address, *ticket.cluster], options.interface)
+        network = WorkerNetwork(ticket.key, options.listen(host), options)
         conversation = Conversation(bus, JOB)
         async with anyio.create_task_group() as tasks:
             tasks.start_soon(conversation.repeat)

@@ -15,6 +15,7 @@ from laminar.config import MIB, ShuffleConfig
 from laminar.errors import Backpressure, PeerUnreachableError
 from laminar.hosting.acknowledged_messages import AcknowledgedMessages
 from laminar.hosting.messages import Event, Order, encode
+from laminar.hosting.network import NetworkOptions, WorkerNetwork
 from laminar.model import NodeId
 
 TOPIC: Final = "workers"
@@ -28,10 +29,10 @@ BUSY_TIMEOUT_S: Final = 20.0
 """Neither end does CPU-bound work, so a peer that is unresponsive for this long is hung."""
 
 
-def bus_config(key: str) -> ShuffleConfig:
-    """The bus configuration of both ends; ``key`` authenticates them."""
-    keys = (bytes.fromhex(key),)
-    return ShuffleConfig(cluster="laminar-workers", keys=keys, busy_timeout_s=BUSY_TIMEOUT_S)
+def bus_config(key: str, options: NetworkOptions, node: NodeId) -> ShuffleConfig:
+    """The bus configuration of the driver or an agent; ``key`` authenticates them."""
+    config = ShuffleConfig(cluster="laminar-workers", busy_timeout_s=BUSY_TIMEOUT_S)
+    return WorkerNetwork(key, options=options).configure(config, node)
 
 
 class Conversation:

@@ -67,6 +67,11 @@ class DaskCluster:
         """
         self._client = _connect(address)
         self.address: str = self._client.scheduler.address.rpartition("://")[2]
+        listening = (
+            name.rpartition("://")[2] for name in self._workers() if not name.startswith("inproc:")
+        )
+        by_host = {addr.rpartition(":")[0]: addr for addr in listening}
+        self.addresses = (self.address, *by_host.values())
         self._tasks: dict[str, tuple[str, Future]] = {}
         """The Dask worker and the future of each agent."""
         cores = [max(0, free) for free in self._free_threads().values()]

@@ -6,66 +6,24 @@ standard output. EOF on its input tells it to exit.
 
 from __future__ import annotations
 
-import json
 import os
 import resource
-import secrets
 import signal
 from abc import ABC, abstractmethod
 from collections import deque
 from collections.abc import Callable, Sequence
-from dataclasses import asdict, dataclass, field
 from types import TracebackType
 from typing import BinaryIO, Final, Protocol, Self
 
-import laminar
-
-WORKER_PROTOCOL: Final = 3
-"""Version of the messages between a job, its agents and its workers. Release 0.1.0 is version 1."""
+from laminar.hosting.network import WorkerNetwork
 
 STDERR_LINES_KEPT: Final = 50
 FATAL: Final = "Fatal Python error"
-KEY_BYTES: Final = 32
 
 LIKELY_CAUSES: Final[dict[int, str]] = {
     signal.SIGKILL: " (by the out-of-memory killer or another process)",
     signal.SIGABRT: " (probably out of memory: add memory, or run fewer workers)",
 }
-
-
-@dataclass(frozen=True, slots=True)
-class WorkerNetwork:
-    """The settings with which a job's workers connect to each other; a worker's first input line.
-
-    It is written on the machine of the worker, so that the key never crosses the network.
-    """
-
-    key: str = field(repr=False)
-    """The shared secret, in hexadecimal. Never passed on a command line or in the environment."""
-    listen: str = "127.0.0.1:0"
-    """The ``host:port`` that the worker listens on; port 0 lets the system choose."""
-
-    def encode(self) -> bytes:
-        """One line, newline included."""
-        return json.dumps({**asdict(self), "protocol": WORKER_PROTOCOL}).encode() + b"\n"
-
-    @classmethod
-    def read(cls, source: BinaryIO) -> WorkerNetwork | None:
-        """Parse the next line of ``source``; ``None`` at EOF.
-
-        Exits when the parent process speaks another protocol version, as it does after an upgrade
-        in place.
-        """
-        line = source.readline()
-        if not line:
-            return None
-        fields = json.loads(line)
-        if (protocol := fields.pop("protocol", 1)) != WORKER_PROTOCOL:
-            raise SystemExit(
-                f"the job uses worker protocol {protocol}, but Laminar {laminar.__version__} with "
-                f"protocol {WORKER_PROTOCOL} is now installed: restart the job"
-            )
-        return cls(**fields)
 
 
 def take_stdin() -> BinaryIO:
@@ -83,11 +41,6 @@ def raise_file_limit() -> None:
     """Raise the soft limit on open files, which is often 1024, to the hard limit."""
     _, most = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (most, most))
-
-
-def new_key() -> str:
-    """Generate the shared secret for the workers of one job."""
-    return secrets.token_hex(KEY_BYTES)
 
 
 class WorkerProcess(ABC):

@@ -10,12 +10,13 @@ import sys
 import threading
 import time
 from collections.abc import Mapping
-from typing import Final
+from typing import Any, Final
 
 from laminar.errors import ConfigError, PeerLostError, PeerUnreachableError
 from laminar.hosting import agent
 from laminar.hosting.agent import Ticket, new_agent
 from laminar.hosting.cores import Sizer
+from laminar.net.address import format_addr
 from laminar.security import keyring_file
 
 INDEX: Final = "JOB_COMPLETION_INDEX"
@@ -40,7 +41,7 @@ class KubernetesCluster:
         if not self.size.workers:
             raise ConfigError("specify the number of pods: --workers N")
         self.key = _key()
-        self.address = f"{_variable(API_HOST)}:443"
+        self.addresses: tuple[str, ...] = (format_addr(_variable(API_HOST), 443),)
         self._launched = 0
 
     def launch(self, ticket: Ticket) -> None:
@@ -48,7 +49,9 @@ class KubernetesCluster:
         self._launched += 1
         if 1 < self._launched <= self.size.workers:
             return
-        own = threading.Timer(0 if self._launched == 1 else REPLACE_S, serve, [ticket.address])
+        own = threading.Timer(
+            0 if self._launched == 1 else REPLACE_S, serve, [ticket.address, ticket.options]
+        )
         own.daemon = True
         own.start()
 
@@ -63,12 +66,12 @@ def is_first() -> bool:
     return _variable(INDEX) == "0"
 
 
-def serve(address: str) -> None:
+def serve(address: str, options: Mapping[str, Any]) -> None:
     """Run an agent for the driver at ``address``, reconnecting until the driver releases it."""
     key = _key()
     while True:
         try:
-            agent.run(Ticket(new_agent(), address, key))
+            agent.run(Ticket(new_agent(), address, key, options))
             return
         except (PeerLostError, PeerUnreachableError) as error:
             sys.stderr.write(f"laminar: {error}; retrying\n")

@@ -12,6 +12,7 @@ import subprocess
 import sys
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
+from dataclasses import replace
 from functools import partial
 from pathlib import Path
 from typing import Final, Self, TypeAlias
@@ -21,7 +22,9 @@ from anyio.abc import ByteReceiveStream, Process
 
 import laminar
 from laminar.errors import WorkerError
-from laminar.hosting.host import LineSplitter, WorkerNetwork, WorkerProcess, new_key
+from laminar.hosting.host import LineSplitter, WorkerProcess
+from laminar.hosting.network import DEFAULT_OPTIONS, NetworkOptions, WorkerNetwork, new_key
+from laminar.net.address import reaches_beyond_loopback
 
 LAST_WORDS_S: Final = 0.5
 """How long to keep draining a process's pipes after it has exited."""
@@ -42,9 +45,18 @@ Piecewise: TypeAlias = Callable[[bytes], Awaitable[None]]
 class LocalHost:
     """Starts workers on this machine."""
 
-    def __init__(self, workers: int) -> None:
+    def __init__(self, workers: int, options: NetworkOptions = DEFAULT_OPTIONS) -> None:
+        """Raises :class:`~laminar.errors.ConfigError` if this machine cannot meet ``options``."""
+        options.check_ports(workers)
+        host = "127.0.0.1"
+        if options.interface is not None:
+            from laminar.net.interfaces import interface_hosts  # slow to import
+
+            host = interface_hosts(options.interface)[0]
+        listen = options.listen(host)
+        encryption = options.encryption and reaches_beyond_loopback(listen)
         self.workers = workers
-        self.network = WorkerNetwork(new_key())
+        self.network = WorkerNetwork(new_key(), listen, replace(options, encryption=encryption))
 
     async def __aenter__(self) -> Self:
         return self

@@ -126,15 +126,16 @@ def manifest(
     secrets: Sequence[str] = (),
     account: str = "default",
     user: tuple[int, int] = (USER, USER),
+    port: int = PORT,
 ) -> str:
     """YAML for ``kubectl apply``: ``pods`` pods that run ``command`` and share ``key``.
 
     Each pod requests ``cpus``, and ``memory_bytes`` if given. It runs under the service
     ``account``, with the keys of ``secrets`` as environment variables, and as ``user``, a UID and a
-    GID. A ``key`` that is a string names an existing Secret.
+    GID. A ``key`` that is a string names an existing Secret. The driver listens on ``port``.
     """
     requests = {"cpu": str(cpus), **({"memory": str(memory_bytes)} if memory_bytes else {})}
-    where = ["--on", "kubernetes", "--advertise", f"{name}-0.{name}:{PORT}"]
+    where = ["--on", "kubernetes", "--advertise", f"{name}-0.{name}:{port}"]
     numbered = list(enumerate(volumes))
     if isinstance(key, str):
         secret, head = key, ""

@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+from dataclasses import asdict
 from typing import TYPE_CHECKING, Final
 
 from laminar.errors import ConfigError
+from laminar.hosting.network import DEFAULT_OPTIONS, NetworkOptions
 
 if TYPE_CHECKING:
     from laminar.hosting.cores import Sizer
@@ -13,7 +15,12 @@ if TYPE_CHECKING:
 KINDS: Final = ("ray", "dask", "kubernetes")
 
 
-def serve_elsewhere(on: str | None, advertise: str | None, scheduler: str | None = None) -> None:
+def serve_elsewhere(
+    on: str | None,
+    advertise: str | None,
+    scheduler: str | None = None,
+    options: NetworkOptions = DEFAULT_OPTIONS,
+) -> None:
     """Run as an agent and exit if this is a Kubernetes pod other than the first; else return.
 
     Every pod runs the same program, and the first is the driver. Raises
@@ -22,6 +29,10 @@ def serve_elsewhere(on: str | None, advertise: str | None, scheduler: str | None
     if on is None and (scheduler or advertise):
         option = "--scheduler" if scheduler else "--advertise"
         raise ConfigError(f"{option} requires --on ray or --on dask")
+    if advertise is not None:
+        from laminar.hosting.addresses import check_advertise
+
+        check_advertise(advertise, options)
     if on != "kubernetes":
         return
     from laminar.hosting import kubernetes
@@ -29,7 +40,7 @@ def serve_elsewhere(on: str | None, advertise: str | None, scheduler: str | None
     if advertise is None:
         raise ConfigError("specify the address of the first pod: --advertise HOST:PORT")
     if not kubernetes.is_first():
-        kubernetes.serve(advertise)
+        kubernetes.serve(advertise, asdict(options))
         raise SystemExit(0)
 
 
@@ -39,6 +50,7 @@ def cluster_host(
     *,
     scheduler: str | None = None,
     advertise: str | None = None,
+    options: NetworkOptions = DEFAULT_OPTIONS,
 ) -> RemoteHost:
     """Run workers on a cluster of ``ray``, ``dask`` or ``kubernetes``.
 
@@ -65,11 +77,11 @@ def cluster_host(
             from laminar.hosting.kubernetes import KubernetesCluster
 
             pods = KubernetesCluster(sizer)
-            return RemoteHost(pods, advertise, pods.key)
+            return RemoteHost(pods, advertise, pods.key, options)
         else:
             raise ConfigError(f"--on must be one of {', '.join(KINDS)}, got {on!r}")
     except ImportError as error:
         raise ConfigError(
             f"{on} requires an extra (pip install 'laminar-fabric[{on}]'): {error}"
         ) from error
-    return RemoteHost(cluster, advertise)
+    return RemoteHost(cluster, advertise, options=options)

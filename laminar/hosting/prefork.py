@@ -24,6 +24,7 @@ import anyio
 from anyio.abc import ByteReceiveStream, ByteSendStream, Process
 
 from laminar.hosting.local import ENVIRONMENT, ChildProcess, LocalHost
+from laminar.hosting.network import DEFAULT_OPTIONS, NetworkOptions
 
 FILES_PER_WORKER: Final = 4
 FILES_SPARE: Final = 64
@@ -34,9 +35,11 @@ _log = logging.getLogger(__name__)
 class PreforkHost(LocalHost):
     """Hands out forked workers first. Leaving the block kills those that were not used."""
 
-    def __init__(self, workers: int, module: str) -> None:
+    def __init__(
+        self, workers: int, module: str, options: NetworkOptions = DEFAULT_OPTIONS
+    ) -> None:
         """``module`` is a package whose ``__main__.load()`` returns the worker's entry point."""
-        super().__init__(workers)
+        super().__init__(workers, options)
         self._module = module
         self._idle: list[_Forked] = []
         if not can_fork(workers):

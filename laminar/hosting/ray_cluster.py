@@ -5,6 +5,7 @@ from __future__ import annotations
 import logging
 import os
 from collections.abc import Mapping
+from itertools import starmap
 from typing import Any, Final
 
 import ray
@@ -17,6 +18,7 @@ from laminar.hosting import agent
 from laminar.hosting.agent import Ticket
 from laminar.hosting.cores import Sizer, WorkerSize
 from laminar.io.memory_budget import FIXED_PART_BYTES
+from laminar.net.address import format_addr
 from laminar.net.tcp import check_answers
 
 CONNECT_S: Final = 5.0
@@ -55,7 +57,15 @@ class RayCluster:
                     f"cannot connect to Ray at {address or 'this machine'}: run the command on a "
                     "Ray node, for example with `ray job submit`, or pass --scheduler HOST:6379"
                 ) from error
-        self.address: str = ray.get_runtime_context().gcs_address
+        nodes = {
+            node["NodeManagerAddress"]: node["NodeManagerPort"]
+            for node in ray.nodes()
+            if node["Alive"]
+        }
+        self.addresses = (
+            ray.get_runtime_context().gcs_address,
+            *starmap(format_addr, nodes.items()),
+        )
         self._actors: dict[str, tuple[Any, Any]] = {}
         """The actor and the result reference of each agent."""
         self.size = workers, threads, limit_bytes = _size(sizer)

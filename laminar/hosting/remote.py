@@ -11,7 +11,7 @@ import signal
 import time
 from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from contextlib import asynccontextmanager, suppress
-from dataclasses import replace
+from dataclasses import asdict, replace
 from functools import partial
 from math import inf
 from types import TracebackType
@@ -23,18 +23,12 @@ from anyio.abc import TaskStatus
 
 from laminar.bus.bus import Bus
 from laminar.errors import ProtocolError, WorkerError
+from laminar.hosting.addresses import driver_addresses
 from laminar.hosting.agent import Ticket, new_agent
 from laminar.hosting.agent_pool import AgentPool
 from laminar.hosting.conversation import JOB, TOPIC, Conversation, bus_config
 from laminar.hosting.cores import WorkerSize
-from laminar.hosting.host import (
-    WORKER_PROTOCOL,
-    LineSplitter,
-    WorkerNetwork,
-    WorkerProcess,
-    new_key,
-    raise_file_limit,
-)
+from laminar.hosting.host import LineSplitter, WorkerProcess, raise_file_limit
 from laminar.hosting.messages import (
     PIECE_BYTES,
     Complaint,
@@ -50,9 +44,15 @@ from laminar.hosting.messages import (
     Started,
     decode_event,
 )
+from laminar.hosting.network import (
+    DEFAULT_OPTIONS,
+    WORKER_PROTOCOL,
+    NetworkOptions,
+    WorkerNetwork,
+    new_key,
+)
 from laminar.model import Incarnation, NodeId
 from laminar.net.address import format_addr, parse_addr
-from laminar.net.udp import source_host
 from laminar.security.keyring import Keyring
 from laminar.wire.acceptor import Accepted, Acceptor
 from laminar.wire.dialler import Dialler
@@ -74,8 +74,8 @@ class Cluster(Protocol):
 
     size: WorkerSize
     """What it has reserved."""
-    address: str
-    """``host:port`` of its scheduler, or of any other host on its network."""
+    addresses: tuple[str, ...]
+    """``host:port`` of its scheduler, then of other machines on its network."""
     start_max_s: float
     """Timeout for the first agent to register."""
 
@@ -176,14 +176,20 @@ class RemoteHost:
     Errors from its block or from the cluster are raised as an exception group.
     """
 
-    def __init__(self, cluster: Cluster, advertise: str | None = None, key: str = "") -> None:
+    def __init__(
+        self,
+        cluster: Cluster,
+        advertise: str | None = None,
+        key: str = "",
+        options: NetworkOptions = DEFAULT_OPTIONS,
+    ) -> None:
         """``advertise`` overrides the detected ``host:port`` at which agents reach this process.
 
         ``key`` is the pre-shared key, for clusters that start the agents on their own.
         """
         self.size = cluster.size
         self.workers = cluster.size.workers
-        self.network = WorkerNetwork(key or new_key())
+        self.network = WorkerNetwork(key or new_key(), options=options)
         self._cluster = cluster
         self._advertise = advertise
         self._pool: AgentPool[RemoteProcess] = AgentPool()
@@ -222,23 +228,24 @@ class RemoteHost:
 
     async def _serve(self, *, task_status: TaskStatus[None]) -> None:
         """Serve until the block exits; shielded, so a cancelled block can still kill workers."""
-        config = bus_config(self.network.key)
+        options = self.network.options
+        config = bus_config(self.network.key, options, JOB)
         ring, life = Keyring(config.keys), Incarnation(time.time_ns())
         dial = Dialler(JOB, life, config, ring, None).dial
         with anyio.CancelScope(shield=True):
             try:
-                host = await source_host(self._cluster.address)
-                self.network = replace(self.network, listen=format_addr(host, 0))
-                listen, port = self.network.listen, 0
-                if self._advertise is not None:  # which need not be an address of this machine
-                    host, port = parse_addr(self._advertise)
-                    listen = format_addr("0.0.0.0", port)
+                host, listen = await driver_addresses(
+                    self._cluster.addresses, self._advertise, options
+                )
+                self.network = replace(self.network, listen=options.listen(host))
                 async with (
                     Acceptor(JOB, listen, config=config, keyring=ring) as acceptor,
                     Bus(JOB, life, dial, secrets.SystemRandom(), config) as self._bus,
                     anyio.create_task_group() as self._tasks,
                 ):
-                    self._address = format_addr(host, port or parse_addr(acceptor.local_addr)[1])
+                    if self._advertise is not None:
+                        host = parse_addr(self._advertise)[0]
+                    self._address = format_addr(host, parse_addr(acceptor.local_addr)[1])
                     acceptor.handlers[Purpose.BUS] = self._admit
                     for task in (self._listen, self._watch_connections, self._watch_agents):
                         self._tasks.start_soon(task)
@@ -272,7 +279,10 @@ class RemoteHost:
         for agent, process in self._pool.assign():
             self._tasks.start_soon(self._pass_on, process, self._conversations[agent])
         for _ in range(self._pool.missing):
-            ticket = Ticket(new_agent(), self._address, self.network.key)
+            key, options = self.network.key, asdict(self.network.options)
+            ticket = Ticket(
+                new_agent(), self._address, key, options, tuple(self._cluster.addresses)
+            )
             self._pool.launched(ticket.agent)
             self._tasks.start_soon(self._ask, partial(self._cluster.launch, ticket))
 

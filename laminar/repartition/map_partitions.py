@@ -12,6 +12,8 @@ from typing import TYPE_CHECKING, Any, TypeAlias, TypeVar, overload
 
 from laminar.errors import ConfigError
 from laminar.hosting.cores import WorkerSize
+from laminar.hosting.local import LocalHost
+from laminar.hosting.network import JobCompression, NetworkOptions
 from laminar.hosting.opening import serve_elsewhere
 from laminar.io.input_options import CsvOptions, InputOptions
 from laminar.io.output_options import OutputFormat, OutputOptions
@@ -80,6 +82,10 @@ def map_partitions(  # type: ignore[misc] # the overloads take these options and
     on: str | None = None,
     scheduler: str | None = None,
     advertise: str | None = None,
+    wire_compression: JobCompression = "auto",
+    ports: str | None = None,
+    interface: str | None = None,
+    encryption: bool = True,
     staging: Name | None = None,
     on_progress: OnProgress | None = None,
 ) -> Summary | pa.RecordBatchReader:
@@ -138,7 +144,8 @@ def map_partitions(  # type: ignore[misc] # the overloads take these options and
         replace_rows=replace_rows,
     )
     sizing = Sizing.of_function(workers, threads, memory_limit_bytes)
-    serve_elsewhere(on, advertise, scheduler)
+    network = NetworkOptions(wire_compression, ports, interface, encryption)
+    serve_elsewhere(on, advertise, scheduler, network)
     # Inputs may be staged inside the result's temporary folder, so they are deleted first.
     with ExitStack() as result_kept, ExitStack() as inputs_kept:
         spec = compute_spec(
@@ -155,11 +162,11 @@ def map_partitions(  # type: ignore[misc] # the overloads take these options and
             overwrite=overwrite,
         )
         spec = _with_staged(spec, data, inputs_kept, staging=staging, on=on, scheduler=scheduler)
-        host = open_cluster(on, sizing, scheduler=scheduler, advertise=advertise)
+        host = open_cluster(on, sizing, network, scheduler=scheduler, advertise=advertise)
         if host is not None:
             inputs_kept.callback(host.close)
             spec = spec.resized(host.size)
-        summary = run_blocking(spec, on_progress, host)
+        summary = run_blocking(spec, on_progress, host or LocalHost(spec.workers, network))
         return _result(Path(spec.out), result_kept) if out is None else summary
 
 

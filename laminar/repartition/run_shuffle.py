@@ -21,6 +21,8 @@ from typing import (
 
 from laminar.errors import ConfigError
 from laminar.hosting.host import Host
+from laminar.hosting.local import LocalHost
+from laminar.hosting.network import JobCompression, NetworkOptions
 from laminar.hosting.opening import cluster_host, serve_elsewhere
 from laminar.io.input_options import CsvOptions, InputOptions
 from laminar.io.output_options import OutputFormat, OutputOptions
@@ -89,6 +91,10 @@ def run_shuffle(
     on: str | None = ...,
     scheduler: str | None = ...,
     advertise: str | None = ...,
+    wire_compression: JobCompression = ...,
+    ports: str | None = ...,
+    interface: str | None = ...,
+    encryption: bool = ...,
     staging: Name | None = ...,
     on_progress: OnProgress | None = ...,
     dry_run: Literal[False] = ...,
@@ -126,6 +132,10 @@ def run_shuffle(  # type: ignore[misc] # a dry run takes the same options, and n
     on: str | None = None,
     scheduler: str | None = None,
     advertise: str | None = None,
+    wire_compression: JobCompression = "auto",
+    ports: str | None = None,
+    interface: str | None = None,
+    encryption: bool = True,
     staging: Name | None = None,
     on_progress: OnProgress | None = None,
     dry_run: bool = False,
@@ -151,8 +161,9 @@ def run_shuffle(  # type: ignore[misc] # a dry run takes the same options, and n
     """
     if on is not None and isinstance(data, ArrowStream) and not engine_of(data):
         raise ConfigError("a cluster requires input files on shared storage, but this is a stream")
+    network = NetworkOptions(wire_compression, ports, interface, encryption)
     if not dry_run:
-        serve_elsewhere(on, advertise, scheduler)
+        serve_elsewhere(on, advertise, scheduler, network)
     with ExitStack() as stack:
         if engine_of(data):
             if resume:
@@ -163,7 +174,7 @@ def run_shuffle(  # type: ignore[misc] # a dry run takes the same options, and n
         sizing = Sizing(workers, threads, memory_limit_bytes, partitions)
         host = None
         if not dry_run:
-            host = open_cluster(on, sizing, scheduler=scheduler, advertise=advertise)
+            host = open_cluster(on, sizing, network, scheduler=scheduler, advertise=advertise)
         if host is not None:
             stack.callback(host.close)
         spec = JobSpec(
@@ -202,23 +213,32 @@ def run_shuffle(  # type: ignore[misc] # a dry run takes the same options, and n
         if isinstance(data, ArrowStream):
             folder = stack.enter_context(staged(data, spec))
             spec = replace(spec, inputs=(str(folder),))
-        return _preview(spec) if dry_run else run_blocking(spec, on_progress, host)
+        if dry_run:
+            return _preview(spec)
+        return run_blocking(spec, on_progress, host or LocalHost(spec.workers, network))
 
 
 def open_cluster(
-    on: str | None, sizing: Sizing, *, scheduler: str | None, advertise: str | None
+    on: str | None,
+    sizing: Sizing,
+    options: NetworkOptions,
+    *,
+    scheduler: str | None,
+    advertise: str | None,
 ) -> RemoteHost | None:
     """Reserve capacity for the workers on a cluster; None means this machine.
 
     See :func:`~laminar.hosting.opening.cluster_host`.
     """
-    serve_elsewhere(on, advertise, scheduler)
+    serve_elsewhere(on, advertise, scheduler, options)
     if on is None:
         return None
-    return cluster_host(on, sizing.on_cluster, scheduler=scheduler, advertise=advertise)
+    return cluster_host(
+        on, sizing.on_cluster, scheduler=scheduler, advertise=advertise, options=options
+    )
 
 
-def run_blocking(spec: JobSpec, on_progress: OnProgress | None, host: Host | None) -> Summary:
+def run_blocking(spec: JobSpec, on_progress: OnProgress | None, host: Host) -> Summary:
     """Run a job to its end; an interrupt cancels it."""
     return run_in_thread(partial(run_job, spec, on_progress, host))
 

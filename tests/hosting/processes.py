@@ -18,7 +18,7 @@ class ProcessCluster:
     """Starts a process for each agent; ``refuse`` lets it start none."""
 
     start_max_s = 30.0
-    address = "127.0.0.1:9"
+    addresses = ("127.0.0.1:9",)
 
     def __init__(self, workers: int, program: str = PROGRAM) -> None:
         self.size = WorkerSize(workers, 1, 64 << 20)

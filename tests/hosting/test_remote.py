@@ -304,5 +304,5 @@ def test_the_output_has_to_be_where_all_workers_see_it(tmp_path):
 
 @limited
 async def test_agents_of_another_protocol_version_are_refused():
-    program = f"from laminar.hosting import host\nhost.WORKER_PROTOCOL = 99\n{PROGRAM}"
+    program = f"from laminar.hosting import network\nnetwork.WORKER_PROTOCOL = 99\n{PROGRAM}"
     assert "(worker protocol 99), but the driver" in await _fails(ProcessCluster(1, program))

@@ -11,10 +11,12 @@ from typing import Final
 from laminar.cli.commands import map as map_command
 from laminar.cli.commands import shuffle
 from laminar.cli.main import build_parser
+from laminar.cli.options.common import network_options
 from laminar.config import KEY_BYTES_TYPICAL
 from laminar.errors import ConfigError
-from laminar.hosting.manifest import Volume, manifest
+from laminar.hosting.manifest import PORT, Volume, manifest
 from laminar.io.memory_budget import FIXED_PART_BYTES
+from laminar.net.address import parse_ports
 
 NAME: Final = re.compile(r"[a-z]([a-z0-9-]{0,50}[a-z0-9])?")
 """A valid DNS label that leaves room for a pod index suffix."""
@@ -36,6 +38,7 @@ def run(arguments: argparse.Namespace) -> int:
         raise ConfigError(f"specify the number of pods: {arguments.job} … --workers N")
     if job.on is not None:
         raise ConfigError("a manifest always runs on Kubernetes: omit --on")
+    ports = network_options(job).ports
     volumes = [_volume(text) for text in arguments.volume]
     shared = job.store if arguments.job == "run" else job.out
     if "://" not in shared and not any(
@@ -69,6 +72,7 @@ def run(arguments: argparse.Namespace) -> int:
             secrets=arguments.env_secret,
             account=arguments.service_account,
             user=_user(arguments.user),
+            port=PORT if ports is None else parse_ports(ports)[0],
         ),
         end="",
     )

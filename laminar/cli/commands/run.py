@@ -42,6 +42,10 @@ def run(arguments: argparse.Namespace) -> int:
             scheduler=arguments.scheduler,
             advertise=arguments.advertise,
             node=read_config(arguments.node, environ=os.environ) if arguments.node else None,
+            wire_compression=arguments.wire_compression,
+            ports=arguments.ports,
+            interface=arguments.interface,
+            encryption=arguments.encryption,
         )
     except ConfigError:
         raise

@@ -18,6 +18,7 @@ import anyio
 
 from laminar.cli.arguments import columns, utf8
 from laminar.cli.display import Display, StreamDisplay
+from laminar.cli.options.common import network_options
 from laminar.cli.options.inputs import input_options
 from laminar.cli.options.outputs import output_options
 from laminar.cli.signals import EXIT_SIGNAL, until_signal
@@ -54,17 +55,22 @@ def run_batch_job(
     """Run and display the job that ``spec_of`` makes of the arguments; returns the exit code."""
     atexit.register(gc.freeze)  # skips a full garbage collection at exit
     os.environ.setdefault("OPENBLAS_NUM_THREADS", "1")  # saves the start of threads we never use
+    network = network_options(arguments)
     if arguments.dry_run:
         return _dry_run(spec_of(arguments, sizing.on_this_machine()), arguments.json)
     try:
         cluster = open_cluster(
-            arguments.on, sizing, scheduler=arguments.scheduler, advertise=arguments.advertise
+            arguments.on,
+            sizing,
+            network,
+            scheduler=arguments.scheduler,
+            advertise=arguments.advertise,
         )
     except WorkerError as error:
         complain(f"laminar: {one_line(error)}")
         return EXIT_FAILURE
     spec = spec_of(arguments, cluster.size if cluster else sizing.on_this_machine())
-    host = cluster or PreforkHost(spec.workers, "laminar.repartition")
+    host = cluster or PreforkHost(spec.workers, "laminar.repartition", network)
     display = Display() if arguments.quiet else StreamDisplay(sys.stderr)
     code = anyio.run(_start, arguments, spec, host, display)
     if code > EXIT_SIGNAL:  # do not join a thread that may be blocked on a slow disk

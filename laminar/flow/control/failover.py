@@ -19,6 +19,7 @@ from laminar.errors import JobTakenError, StoreError, WorkerError
 from laminar.flow.control.job_claim import JobClaim
 from laminar.flow.control.supervisor import Progress, Supervisor
 from laminar.hosting.local import ChildProcess, LocalHost
+from laminar.hosting.network import NetworkOptions
 from laminar.node.config import NodeConfig
 from laminar.node.node import Node
 from laminar.storage.store import Store
@@ -36,8 +37,8 @@ _log = logging.getLogger(__name__)
 class LoadedHost(LocalHost):
     """A local host that can start its workers before they have an assignment."""
 
-    def __init__(self, workers: int) -> None:
-        super().__init__(workers)
+    def __init__(self, workers: int, options: NetworkOptions) -> None:
+        super().__init__(workers, options)
         self._loaded: dict[str, ChildProcess] = {}
 
     async def __aexit__(self, *_: object) -> None:

@@ -24,11 +24,13 @@ from laminar.flow.control.failover import LoadedHost, Outcome, run_in_turn
 from laminar.flow.control.plan_record import FORMAT, START_OVER, read_record, write_record
 from laminar.flow.control.progress_display import LOG_INTERVAL_S, outcome, show
 from laminar.flow.control.supervisor import Progress, Supervisor
+from laminar.flow.control.worker_membership import SPARES
 from laminar.flow.execution_plan import Branch, Plan, make_plan
 from laminar.flow.stream import Job
 from laminar.hosting.cores import default_workers, one_per_core
 from laminar.hosting.host import Host
 from laminar.hosting.local import LocalHost
+from laminar.hosting.network import JobCompression, NetworkOptions
 from laminar.hosting.opening import cluster_host, serve_elsewhere
 from laminar.hosting.progress_writer import ProgressWriter
 from laminar.node.config import NodeConfig
@@ -54,6 +56,10 @@ def run(
     scheduler: str | None = None,
     advertise: str | None = None,
     node: NodeConfig | None = None,
+    wire_compression: JobCompression = "auto",
+    ports: str | None = None,
+    interface: str | None = None,
+    encryption: bool = True,
 ) -> Progress | None:
     """Run ``job`` until its input ends, with worker processes on this machine, or on a cluster.
 
@@ -63,6 +69,7 @@ def run(
     :func:`~laminar.hosting.opening.cluster_host`, also for ``scheduler`` and ``advertise``.
     ``admin`` is the ``host:port`` at which to serve ``/metrics``. Progress goes to ``on_progress``,
     and worker failures and output to ``on_event``; both default to standard error.
+    ``wire_compression``, ``ports``, ``interface`` and ``encryption`` match ``laminar run``.
 
     With a ``node`` that can :meth:`~laminar.Node.lead`, the same call on other nodes stands by and
     takes over if this one dies.
@@ -73,7 +80,10 @@ def run(
     """
     if workers is not None and not 1 <= workers <= WORKERS_MAX:
         raise ConfigError(f"workers must be between 1 and {WORKERS_MAX}, got {workers}")
-    serve_elsewhere(on, advertise, scheduler)
+    network = NetworkOptions(wire_compression, ports, interface, encryption)
+    if on is None:  # the supervisor and the standbys listen too
+        network.check_ports((workers or default_workers()) + SPARES + 1)
+    serve_elsewhere(on, advertise, scheduler, network)
     opened = open_store(store)
     log = StoreLog(opened, check_name(name))
     terminal = ProgressWriter(sys.stderr, LOG_INTERVAL_S)
@@ -100,13 +110,17 @@ def run(
                 "`node` cannot be combined with `on`: failover runs workers on the nodes' own "
                 "machines"
             )
-        loaded = LoadedHost(workers or default_workers())
+        loaded = LoadedHost(workers or default_workers(), network)
         ending = Outcome(opened, name)
         work = partial(run_in_turn, node, ending, loaded, partial(begin, loaded), say)
     else:
-        host: Host = LocalHost(workers or default_workers())
-        if on is not None:
-            host = cluster_host(on, one_per_core(workers), scheduler=scheduler, advertise=advertise)
+        host: Host
+        if on is None:
+            host = LocalHost(workers or default_workers(), network)
+        else:
+            host = cluster_host(
+                on, one_per_core(workers), scheduler=scheduler, advertise=advertise, options=network
+            )
         supervisor = begin(host)
         if supervisor is None:
             return None

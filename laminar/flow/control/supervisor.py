@@ -10,7 +10,7 @@ import time
 from collections import Counter
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from typing import Final
 
 import anyio
@@ -25,7 +25,8 @@ from laminar.flow.control.worker_pool import JobWorkers
 from laminar.flow.execution_plan import Plan
 from laminar.flow.runtime.source_positions import AT
 from laminar.flow.runtime.worker import Assignment
-from laminar.hosting.host import Host, WorkerNetwork
+from laminar.hosting.host import Host
+from laminar.hosting.network import WorkerNetwork
 from laminar.node.config import NodeConfig
 from laminar.node.node import Node
 from laminar.storage.store import Store
@@ -137,7 +138,7 @@ class Supervisor:
         return self._progress()
 
     def _own_config(self, network: WorkerNetwork) -> NodeConfig:
-        shuffle = replace(self._shuffle, keys=(bytes.fromhex(network.key),))
+        shuffle = network.configure(self._shuffle, NAME)
         return NodeConfig(
             NAME, listen=network.listen, shuffle=shuffle, gossip=self._gossip, admin=self._admin
         )

@@ -33,7 +33,8 @@ from laminar.flow.execution_plan import Plan
 from laminar.flow.operators.aggregates import Aggregates
 from laminar.flow.operators.reducers import AggregateReducer
 from laminar.flow.runtime.job_executor import Runtime
-from laminar.hosting.host import WorkerNetwork, take_stdin
+from laminar.hosting.host import take_stdin
+from laminar.hosting.network import WorkerNetwork
 from laminar.hosting.user_modules import install_modules
 from laminar.node.config import NodeConfig
 from laminar.node.node import Node
@@ -54,7 +55,7 @@ class Assignment:
     """All that a worker needs; it is pickled, functions included."""
 
     node: NodeConfig
-    """Without the key and the listen address, which the worker's host provides."""
+    """Without the network settings, which the worker's host provides."""
     coordinator: str
     job: str
     plan: Plan
@@ -82,7 +83,7 @@ def main() -> NoReturn:
     sys.path[:] = [*head["path"], *(path for path in sys.path if path not in head["path"])]
     install_modules(head["modules"])
     assignment: Assignment = pickle.loads(source.read(head["size"]))
-    shuffle = replace(assignment.node.shuffle, keys=(bytes.fromhex(network.key),))
+    shuffle = network.configure(assignment.node.shuffle, assignment.node.node)
     node = replace(assignment.node, listen=network.listen, shuffle=shuffle)
     assignment = replace(assignment, node=node)
     threading.Thread(target=wait_for_end, args=(source,), daemon=True).start()

@@ -24,7 +24,8 @@ from anyio.streams.memory import MemoryObjectReceiveStream, MemoryObjectSendStre
 from laminar.config import ShuffleConfig
 from laminar.error_groups import root_cause
 from laminar.errors import InputError, LaminarError, OutputError, WorkerError
-from laminar.hosting.host import WorkerNetwork, raise_file_limit, take_stdin
+from laminar.hosting.host import raise_file_limit, take_stdin
+from laminar.hosting.network import WorkerNetwork
 from laminar.io.memory_budget import Budget, divide
 from laminar.io.read.sources import reason
 from laminar.io.write.part_files import part_files
@@ -107,8 +108,8 @@ async def serve(number: int, run_id: str, budget: Budget) -> None:
         # Blocking is safe: nothing else runs yet. Slow imports are complete before the reply.
         network = WorkerNetwork.read(source) or leave(0)
         membership = admitted(source)
-        config = shuffle_config(run_id, network.key, budget)
         node, life = node_name(number), membership.life
+        config = network.configure(shuffle_config(run_id, network.key, budget), node)
         async with (
             BlockingPortal() as portal,
             ShuffleReceiver.bind(node, network.listen, config=config, incarnation=life) as receiver,

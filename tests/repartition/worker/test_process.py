@@ -9,8 +9,8 @@ import pytest
 
 from laminar import Data, ShuffleReceiver, ShuffleSender
 from laminar.config import ShuffleConfig
-from laminar.hosting.host import WorkerNetwork
 from laminar.hosting.local import environment
+from laminar.hosting.network import WorkerNetwork
 from laminar.io.memory_budget import divide
 from laminar.repartition.protocol import (
     Failure,
