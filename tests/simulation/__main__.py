@@ -35,6 +35,7 @@ SHARES_MIN = {
     "half_open": 0.0375,
     "crash": 0.02,
     "compression": 0.03,
+    "downgrade": 0.005,
 }
 """In what share of the seeds each fault bites at the least."""
 SEEDS_ENOUGH = 2000

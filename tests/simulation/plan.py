@@ -113,11 +113,22 @@ def _with_compression(plan: Plan, rng: random.Random) -> Plan:
         slow_reader=1.0,
         slow_bytes_per_s=60_000.0,
     )
-    plan.fate_at_s *= 2
     if not plan.configs[plan.victim].keys:
-        receivers = [(name, incarnation) for name in plan.nodes for incarnation in (0, 1)]
-        plan.old_receivers = frozenset(r for r in receivers if rng.random() < 0.2 + 0.4 * r[1])
+        plan.old_receivers = frozenset((name, 0) for name in plan.nodes if rng.random() < 0.2)
+        if plan.shape == "flows" and rng.random() < 0.6:
+            _replace_by_old_release(plan, rng)
     return plan
+
+
+def _replace_by_old_release(plan: Plan, rng: random.Random) -> None:
+    """Restart a receiver with an old release, in the middle of a long flow."""
+    flow = plan.flows[0]
+    flow.ops += [Op("rows", 600, 10, rng.random() * 0.2) for _ in range(10)]
+    for name in (flow.sender, flow.receiver):
+        plan.configs[name] = replace(plan.configs[name], compression="auto", window_bytes=40_000)
+    plan.fate, plan.victim = "restart_receiver", flow.receiver
+    plan.fate_at_s, plan.fate_lasts_s = rng.uniform(1.0, 2.0), rng.random()
+    plan.old_receivers |= {(flow.receiver, 1)}
 
 
 def _uncompressed_plan(seed: int) -> Plan:

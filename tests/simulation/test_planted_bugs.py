@@ -11,6 +11,7 @@ from laminar.shuffle.inbound.inbox import Inbox
 from laminar.shuffle.inbound.inbox_registry import Inboxes
 from laminar.shuffle.inbound.session import InboundSession
 from laminar.shuffle.outbound.channel import OutboundChannel
+from laminar.shuffle.outbound.channel_scheduler import ChannelScheduler
 from laminar.shuffle.outbound.channel_table import ChannelTable
 from laminar.shuffle.outbound.connector import Connector
 from laminar.shuffle.outbound.session import OutboundSession
@@ -99,6 +100,20 @@ BUGS = {
     "the aligner does not hold back what follows a barrier": (
         [(BarrierAligner._deliver, "source.blocked = True", "pass")],
         {"barrier"},
+    ),
+    "compression outlives a connection to a release that supports it": (
+        [
+            (
+                ChannelScheduler.clear,
+                "self.version >= VERSION_COMPRESSED",
+                "(self.version >= VERSION_COMPRESSED or self.rule is not None)",
+            )
+        ],
+        {"honest peers"},
+    ),
+    "a compressed frame does not start the stream that its original starts": (
+        [(ChannelScheduler.finish, "flags | Flag.COMPRESSED", "Flag.COMPRESSED")],
+        {"honest peers", "told", "loss"},
     ),
     "a cancelled receive loses a message": (
         [
