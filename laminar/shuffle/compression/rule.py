@@ -93,8 +93,11 @@ class CompressionRule:
 
     def choose(self, size: int, now: float) -> Level:
         """The level for a body of ``size`` bytes that is written at ``now``."""
-        elapsed_s, self._now = max(0.0, now - self._now), now
-        self._demand = self._demand * exp(-elapsed_s / DEMAND_S) + size / DEMAND_S
+        elapsed_s = now - self._now
+        if elapsed_s:
+            self._now = now
+            self._demand *= exp(-elapsed_s / DEMAND_S)
+        self._demand += size / DEMAND_S
         if self._capacity == inf:
             return Level.PLAIN
         elapsed_s = min(elapsed_s, DEMAND_S)

@@ -223,7 +223,7 @@ class OutboundChannel:
     def _push_batch(self, batch: pa.RecordBatch, batches: int, prefix: bytes = b"") -> None:
         body, compressible = self._encoder.encode(batch), None
         if self._adaptive and not prefix:
-            compressible = CompressibleBody(body.buffers, batch.schema)
+            compressible = CompressibleBody(body.buffers, self._schema)
         self._push_body(body, batches, compressible, prefix)
         self._in_step_with = None
 
