@@ -45,7 +45,7 @@ from laminar.shuffle.arrow.codec import ArrowData, batches_of
 from laminar.shuffle.buffer.partition_buffer import BufferPool
 from laminar.shuffle.exchange import Exchange
 from laminar.shuffle.partitioned import PartitionedShuffle, Rows, steps_of
-from laminar.threads import result_of
+from laminar.threads import call_in
 from laminar.wire.messages import Data
 
 _log = logging.getLogger(__name__)
@@ -84,9 +84,8 @@ class _Thread:
 
     def call(self, function: Callable[..., object], *args: object, **kwargs: object) -> object:
         """Run ``function`` in the event loop and wait. An interrupt, such as Ctrl-C, cancels it."""
-        future = self.require_portal().start_task_soon(partial(function, *args, **kwargs))
         try:
-            return result_of(future)
+            return call_in(self.require_portal(), partial(function, *args, **kwargs))
         except CancelledError:
             raise ClosedError("the node was closed during this call") from None
 
@@ -125,6 +124,7 @@ class BlockingIterator(Generic[_T]):
         self._source = source
         self._ahead: deque[_T | Exception] = deque()
         """Prefetched items, followed by the error that ended the prefetch, if any."""
+        self._taking = anyio.Lock(fast_acquire=True)
 
     def __iter__(self) -> Self:
         return self
@@ -141,6 +141,14 @@ class BlockingIterator(Generic[_T]):
             return taken
 
     async def _take(self) -> None:
+        """Wait until an item is prefetched."""
+        # An interrupted call or another thread may prefetch after the caller found nothing. Waiting
+        # for the source then would hold those items back until a further one arrives.
+        async with self._taking:
+            if not self._ahead:
+                await self._prefetch()
+
+    async def _prefetch(self) -> None:
         """Wait for the next item, then prefetch the items that are already available."""
         ahead, size = self._ahead, 0
         try:

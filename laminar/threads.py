@@ -5,9 +5,11 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable
 from concurrent.futures import Future
 from contextlib import suppress
+from inspect import isawaitable
 from typing import Final, TypeVar
 
-from anyio.from_thread import start_blocking_portal
+import anyio
+from anyio.from_thread import BlockingPortal, start_blocking_portal
 
 _T = TypeVar("_T")
 
@@ -25,6 +27,32 @@ def result_of(task: Future[_T]) -> _T:
     except BaseException:
         task.cancel()
         raise
+
+
+def call_in(portal: BlockingPortal, function: Callable[[], object]) -> object:
+    """Run ``function`` in the portal's thread. An exception in this thread cancels it."""
+    scopes: list[anyio.CancelScope] = []
+
+    async def run() -> object:
+        with anyio.CancelScope() as scope:
+            scopes.append(scope)
+            result = function()
+            return await result if isawaitable(result) else result
+        return None
+
+    def cancel() -> None:
+        for scope in scopes:
+            scope.cancel()
+
+    try:
+        task = portal.start_task_soon(run)
+    except BaseException:
+        # Starting waits for the loop too. If that is interrupted, the task runs without a future
+        # to cancel it with. Tasks start in order, so this one finds its scope.
+        with suppress(RuntimeError):  # the portal has stopped
+            portal.start_task_soon(cancel)
+        raise
+    return result_of(task)
 
 
 def run_in_thread(work: Callable[[], Awaitable[_T]]) -> _T:

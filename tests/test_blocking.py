@@ -1,11 +1,13 @@
 """The fabric from ordinary synchronous code, and from several threads of it."""
 
+import asyncio
 import linecache
 import signal
 import threading
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 
+import anyio
 import duckdb
 import pyarrow as pa
 import pytest
@@ -22,6 +24,7 @@ from laminar import (
     ShuffleConfig,
     SinglePartitioner,
 )
+from laminar.blocking import BlockingIterator
 from laminar.config import GossipConfig
 from tests.wiring import numbered, rows_of
 
@@ -77,7 +80,7 @@ def interrupted_waits(every_s):
 
     def interrupt(_, frame):
         # Elsewhere in there Python's own locks do not bear it.
-        if "waiter.acquire()" in linecache.getline(frame.f_code.co_filename, frame.f_lineno):
+        if "waiter.acquire(" in linecache.getline(frame.f_code.co_filename, frame.f_lineno):
             raise Interruption
 
     before = signal.signal(signal.SIGALRM, interrupt)
@@ -91,10 +94,14 @@ def interrupted_waits(every_s):
 
 def test_interrupting_a_program_that_waits_loses_nothing():
     batches, got, interrupted = 300, [], 0
+    was_interrupted = threading.Event()
     with pair() as (_, _, there, here), ThreadPoolExecutor() as threads:
 
         def send():
             for number in range(batches):
+                if number % 25 == 0:  # however the threads are scheduled, some waits are cut short
+                    was_interrupted.clear()
+                    was_interrupted.wait(30)
                 there.send(numbered(number, 1))
 
         sending = threads.submit(send)
@@ -104,11 +111,54 @@ def test_interrupting_a_program_that_waits_loses_nothing():
                     _, message = next(here)
                 except Interruption:
                     interrupted += 1
+                    was_interrupted.set()
                 else:
                     got += rows_of(message.batch)
         sending.result()
     assert got == list(range(batches))
     assert interrupted > 10
+
+
+def test_a_call_is_cancelled_if_interrupted_before_the_loop_starts_it():
+    busy, resume, cancelled = threading.Event(), threading.Event(), threading.Event()
+
+    async def wait():
+        try:
+            await anyio.sleep_forever()
+        finally:
+            cancelled.set()
+
+    with member("a") as a, ThreadPoolExecutor() as threads:
+        threads.submit(a._thread.call, lambda: (busy.set(), resume.wait()))
+        busy.wait()
+        with interrupted_waits(every_s=0.002), pytest.raises(Interruption):
+            a._thread.call(wait)
+        resume.set()
+        assert cancelled.wait(30)
+
+
+def test_no_thread_waits_for_the_source_while_an_item_is_prefetched():
+    unsent, callers, arrived = [1, 2], [], anyio.Event()
+
+    class Source:
+        """Two items that arrive together, and no more."""
+
+        async def __anext__(self):
+            if not arrived.is_set():
+                await arrived.wait()
+            return unsent.pop() if unsent else await anyio.sleep_forever()
+
+    class Items(BlockingIterator):
+        async def _take(self):
+            callers.append(None)
+            if len(callers) == 2:  # the items arrive once both threads have found none
+                asyncio.get_running_loop().call_soon(arrived.set)
+            await super()._take()
+
+    with ThreadPoolExecutor() as threads, member("a") as a:
+        items = Items(a._thread, Source())
+        taking = [threads.submit(next, items) for _ in range(2)]
+        assert {taken.result(30) for taken in taking} == {1, 2}
 
 
 def test_several_threads_share_an_exchange():
