@@ -66,6 +66,8 @@ class Contest:
     targets: Mapping[tuple[str, str], float] = field(default_factory=dict)
     """By (our name, their name): how many times better the median pair has to be."""
     measures: Sequence[Measure] = ()
+    ceilings: Mapping[str | None, float] = field(default_factory=dict)
+    """By note (``None``: the value): the highest median that a contestant of ours may have."""
     remark: str = ""
     repeats: int | None = None
     """How many trials of each, when it is not what the command line says."""

@@ -26,6 +26,8 @@ from benchmarks.settings import Settings
 SECTIONS = {
     "parquet": "File shuffle",
     "batch.parquet_sf10": "File shuffle at scale factor 10",
+    "batch.network": "File shuffle on a slow network",
+    "batch.cores": "File shuffle on many cores",
     "batch.join": "Partitioned join",
     "batch.join_sf10": "Partitioned join at scale factor 10",
     "batch.engines": "Distributed engines",

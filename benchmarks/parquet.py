@@ -6,7 +6,7 @@ import json
 import os
 import shutil
 import time
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
@@ -16,6 +16,7 @@ from benchmarks.batch.verify import scan, verify
 from benchmarks.contest import Contest, Contestant, Sample
 from benchmarks.process import Child, laminar_command, run_command
 from benchmarks.settings import Settings
+from laminar.hosting.cores import default_workers
 
 KEY = "l_orderkey"
 PARTITIONS = 16
@@ -27,15 +28,15 @@ OURS = "laminar shuffle"
 DUCKDB, DASK, SPARK = "DuckDB COPY", "Dask to_parquet", "Spark write.parquet"
 POLARS = "polars sink_parquet"
 ENTRIES = {POLARS: "polars", DUCKDB: "duckdb", DASK: "dask", SPARK: "spark"}
+TARGETS = {POLARS: 1.2, DUCKDB: 1.2}
 WITHOUT_START = "without start"
 WRITTEN = "MB written"
 
 
 def contests(settings: Settings) -> Iterator[Contest]:
     """Few and many partitions against polars and DuckDB, and many columns against DuckDB."""
-    targets = {POLARS: 1.2, DUCKDB: 1.2}
-    yield lineitem(settings, SCALE, PARTITIONS, targets)
-    yield replace(lineitem(settings, SCALE, 1024, targets), warm_ups=0)  # the caches are warm
+    yield lineitem(settings, SCALE, PARTITIONS, TARGETS)
+    yield replace(lineitem(settings, SCALE, 1024, TARGETS), warm_ups=0)  # the caches are warm
     yield _wide(settings)
 
 
@@ -45,23 +46,33 @@ def scaled(settings: Settings, scale: float) -> float:
 
 
 def lineitem(
-    settings: Settings, scale: float, partitions: int, targets: Mapping[str, float]
+    settings: Settings,
+    scale: float,
+    partitions: int,
+    targets: Mapping[str, float],
+    workers: int | None = None,
 ) -> Contest:
-    """Laminar against the peers in ``targets``."""
+    """Laminar against the peers in ``targets``; without ``workers``, each uses all cores."""
     scale = scaled(settings, scale)
     job = (data.lineitem(settings.cache, scale), KEY, settings, partitions)
+    threads = workers or default_workers()
+    sizes = (
+        f"with {workers} threads or workers each"
+        if workers
+        else "Laminar with its default options and the others with a thread per core"
+    )
     peers = [
-        Contestant.afresh(name, partial(peer_trial, f"{ENTRIES[name]}:parquet", *job))
+        Contestant.afresh(name, partial(peer_trial, f"{ENTRIES[name]}:parquet", *job, threads))
         for name in targets
     ]
     return Contest(
         title=f"Parquet to Parquet: lineitem SF {scale:g} by {KEY} into {partitions:,}",
         unit="seconds",
         higher_is_better=False,
-        groups=[[Contestant.afresh(OURS, partial(our_trial, *job), ours=True), *peers]],
+        groups=[[Contestant.afresh(OURS, partial(our_trial, *job, workers), ours=True), *peers]],
         targets={(OURS, peer): times for peer, times in targets.items()},
         remark=(
-            "Whole processes with two threads or workers, until the files are on the disk; "
+            f"Whole processes, {sizes}, until the files are on the disk; "
             "snappy. Outputs are compared with the input by a checksum of all values, and each "
             "key must be in one partition."
         ),
@@ -79,16 +90,24 @@ def _wide(settings: Settings) -> Contest:
         higher_is_better=False,
         groups=[[Contestant.afresh(OURS, ours, ours=True), Contestant.afresh(DUCKDB, theirs)]],
         targets={(OURS, DUCKDB): 1.0},
-        remark="Half of the columns are fractions, half whole numbers below 1,000. As above.",
+        remark=(
+            "Half of the columns are fractions, half whole numbers below 1,000. Two threads or "
+            "workers; otherwise as above."
+        ),
     )
 
 
 def peer_trial(
-    entry: str, source: Path, by: str, settings: Settings, partitions: int = PARTITIONS
+    entry: str,
+    source: Path,
+    by: str,
+    settings: Settings,
+    partitions: int = PARTITIONS,
+    workers: int = WORKERS,
 ) -> Sample:
     """One verified run of a peer."""
     output = fresh_output(settings)
-    sample = run_peer(entry, str(source), by, str(output), settings, partitions)
+    sample = run_peer(entry, str(source), by, str(output), settings, partitions, workers)
     started = time.monotonic()
     os.sync()  # Laminar's time includes this
     seconds = sample.value + time.monotonic() - started
@@ -97,7 +116,13 @@ def peer_trial(
 
 
 def run_peer(
-    entry: str, source: str, by: str, output: str, settings: Settings, partitions: int = PARTITIONS
+    entry: str,
+    source: str,
+    by: str,
+    output: str,
+    settings: Settings,
+    partitions: int = PARTITIONS,
+    workers: int = WORKERS,
 ) -> Sample:
     """Have another system do it: from the start of its process to the end."""
     started = time.monotonic()
@@ -107,7 +132,7 @@ def run_peer(
         source=source,
         by=by,
         partitions=partitions,
-        workers=WORKERS,
+        workers=workers,
         output=output,
         scratch=str(settings.scratch),
     )
@@ -120,15 +145,30 @@ def run_peer(
 
 
 def our_trial(
-    source: Path, by: str, settings: Settings, partitions: int = PARTITIONS, workers: int = WORKERS
+    source: Path,
+    by: str,
+    settings: Settings,
+    partitions: int = PARTITIONS,
+    workers: int | None = WORKERS,
+    *,
+    options: Sequence[str] = (),
+    laminar: Sequence[str] = (),
 ) -> Sample:
-    """One verified run of ``laminar shuffle``."""
+    """One verified run of ``laminar shuffle``; ``laminar`` replaces the installed command."""
     output = fresh_output(settings)
-    command = [*laminar_command(), "shuffle", str(source), "--by", by, "--out", str(output)]
-    command += ["--partitions", str(partitions), "--workers", str(workers)]
-    command += ["--compression", "snappy", "--json"]
+    command = [
+        *(laminar or laminar_command()),
+        "shuffle",
+        str(source),
+        "--by",
+        by,
+        "--out",
+        str(output),
+    ]
+    command += ["--partitions", str(partitions), "--compression", "snappy", "--json", *options]
+    command += ["--workers", str(workers)] if workers else []
     finished = run_command(command, timeout_seconds=TRIAL_TIMEOUT_SECONDS)
-    verify(f"{OURS} with {workers} workers", output, f"from {scan(source)}", by, partitions)
+    verify(" ".join(command), output, f"from {scan(source)}", by, partitions)
     inner = json.loads(finished.stdout)["seconds"]
     return Sample(finished.seconds, {WITHOUT_START: inner, WRITTEN: _megabytes(output)})
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 
 from benchmarks.contest import Comparison, Outcome
 from benchmarks.stats import Summary, summarise
@@ -20,11 +20,22 @@ def to_text(outcome: Outcome) -> str:
             cells += [cell.rjust(width) for cell, width in zip(row[1:], widths[1:], strict=True)]
             lines.append("  " + "  ".join(cells))
         lines.append("")
+    lines += _ceilings(outcome)
     lines += [f"  SKIPPED {name}: {reason}" for name, reason in outcome.skipped.items()]
     lines += [
         f"  FAILED {name}: {reason.splitlines()[0]}" for name, reason in outcome.failed.items()
     ]
     return "\n".join(lines)
+
+
+def _ceilings(outcome: Outcome) -> Iterator[str]:
+    contest = outcome.contest
+    ours = {it.name for group in contest.groups for it in group if it.ours}
+    for note, ceiling in contest.ceilings.items():
+        for name in sorted(ours & outcome.samples.keys()):
+            values = [it.notes[note] if note else it.value for it in outcome.samples[name]]
+            verdict = "met" if summarise(values).median <= ceiling else "MISSED"
+            yield f"  {name}, {note or contest.unit}: {_spread(values)} <= {ceiling:g}: {verdict}"
 
 
 def to_markdown(outcome: Outcome) -> str:

@@ -6,10 +6,11 @@ from collections.abc import Iterator
 from dataclasses import replace
 
 from benchmarks.contest import Contest
-from benchmarks.parquet import DUCKDB, PARTITIONS, POLARS, lineitem
+from benchmarks.parquet import PARTITIONS, TARGETS, lineitem
 from benchmarks.settings import Settings
 
 
 def contests(settings: Settings) -> Iterator[Contest]:
     """Without a warm-up, because a trial takes half a minute."""
-    yield replace(lineitem(settings, 10, PARTITIONS, {POLARS: 1.3, DUCKDB: 1.3}), warm_ups=0)
+    for partitions in (PARTITIONS, 1024):
+        yield replace(lineitem(settings, 10, partitions, TARGETS), warm_ups=0)

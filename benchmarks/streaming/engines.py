@@ -4,8 +4,6 @@ from __future__ import annotations
 
 import os
 import shutil
-import subprocess
-import tempfile
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass, replace
@@ -19,6 +17,7 @@ from benchmarks.contest import Contestant, Sample, Trial
 from benchmarks.jars import jars
 from benchmarks.nexmark_answers import ANSWERS
 from benchmarks.process import Child, ChildError, PeerMissing, run_command
+from benchmarks.release import importing, unpacked
 from benchmarks.settings import Settings
 from benchmarks.streaming.events import WORKERS, folder_of, row_count
 
@@ -26,7 +25,6 @@ RELEASE = "964ac68"
 OURS, PREVIOUS, FLINK = "Laminar", f"Laminar {RELEASE}", "PyFlink"
 BATCHES, ROWS = "Bytewax, Arrow batches", "Bytewax, single rows"
 ARRAYS = "Bytewax, Arrow batches, numpy state"
-PROJECT = Path(__file__).parents[2]
 HADOOP = "org.apache.hadoop:hadoop-client-runtime:3.4.1"
 EVENTS_QUICK = 50_000
 WARM_UP_SHARE = 4
@@ -94,7 +92,7 @@ class Engines(ExitStack):
             variables.append(f"FLINK_LOG_DIR={logs}")
             child = start("flink:nexmark", logs, python=flink_python(), inside=variables)
         elif engine == PREVIOUS:
-            variables = ["env", f"PYTHONPATH={self._unpack()}:{PROJECT}", "PYTHONSAFEPATH=1"]
+            variables = importing(self.enter_context(unpacked(RELEASE)))
             child = start("laminar_flow:nexmark", logs, inside=variables, previous=True)
         elif engine in (BATCHES, ARRAYS):
             variables = ["env", "POLARS_MAX_THREADS=1"]
@@ -108,15 +106,6 @@ class Engines(ExitStack):
         self.callback(child.stop)
         child.expect(TIMEOUT_SECONDS)
         return child
-
-    def _unpack(self) -> str:
-        folder = self.enter_context(tempfile.TemporaryDirectory())
-        try:
-            archive = subprocess.check_output(["git", "archive", RELEASE, "laminar"], cwd=PROJECT)
-        except (OSError, subprocess.CalledProcessError) as error:
-            raise PeerMissing(f"release {RELEASE} requires a full git clone") from error
-        subprocess.run(["tar", "-x", "-C", folder], input=archive, check=True)
-        return folder
 
 
 def flink_python() -> str:
