@@ -72,7 +72,7 @@ def _worker(settings: Settings, count: int) -> Iterator[Trial]:
     budget = divide(MEMORY_LIMIT_BYTES, count, partitions=count)
     nodes = list(map(node_name, range(count)))
     routes = Routes(HashPartitioner([KEY], nodes, count, placement=owners(count, count)))
-    router, receivers = Router(routes, Read(0, 0, ())), set(range(count))
+    router, receivers = Router(routes, Read(0, 0, ()), 0), set(range(count))
     channels = [(BatchEncoder(FRAME_BYTES_MAX), BatchDecoder(FRAME_BYTES_MAX)) for _ in nodes]
     collector = Collector(count, budget.batch_bytes)
     expected = _checksum(batches)

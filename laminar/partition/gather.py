@@ -13,6 +13,7 @@ which would otherwise be sent with every slice.
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from functools import cache
 from itertools import pairwise
 from typing import Any, Final, TypeAlias
 
@@ -27,6 +28,11 @@ Positions: TypeAlias = npt.NDArray[np.int64]
 _VIEW_BYTES: Final = 16
 _VIEW_INLINE_BYTES_MAX: Final = 12
 _INT32_MAX: Final = 2**31 - 1
+
+# Resolved once: for a small part, that takes as long as the copy, and holds the GIL.
+_TAKE: Final[Any] = pc.get_function("take")
+_UNCHECKED: Final = pc.TakeOptions(boundscheck=False)
+_arrow_type: Final = cache(pa.from_numpy_dtype)
 
 
 def gather(array: pa.Array[Any], positions: Positions) -> pa.Array[Any]:
@@ -47,9 +53,15 @@ def gather(array: pa.Array[Any], positions: Positions) -> pa.Array[Any]:
 
 def gather_rows(batch: pa.RecordBatch, positions: Positions) -> pa.RecordBatch:
     """The rows of ``batch`` at ``positions``; see :func:`gather`."""
-    if batch.num_columns and all(is_plain(field.type) for field in batch.schema):
-        taken: pa.RecordBatch = _take(batch, positions)  # all columns in one call
-        return taken
+    return row_gatherer(batch.schema)(batch, positions)
+
+
+def row_gatherer(schema: pa.Schema) -> Callable[[pa.RecordBatch, Positions], pa.RecordBatch]:
+    """:func:`gather_rows` for batches of ``schema``, which is then inspected only once."""
+    return _take if len(schema) and all(map(is_plain, schema.types)) else _gather_columns
+
+
+def _gather_columns(batch: pa.RecordBatch, positions: Positions) -> pa.RecordBatch:
     columns = [gather(column, positions) for column in batch.columns]
     return pa.RecordBatch.from_arrays(columns, schema=batch.schema)
 
@@ -240,12 +252,11 @@ def array_of(values: npt.NDArray[Any]) -> Any:
     Avoids ``pa.array``, which imports pandas, if installed, to check for a series. That costs every
     worker process half a second.
     """
-    kind = pa.from_numpy_dtype(values.dtype)
-    return pa.Array.from_buffers(kind, len(values), [None, buffer_of(values)])
+    return pa.Array.from_buffers(_arrow_type(values.dtype), len(values), [None, buffer_of(values)])
 
 
 def _take(rows: Any, positions: Positions) -> Any:
-    return pc.take(rows, array_of(positions), boundscheck=False)
+    return _TAKE.call([rows, array_of(positions)], _UNCHECKED)
 
 
 def _take_views(array: pa.Array[Any], positions: Positions) -> pa.Array[Any]:

@@ -1,12 +1,19 @@
 """The entry point of a worker process: ``python -m laminar.repartition NUMBER …``."""
 
 import gc
+import os
 from collections.abc import Callable
 from importlib import import_module
+
+KEEP_FREED_PAGES = "dirty_decay_ms:10000"
+"""Row groups are freed and collected in cycles, which may outlast jemalloc's default of a second;
+each would then fault its pages in again. A worker near its limit releases them itself."""
 
 
 def load() -> Callable[[], None]:
     """Import the worker and return its entry point. Imports leave no garbage worth collecting."""
+    given = os.environ.get("JE_ARROW_MALLOC_CONF")
+    os.environ["JE_ARROW_MALLOC_CONF"] = ",".join(filter(None, [KEEP_FREED_PAGES, given]))
     gc.disable()
     try:
         import anyio

@@ -318,7 +318,7 @@ def test_the_model_catches_bugs(method, planted, monkeypatch):
     monkeypatch.setattr(module, "LOSSES_MAX", 100)
 
     def fails(seed):
-        model = Model(6, 3, seed)
+        model = Model(6, 3, seed, threads=2)
         setattr(model.scheduler, method, lambda *given: planted(model.scheduler, *given))
         try:
             model.run(6)

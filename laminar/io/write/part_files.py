@@ -75,7 +75,7 @@ class FolderFiles:
         self._folder = folder
         self.scratch: Path | None = folder
         self._threads = ThreadPoolExecutor(SYNC_THREADS)
-        self._synced: dict[str, Future[None]] = {}
+        self._synced: dict[str, Future[str]] = {}
 
     def __str__(self) -> str:
         return str(self._folder)
@@ -88,20 +88,20 @@ class FolderFiles:
 
     def _sync(self, name: str) -> None:
         """Sync a file in the background, while other files are being written."""
-        self._synced[name] = self._threads.submit(sync_file, self._folder / name)
+        self._synced[name] = self._threads.submit(_durable_receipt, self._folder / name)
 
     def receipts(self, names: Iterable[str]) -> Mapping[str, str]:
         """See :meth:`PartFiles.receipts`."""
         receipts: dict[str, str] = {}
-        folders: set[Path] = set()
         for name in names:
-            path = self._folder / name
             try:
-                self._synced.pop(name).result()
-                receipts[name] = fingerprint(str(path))
+                receipts[name] = self._synced.pop(name).result()
             except OSError as error:
-                raise OutputError(f"cannot write {path}: {reason(error)}") from error
-            folders.update(self._folder / parent for parent in Path(name).parents)
+                raise OutputError(f"cannot write {self._folder / name}: {reason(error)}") from error
+        parents = {name.rpartition("/")[0] for name in receipts}
+        folders = {
+            self._folder / it for name in parents for it in (Path(name), *Path(name).parents)
+        }
         for folder in folders:
             sync_folder(folder)
         return receipts
@@ -116,6 +116,11 @@ class FolderFiles:
                 raise ResumeError(f"cannot resume: {path}: {reason(error)}") from error
             if not same:
                 raise ResumeError(f"cannot resume: {path} was modified: {ANEW}")
+
+
+def _durable_receipt(path: Path) -> str:
+    sync_file(path)
+    return fingerprint(str(path))
 
 
 class FolderFile:

@@ -13,7 +13,7 @@ from typing import Final, TypeAlias
 import numpy as np
 import pyarrow as pa
 
-from laminar.partition.gather import gather_rows, ranges
+from laminar.partition.gather import ranges, row_gatherer
 from laminar.shuffle.arrow.codec import concat
 from laminar.shuffle.buffer.row_buffer import Run, is_flat, merged
 
@@ -88,11 +88,11 @@ def _gathered(bundle: Bundle) -> Iterator[tuple[int, pa.Table]]:
         span.shift = position - span.start
         position += span.stop - span.start
     rows = concat([span.batch.slice(span.start, span.stop - span.start) for span in spans])
-    remaining = iter(of_run)
+    remaining, gather = iter(of_run), row_gatherer(rows.schema)
     for partition, runs in bundle.items():
         starts = np.array([run.start + next(remaining).shift for run in runs])
         lengths = np.array([run.stop - run.start for run in runs])
-        yield partition, pa.Table.from_batches([gather_rows(rows, ranges(starts, lengths))])
+        yield partition, pa.Table.from_batches([gather(rows, ranges(starts, lengths))])
 
 
 def _rows(runs: list[Run]) -> int:

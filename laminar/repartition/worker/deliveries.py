@@ -7,15 +7,14 @@ and saves the receiver from hashing the keys again.
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from itertools import groupby
-from typing import Any, Final, NamedTuple, TypeAlias
+from typing import Any, Final, Literal, NamedTuple, TypeAlias
 
 import numpy as np
 import pyarrow as pa
 
 from laminar.partition.gather import array_of
-from laminar.partition.hashing import raw_values
 from laminar.repartition.worker.router import Part
 
 Runs: TypeAlias = list[tuple[int, int, int]]
@@ -55,7 +54,7 @@ _END: Final = pa.schema([(name, pa.int64()) for name in ReadEnd._fields])
 
 def local_rows(part: Part, read: int, source: int, *, first: bool) -> Rows:
     """A part for the worker that has read it."""
-    return Rows(read, first, source, part.rows, _runs(part.partitions, part.ends))
+    return Rows(read, first, source, part.rows, _runs(part.partitions.tolist(), part.ends.tolist()))
 
 
 def encode_rows(part: Part, read: int, source: int, *, first: bool) -> pa.RecordBatch:
@@ -68,22 +67,23 @@ def encode_rows(part: Part, read: int, source: int, *, first: bool) -> pa.Record
     return part.rows.append_column(str(source), column)
 
 
-def encode_end(end: ReadEnd) -> pa.RecordBatch:
-    """The end of a read, for another worker."""
-    values = array_of(np.array(end, np.int64))
-    return pa.RecordBatch.from_arrays([values.slice(i, 1) for i in range(len(end))], schema=_END)
+def encode_ends(ends: Sequence[ReadEnd]) -> pa.RecordBatch:
+    """The ends of reads, for another worker."""
+    columns = np.array(ends, np.int64).T
+    return pa.RecordBatch.from_arrays(list(map(array_of, columns)), schema=_END)
 
 
 def decode(batch: pa.RecordBatch) -> Iterator[Delivery]:
     """The deliveries in a received batch, in order."""
     last = batch.num_columns - 1
     column: Any = batch.column(last)
-    if column.type != _LABELS:
+    if not isinstance(column, pa.RunEndEncodedArray):
         yield from map(ReadEnd, *(values.to_pylist() for values in batch.columns))
         return
-    source, rows = int(batch.schema.field(last).name), batch.remove_column(last)
-    labels, ends = raw_values(column.values, np.int64), raw_values(column.run_ends, np.int32)
-    runs, heads = _runs(labels & _PARTITION_MASK, ends), (labels >> _PARTITION_BITS).tolist()
+    source, rows = int(batch.field(last).name), batch.remove_column(last)
+    labels, stops = _integers(column.values, "q"), _integers(column.run_ends, "i")
+    runs = _runs([label & _PARTITION_MASK for label in labels], stops)
+    heads = [label >> _PARTITION_BITS for label in labels]
     if heads.count(heads[0]) == len(heads):
         yield Rows(heads[0] >> 1, bool(heads[0] & 1), source, rows, runs)
         return
@@ -94,6 +94,10 @@ def decode(batch: pa.RecordBatch) -> Iterator[Delivery]:
         yield Rows(head >> 1, bool(head & 1), source, rows.slice(base, stop - base), own)
 
 
-def _runs(partitions: Any, ends: Any) -> Runs:
-    stops = ends.tolist()
-    return list(zip(partitions.tolist(), [0, *stops], stops, strict=False))
+def _integers(array: Any, code: Literal["i", "q"]) -> list[int]:
+    data = memoryview(array.buffers()[1]).cast("B")[: len(array) * array.type.byte_width]
+    return data.cast(code).tolist()
+
+
+def _runs(partitions: list[int], stops: list[int]) -> Runs:
+    return list(zip(partitions, [0, *stops], stops, strict=False))

@@ -15,7 +15,6 @@ from laminar.repartition.worker.collector import Collector
 from laminar.repartition.worker.deliveries import (
     Delivery,
     ReadEnd,
-    encode_end,
     encode_rows,
     local_rows,
 )
@@ -26,7 +25,7 @@ from laminar.shuffle.arrow.codec import size_of
 ReadSplit: TypeAlias = Callable[[Split], Iterator[pa.RecordBatch]]
 
 Step: TypeAlias = list[tuple[int, Delivery | pa.RecordBatch]]
-"""Receivers and what each gets: a delivery for this worker, and an encoded one for the others."""
+"""Receivers and what each gets. Rows for other workers are encoded."""
 
 
 class ReadTotals:
@@ -75,7 +74,7 @@ class ReadThread:
     def steps(self, work: Work, receivers: Collection[int]) -> Iterator[Step]:
         """What to deliver for each batch, and then the ends; ``receivers`` may shrink meanwhile."""
         routes, read_split = self._inputs[work.source]
-        router, number = Router(routes, work.read), work.read.number
+        router, number = Router(routes, work.read, self._number), work.read.number
         delivered, rows = Counter[int](), 0
         for batch in self._batches(work.splits, read_split):
             rows += batch.num_rows
@@ -88,8 +87,7 @@ class ReadThread:
                 del part
             del batch
             yield step
-        ends = {to: ReadEnd(number, rows, delivered[to]) for to in work.read.to}
-        yield [(to, end if to == self._number else encode_end(end)) for to, end in ends.items()]
+        yield [(to, ReadEnd(number, rows, delivered[to])) for to in work.read.to]
 
     def _batches(self, splits: Sequence[Split], read_split: ReadSplit) -> Iterator[pa.RecordBatch]:
         collector = self._new_collector()

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterator, Sequence
+from collections.abc import Collection, Iterable, Iterator, Sequence
 from itertools import accumulate, pairwise
 from typing import Final, NamedTuple
 
@@ -10,7 +10,7 @@ import numpy as np
 import numpy.typing as npt
 import pyarrow as pa
 
-from laminar.partition.gather import Positions, gather_rows, ranges
+from laminar.partition.gather import Positions, gather_rows, ranges, row_gatherer
 from laminar.partition.hash_partitioner import HashPartitioner
 from laminar.partition.hashing import VNodes
 from laminar.repartition.placement import shares
@@ -54,13 +54,10 @@ class Routes:
 
 
 class Router:
-    """Splits the batches of ``read``, which must be passed in order.
+    """Splits the batches of ``read``, which must be passed in order, on worker ``local``."""
 
-    Each part is copied into its own buffers: workers buffer the parts that they receive, and a
-    slice would keep the rows of all other workers alive too.
-    """
-
-    def __init__(self, routes: Routes, read: Read) -> None:
+    def __init__(self, routes: Routes, read: Read, local: int) -> None:
+        self._local = local
         self._routes = routes
         self._turns = dict.fromkeys(routes.shares, read.split * TURN_ROWS)
         """The row offset in each spread partition, which selects the next worker."""
@@ -93,12 +90,31 @@ class Router:
             )
             if high > low and owner in receivers
         }
-        positions = [order[starts[low] : starts[high]] for low, high in spans.values()]
+        positions = {
+            owner: order[starts[low] : starts[high]] for owner, (low, high) in spans.items()
+        }
+        gathered = self._gather(batch, positions, len(receivers))
         return [
             Part(owner, rows, found[low:high], starts[low + 1 : high + 1] - starts[low])
-            for (owner, (low, high)), rows in zip(
-                spans.items(), _gathered(batch, positions), strict=True
-            )
+            for (owner, (low, high)), rows in zip(spans.items(), gathered, strict=True)
+        ]
+
+    def _gather(
+        self, batch: pa.RecordBatch, parts: dict[int, Positions], receivers: int
+    ) -> Iterable[pa.RecordBatch]:
+        """One gather for all parts is fastest, but each slice of it keeps all rows alive.
+
+        That is bounded only if every receiver gets a fair share: the slowest one then keeps at most
+        twice the size of all windows. The local part is buffered for long, and is always copied.
+        """
+        sizes = list(map(len, parts.values()))
+        is_even = 1 < len(parts) == receivers and 2 * min(sizes) * receivers >= sum(sizes)
+        if not (is_even and is_flat(batch.schema)):
+            return _copies(batch, list(parts.values()))
+        slices = _slices(gather_rows(batch, np.concatenate(list(parts.values()))), sizes)
+        return [
+            concat([rows]) if owner == self._local else rows
+            for owner, rows in zip(parts, slices, strict=True)
         ]
 
     def _share_out(self, partition: int, partitions: VNodes) -> None:
@@ -109,15 +125,20 @@ class Router:
         self._turns[partition] += len(places)
 
 
-def _gathered(batch: pa.RecordBatch, parts: Sequence[Positions]) -> Iterator[pa.RecordBatch]:
+def _copies(batch: pa.RecordBatch, parts: Sequence[Positions]) -> Iterator[pa.RecordBatch]:
     """The rows at each list of positions, copied into separate buffers."""
+    gather = row_gatherer(batch.schema)
     together = GATHER_ROWS * len(parts) // max(1, sum(map(len, parts)))
     if min(together, len(parts)) < GATHER_PARTS_MIN or not is_flat(batch.schema):
-        yield from (gather_rows(batch, positions) for positions in parts)
+        yield from (gather(batch, positions) for positions in parts)
         return
     together = min(together, len(parts) // 4)  # bounds the temporary copy
     for first in range(0, len(parts), together):
         group = parts[first : first + together]
-        rows = gather_rows(batch, np.concatenate(group))
-        for start, stop in pairwise(accumulate(map(len, group), initial=0)):
-            yield concat([rows.slice(start, stop - start)])
+        rows = gather(batch, np.concatenate(group))
+        yield from (concat([part]) for part in _slices(rows, map(len, group)))
+
+
+def _slices(rows: pa.RecordBatch, sizes: Iterable[int]) -> Iterator[pa.RecordBatch]:
+    for start, stop in pairwise(accumulate(sizes, initial=0)):
+        yield rows.slice(start, stop - start)

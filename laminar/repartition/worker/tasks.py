@@ -13,6 +13,7 @@ coordinator decides what to read and when to finish.
 from __future__ import annotations
 
 import math
+from collections import defaultdict
 from collections.abc import Callable, Container, Iterator, Sequence
 from functools import partial
 from itertools import count
@@ -47,7 +48,7 @@ from laminar.repartition.protocol import (
 from laminar.repartition.scheduler import Finish, Forget, Readmit, Recall, Save
 from laminar.repartition.worker.arrivals import Arrivals
 from laminar.repartition.worker.collector import Collector
-from laminar.repartition.worker.deliveries import Delivery, ReadEnd
+from laminar.repartition.worker.deliveries import Delivery, ReadEnd, encode_ends
 from laminar.repartition.worker.fabric import Fabric, node_name
 from laminar.repartition.worker.file_sink import FileSink
 from laminar.repartition.worker.function_sink import FunctionSink
@@ -112,6 +113,8 @@ class Worker:
         self._sink_turn = anyio.Lock(fast_acquire=True)
         self._reads: set[int] = set()
         """The reads that are assigned, and neither done nor recalled."""
+        self._unsent_ends: dict[int, list[ReadEnd]] = defaultdict(list)
+        """By receiver."""
         self._finishing = self._finished = False
         self._save_asked = False
 
@@ -182,6 +185,7 @@ class Worker:
             if number in self._reads:
                 self._reads.remove(number)
                 self._send(Done(number))
+                await self._send_ends(fabric)
 
     async def _next(self, steps: Iterator[Step]) -> Step | None:
         return await anyio.to_thread.run_sync(
@@ -197,8 +201,21 @@ class Worker:
                 continue
             if isinstance(delivery, pa.RecordBatch):
                 await fabric.send(to, delivery)
+            elif isinstance(delivery, ReadEnd) and to != self._number:
+                self._unsent_ends[to].append(delivery)
             else:
                 await self._accept(to, delivery)
+
+    async def _send_ends(self, fabric: Fabric) -> None:
+        """Send the ends of one read per thread together, since each message restarts the stream.
+
+        Only the last reads are urgent: an end is not needed before a worker has all its rows.
+        """
+        threads = len(self._threads)
+        least = threads if len(self._reads) >= threads else 1
+        for to in [to for to, ends in self._unsent_ends.items() if len(ends) >= least]:
+            if ends := self._unsent_ends.pop(to, None):  # unless another task has sent them
+                await fabric.send(to, encode_ends(ends))
 
     async def _receive(self, fabric: Fabric) -> None:
         async for sender, delivery in fabric:
@@ -239,7 +256,9 @@ class Worker:
         for number in count():
             if number % REPORTS_WITH_OLD_ROWS == 0:
                 self._count_rows()
-            self._send(self._progress(fabric))
+            self._send(progress := self._progress(fabric))
+            if progress.rss_bytes > self._job.spec.memory_limit_bytes:
+                pa.default_memory_pool().release_unused()
             await anyio.sleep(interval_s)
 
     def _count_rows(self) -> None:

@@ -11,7 +11,7 @@ from hypothesis import strategies as st
 from laminar import ShuffleReceiver, ShuffleSender
 from laminar.repartition.scheduler import Read
 from laminar.repartition.sizing import PARTITIONS_MAX
-from laminar.repartition.worker.deliveries import ReadEnd, decode, encode_end, encode_rows
+from laminar.repartition.worker.deliveries import ReadEnd, decode, encode_ends, encode_rows
 from laminar.repartition.worker.fabric import Fabric, node_name
 from laminar.repartition.worker.router import Part
 from laminar.shuffle.arrow.codec import BatchDecoder, BatchEncoder
@@ -43,9 +43,9 @@ def test_rows_keep_their_labels_when_batches_are_coalesced_and_split(parts, data
     assert found == expected
 
 
-def test_coalesced_ends_are_decoded_one_by_one():
+def test_ends_are_decoded_one_by_one():
     ends = [ReadEnd(1, 2, 0), ReadEnd(2**40, 2**33, 5)]
-    assert list(decode(pa.concat_batches(list(map(encode_end, ends))))) == ends
+    assert list(decode(encode_ends(ends))) == ends
 
 
 @pytest.fixture
@@ -57,7 +57,7 @@ async def end_read(fabric, number, to):
     """Send the end of a read to those of its receivers that remain."""
     with fabric.receivers(Read(number, 0, (to,))) as receivers:
         for worker in receivers:
-            await fabric.send(worker, encode_end(ReadEnd(number, 0, 0)))
+            await fabric.send(worker, encode_ends([ReadEnd(number, 0, 0)]))
 
 
 @asynccontextmanager
