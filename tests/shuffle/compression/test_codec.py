@@ -20,7 +20,9 @@ ROWS = 10_000
 
 def round_trip(buffers, schema, level):
     """Check that ``buffers`` are restored, and return their compressed form."""
-    original = b"".join(map(bytes, buffers))
+    # pyarrow pads a sliced union with memory beyond its buffer, which may change at any time.
+    buffers = [pa.py_buffer(bytes(buffer)) for buffer in buffers]
+    original = b"".join(buffers)
     result = compress(buffers, buffer_widths(schema), level)
     body = b"".join(result.buffers)
     assert (result.original_size, result.size) == (len(original), len(body))
