@@ -53,7 +53,7 @@ class LinkStatistics:
     """Their size on the wire."""
     channels: Mapping[str, OutboundChannelStatistics]
     bytes_unencoded: int = 0
-    """What ``bytes_sent`` would be without compression."""
+    """What ``bytes_sent`` would be without compression; an estimate for ``lz4`` and ``zstd``."""
 
     @property
     def reconnects(self) -> int:

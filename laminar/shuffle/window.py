@@ -32,6 +32,8 @@ class SentFrame(NamedTuple):
     """The header and the body, never compressed: the next connection may be to an older release."""
     body: CompressibleBody | None = None
     """Its DATA body, if a connection may compress it."""
+    saved: int = 0
+    """Bytes by which Arrow's own compression has already reduced ``size``."""
 
 
 _new_frame = tuple.__new__
@@ -78,9 +80,10 @@ class SendWindow:
         size: int,
         buffers: Sequence[SendBuffer],
         body: CompressibleBody | None = None,
+        saved: int = 0,
     ) -> None:
         """Queue a frame with the next sequence number. The caller must have checked for room."""
-        frame = _new_frame(SentFrame, (self.next_sequence, charge, size, buffers, body))
+        frame = _new_frame(SentFrame, (self.next_sequence, charge, size, buffers, body, saved))
         self.next_sequence += 1
         self.retained.append(frame)
         self.unsent.append(frame)

@@ -37,7 +37,7 @@ async def test_a_release_is_a_peer_with_every_setting(commit):
                 await sender.send_to("old", Data(BATCH))
                 assert await node.receiver.recv() == ("old", Data(BATCH))
                 link = sender.statistics().peers["old"]
-                assert link.bytes_sent == link.bytes_unencoded
+                assert link.bytes_unencoded == pytest.approx(BATCH.nbytes, rel=0.1)
                 assert (link.bytes_sent < BATCH.nbytes) == (compression != "auto")
         assert node.receiver.drops == {}
 

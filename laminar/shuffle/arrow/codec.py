@@ -146,6 +146,8 @@ class BatchEncoder:
         self._limit_bytes = limit_bytes
         self._compressed = compression is not None
         self._options = pa.ipc.IpcWriteOptions(compression=compression, emit_dictionary_deltas=True)
+        self.saved_bytes = 0
+        """About how much smaller ``compression`` made the last body."""
         self._sink = _Sink()
         self._known = KnownSchema(pa.schema([]))
         self._dragging: list[int] = []
@@ -166,13 +168,15 @@ class BatchEncoder:
         columns = self._dragging if batch.num_rows else range(batch.num_columns)
         self._writer = None  # a partial write must restart the stream
         try:
-            writer.write_batch(trim(batch, columns) if columns else batch)
+            batch = trim(batch, columns) if columns else batch
+            writer.write_batch(batch)
         finally:
             buffers, size = self._sink.take()
         self._writer = writer
         largest = size
         if self._compressed:
             largest = max(size, inflated_bytes(b"".join(buffers)))
+            self.saved_bytes = max(0, size_of(batch) - size)
         if largest > self._limit_bytes:
             self.restart()
             raise BatchTooLargeError(

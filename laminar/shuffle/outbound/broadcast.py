@@ -26,8 +26,14 @@ class SharedPiece:
     """One frame's worth of a shared stream."""
 
     def __init__(
-        self, batch: pa.RecordBatch, position: Position, body: EncodedBatch, config: ShuffleConfig
+        self,
+        batch: pa.RecordBatch,
+        position: Position,
+        body: EncodedBatch,
+        saved_bytes: int,
+        config: ShuffleConfig,
     ) -> None:
+        self.saved_bytes = saved_bytes
         self.schema = batch.schema
         self.size = body.size
         self.position = position
@@ -97,5 +103,6 @@ class SharedStream:
         for rows, _ in split_rows(batch, config.piece_bytes, config.max_frame_bytes):
             body = self._encoder.encode(rows)
             self._pieces += 1
-            pieces.append(SharedPiece(rows, (self, self._pieces), body, config))
+            saved = self._encoder.saved_bytes
+            pieces.append(SharedPiece(rows, (self, self._pieces), body, saved, config))
         return SharedData(tuple(pieces), self._channel)

@@ -184,7 +184,8 @@ class OutboundChannel:
         """Queue ``piece``, for which there is room."""
         self.seal()
         body = piece.body_after(self._in_step_with)
-        self._push_body(body, 1, piece.compressible(body) if self._adaptive else None)
+        compressible = piece.compressible(body) if self._adaptive else None
+        self._push_body(body, 1, compressible, piece.saved_bytes)
         self._in_step_with = piece.position
         self._encoder.restart()
 
@@ -224,7 +225,7 @@ class OutboundChannel:
         body, compressible = self._encoder.encode(batch), None
         if self._adaptive and not prefix:
             compressible = CompressibleBody(body.buffers, self._schema)
-        self._push_body(body, batches, compressible, prefix)
+        self._push_body(body, batches, compressible, self._encoder.saved_bytes, prefix)
         self._in_step_with = None
 
     def _push_body(
@@ -232,6 +233,7 @@ class OutboundChannel:
         body: EncodedBatch,
         batches: int,
         compressible: CompressibleBody | None,
+        saved: int,
         prefix: bytes = b"",
     ) -> None:
         starts, buffers, size = body
@@ -239,7 +241,7 @@ class OutboundChannel:
         if prefix:
             flags, buffers, size = flags | Flag.VNODE, [prefix, *buffers], size + len(prefix)
         header = HEADER.pack(size, Kind.DATA, flags, self.number, self.window.next_sequence)
-        self.window.push(size, HEADER_BYTES + size, (header, *buffers), compressible)
+        self.window.push(size, HEADER_BYTES + size, (header, *buffers), compressible, saved)
         self._sealed_batches += batches
         self._data_bytes += size
 

@@ -104,7 +104,8 @@ class ChannelScheduler:
         self, channel: OutboundChannel, bytes_max: int, buffers: list[Outgoing], now: float
     ) -> tuple[int, bool]:
         """Take up to ``bytes_max`` of one channel; return the bytes taken and if more is ready."""
-        window, rule, taken, deferred, frames = channel.window, self.rule, 0, 0, 0
+        window, rule = channel.window, self.rule
+        taken = deferred = saved = frames = 0
         while taken < bytes_max:
             frame = window.take()
             if frame is None:
@@ -117,11 +118,12 @@ class ChannelScheduler:
                 deferred += frame.size
             else:
                 buffers.extend(frame.buffers)
+                saved += frame.saved
             taken += frame.size
             frames += 1
         self.frames_sent += frames
         self.bytes_sent += taken - deferred
-        self.bytes_unencoded += taken - deferred
+        self.bytes_unencoded += taken - deferred + saved
         return taken, taken >= bytes_max and not channel.idle
 
     def finish(self, frame: SentFrame, body: Compressed) -> Sequence[SendBuffer | memoryview]:

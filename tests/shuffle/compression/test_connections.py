@@ -162,6 +162,24 @@ async def test_frames_stay_compressed_and_use_the_credit_of_their_original_size(
         assert got == BATCHES[:6]
 
 
+@pytest.mark.parametrize("compression", ["lz4", "zstd"])
+@limited
+async def test_explicit_codecs_count_the_bytes_before_compression(compression):
+    batch = numbered(0, 1000, 100)
+    async with AsyncExitStack() as stack:
+        nodes = await cluster(stack, "abc", replace(QUICK, compression=compression))
+        by = BroadcastPartitioner(list("bc"))
+        source, *_ = (node.exchange(partitioner=by, inputs=["a"]) for node in nodes.values())
+        sender = nodes["a"].sender
+        await source.send(batch)
+        await sender.send_to("b", Data(batch))
+        await sender.flush()
+        for peer, batches in (("b", 2), ("c", 1)):
+            link = sender.statistics().peers[peer]
+            assert link.bytes_unencoded == pytest.approx(batches * batch.nbytes, rel=0.01)
+            assert link.bytes_sent < link.bytes_unencoded / 4
+
+
 def compressed(raw, body):
     return raw.frame(Kind.DATA, body, flags=Flag.STREAM_START | Flag.COMPRESSED)
 
