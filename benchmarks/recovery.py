@@ -26,6 +26,7 @@ MORE_SECONDS_MIN = 0.1
 """Less than this is noise, and a ratio needs something."""
 
 REPEATS = 3
+RETRY_SECONDS = 0.1
 
 
 def contests(settings: Settings) -> Iterator[Contest]:
@@ -61,12 +62,21 @@ def contests(settings: Settings) -> Iterator[Contest]:
 def _trial(name: str, run: Callable[[], Sample]) -> Sample:
     without = run().value
     killed: list[int] = []
-    timer = threading.Timer(without / 2, _kill_one, (WORKERS_OF[name], killed))
-    timer.start()
+    ended = threading.Event()
+
+    def kill() -> None:
+        delay = without / 2
+        while not killed and not ended.wait(delay):  # a short run is still starting half-way
+            _kill_one(WORKERS_OF[name], killed)
+            delay = RETRY_SECONDS
+
+    killer = threading.Thread(target=kill)
+    killer.start()
     try:
         seconds = run().value
     finally:
-        timer.cancel()
+        ended.set()
+        killer.join()
     if not killed:
         raise ChildError(f"{name} had no worker process to kill after {without / 2:.1f} s")
     return Sample(seconds, {WITHOUT: without, MORE: max(MORE_SECONDS_MIN, seconds - without)})
