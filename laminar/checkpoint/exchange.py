@@ -51,6 +51,7 @@ class JobExchange:
         self._participant = participant
         self._exchange = exchange
         self._forwards = forwards
+        self._ended = False
         self._in_flight: deque[pa.RecordBatch] = deque()
         """The in-flight rows of the restored checkpoint."""
         self._next_barrier = CheckpointId(0)
@@ -82,7 +83,12 @@ class JobExchange:
         exc: BaseException | None,
         traceback: TracebackType | None,
     ) -> None:
-        await self._exchange.__aexit__(exc_type, exc, traceback)
+        try:
+            if exc_type is None and self._ended:
+                # A loss after the exchange has closed would leave the peer waiting for ever.
+                await self._exchange._wait_consumed()
+        finally:
+            await self._exchange.__aexit__(exc_type, exc, traceback)
 
     # -- sending -------------------------------------------------------------------------------
 
@@ -113,6 +119,7 @@ class JobExchange:
     async def end(self) -> None:
         """Send end-of-stream to every node."""
         await self._exchange.end()
+        self._ended = True
 
     # -- receiving -----------------------------------------------------------------------------
 

@@ -10,7 +10,7 @@ from laminar.checkpoint.history import read_history
 from laminar.checkpoint.log import StoreLog
 from laminar.checkpoint.messages import Orders
 from laminar.checkpoint.records import Finished
-from laminar.config import JobConfig
+from laminar.config import JobConfig, ShuffleConfig
 from laminar.errors import (
     ClosedError,
     ConfigError,
@@ -61,6 +61,17 @@ async def test_a_job_whose_nodes_all_died_goes_on_and_then_is_finished(cluster):
     records = cluster.store.names("sums/log/")
     await cluster.run_all()  # there is nothing left to do
     assert cluster.store.names("sums/log/") == records
+
+
+@scenario
+async def test_rows_that_are_lost_after_their_sender_has_finished_end_the_epoch(cluster):
+    """The sender gets the last barrier of its peer, so it has nothing left to wait for."""
+    cluster.shuffle = ShuffleConfig(reconnect_timeout_s=1.0)
+    cluster.network.refuse("b", "a")  # the control connection is dialled by a
+    cluster.outcome.may_end.set()
+    works = {name: Sums(name, cluster.outcome, rows=7) for name in NAMES}
+    await cluster.run_all(works, config=JobConfig(checkpoint_every_s=60, epochs_in_vain_max=2))
+    assert "TCP from b to a at a:1" in str(cluster.raised["a"])
 
 
 @scenario
