@@ -2,12 +2,25 @@
 
 from __future__ import annotations
 
+import os
 import ssl
+from collections.abc import Iterator
+from contextlib import contextmanager
+from dataclasses import astuple
 from typing import NoReturn
 
 from laminar.config import TlsConfig
 from laminar.errors import ConfigError
 from laminar.reloading import Reloadable, ReloadStatistics
+
+
+class MemoryTlsConfig(TlsConfig):
+    """Has the PEM text itself instead of paths, so that its key is never stored."""
+
+    __slots__ = ()
+
+    def __repr__(self) -> str:
+        return "MemoryTlsConfig()"
 
 
 class Certificates:
@@ -17,7 +30,7 @@ class Certificates:
     """
 
     def __init__(self, config: TlsConfig) -> None:
-        files = (config.certificate, config.key, config.ca)
+        files = () if isinstance(config, MemoryTlsConfig) else astuple(config)
         self._contexts = Reloadable(files, lambda: _contexts(config))
 
     def context(self, *, server_side: bool) -> ssl.SSLContext:
@@ -62,6 +75,11 @@ def _contexts(config: TlsConfig) -> tuple[ssl.SSLContext, ssl.SSLContext]:
         context.check_hostname = False  # nodes move between hosts: see certified()
         context.verify_mode = ssl.CERT_REQUIRED
         context.options |= ssl.OP_NO_TICKET
+        if isinstance(config, MemoryTlsConfig):
+            with _pipe(config.certificate) as certificate, _pipe(config.key) as key:
+                context.load_cert_chain(certificate, key)
+            context.load_verify_locations(cadata=config.ca)
+            continue
         try:
             context.load_cert_chain(config.certificate, config.key, password=_refuse_encrypted)
         except OSError as error:  # includes ssl.SSLError
@@ -78,6 +96,18 @@ def _contexts(config: TlsConfig) -> tuple[ssl.SSLContext, ssl.SSLContext]:
             ) from error
     sides[1].num_tickets = 0
     return sides
+
+
+@contextmanager
+def _pipe(text: str) -> Iterator[str]:
+    """A path at which this process reads the short ``text``: ``ssl`` takes keys only by path."""
+    reader, writer = os.pipe()
+    try:
+        with os.fdopen(writer, "w") as file:
+            file.write(text)
+        yield f"/dev/fd/{reader}"
+    finally:
+        os.close(reader)
 
 
 def _refuse_encrypted() -> NoReturn:

@@ -6,7 +6,6 @@ certificate, and no private key is distributed.
 
 from __future__ import annotations
 
-import os
 from datetime import UTC, datetime
 from typing import Final, TypeAlias
 
@@ -19,6 +18,7 @@ from cryptography.x509.oid import NameOID
 
 from laminar.config import TlsConfig
 from laminar.model import node_uri
+from laminar.net.certificates import MemoryTlsConfig
 
 PrivateKey: TypeAlias = Ed25519PrivateKey | EllipticCurvePrivateKey
 Validity: TypeAlias = tuple[datetime, datetime]
@@ -87,13 +87,7 @@ def derived_tls(shared_key: bytes, cluster: str, node: str) -> TlsConfig:
         "laminar job", Ed25519PrivateKey.from_private_bytes(seed), ALWAYS
     )
     certificate, key = authority.issue(cluster, node, Ed25519PrivateKey.generate(), ALWAYS)
-    return TlsConfig(*map(_memory_file, (certificate, key, authority.certificate)))
-
-
-def _memory_file(text: str) -> str:
-    descriptor = os.memfd_create("laminar-tls")
-    os.write(descriptor, text.encode())
-    return f"/proc/self/fd/{descriptor}"
+    return MemoryTlsConfig(certificate, key, authority.certificate)
 
 
 def _named(name: str) -> x509.Name:
