@@ -21,7 +21,7 @@ from laminar.bus.bus import Bus, Dial
 from laminar.bus.subscription import Subscription
 from laminar.errors import PeerLostError, PeerUnreachableError, WorkerError
 from laminar.hosting.addresses import own_host
-from laminar.hosting.conversation import JOB, TOPIC, Conversation, bus_config
+from laminar.hosting.conversation import JOB, TLS_REMEDY, TOPIC, Conversation, bus_config
 from laminar.hosting.local import Piecewise, follow, kill, start
 from laminar.hosting.messages import (
     PIECE_BYTES,
@@ -30,21 +30,29 @@ from laminar.hosting.messages import (
     Exit,
     Greeting,
     Input,
+    LinkCheck,
     Order,
     Output,
     Start,
     Started,
     decode_order,
 )
-from laminar.hosting.network import WORKER_PROTOCOL, NetworkOptions, WorkerNetwork
+from laminar.hosting.network import (
+    RECONNECT_TIMEOUT_S,
+    WORKER_PROTOCOL,
+    NetworkOptions,
+    WorkerNetwork,
+)
 from laminar.model import Incarnation, NodeId
+from laminar.net.address import ip_of
+from laminar.net.link_failure import LinkEnds, Symptom
 from laminar.security.keyring import Keyring
 from laminar.wire.dial_budget import DialBudget
 from laminar.wire.dialler import Dialled, Dialler
 from laminar.wire.messages import Purpose
 
 REACH_S: Final = 10.0
-"""Timeout for a new agent to connect to the driver."""
+"""Timeout for a new agent to connect to the driver, and again to check that link."""
 
 ALONE_MAX_S: Final = 4.0
 """An agent that is disconnected from the driver for this long kills its worker and exits."""
@@ -82,25 +90,42 @@ async def serve(ticket: Ticket) -> None:
     Raises :class:`~laminar.errors.PeerUnreachableError` if the driver is unreachable, and
     :class:`~laminar.errors.PeerLostError` if it disconnects without a goodbye.
     """
+    if not hasattr(ticket, "options"):  # it was pickled by an earlier release
+        raise WorkerError(
+            f"{platform.node()} has a later version of Laminar than the driver: install the same "
+            "versions on both"
+        )
     local, options = NodeId(ticket.agent), NetworkOptions(**ticket.options)
     config = bus_config(ticket.key, options, local)
     life = Incarnation(time.time_ns())
     dial = _to_one_process(Dialler(local, life, config, Keyring(config.keys), None).dial)
+    reach_s = REACH_S * options.reconnect_timeout_s / RECONNECT_TIMEOUT_S
     async with Bus(local, life, dial, secrets.SystemRandom(), config) as bus:
         packets = bus.subscribe(TOPIC)
         bus.join(JOB, ticket.address)
-        await _reach(bus, ticket.address)
+        await _reach(bus, ticket.address, reach_s)
         host = await own_host([ticket.address, *ticket.cluster], options.interface)
         network = WorkerNetwork(ticket.key, options.listen(host), options)
-        conversation = Conversation(bus, JOB)
+        conversation, checked, lost = Conversation(bus, JOB), anyio.Event(), None
         async with anyio.create_task_group() as tasks:
             tasks.start_soon(conversation.repeat)
-            tasks.start_soon(_listen, packets, conversation, network, tasks)
-            await conversation.send(Greeting(platform.node(), protocol=WORKER_PROTOCOL))
-            released = await _stay(bus)
+            tasks.start_soon(_listen, packets, conversation, network, checked, tasks)
+            await conversation.send(LinkCheck())
+            with anyio.move_on_after(reach_s):
+                await checked.wait()
+            if checked.is_set():
+                await conversation.send(
+                    Greeting(platform.node(), protocol=WORKER_PROTOCOL, address=host)
+                )
+                lost = await _stay(bus, conversation, config.reconnect_timeout_s)
             tasks.cancel_scope.cancel()
-        if not released:
-            raise PeerLostError(f"{platform.node()} lost its connection to the driver", peer=JOB)
+        if not checked.is_set():
+            ends = LinkEnds(local, JOB, ticket.address, "TCP", host)
+            raise _unreachable(ends.describe(Symptom.LARGE_PACKETS))
+        if lost is not None:
+            raise PeerLostError(
+                f"{platform.node()} lost its connection to the driver: {lost}", peer=JOB
+            )
 
 
 def _to_one_process(dial: Dial) -> Dial:
@@ -120,36 +145,47 @@ def _to_one_process(dial: Dial) -> Dial:
     return checked
 
 
-async def _reach(bus: Bus, address: str) -> None:
+async def _reach(bus: Bus, address: str, timeout_s: float) -> None:
     why = f"no response from {address}"
-    with anyio.move_on_after(REACH_S):
+    with anyio.move_on_after(timeout_s):
         async with bus.watch_peers() as events:
             async for event in events:
                 if event.connected:
                     return
                 why = event.reason
-    raise PeerUnreachableError(f"{platform.node()} cannot reach the driver: {why}", peer=JOB)
+    why = why.replace("set ShuffleConfig.tls on both sides", TLS_REMEDY)
+    if (ip := ip_of(address)) is not None and ip.is_loopback:
+        why += " (that is a loopback address: give the driver --interface or --advertise)"
+    raise _unreachable(why)
 
 
-async def _stay(bus: Bus) -> bool:
-    """Wait until the driver is gone; returns whether it sent a goodbye."""
-    alone_since = inf
+def _unreachable(why: str) -> PeerUnreachableError:
+    return PeerUnreachableError(f"{platform.node()} cannot reach the driver: {why}", peer=JOB)
+
+
+async def _stay(bus: Bus, conversation: Conversation, reconnect_timeout_s: float) -> str | None:
+    """Wait until the driver is gone; returns the reason, unless it sent a goodbye."""
+    alone_since, why = inf, ""
     async with bus.watch_peers() as events:
         while True:
             with anyio.move_on_at(alone_since + ALONE_MAX_S) as patience:
                 event = await anext(events)
                 if event.goodbye:
-                    return True
+                    return None
                 if event.connected:
                     alone_since = inf
-                elif alone_since == inf:
-                    alone_since = anyio.current_time()
-            if patience.cancelled_caught:
-                return False
+                    continue
+                alone_since, why = min(alone_since, anyio.current_time()), event.reason
+            if patience.cancelled_caught or conversation.is_stuck(reconnect_timeout_s):
+                return why
 
 
 async def _listen(
-    packets: Subscription, conversation: Conversation, network: WorkerNetwork, tasks: TaskGroup
+    packets: Subscription,
+    conversation: Conversation,
+    network: WorkerNetwork,
+    checked: anyio.Event,
+    tasks: TaskGroup,
 ) -> None:
     """Execute the driver's orders, running one worker at a time."""
     worker: _Worker | None = None
@@ -157,7 +193,9 @@ async def _listen(
         if (message := conversation.receive(packet)) is None:
             continue
         order = decode_order(message)
-        if isinstance(order, Start):
+        if isinstance(order, LinkCheck):
+            checked.set()
+        elif isinstance(order, Start):
             worker = _Worker(conversation)
             tasks.start_soon(worker.run, order, network)
         elif worker is not None:

@@ -38,6 +38,16 @@ class AgentPool(Generic[P]):
         """The number of additional agents to launch."""
         return max(0, len(self._waiting) - len(self._launched))
 
+    @property
+    def queued(self) -> int:
+        """The number of processes that wait for an agent."""
+        return len(self._waiting)
+
+    @property
+    def running(self) -> int:
+        """The number of processes that have an agent."""
+        return sum(agent.process is not None for agent in self._agents.values())
+
     def launched(self, agent: str) -> None:
         """Record that ``agent`` was launched and is expected to register."""
         self._launched.add(agent)

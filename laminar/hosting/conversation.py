@@ -14,6 +14,7 @@ from laminar.bus.bus import Bus
 from laminar.config import MIB, ShuffleConfig
 from laminar.errors import Backpressure, PeerUnreachableError
 from laminar.hosting.acknowledged_messages import AcknowledgedMessages
+from laminar.hosting.link_policy import HEAL
 from laminar.hosting.messages import Event, Order, encode
 from laminar.hosting.network import NetworkOptions, WorkerNetwork
 from laminar.model import NodeId
@@ -24,6 +25,11 @@ JOB: Final = NodeId("job")
 
 UNACKNOWLEDGED_BYTES_MAX: Final = 1 * MIB
 REPEAT_S: Final = 0.5
+
+TLS_REMEDY: Final = (
+    "install the same version of Laminar on every machine, and pass --no-encryption to all of the "
+    "job's processes or to none"
+)
 
 BUSY_TIMEOUT_S: Final = 20.0
 """Neither end does CPU-bound work, so a peer that is unresponsive for this long is hung."""
@@ -39,11 +45,17 @@ class Conversation:
     """One end of the channel to ``peer``."""
 
     def __init__(self, bus: Bus, peer: NodeId) -> None:
+        self._stuck_s = 0.0
+        """How long the oldest message has been unacknowledged."""
         self._bus = bus
         self._peer = peer
         self._messages = AcknowledgedMessages(UNACKNOWLEDGED_BYTES_MAX)
         self._acknowledged = anyio.Event()
         self._closed = False
+
+    def is_stuck(self, reconnect_timeout_s: float) -> bool:
+        """Whether a connection that ends now is not the first to fail to deliver a message."""
+        return self._stuck_s >= HEAL * reconnect_timeout_s
 
     def close(self) -> None:
         """Mark the peer as gone, and wake blocked senders."""
@@ -73,7 +85,9 @@ class Conversation:
         while not self._closed:
             oldest = self._messages.oldest
             await anyio.sleep(REPEAT_S)
-            if oldest is not None and oldest == self._messages.oldest:
+            stuck = oldest is not None and oldest == self._messages.oldest
+            self._stuck_s = self._stuck_s + REPEAT_S if stuck else 0.0
+            if stuck:
                 for packet in self._messages.again():
                     self._post(packet)
 

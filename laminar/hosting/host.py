@@ -51,6 +51,8 @@ class WorkerProcess(ABC):
         """The name used in messages."""
         self.pid = 0
         """The process id; 0 until the process has started."""
+        self.machine = ""
+        """The IP address of its machine; empty for a child of this process."""
         self._why = ""
         self._stderr: deque[str] = deque(maxlen=STDERR_LINES_KEPT)
 
@@ -108,6 +110,8 @@ class Host(Protocol):
 
     workers: int
     """The number of workers requested, or else the number that the host has capacity for."""
+    on_warning: Callable[[str], None]
+    """Called with problems that delay the start of a worker. The supervisor sets it."""
 
     @property
     def network(self) -> WorkerNetwork:

@@ -12,11 +12,12 @@ import time
 from collections.abc import Mapping
 from typing import Any, Final
 
-from laminar.errors import ConfigError, PeerLostError, PeerUnreachableError
+from laminar.errors import ConfigError, PeerLostError, PeerUnreachableError, WorkerError
 from laminar.hosting import agent
 from laminar.hosting.agent import Ticket, new_agent
 from laminar.hosting.cores import Sizer
 from laminar.net.address import format_addr
+from laminar.net.link_failure import Symptom
 from laminar.security import keyring_file
 
 INDEX: Final = "JOB_COMPLETION_INDEX"
@@ -67,13 +68,20 @@ def is_first() -> bool:
 
 
 def serve(address: str, options: Mapping[str, Any]) -> None:
-    """Run an agent for the driver at ``address``, reconnecting until the driver releases it."""
-    key = _key()
+    """Run an agent for the driver at ``address``, reconnecting until the driver releases it.
+
+    Raises :class:`~laminar.errors.WorkerError` if the driver's pod exists but stays unreachable.
+    """
+    key, unreachable_since = _key(), time.monotonic()
     while True:
         try:
             agent.run(Ticket(new_agent(), address, key, options))
             return
         except (PeerLostError, PeerUnreachableError) as error:
+            if isinstance(error, PeerLostError) or Symptom.UNRESOLVED.value[0] in str(error):
+                unreachable_since = time.monotonic()
+            elif time.monotonic() - unreachable_since >= KubernetesCluster.start_max_s:
+                raise WorkerError(str(error)) from error
             sys.stderr.write(f"laminar: {error}; retrying\n")
             time.sleep(RETRY_S)
 

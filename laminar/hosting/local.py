@@ -6,6 +6,7 @@ it. If the parent is killed, the workers see EOF on standard input and exit.
 
 from __future__ import annotations
 
+import logging
 import os
 import signal
 import subprocess
@@ -41,6 +42,8 @@ ENVIRONMENT: Final = {
 Piecewise: TypeAlias = Callable[[bytes], Awaitable[None]]
 """Consumes a stream in chunks; while it waits, the writer is under backpressure."""
 
+_log = logging.getLogger(__name__)
+
 
 class LocalHost:
     """Starts workers on this machine."""
@@ -56,6 +59,7 @@ class LocalHost:
         listen = options.listen(host)
         encryption = options.encryption and reaches_beyond_loopback(listen)
         self.workers = workers
+        self.on_warning: Callable[[str], None] = _log.warning
         self.network = WorkerNetwork(new_key(), listen, replace(options, encryption=encryption))
 
     async def __aenter__(self) -> Self:

@@ -2,8 +2,8 @@
 
 ::
 
-    agent → job     Greeting; Output and Complaint, as its process writes them; Exit
-    job   → agent   Start; Input; EndOfInput; Kill
+    agent → job     LinkCheck; Greeting; Output and Complaint, as its process writes them; Exit
+    job   → agent   LinkCheck; Start; Input; EndOfInput; Kill
 """
 
 from __future__ import annotations
@@ -20,6 +20,12 @@ PIECE_BYTES: Final = 64 * 1024
 """The maximum size of a chunk of a process's input or output in one message."""
 
 
+class LinkCheck(msgspec.Struct, frozen=True, tag=True):
+    """Echoed by the driver, to prove that full-size packets pass in both directions."""
+
+    padding: bytes = bytes(16 * 1024)
+
+
 class Greeting(msgspec.Struct, frozen=True, tag=True):
     """Registers an agent that is ready to start a process."""
 
@@ -30,6 +36,8 @@ class Greeting(msgspec.Struct, frozen=True, tag=True):
     """Must match the driver's: functions are sent as version-specific bytecode."""
     protocol: int = 1
     """See ``WORKER_PROTOCOL``. Agents of release 0.1.0 do not send it."""
+    address: str = ""
+    """The IP address at which its workers listen."""
 
 
 class Start(msgspec.Struct, frozen=True, tag=True):
@@ -81,8 +89,8 @@ class Exit(msgspec.Struct, frozen=True, tag=True):
     """The reason, if the process failed to start."""
 
 
-Order: TypeAlias = Start | Input | EndOfInput | Kill
-Event: TypeAlias = Greeting | Started | Output | Complaint | Exit
+Order: TypeAlias = LinkCheck | Start | Input | EndOfInput | Kill
+Event: TypeAlias = LinkCheck | Greeting | Started | Output | Complaint | Exit
 
 _ORDERS: Final = msgspec.msgpack.Decoder(Order)
 _EVENTS: Final = msgspec.msgpack.Decoder(Event)

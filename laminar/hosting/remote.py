@@ -5,15 +5,14 @@ The cluster starts the agents, which connect to this process. A worker is lost w
 
 from __future__ import annotations
 
+import logging
 import os
 import secrets
-import signal
 import time
 from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from contextlib import asynccontextmanager, suppress
 from dataclasses import asdict, replace
 from functools import partial
-from math import inf
 from types import TracebackType
 from typing import Final, Protocol, Self, TypeVar
 
@@ -26,22 +25,15 @@ from laminar.errors import ProtocolError, WorkerError
 from laminar.hosting.addresses import driver_addresses
 from laminar.hosting.agent import Ticket, new_agent
 from laminar.hosting.agent_pool import AgentPool
-from laminar.hosting.conversation import JOB, TOPIC, Conversation, bus_config
+from laminar.hosting.conversation import JOB, TLS_REMEDY, TOPIC, Conversation, bus_config
 from laminar.hosting.cores import WorkerSize
-from laminar.hosting.host import LineSplitter, WorkerProcess, raise_file_limit
+from laminar.hosting.host import raise_file_limit
 from laminar.hosting.messages import (
-    PIECE_BYTES,
-    Complaint,
-    EndOfInput,
     Event,
     Exit,
     Greeting,
-    Input,
-    Kill,
-    Order,
-    Output,
+    LinkCheck,
     Start,
-    Started,
     decode_event,
 )
 from laminar.hosting.network import (
@@ -51,6 +43,7 @@ from laminar.hosting.network import (
     WorkerNetwork,
     new_key,
 )
+from laminar.hosting.remote_process import RemoteProcess
 from laminar.model import Incarnation, NodeId
 from laminar.net.address import format_addr, parse_addr
 from laminar.security.keyring import Keyring
@@ -66,7 +59,12 @@ KILL_MAX_S: Final = 10.0
 STILLBORN_MAX: Final = 3
 """The job fails once this many consecutive agents exit before registering."""
 
+WARNING_EVERY: Final = 10
+"""Reconnect timeouts between warnings about workers that have not connected."""
+
 T = TypeVar("T")
+
+_log = logging.getLogger(__name__)
 
 
 class Cluster(Protocol):
@@ -92,84 +90,6 @@ class Cluster(Protocol):
         """Release all launched agents and reserved resources."""
 
 
-class RemoteProcess(WorkerProcess):
-    """A worker process on another machine, or one that waits for a machine."""
-
-    def __init__(self, name: str, start: Start, on_kill: Callable[[RemoteProcess], None]) -> None:
-        super().__init__(name)
-        self._given = name
-        self._on_kill = on_kill
-        self._ended = anyio.Event()
-        self._order, self.orders = anyio.create_memory_object_stream[Order](inf)
-        self._happened, self._events = anyio.create_memory_object_stream[Event](inf)
-        self._tell(start)
-
-    async def write(self, data: bytes) -> None:
-        for begin in range(0, len(data), PIECE_BYTES):
-            self._tell(Input(data[begin : begin + PIECE_BYTES]))
-
-    async def close_input(self) -> None:
-        self._tell(EndOfInput())
-
-    async def follow(
-        self, said: Callable[[bytes], None], complained: Callable[[str], None] | None = None
-    ) -> int:
-        out, err = LineSplitter(said), LineSplitter(lambda line: self._keep(complained, line))
-        async for event in self._events:
-            if isinstance(event, Output):
-                await out.feed(event.data)
-            elif isinstance(event, Complaint):
-                await err.feed(event.data)
-            elif isinstance(event, Exit):
-                if last := err.held or event.why.encode():
-                    self._keep(complained, last)
-                return event.code
-        raise WorkerError(f"the output of {self.name} already has a reader")
-
-    async def wait(self) -> None:
-        await self._ended.wait()
-
-    def kill(self, why: str = "") -> None:
-        if not self._ended.is_set():
-            self._why = self._why or why
-            self._tell(Kill())
-            self._on_kill(self)
-
-    async def aclose(self) -> None:
-        self.kill()
-        with anyio.CancelScope(shield=True):
-            await self._ended.wait()
-        for stream in (self._order, self.orders, self._happened, self._events):
-            stream.close()
-
-    def _tell(self, order: Order) -> None:
-        if not self._ended.is_set():
-            self._order.send_nowait(order)
-
-    # -- called by the host ------------------------------------------------------------------
-
-    @property
-    def ended(self) -> bool:
-        """Whether the process has exited or was lost."""
-        return self._ended.is_set()
-
-    def happened(self, event: Event, host: str) -> None:
-        """Handle an event from the process's agent."""
-        if self._ended.is_set():
-            return
-        if isinstance(event, Started):
-            self.pid, self.name = event.pid, f"{self._given} (pid {event.pid} on {host})"
-        elif isinstance(event, Exit):
-            self._ended.set()
-            self._order.close()
-        self._happened.send_nowait(event)
-
-    def lost(self, why: str) -> None:
-        """Mark the process as lost; it is reported as killed."""
-        self._why = self._why or why
-        self.happened(Exit(-signal.SIGKILL), "")
-
-
 class RemoteHost:
     """Starts workers on the machines of ``cluster``; see :class:`~laminar.hosting.host.Host`.
 
@@ -190,12 +110,17 @@ class RemoteHost:
         self.size = cluster.size
         self.workers = cluster.size.workers
         self.network = WorkerNetwork(key or new_key(), options=options)
+        self.on_warning: Callable[[str], None] = _log.warning
         self._cluster = cluster
         self._advertise = advertise
         self._pool: AgentPool[RemoteProcess] = AgentPool()
         self._conversations: dict[str, Conversation] = {}
-        self._machines: dict[str, str] = {}
-        """The names of the agents' machines."""
+        self._machines: dict[str, Greeting] = {}
+        """The machines of the agents that have registered."""
+        self._refused: set[str] = set()
+        """Agents whose connections deliver nothing. Without one, they exit and are lost."""
+        self._link_failures: dict[str, str] = {}
+        """Why the latest connection of each agent ended."""
         self._gone: set[str] = set()
         """Agents that were declared lost, and may not reconnect."""
         self._stillborn = 0
@@ -220,13 +145,13 @@ class RemoteHost:
     @asynccontextmanager
     async def _open(self) -> AsyncIterator[None]:
         async with anyio.create_task_group() as tasks:
-            await tasks.start(self._serve)
+            await tasks.start(self._serve, tasks.cancel_scope)
             try:
                 yield
             finally:
                 self._tasks.cancel_scope.cancel()
 
-    async def _serve(self, *, task_status: TaskStatus[None]) -> None:
+    async def _serve(self, block: anyio.CancelScope, *, task_status: TaskStatus[None]) -> None:
         """Serve until the block exits; shielded, so a cancelled block can still kill workers."""
         options = self.network.options
         config = bus_config(self.network.key, options, JOB)
@@ -239,18 +164,22 @@ class RemoteHost:
                 )
                 self.network = replace(self.network, listen=options.listen(host))
                 async with (
-                    Acceptor(JOB, listen, config=config, keyring=ring) as acceptor,
+                    Acceptor(JOB, listen, config=config, keyring=ring) as self._acceptor,
                     Bus(JOB, life, dial, secrets.SystemRandom(), config) as self._bus,
                     anyio.create_task_group() as self._tasks,
                 ):
                     if self._advertise is not None:
                         host = parse_addr(self._advertise)[0]
-                    self._address = format_addr(host, parse_addr(acceptor.local_addr)[1])
-                    acceptor.handlers[Purpose.BUS] = self._admit
+                    self._address = format_addr(host, parse_addr(self._acceptor.local_addr)[1])
+                    self._acceptor.handlers[Purpose.BUS] = self._admit
                     for task in (self._listen, self._watch_connections, self._watch_agents):
                         self._tasks.start_soon(task)
-                    acceptor.start()
+                    self._acceptor.start()
                     task_status.started()
+            except Exception:
+                if self._pool.processes():
+                    block.cancel()  # or the job would begin to replace them
+                raise
             finally:
                 for process in self._pool.processes():
                     process.lost("was abandoned when the job ended")
@@ -277,6 +206,7 @@ class RemoteHost:
     def _assign(self) -> None:
         """Assign queued processes to idle agents, and launch agents for the rest."""
         for agent, process in self._pool.assign():
+            process.machine = self._machines[agent].address
             self._tasks.start_soon(self._pass_on, process, self._conversations[agent])
         for _ in range(self._pool.missing):
             key, options = self.network.key, asdict(self.network.options)
@@ -313,7 +243,7 @@ class RemoteHost:
     # -- agents ------------------------------------------------------------------------------
 
     def _admit(self, accepted: Accepted) -> None:
-        if accepted.hello.node in self._gone:
+        if accepted.hello.node in self._gone or accepted.hello.node in self._refused:
             raise ProtocolError("lost", f"{accepted.hello.node} was declared lost")
         self._bus.take(accepted)
 
@@ -330,20 +260,22 @@ class RemoteHost:
                 self._take(agent, decode_event(message))
 
     def _take(self, agent: NodeId, event: Event) -> None:
-        if isinstance(event, Greeting):
+        if isinstance(event, LinkCheck):
+            self._tasks.start_soon(self._conversations[agent].send, event)
+        elif isinstance(event, Greeting):
             self._check_version(event)
-            self._machines[agent] = event.host
+            self._machines[agent] = event
             self._stillborn = 0
             self._pool.came(agent)
             self._assign()
         elif (process := self._pool.process_of(agent)) is not None:
-            process.happened(event, self._machines[agent])
+            process.happened(event, self._machines[agent].host)
             if isinstance(event, Exit):
                 self._pool.finished(agent)
                 self._assign()
 
     def _check_version(self, theirs: Greeting) -> None:
-        ours = Greeting(theirs.host, protocol=WORKER_PROTOCOL)
+        ours = Greeting(theirs.host, protocol=WORKER_PROTOCOL, address=theirs.address)
         if theirs != ours:
             raise WorkerError(
                 f"the worker on {theirs.host} has Laminar {theirs.version} on Python "
@@ -359,25 +291,50 @@ class RemoteHost:
                     self._pool.connected(event.peer)
                     self._assign()
                 elif event.goodbye:
-                    self._remove(event.peer, "disconnected")
+                    if event.peer in self._machines:  # or else the cluster tells why it left
+                        self._remove(event.peer, "disconnected")
                 else:
-                    self._pool.disconnected(event.peer, anyio.current_time())
+                    self._disconnected(event.peer, event.reason)
+
+    def _disconnected(self, agent: str, reason: str) -> None:
+        if agent not in self._machines or agent in self._gone:
+            return
+        self._link_failures[agent] = reason
+        self._pool.disconnected(agent, anyio.current_time())
+        if self._conversations[agent].is_stuck(self.network.options.reconnect_timeout_s):
+            self._refused.add(agent)
 
     async def _watch_agents(self) -> None:
         """Remove agents that have exited or are lost; fail if none registers in time."""
         too_late = anyio.current_time() + self._cluster.start_max_s
+        timeout_s = self.network.options.reconnect_timeout_s
+        warn_at = anyio.current_time() + timeout_s
         while True:
             ended = await self._ask(self._cluster.ended)
             for agent, why in ended.items():
                 self._remove(agent, why)
             now = anyio.current_time()
             for agent in self._pool.lost(now):
-                self._remove(agent, "stopped responding")
+                self._remove(agent, f"stopped responding: {self._link_failures[agent]}")
+            if self._pool.running >= self.workers or not self._pool.queued:
+                warn_at = now + timeout_s
+            elif now >= warn_at:
+                warn_at = now + WARNING_EVERY * timeout_s
+                self.on_warning(
+                    f"only {self._pool.running} of {self.workers} workers have connected to the "
+                    f"driver at {self._address}: check that the cluster has started the others, "
+                    f"and that firewalls allow that TCP port{self._tls_hint()}"
+                )
             if not self._machines and now > too_late:
                 raise WorkerError(
                     f"no worker connected to {self._address} within {self._cluster.start_max_s:g} s"
+                    + self._tls_hint()
                 )
             await anyio.sleep(LOOK_INTERVAL_S)
+
+    def _tls_hint(self) -> str:
+        mismatches = self._acceptor.drops["tls" if self.network.options.encryption else "magic"]
+        return f". A process used other encryption settings: {TLS_REMEDY}" if mismatches else ""
 
     def _remove(self, agent: str, why: str) -> None:
         """Declare an agent and its worker lost."""
@@ -388,9 +345,10 @@ class RemoteHost:
             self._conversations.pop(agent).close()
         process = self._pool.remove(agent)
         if process is not None:
-            process.lost(f"was lost: its agent on {self._machines[agent]} {why}")
+            process.lost(f"was lost: its agent on {self._machines[agent].host} {why}")
         elif agent not in self._machines:
             self._stillborn += 1
             if self._stillborn >= STILLBORN_MAX:
-                raise WorkerError(f"workers cannot start: {why}")
+                raise WorkerError(f"workers cannot start: {why}{self._tls_hint()}")
+            self.on_warning(f"a worker did not start, and is retried: {why}{self._tls_hint()}")
         self._assign()

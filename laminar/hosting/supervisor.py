@@ -1,13 +1,16 @@
 """Worker supervisor: starts the processes of a job, watches them, and leaves none behind.
 
 It reports what happens to them as one stream of events. The recovery policy is the job's: a batch
-job rereads its input in a replacement, and a streaming job rolls back to a checkpoint.
+job rereads its input in a replacement, and a streaming job rolls back to a checkpoint. A
+worker that its peers cannot reach is replaced as :mod:`.link_policy` decides.
 """
 
 from __future__ import annotations
 
+import logging
 import math
 import random
+import re
 from collections.abc import AsyncIterator, Callable, Iterable, Sequence
 from contextlib import asynccontextmanager
 from dataclasses import dataclass
@@ -19,6 +22,7 @@ from anyio.abc import TaskGroup
 from laminar.backoff import backoff_s
 from laminar.errors import WorkerError
 from laminar.hosting.host import Host, WorkerProcess
+from laminar.hosting.link_policy import Endpoint, LinkPolicy, Verdict
 
 LATE_WORKERS_WAIT_S: Final = 15.0
 """How long the first ready worker waits for the others before the job starts without them."""
@@ -29,6 +33,13 @@ STARTUP_ATTEMPTS_MAX: Final = 3
 BACKOFF_INITIAL_S: Final = 0.2
 BACKOFF_MAX_S: Final = 2.0
 EXIT_TIMEOUT_S: Final = 2.0
+
+RESPONSIVE_S: Final = 3.0
+"""A link is blamed only if the worker at its far end has sent a message this recently."""
+
+DRIVER: Final = Endpoint("the driver", "driver")
+
+_log = logging.getLogger(__name__)
 
 
 @dataclass(frozen=True, slots=True)
@@ -55,11 +66,22 @@ class SupervisedWorker:
         self.process = process
         self.attempt = attempt
         """The number of failed startup attempts before it was spawned."""
-        self.ready = False
-        """Whether it has sent its first message."""
+        self.ready_at = math.inf
+        self.heard_at = -math.inf
+        """The times of its first and its latest message."""
         self.exited = False
         self.silent_s = 0.0
-        """Time since its last message."""
+        """Time since its last message, counted in checks."""
+
+    @property
+    def ready(self) -> bool:
+        """Whether it has sent its first message."""
+        return self.ready_at < math.inf
+
+    @property
+    def endpoint(self) -> Endpoint:
+        """Its identity in the link policy."""
+        return Endpoint(self.name, self.process.machine, self.ready_at)
 
 
 @dataclass(frozen=True, slots=True)
@@ -110,7 +132,11 @@ class WorkerSupervisor:
     ) -> None:
         self.watching = True
         """Whether the timeouts apply."""
+        self.on_warning: Callable[[str], None] = _log.warning
+        """Called with each failing link, and with the host's warnings."""
+        host.on_warning = lambda text: self.on_warning(text)  # noqa: PLW0108 - it may be replaced
         self._host = host
+        self._links = LinkPolicy(host.network.options.reconnect_timeout_s)
         self._module = module
         self._timeouts = timeouts
         self._on_log = on_log
@@ -149,6 +175,44 @@ class WorkerSupervisor:
             )
         return event
 
+    def link_failed(
+        self,
+        source: SupervisedWorker | None,
+        target: SupervisedWorker,
+        reason: str,
+        *,
+        lost: bool = False,
+    ) -> None:
+        """Report that ``source``, or else this process, cannot reach ``target`` now.
+
+        Repeat it while the link fails. ``lost`` means that data was lost, so that ``target`` must
+        be replaced. Raises :class:`~laminar.errors.WorkerError` if a replacement has not helped.
+        """
+        if target.exited or (source is not None and source.exited and not lost):
+            return
+        now, near = anyio.current_time(), DRIVER if source is None else source.endpoint
+        if now - target.heard_at <= RESPONSIVE_S:
+            verdict = self._links.report(near, target.endpoint, now, lost=lost)
+        else:  # it is probably dead
+            verdict = Verdict.REPLACE if lost else Verdict.WAIT
+        name = DRIVER.name if source is None else source.process.name
+        what = f"unreachable from {name}: {reason}{self._hint(reason, target)}"
+        if verdict is Verdict.WARN:
+            self.on_warning(f"{target.process.name} is {what}")
+        elif verdict is Verdict.REPLACE:
+            target.process.kill(f"was {what}")
+        elif verdict is Verdict.GIVE_UP:
+            raise WorkerError(f"{target.process.name} is {what}")
+
+    def _hint(self, reason: str, target: SupervisedWorker) -> str:
+        """The job option that helps with the remedy in ``reason``."""
+        machines = {worker.process.machine for worker in self._running} - {""}
+        if machines - {"127.0.0.1", "::1"} and re.search(r" at (127\.|\[::1])", reason):
+            return " (that is a loopback address: select the cluster's network with --interface)"
+        if target.process.machine and "firewall" in reason and not self._host.network.options.ports:
+            return " (--ports limits the job to a range of ports)"
+        return ""
+
     async def stop(self, workers: Iterable[SupervisedWorker]) -> None:
         """Tell ``workers`` to exit, and give them a moment to do so."""
         processes = [worker.process for worker in workers if not worker.exited]
@@ -163,12 +227,13 @@ class WorkerSupervisor:
             if not worker.ready:
                 if not any(other.ready for other in self._running):
                     self._tasks.start_soon(self._wait_for_others, worker)
-                worker.ready, self._failed_attempts = True, 0
-            worker.silent_s = 0.0
+                worker.ready_at, self._failed_attempts = anyio.current_time(), 0
+            worker.heard_at, worker.silent_s = anyio.current_time(), 0.0
             self._emit.send_nowait(Message(worker, line))
 
         code = await worker.process.follow(received, self._on_log)
         worker.exited = True
+        self._links.forget(worker.endpoint)
         await worker.process.aclose()
         self._running.remove(worker)
         self._emit.send_nowait(Exited(worker, code, worker.process.exit_reason(code)))

@@ -345,6 +345,10 @@ class Node:
         )
         return await wait_ready(min_members, self.reachable, watches, problems, warning_s)
 
+    def link_failures(self) -> tuple[str, ...]:
+        """Describe the gossip and control links that fail now, each with a remedy."""
+        return self._require(self._links).failures()
+
     def exchange(
         self,
         name: str,
@@ -464,7 +468,7 @@ class Node:
             self._require(self._control_plane).statistics(),
         )
         voters, calls_back = self.config.voters, self._agent is not None
-        refused, links = logger.refusals(), self._require(self._links).failures()
+        refused, links = logger.refusals(), self.link_failures()
         return encode(Status(tuple(members), refused, voters, consensus, calls_back, links))
 
     def _require(self, part: _T | None) -> _T:

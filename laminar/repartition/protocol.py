@@ -22,6 +22,10 @@ and when a worker was lost::
     coordinator → all          Recall, when a worker straggles
     others      → coordinator  Forgot; Readmitted
 
+and when a link fails::
+
+    worker      → coordinator  LinkFailing; Unreachable
+
 The coordinator handles only metadata; even planning runs on a worker.
 
 EOF on a worker's standard input means that the coordinator is gone, and the worker exits.
@@ -270,6 +274,14 @@ class Unreachable:
 
 
 @dataclass(frozen=True, slots=True)
+class LinkFailing:
+    """The link to another worker fails, but may heal without loss. Repeated while it lasts."""
+
+    worker: int
+    reason: str
+
+
+@dataclass(frozen=True, slots=True)
 class Saving:
     """The answer to ``Save``: the files are being finished, with these rows of reads in flight."""
 
@@ -330,6 +342,7 @@ FromWorker: TypeAlias = (
     | Forgot
     | Readmitted
     | Unreachable
+    | LinkFailing
     | Saving
     | Saved
     | Computing

@@ -19,6 +19,8 @@ class ProcessCluster:
 
     start_max_s = 30.0
     addresses = ("127.0.0.1:9",)
+    prefix = ()
+    """What to put in front of the next agent's command."""
 
     def __init__(self, workers: int, program: str = PROGRAM) -> None:
         self.size = WorkerSize(workers, 1, 64 << 20)
@@ -29,7 +31,7 @@ class ProcessCluster:
     def launch(self, ticket):
         self.tickets.append(ticket)
         self.agents[ticket.agent] = process = subprocess.Popen(
-            [sys.executable, "-P", "-c", self.program],
+            [*self.prefix, sys.executable, "-P", "-c", self.program],
             stdin=subprocess.PIPE,
             stderr=subprocess.PIPE,
             env=environment(),

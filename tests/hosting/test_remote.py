@@ -18,6 +18,7 @@ from laminar import map_partitions, run_shuffle
 from laminar.errors import ConfigError, OutputError, WorkerError
 from laminar.hosting import remote, supervisor
 from laminar.hosting.local import environment
+from laminar.hosting.network import NetworkOptions
 from laminar.hosting.remote import RemoteHost
 from laminar.repartition.coordinator.job import run_job
 from laminar.repartition.spec import JobSpec
@@ -244,6 +245,19 @@ async def test_agents_that_cannot_come_end_the_job_with_their_reason():
     why = await _fails(ProcessCluster(1, program), advertise="no-such-host.invalid:0")
     assert "workers cannot start" in why
     assert "no-such-host.invalid" in why
+
+
+@limited
+@pytest.mark.parametrize("encryption", [True, False])
+async def test_agents_with_other_encryption_settings_are_refused(encryption):
+    program = PROGRAM.replace(
+        "agent.run(pickle.load(sys.stdin.buffer))",
+        "ticket, agent.REACH_S = pickle.load(sys.stdin.buffer), 1.0\n"
+        f"ticket.options['encryption'] = {not encryption}\n"
+        "agent.run(ticket)",
+    )
+    why = await _fails(ProcessCluster(1, program), options=NetworkOptions(encryption=encryption))
+    assert why.endswith("pass --no-encryption to all of the job's processes or to none")
 
 
 @limited

@@ -21,6 +21,7 @@ from laminar.checkpoint.records import Checkpoint
 from laminar.config import GossipConfig, JobConfig, ShuffleConfig
 from laminar.errors import LaminarError
 from laminar.flow.connectors.sources import AcknowledgingSource
+from laminar.flow.control.worker_links import WorkerLinks
 from laminar.flow.control.worker_pool import JobWorkers
 from laminar.flow.execution_plan import Plan
 from laminar.flow.runtime.source_positions import AT
@@ -112,7 +113,7 @@ class Supervisor:
         ):
             self._seeds = (node.local_addr,)
             node.jobs[self._name] = self._progress
-            tasks.start_soon(self._pool.run)
+            tasks.start_soon(self._pool.run, WorkerLinks(node))
             members = await self._pool.members()
             self._job = job = CoordinatedJob(
                 node,
@@ -183,7 +184,7 @@ class Supervisor:
         """The progress of all workers, including those that have exited."""
         everybody, membership = self._pool.workers, self._pool.membership
         total = sum((worker.counts for worker in everybody.values()), Counter())
-        members = [everybody[name] for name in membership.members]
+        members = self._pool.participants()
         watermarks = [it.watermark for it in members if it.watermark is not None]
         if self._job is not None and self._job.checkpoint not in (None, self._checkpoint):
             self._checkpoint = self._job.checkpoint

@@ -15,14 +15,17 @@ import anyio.to_thread
 import cloudpickle
 from anyio.abc import TaskGroup
 
-from laminar.errors import ConfigError
+from laminar.errors import ConfigError, WorkerError
+from laminar.flow.control.worker_links import WorkerLinks
 from laminar.flow.control.worker_membership import WorkerMembership
 from laminar.flow.runtime.worker import EXIT_FAILED, Assignment
 from laminar.hosting.host import Host, WorkerProcess
+from laminar.hosting.link_reports import CHECKS_PER_TIMEOUT
 from laminar.hosting.remote import RemoteHost
 from laminar.hosting.supervisor import (
     Exited,
     Message,
+    SupervisedWorker,
     Timeouts,
     Unresponsive,
     WaitExpired,
@@ -42,11 +45,22 @@ TIMEOUTS: Final = Timeouts(check_interval_s=10.0, warning_s=20.0, kill_s=300.0)
 class Worker:
     """A worker's last report, kept after it exits."""
 
-    process: WorkerProcess
+    supervised: SupervisedWorker
     counts: Counter[str] = field(default_factory=Counter)
     """Rows ``read``, ``written`` and ``late``."""
     watermark: int | None = None
     """The event time up to which it has read, in microseconds since 1970."""
+    reported: bool = False
+    link_failures: tuple[str, ...] = ()
+    """Those of its gossip and control connections."""
+    missed_checks: int = 0
+    """Consecutive checks at which it ran without a connection to the supervisor."""
+    joining: anyio.CancelScope = field(default_factory=anyio.CancelScope)
+
+    @property
+    def process(self) -> WorkerProcess:
+        """Its process."""
+        return self.supervised.process
 
 
 class JobWorkers:
@@ -70,18 +84,22 @@ class JobWorkers:
         self._assign = assign
         self._on_event = on_event
         self._running: set[str] = set()
+        self._warned: set[str] = set()
+        self._link_checks = anyio.CancelScope()
         self._changed = anyio.Event()
 
-    async def run(self) -> None:
+    async def run(self, links: WorkerLinks) -> None:
         """Start workers whenever any are missing.
 
-        Raises :class:`~laminar.errors.WorkerError` if they fail to start.
+        Raises :class:`~laminar.errors.WorkerError` if they fail to start, or a link stops the job.
         """
         async with (
             supervise(self._host, "laminar.flow", TIMEOUTS, self._on_event) as supervisor,
             anyio.create_task_group() as tasks,
         ):
-            tasks.start_soon(self._handle_events, supervisor, tasks)
+            supervisor.on_warning = self._on_event
+            tasks.start_soon(self._handle_events, supervisor, links, tasks)
+            tasks.start_soon(self._watch_links, supervisor, links)
             while True:
                 for name in self.membership.missing(anyio.current_time()):
                     tasks.start_soon(self._start, supervisor, name, name=name)
@@ -94,27 +112,42 @@ class JobWorkers:
             await self._changed.wait()
         return self.membership.members
 
+    def participants(self) -> list[Worker]:
+        """The active workers, except those that run without a connection to the supervisor."""
+        members = (self.workers[name] for name in self.membership.members)
+        return [worker for worker in members if worker.missed_checks < 2]  # it may reconnect
+
     async def leave(self) -> None:
         """Wait until the active workers have exited. A standby may still be starting."""
+        self._link_checks.cancel()
         while self._running.intersection(self.membership.members):
             await self._changed.wait()
 
     async def _start(self, supervisor: WorkerSupervisor, name: str) -> None:
         body = await anyio.to_thread.run_sync(_pickled, self._assign(name))
         head = json.dumps({"path": sys.path, "modules": self._modules, "size": len(body)}).encode()
-        process = (await supervisor.spawn(name)).process
-        self.workers[name] = Worker(process)
+        self.workers[name] = worker = Worker(await supervisor.spawn(name))
         self._running.add(name)
-        await process.write(head + b"\n" + body)
+        await worker.process.write(head + b"\n" + body)
 
-    async def _handle_events(self, supervisor: WorkerSupervisor, tasks: TaskGroup) -> None:
+    async def _handle_events(
+        self, supervisor: WorkerSupervisor, links: WorkerLinks, tasks: TaskGroup
+    ) -> None:
         while True:
             match await supervisor.next_event():
                 case Message(worker, line):
-                    self._record(worker.name, json.loads(line))
+                    report = json.loads(line)
+                    if "unreachable" not in report:
+                        self._record(worker.name, report, links, tasks)
+                    elif (other := self.workers.get(report["unreachable"])) is not None:
+                        reason, lost = report["reason"], report["lost"]
+                        self._warned.add(reason)  # its control connection fails in the same way
+                        supervisor.link_failed(worker, other.supervised, reason, lost=lost)
                 case Exited() as exited:
+                    self.workers[exited.worker.name].joining.cancel()
                     tasks.start_soon(self._replace, exited)
                 case WaitExpired():
+                    self._warn_of_absent()
                     self.membership.stop_waiting(anyio.current_time())
                     self._notify()
                 case Unresponsive(worker, TIMEOUTS.warning_s):  # two checks span one interval
@@ -134,12 +167,63 @@ class JobWorkers:
         self.membership.left(exited.worker.name, anyio.current_time())
         self._notify()
 
-    def _record(self, name: str, report: Mapping[str, Any]) -> None:
-        if name in self.membership.starting:
-            self.membership.joined(name, anyio.current_time())
-            self._notify()
+    def _record(
+        self, name: str, report: Mapping[str, Any], links: WorkerLinks, tasks: TaskGroup
+    ) -> None:
         worker = self.workers[name]
+        if not worker.reported:
+            worker.reported = True
+            tasks.start_soon(self._join, name, links)
         worker.watermark, worker.counts = report["watermark"], Counter(report["counts"])
+        worker.link_failures = tuple(report["links"])
+
+    async def _join(self, name: str, links: WorkerLinks) -> None:
+        """Count a worker as ready once the supervisor can give it work."""
+        with self.workers[name].joining:
+            await links.wait_connected(name)
+            if name in self.membership.starting:
+                self.workers[name].missed_checks = 0
+                self.membership.joined(name, anyio.current_time())
+                self._notify()
+
+    def _warn_of_absent(self) -> None:
+        if not self.membership.members and self.membership.ready:
+            absent = sorted(self.membership.starting & self._running)
+            names = ", ".join(self.workers[name].process.name for name in absent)
+            self._on_event(f"the job starts without {names or 'some workers'}: not joined yet")
+
+    async def _watch_links(self, supervisor: WorkerSupervisor, links: WorkerLinks) -> None:
+        """Report the workers that run without a connection to the supervisor."""
+        timeout_s = self._host.network.options.reconnect_timeout_s
+        with self._link_checks:
+            while True:
+                await anyio.sleep(timeout_s / CHECKS_PER_TIMEOUT)
+                for name in sorted(self._running):
+                    self._check_link(supervisor, links, name)
+
+    def _check_link(self, supervisor: WorkerSupervisor, links: WorkerLinks, name: str) -> None:
+        worker = self.workers[name]
+        if links.is_connected(name):
+            worker.missed_checks = 0
+            for failure in worker.link_failures:  # the job may not depend on these
+                self._warn_once(failure)
+            return
+        if not worker.reported or links.is_busy(name):
+            return
+        worker.missed_checks += 1
+        reason = links.diagnosis(name, worker.link_failures)
+        try:
+            if reason or worker.missed_checks >= CHECKS_PER_TIMEOUT:
+                supervisor.link_failed(None, worker.supervised, reason or links.requirement())
+        except WorkerError:
+            if not any(map(links.is_connected, self.membership.members or self.membership.ready)):
+                raise
+            self._warn_once(f"the job continues without {worker.process.name} until it connects")
+
+    def _warn_once(self, text: str) -> None:
+        if text not in self._warned:
+            self._warned.add(text)
+            self._on_event(text)
 
     def _notify(self) -> None:
         self._changed.set()

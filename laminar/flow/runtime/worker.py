@@ -16,6 +16,7 @@ import pickle
 import sys
 import threading
 import traceback
+from collections.abc import Mapping
 from dataclasses import dataclass, replace
 from functools import partial
 from types import TracebackType
@@ -28,12 +29,13 @@ from laminar.checkpoint.epoch import JobEpoch
 from laminar.checkpoint.job import Job
 from laminar.config import JobConfig
 from laminar.error_groups import root_cause
-from laminar.errors import LaminarError
+from laminar.errors import LaminarError, StreamBrokenError
 from laminar.flow.execution_plan import Plan
 from laminar.flow.operators.aggregates import Aggregates
 from laminar.flow.operators.reducers import AggregateReducer
 from laminar.flow.runtime.job_executor import Runtime
 from laminar.hosting.host import take_stdin
+from laminar.hosting.link_reports import report_links
 from laminar.hosting.network import WorkerNetwork
 from laminar.hosting.user_modules import install_modules
 from laminar.node.config import NodeConfig
@@ -42,6 +44,7 @@ from laminar.state.keyed_state import KeyedState
 from laminar.storage.store import Store
 
 REPORT_INTERVAL_S: Final = 0.25
+LINKS_REPORTED_MAX: Final = 4
 RETAINED_BYTES: Final = 32 << 20
 OURS: Final = ("laminar", "anyio", "asyncio", "threading", "concurrent")
 """Packages whose frames are omitted from the traceback of a user function."""
@@ -89,6 +92,9 @@ def main() -> NoReturn:
     threading.Thread(target=wait_for_end, args=(source,), daemon=True).start()
     try:
         anyio.run(serve, assignment, out)
+    except StreamBrokenError as error:  # it cannot listen, which only this process knows
+        sys.stderr.write(f"{error}\n")
+        leave(1)
     except Exception:  # noqa: BLE001 - reported by the failed worker and the supervisor
         leave(EXIT_FAILED)
     leave(0)
@@ -123,9 +129,10 @@ async def serve(assignment: Assignment, out: BinaryIO) -> None:
             coordinator=assignment.coordinator,
             config=assignment.config,
         )
-        tasks.start_soon(report, runtime, out)
+        tasks.start_soon(report, runtime, node, out)
+        tasks.start_soon(report_links, node.sender, partial(report_link, out))
         await job.run(partial(work, runtime))
-        say(runtime, out)
+        send(out, progress(runtime, node))
         tasks.cancel_scope.cancel()
 
 
@@ -150,17 +157,27 @@ def user_frames(frames: TracebackType | None) -> TracebackType | None:
     return frames
 
 
-async def report(runtime: Runtime, out: BinaryIO) -> None:
+async def report(runtime: Runtime, node: Node, out: BinaryIO) -> None:
     """Report this worker's progress to the supervisor periodically."""
     while True:
-        say(runtime, out)
+        send(out, progress(runtime, node))
         await anyio.sleep(REPORT_INTERVAL_S)
 
 
-def say(runtime: Runtime, out: BinaryIO) -> None:
-    """Send one report. It is small enough for an atomic write to a pipe."""
-    said = {"counts": runtime.counts, "watermark": runtime.watermark}
-    out.write(json.dumps(said).encode() + b"\n")
+def report_link(out: BinaryIO, peer: str, reason: str, lost: bool) -> None:
+    """Report that this worker's rows do not reach ``peer``."""
+    send(out, {"unreachable": peer, "reason": reason, "lost": lost})
+
+
+def progress(runtime: Runtime, node: Node) -> dict[str, object]:
+    """A periodic report."""
+    links = node.link_failures()[:LINKS_REPORTED_MAX]
+    return {"counts": runtime.counts, "watermark": runtime.watermark, "links": links}
+
+
+def send(out: BinaryIO, message: Mapping[str, object]) -> None:
+    """Send one message. It is small enough for an atomic write to a pipe."""
+    out.write(json.dumps(message).encode() + b"\n")
     out.flush()
 
 

@@ -14,7 +14,7 @@ class Losses:
 
     def __init__(self) -> None:
         self.told: list[str] = []
-        """One message per lost worker or straggler."""
+        """One message per lost worker, straggler or failing link."""
         self.count = 0
         self.progress: list[Progress] = []
         """The last reports of the lost workers."""

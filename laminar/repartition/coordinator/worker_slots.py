@@ -17,7 +17,15 @@ from laminar.hosting.supervisor import (
     WorkerSupervisor,
     supervise,
 )
-from laminar.repartition.protocol import FromWorker, Membership, ToWorker, decode, encode
+from laminar.repartition.protocol import (
+    FromWorker,
+    LinkFailing,
+    Membership,
+    ToWorker,
+    Unreachable,
+    decode,
+    encode,
+)
 
 TIMEOUTS: Final = Timeouts(check_interval_s=1.0, warning_s=5.0, kill_s=40.0, startup_s=120.0)
 """Workers report several times a second. The peers of a silent one report it after 30 s of failed
@@ -81,6 +89,14 @@ class WorkerSlots:
         if isinstance(event, Exited):
             member.address = ""
         return member, event
+
+    def link_failed(self, reporter: Member, report: LinkFailing | Unreachable) -> None:
+        """Pass a report to the supervisor. Raises :class:`~laminar.errors.WorkerError`."""
+        other = self.members[report.worker]
+        if isinstance(report, LinkFailing):
+            self.supervisor.link_failed(reporter.worker, other.worker, report.reason)
+        elif other.incarnation == report.life:
+            self.supervisor.link_failed(reporter.worker, other.worker, report.reason, lost=True)
 
     async def stop(self) -> None:
         """Shut down the finished workers."""

@@ -157,3 +157,8 @@ class Fabric:
 def node_name(worker: int) -> NodeId:
     """The node id of a worker."""
     return NodeId(f"worker-{worker}")
+
+
+def worker_number(node: NodeId) -> int:
+    """The inverse of :func:`node_name`."""
+    return int(node.removeprefix("worker-"))

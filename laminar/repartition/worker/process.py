@@ -25,16 +25,19 @@ from laminar.config import ShuffleConfig
 from laminar.error_groups import root_cause
 from laminar.errors import InputError, LaminarError, OutputError, WorkerError
 from laminar.hosting.host import raise_file_limit, take_stdin
+from laminar.hosting.link_reports import report_links
 from laminar.hosting.network import WorkerNetwork
 from laminar.io.memory_budget import Budget, divide
 from laminar.io.read.sources import reason
 from laminar.io.write.part_files import part_files
+from laminar.model import NodeId
 from laminar.repartition.planner.compute_plan import plan_compute
 from laminar.repartition.planner.planning import make_plan
 from laminar.repartition.protocol import (
     AnyMessage,
     Assignment,
     FromWorker,
+    LinkFailing,
     Membership,
     Planned,
     PlanRequest,
@@ -43,7 +46,7 @@ from laminar.repartition.protocol import (
     encode,
     failure_of,
 )
-from laminar.repartition.worker.fabric import node_name
+from laminar.repartition.worker.fabric import node_name, worker_number
 from laminar.repartition.worker.tasks import Worker
 from laminar.shuffle.receiver import ShuffleReceiver
 from laminar.shuffle.sender import ShuffleSender
@@ -87,6 +90,12 @@ def say(out: BinaryIO, message: FromWorker) -> None:
     out.flush()
 
 
+def report_link(out: BinaryIO, peer: NodeId, reason: str, lost: bool) -> None:
+    """Report a failing link. The fabric reports a loss, since it knows the peer's incarnation."""
+    if not lost:
+        say(out, LinkFailing(worker_number(peer), reason))
+
+
 def listen(
     source: BinaryIO, portal: BlockingPortal, messages: MemoryObjectSendStream[AnyMessage]
 ) -> None:
@@ -114,7 +123,9 @@ async def serve(number: int, run_id: str, budget: Budget) -> None:
             BlockingPortal() as portal,
             ShuffleReceiver.bind(node, network.listen, config=config, incarnation=life) as receiver,
             ShuffleSender(node, config=config, incarnation=life) as sender,
+            anyio.create_task_group() as tasks,
         ):
+            tasks.start_soon(report_links, sender, partial(report_link, out))
             arguments = (source, portal, send)
             threading.Thread(target=listen, args=arguments, daemon=True).start()
             say(out, Ready(receiver.local_addr))

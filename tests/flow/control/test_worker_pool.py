@@ -8,12 +8,13 @@ from trio.testing import MockClock
 
 from laminar.flow.control import worker_membership
 from laminar.flow.control.worker_pool import JobWorkers
+from laminar.hosting.network import WorkerNetwork
 
 
 class Process:
     """A worker that says something once, if it is ready, and ends when it is told to."""
 
-    pid, name, why = 1, "it", ""
+    pid, name, why, machine = 1, "it", "", ""
 
     def __init__(self, ready, end):
         self.ready, self.end = ready, end
@@ -23,7 +24,7 @@ class Process:
 
     async def follow(self, heard, say):
         if self.ready:
-            heard(b'{"counts": {}, "watermark": null}')
+            heard(b'{"counts": {}, "watermark": null, "links": []}')
         await self.end.wait()
         return -9 if self.why else 0
 
@@ -42,6 +43,7 @@ class Host:
     """Runs one worker; whoever comes after the first takes for ever to load."""
 
     workers = 1
+    network = WorkerNetwork("")
 
     def __init__(self):
         self.started = defaultdict(anyio.Event)
@@ -52,13 +54,23 @@ class Host:
         return Process(name == "worker-1", self.ends[name])
 
 
+class Links:
+    """Every worker is connected."""
+
+    def is_connected(self, worker):
+        return True
+
+    async def wait_connected(self, worker):
+        pass
+
+
 async def test_the_end_of_a_job_does_not_wait_for_a_worker_that_stands_by(monkeypatch):
     monkeypatch.setattr(worker_membership, "SPARE_AFTER_S", 0.0)
     host = Host()
     pool = JobWorkers(host, assign=str, on_event=print)
     with anyio.fail_after(10):
         async with anyio.create_task_group() as tasks:
-            tasks.start_soon(pool.run)
+            tasks.start_soon(pool.run, Links())
             assert await pool.members() == ("worker-1",)
             await host.started["worker-2"].wait()
             host.ends["worker-1"].set()
@@ -70,7 +82,7 @@ async def test_the_end_of_a_job_does_not_wait_for_a_worker_that_stands_by(monkey
 async def test_a_worker_that_stands_still_is_named_and_then_replaced(anyio_backend):
     host, said = Host(), []
     async with anyio.create_task_group() as tasks:
-        tasks.start_soon(JobWorkers(host, assign=str, on_event=said.append).run)
+        tasks.start_soon(JobWorkers(host, assign=str, on_event=said.append).run, Links())
         await host.started["worker-3"].wait()
         tasks.cancel_scope.cancel()
     assert said == [

@@ -1,0 +1,103 @@
+"""The driver's handle on a worker process that an agent runs."""
+
+from __future__ import annotations
+
+import signal
+from collections.abc import Callable
+from math import inf
+
+import anyio
+
+from laminar.errors import WorkerError
+from laminar.hosting.host import LineSplitter, WorkerProcess
+from laminar.hosting.messages import (
+    PIECE_BYTES,
+    Complaint,
+    EndOfInput,
+    Event,
+    Exit,
+    Input,
+    Kill,
+    Order,
+    Output,
+    Start,
+    Started,
+)
+
+
+class RemoteProcess(WorkerProcess):
+    """A worker process on another machine, or one that waits for a machine."""
+
+    def __init__(self, name: str, start: Start, on_kill: Callable[[RemoteProcess], None]) -> None:
+        super().__init__(name)
+        self._given = name
+        self._on_kill = on_kill
+        self._ended = anyio.Event()
+        self._order, self.orders = anyio.create_memory_object_stream[Order](inf)
+        self._happened, self._events = anyio.create_memory_object_stream[Event](inf)
+        self._tell(start)
+
+    async def write(self, data: bytes) -> None:
+        for begin in range(0, len(data), PIECE_BYTES):
+            self._tell(Input(data[begin : begin + PIECE_BYTES]))
+
+    async def close_input(self) -> None:
+        self._tell(EndOfInput())
+
+    async def follow(
+        self, said: Callable[[bytes], None], complained: Callable[[str], None] | None = None
+    ) -> int:
+        out, err = LineSplitter(said), LineSplitter(lambda line: self._keep(complained, line))
+        async for event in self._events:
+            if isinstance(event, Output):
+                await out.feed(event.data)
+            elif isinstance(event, Complaint):
+                await err.feed(event.data)
+            elif isinstance(event, Exit):
+                if last := err.held or event.why.encode():
+                    self._keep(complained, last)
+                return event.code
+        raise WorkerError(f"the output of {self.name} already has a reader")
+
+    async def wait(self) -> None:
+        await self._ended.wait()
+
+    def kill(self, why: str = "") -> None:
+        if not self._ended.is_set():
+            self._why = self._why or why
+            self._tell(Kill())
+            self._on_kill(self)
+
+    async def aclose(self) -> None:
+        self.kill()
+        with anyio.CancelScope(shield=True):
+            await self._ended.wait()
+        for stream in (self._order, self.orders, self._happened, self._events):
+            stream.close()
+
+    def _tell(self, order: Order) -> None:
+        if not self._ended.is_set():
+            self._order.send_nowait(order)
+
+    # -- called by the host ------------------------------------------------------------------
+
+    @property
+    def ended(self) -> bool:
+        """Whether the process has exited or was lost."""
+        return self._ended.is_set()
+
+    def happened(self, event: Event, host: str) -> None:
+        """Handle an event from the process's agent."""
+        if self._ended.is_set():
+            return
+        if isinstance(event, Started):
+            self.pid, self.name = event.pid, f"{self._given} (pid {event.pid} on {host})"
+        elif isinstance(event, Exit):
+            self._ended.set()
+            self._order.close()
+        self._happened.send_nowait(event)
+
+    def lost(self, why: str) -> None:
+        """Mark the process as lost; it is reported as killed."""
+        self._why = self._why or why
+        self.happened(Exit(-signal.SIGKILL), "")

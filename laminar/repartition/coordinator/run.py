@@ -1,0 +1,381 @@
+"""One attempt of a batch job: assigns splits, and accounts for the workers' reports."""
+
+from __future__ import annotations
+
+import time
+from collections import Counter
+from collections.abc import Container, Iterable, Mapping
+from dataclasses import replace
+from functools import partial
+
+import anyio.to_thread
+
+from laminar.errors import JobError
+from laminar.hosting.supervisor import Exited, Unresponsive, WaitExpired
+from laminar.io.commit.output import Output
+from laminar.io.location import shown
+from laminar.io.read.plan import Plan, Split
+from laminar.repartition.coordinator.loss_summary import Losses
+from laminar.repartition.coordinator.results import Results
+from laminar.repartition.coordinator.saves import Saves
+from laminar.repartition.coordinator.stragglers import Stragglers
+from laminar.repartition.coordinator.worker_slots import (
+    Member,
+    SlotEvent,
+    WorkerSlots,
+)
+from laminar.repartition.manifest import Manifest
+from laminar.repartition.placement import owned
+from laminar.repartition.protocol import (
+    Assignment,
+    Computed,
+    ComputePlan,
+    Computing,
+    Done,
+    Failure,
+    Finished,
+    Forgot,
+    LinkFailing,
+    Planned,
+    PlanRequest,
+    Progress,
+    Readmitted,
+    Ready,
+    Received,
+    Saved,
+    Saving,
+    Unreachable,
+    Work,
+    error_of,
+)
+from laminar.repartition.scheduler import (
+    LOSSES_MAX,
+    Counts,
+    GiveUp,
+    Order,
+    Read,
+    Replace,
+    Scheduler,
+)
+from laminar.repartition.skew import skew_notes
+from laminar.repartition.summary import OnProgress, Snapshot, Summary
+
+
+class Run:
+    """The coordinator's state during a run."""
+
+    def __init__(
+        self,
+        request: PlanRequest,
+        output: Output,
+        run_id: str,
+        started: float,
+        slots: WorkerSlots,
+        on_progress: OnProgress | None,
+        before: Manifest | None,
+    ) -> None:
+        self.files = {file.name: file for file in request.files}
+        """The finished files, by name."""
+        self._spec = request.spec
+        self._request = request
+        self._output = output
+        self._before = before
+        self._saves = Saves(request, started, output.save)
+        self._run_id = run_id
+        self._started = started
+        self._slots = slots
+        self._on_progress = on_progress
+        self._plan: Plan | None = None
+        """The plan for progress reports; excludes splits that an earlier run completed."""
+        self._packs: list[tuple[int, tuple[Split, ...]]] = []
+        """The scheduler's units of work, each with the index of its input."""
+        self._compute: ComputePlan | None = None
+        self._results = Results()
+        self._stragglers = Stragglers(())
+        self._progress: list[Progress | None] = [None] * request.spec.workers
+        self._losses = Losses()
+        self._samples: list[tuple[int, Mapping[str, int]]] = []
+        """The key sample of each worker; see ``skew``."""
+        self._phase = "starting"
+        slots.supervisor.on_warning = self._warn
+
+    async def through(self) -> None:
+        """Plan the job and run it until every worker has finished its files."""
+        self.show("starting")
+        planned = await self._prepare()
+        self._plan = plan = planned.plan
+        if planned.compute is not None:
+            self._compute = planned.compute.for_workers()
+            self._spec = replace(self._spec, partitions=self._compute.partitions)
+        self._packs = planned.packs(self._request.readers)
+        self._stragglers = Stragglers([sum(one.size_bytes for one in of) for _, of in self._packs])
+        absent = [member.number for member in self._slots.members if not member.address]
+        schedule = partial(
+            Scheduler,
+            len(self._packs),
+            self._spec.workers,
+            absent=absent,
+            threads=plan.layout.readers,
+        )
+        scheduler = schedule()
+        if self._before is not None:
+            self._before.check_plan(plan)
+            await self._delete_begun(range(self._spec.partitions))
+            scheduler = schedule(self._before.received, self._before.rows)
+            due = [one for i, (_, of) in enumerate(self._packs) if scheduler.owes(i) for one in of]
+            self._plan = replace(
+                plan,
+                rows=None if plan.rows is None else sum(split.rows or 0 for split in due),
+                size_bytes=sum(split.size_bytes for split in due),
+            )
+        self.show("shuffling")
+        self._slots.supervisor.watching = True
+        begun = self._begun()
+        for member in self._slots.members:
+            if member.address:
+                await member.send(self._assignment(member, plan, begun))
+        await self._carry_out(scheduler.begin())
+        while not scheduler.done:
+            member, message = await self._slots.next_event()
+            if isinstance(message, Ready):
+                member.address = message.address
+                await member.send(self._assignment(member, plan, self._begun(), scheduler.reads))
+            await self._carry_out(self._take(scheduler, member, message))
+            await self._carry_out(self._relieve(scheduler, member, message))
+            await self._carry_out(await self._saves.next(plan, scheduler, self.files))
+        if self._compute:
+            kept = [file for file in self.files.values() if self._results.keeps(file.partition)]
+            self.files = {file.name: file for file in kept}
+        # A lost worker leaves files of spread partitions, and may have kept writing.
+        if self._losses.count or self._compute:
+            await self._delete_begun(range(self._spec.partitions))
+        self._check_counts(plan, scheduler)
+
+    def _begun(self) -> Counts:
+        """The rows of each partition that has a finished file."""
+        begun: Counter[int] = Counter()
+        for file in self.files.values():
+            begun[file.partition] += file.rows
+        return begun
+
+    def _assignment(self, to: Member, plan: Plan, begun: Counts, since: int = 0) -> Assignment:
+        members = self._slots.members
+        partitions = owned(to.number, self._spec.partitions, self._spec.workers)
+        return Assignment(
+            self._spec,
+            plan.layout,
+            self._request.place,
+            self._run_id,
+            tuple(member.address for member in members),
+            tuple(member.incarnation for member in members),
+            since,
+            {partition: begun[partition] for partition in partitions if partition in begun},
+            self._compute,
+        )
+
+    def _take(self, scheduler: Scheduler, member: Member, message: SlotEvent) -> Iterable[Order]:
+        """Handle a worker's message and return the resulting orders."""
+        by = member.number
+        match message:
+            case Progress():
+                self._progress[by] = message
+                self.show("shuffling")
+            case Computing() | Computed():
+                self._results.add(by, message)
+            case Saved(files):
+                self.files |= {file.name: file for file in files}
+                scheduler.saved(by)
+            case Finished(files):
+                self.files |= {file.name: file for file in files}
+                self._samples.append((message.sampled_rows, message.sampled_keys))
+                scheduler.finished(by)
+            case Failure(kind="peer"):
+                member.process.kill(f"failed: {message.message}")
+            case Failure():
+                raise error_of(message, member.name)
+            case LinkFailing() | Unreachable():
+                self._slots.link_failed(member, message)
+            case Unresponsive():
+                self.show()
+            case Exited(reason=reason):
+                self._losses.add(self._results.lost(by, reason), self._progress[by])
+                self._progress[by] = None
+                return scheduler.lost(by)
+            case Ready(address):
+                return scheduler.joined(by, member.incarnation, address)
+            case _:
+                return _orders(scheduler, by, message)
+        return ()
+
+    def _relieve(self, scheduler: Scheduler, member: Member, message: SlotEvent) -> list[Order]:
+        """Time the reads of the worker that just reported, and recall them if it straggles."""
+        by, now = member.number, time.perf_counter()
+        if isinstance(message, Done):
+            self._stragglers.done(by, message.read, now)
+        self._stragglers.observe(by, scheduler.reading(by), now)
+        orders = scheduler.recall(by) if self._stragglers.is_overdue(by, now) else []
+        if orders:
+            self._stragglers.recalled(by)
+            self._losses.told.append(f"{member.name} reads slowly; others take over its splits")
+        return orders
+
+    async def _carry_out(self, orders: Iterable[Order]) -> None:
+        for number, order in orders:
+            if isinstance(order, Read):
+                source, splits = self._packs[order.split]
+                self._losses.reads(order.split, splits)
+                await self._slots.members[number].send(Work(order, splits, source))
+            elif isinstance(order, Replace):
+                self._losses.replaced(order.again)
+                spread = self._plan.layout.spread if self._plan else ()
+                partitions = set(owned(number, self._spec.partitions, self._spec.workers))
+                await self._delete_begun(partitions.difference(spread))
+                self.show("shuffling")
+                await self._slots.start(number)
+            elif isinstance(order, GiveUp):
+                raise self._losses.last_straw(
+                    () if order.split is None else self._packs[order.split][1]
+                )
+            else:
+                await self._slots.members[number].send(order)
+
+    async def _delete_begun(self, partitions: Container[int]) -> None:
+        await anyio.to_thread.run_sync(self._output.delete_begun, partitions, frozenset(self.files))
+
+    async def _prepare(self) -> Planned:
+        """Have one worker plan the job while the others start; some may join late."""
+        plan: Planned | None = None
+        overdue = False
+        planner: Member | None = None
+        while plan is None or not (overdue or all(one.address for one in self._slots.members)):
+            member, message = await self._slots.next_event()
+            match message:
+                case Failure():
+                    raise error_of(message, member.name)
+                case Planned():
+                    plan = message
+                case Ready():
+                    member.address = message.address
+                case WaitExpired():
+                    overdue = True
+                case Exited():
+                    self._losses.add(message.reason, None)
+                    if self._losses.count >= LOSSES_MAX:
+                        raise self._losses.last_straw()
+                    self._losses.replaced(0)
+                    self.show("starting")
+                    await self._slots.start(member.number)
+            if planner is None or not planner.address:
+                planner = next((one for one in self._slots.members if one.address), None)
+                if planner is not None and plan is None:
+                    await planner.send(self._request)
+        return plan
+
+    def _check_counts(self, plan: Plan, scheduler: Scheduler) -> None:
+        """Fail the job unless the planned, read and written row counts match."""
+        read = sum(scheduler.rows.values())
+        written = sum(file.rows for file in self.files.values())
+        if self._compute:
+            written = sum(result.rows_shuffled for result in self._results.by_partition.values())
+            if self._spec.writing.replace_rows and not self.schema:
+                raise JobError(
+                    "the function returned only None: return empty data to clear a table"
+                )
+        if written != read or (plan.rows is not None and read != plan.rows):
+            raise JobError(
+                f"row count mismatch: {plan.rows or read:,} in the files, {read:,} read, "
+                f"{written:,} written; nothing was published"
+            )
+
+    def _warn(self, text: str) -> None:
+        self._losses.told.append(text)
+        self.show()
+
+    def show(self, phase: str = "") -> None:
+        """Pass a snapshot to the progress callback."""
+        self._phase = phase or self._phase
+        if self._on_progress is None:
+            return
+        plan = self._plan
+        rows = plan.rows if plan else None
+        self._on_progress(
+            Snapshot(
+                phase=self._phase,
+                seconds=time.perf_counter() - self._started,
+                rows_total=None if rows is None else rows + self._losses.rows_again,
+                bytes_total=plan.size_bytes + self._losses.bytes_again if plan else 0,
+                files=plan.files if plan else 0,
+                workers=tuple(self._progress),
+                pids=tuple(member.process.pid for member in self._slots.members),
+                silent_s=tuple(member.unresponsive_s for member in self._slots.members),
+                lost=tuple(self._losses.progress),
+                losses=tuple(self._losses.told),
+                rows_saved=self._saves.rows,
+                computed=(len(self._results.by_partition), self._spec.partitions)
+                if self._compute
+                else None,
+            )
+        )
+
+    @property
+    def schema(self) -> str:
+        """The schema of the rows that are written; see ``schema.pack_schema``."""
+        return (
+            self._plan.layout.schema if self._plan and not self._compute else self._results.schema
+        )
+
+    def summary(self, notes: tuple[str, ...]) -> Summary:
+        """The summary of a published job."""
+        rows = sum(file.rows for file in self.files.values())
+        seconds = time.perf_counter() - self._started
+        progress = [*self._losses.progress, *filter(None, self._progress)]
+        return Summary(
+            rows=rows,
+            seconds=seconds,
+            rows_per_second=rows / seconds,
+            bytes_shuffled=sum(report.bytes_held for report in progress),
+            bytes_sent=sum(report.bytes_sent for report in progress),
+            bytes_written=sum(file.size_bytes for file in self.files.values()),
+            workers=self._spec.workers,
+            partitions=self._spec.partitions,
+            peak_rss_bytes=max(report.peak_rss_bytes for report in progress),
+            output=shown(self._spec.out),
+            create_table=self._plan.create_table if self._plan else None,
+            bytes_spilled=sum(self._results.spilled_bytes.values()),
+            threads=self._spec.threads,
+            bytes_unencoded=sum(report.bytes_unencoded for report in progress),
+            notes=(
+                *(self._plan.notes if self._plan else ()),
+                *(() if self._spec.writing.table else _empty_folder_notes(self.files)),
+                *skew_notes(self._samples, self._spec),
+                *self._results.notes,
+                *notes,
+                *(self._before.notes() if self._before else ()),
+                *self._losses.notes(),
+            ),
+        )
+
+
+def _empty_folder_notes(names: Iterable[str]) -> list[str]:
+    folders = {folder for name in names for folder in name.split("/") if folder.endswith("=")}
+    return [
+        f"Spark cannot read the folder {folder}/, whose value is empty text: "
+        "--csv-null '' reads empty CSV fields as null, and --where can exclude such rows"
+        for folder in sorted(folders)
+    ]
+
+
+def _orders(scheduler: Scheduler, by: int, message: SlotEvent) -> Iterable[Order]:
+    """Pass a report of worker ``by`` to the scheduler and return the resulting orders."""
+    match message:
+        case Done(read):
+            return scheduler.read(by, read)
+        case Received(whole):
+            return scheduler.received(by, whole)
+        case Forgot(lost, reads, partly):
+            return scheduler.forgot(by, lost, reads, partly)
+        case Readmitted(back, life):
+            return scheduler.readmitted(by, back, life)
+        case Saving(partly):
+            scheduler.saving(by, partly)
+    return ()
