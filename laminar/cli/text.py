@@ -60,7 +60,7 @@ def summary_lines(summary: Summary) -> list[str]:
     # Not a subset of the shuffled bytes: framing makes small batches larger on the wire.
     wire = f", {size(summary.bytes_sent)} on the wire between {plural(summary.workers, 'worker')}"
     if summary.bytes_sent < summary.bytes_unencoded:
-        wire += f" ({size(summary.bytes_unencoded)} before encoding)"
+        wire += f" ({size(summary.bytes_unencoded)} before compression)"
     return [
         f"{head} ({rate(summary.rows_per_second)})",
         f"  shuffled {size(summary.bytes_shuffled)} of rows{wire if summary.workers > 1 else ''}",

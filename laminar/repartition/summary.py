@@ -96,4 +96,4 @@ class Summary:
     threads: int = 1
     """Threads per worker."""
     bytes_unencoded: int = 0
-    """What ``bytes_sent`` would have been without the wire encoding."""
+    """What ``bytes_sent`` would have been without compression."""

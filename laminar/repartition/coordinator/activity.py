@@ -20,7 +20,7 @@ def run_activity(spec: JobSpec, snapshot: Snapshot, outcome: str = "") -> Activi
             Figure("rows read", snapshot.rows_read, "rows"),
             Figure("rows written", snapshot.rows_written, "rows"),
             Figure("input read", snapshot.bytes_read, "bytes"),
-            Figure("before encoding", unencoded, "bytes"),
+            Figure("before compression", unencoded, "bytes"),
             Figure("exchanged", sum(_sent(it) for it in snapshot.workers), "bytes"),
         ),
         workers=tuple(
