@@ -290,11 +290,12 @@ class RemoteHost:
                 if event.connected:
                     self._pool.connected(event.peer)
                     self._assign()
-                elif event.goodbye:
-                    if event.peer in self._machines:  # or else the cluster tells why it left
-                        self._remove(event.peer, "disconnected")
-                else:
+                elif not event.goodbye:
                     self._disconnected(event.peer, event.reason)
+                elif event.peer in self._machines:
+                    self._remove(event.peer, "disconnected")
+                elif event.peer in self._conversations:  # the cluster reports why it has left
+                    self._conversations.pop(event.peer).close()
 
     def _disconnected(self, agent: str, reason: str) -> None:
         if agent not in self._machines or agent in self._gone:
