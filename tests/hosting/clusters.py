@@ -30,7 +30,9 @@ def missing(kind):
 class _Servers:
     """Processes that end with a block, and all that they have started."""
 
-    def __init__(self, folder: Path) -> None:
+    def __init__(self, folder: Path, cpus: int = 1) -> None:
+        self.cpus = cpus
+        """Of each node."""
         self.folder = folder
         self._stack = ExitStack()
         self._started = []
@@ -90,7 +92,7 @@ def wait_for(condition):
 
 
 class DaskServers(_Servers):
-    """A scheduler and two Dask workers of one thread."""
+    """A scheduler and two Dask workers."""
 
     on = "dask"
 
@@ -111,15 +113,15 @@ class DaskServers(_Servers):
 
     def _node(self):
         return self.start(
-            *("-m", "distributed.cli.dask_worker", self.address, "--nthreads", "1"),
+            *("-m", "distributed.cli.dask_worker", self.address, "--nthreads", str(self.cpus)),
             *("--no-dashboard", "--no-nanny", "--local-directory", str(self.folder)),
         )
 
-    def connect(self):
+    def connect(self, sizer=None):
         """As a job does."""
         from laminar.hosting.dask_cluster import DaskCluster
 
-        return DaskCluster(self.address, one_per_core(1))
+        return DaskCluster(self.address, sizer or one_per_core(1))
 
     def told(self):
         """What the cluster shows of its tasks, and logs."""
@@ -145,14 +147,14 @@ class DaskServers(_Servers):
 RAY = """
 import sys
 from ray.cluster_utils import Cluster
-head = {"num_cpus": 1, "include_dashboard": True, "dashboard_port": 0}
+head = {"num_cpus": int(sys.argv[2]), "include_dashboard": True, "dashboard_port": 0}
 head["dashboard_agent_listen_port"] = int(sys.argv[1])
 cluster = Cluster(initialize_head=True, head_node_args=head)
 nodes = []
 for line in sys.stdin:
     if nodes and line == "mend\\n":
         cluster.remove_node(nodes.pop(), allow_graceful=False)
-    nodes.append(cluster.add_node(num_cpus=1))
+    nodes.append(cluster.add_node(num_cpus=int(sys.argv[2])))
     cluster.wait_for_nodes()
     raylet = nodes[0].all_processes["raylet"][0].process.pid
     head = cluster.head_node
@@ -162,7 +164,7 @@ cluster.shutdown()
 
 
 class RayServers(_Servers):
-    """A head, and another node, with a CPU each."""
+    """A head, and another node."""
 
     on = "ray"
 
@@ -174,7 +176,9 @@ class RayServers(_Servers):
         # Despite its name, this makes Ray use the loopback address on every platform.
         environment.setenv("RAY_ENABLE_WINDOWS_OR_OSX_CLUSTER", "0")
         pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE}
-        self._driver = self.start("-c", RAY, free_addr().rpartition(":")[2], **pipes)
+        self._driver = self.start(
+            "-c", RAY, free_addr().rpartition(":")[2], str(self.cpus), **pipes
+        )
         self._stack.callback(self._leave)
         self._say("add")
         return self
@@ -196,11 +200,11 @@ class RayServers(_Servers):
         self._stack.close()
         pytest.fail(f"Ray did not start: {_texts(self.folder)}")
 
-    def connect(self):
+    def connect(self, sizer=None):
         """As a job does."""
         from laminar.hosting.ray_cluster import RayCluster
 
-        return RayCluster(self.address, one_per_core(1))
+        return RayCluster(self.address, sizer or one_per_core(1))
 
     def told(self):
         """What the cluster shows of its tasks, and logs."""

@@ -69,6 +69,21 @@ def test_pods_get_credentials_for_buckets(manifest):
 
 
 @missing("kubernetes")
+@pytest.mark.parametrize(("options", "cpus"), [([], "1"), (["--threads=3"], "3")])
+def test_pods_request_the_threads_of_their_worker(manifest, options, cpus):
+    *_, job = manifest("shuffle", "s3://b/in", "--by=id", "--out=s3://b/o", "--workers=2", *options)
+    (container,) = job["spec"]["template"]["spec"]["containers"]
+    assert container["resources"]["requests"]["cpu"] == cpus
+
+
+@missing("kubernetes")
+def test_the_first_pod_listens_within_the_ports(manifest):
+    *_, job = manifest("run", "a.py", "--store=s3://b/s", "--workers=2", "--ports=9000-9100")
+    (container,) = job["spec"]["template"]["spec"]["containers"]
+    assert container["command"][-2:] == ["--advertise", "laminar-0.laminar:9000"]
+
+
+@missing("kubernetes")
 def test_the_key_is_in_the_secret_only(manifest):
     secret, *others = manifest("--volume=lake:/lake", "run", "a.py", "--store=/lake", "--workers=2")
     assert secret["kind"] == "Secret"
