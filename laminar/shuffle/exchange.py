@@ -93,6 +93,8 @@ class Exchange:
         self._inbox = receiver.open_exchange(name, epoch, remote)
         sender.closed_by_peer[channel] = self._closed_by_peer
         sender._loss_callbacks[channel] = self._on_loss
+        sender._report_loss = receiver._report_loss
+        sender._reverse_loss_callbacks[channel] = partial(receiver._input_unreachable, channel)
         self._losses = OutboundLosses(sender.config.keepalive_interval_s)
         self._partitioner = partitioner
         local = sender.local_id
@@ -153,6 +155,7 @@ class Exchange:
             self.closed = True
             del self._sender.closed_by_peer[self.channel]
             del self._sender._loss_callbacks[self.channel]
+            del self._sender._reverse_loss_callbacks[self.channel]
             self._output.close(failure, drop=failure is not None or not self._aligner.done)
             self._receiver.close_exchange(self.channel, self._output.reason)
 
@@ -349,7 +352,8 @@ class Exchange:
         dropped and counted, and raises :class:`~laminar.errors.ConfigError` once.
 
         If data that this node sent is lost and no send raises that error, it is raised here, once.
-        That peer remains an input.
+        That peer remains an input. An input that cannot connect to this node, but is reachable from
+        it, raises :class:`~laminar.errors.PeerUnreachableError`.
         """
         if self._inbox.slice.over():
             await self._inbox.slice.renew()

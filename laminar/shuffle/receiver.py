@@ -27,7 +27,7 @@ from laminar.errors import (
     RemoteError,
 )
 from laminar.model import Incarnation, NodeId, node_id
-from laminar.net.link_failure import LinkEnds
+from laminar.net.link_failure import LinkEnds, Symptom
 from laminar.net.stream import Network, remote_host
 from laminar.net.tasks import leave
 from laminar.security.keyring import Keyring
@@ -89,6 +89,8 @@ class ShuffleReceiver:
         self._connections: dict[NodeId, InboundConnection] = {}
         self._returns: dict[NodeId, anyio.CancelScope] = {}
         """The reconnect timer of each disconnected peer; cancelled when it reconnects."""
+        self._suspects: set[tuple[NodeId, str]] = set()
+        """The inputs, with their channels, that have just reported that they cannot connect."""
         self._board = PeerBoard(self.config.peers_max)
         self._drops: Counter[str] = Counter()
         self._tasks: TaskGroup | None = None
@@ -249,8 +251,40 @@ class ShuffleReceiver:
         await sleep_awake(self.config.reconnect_timeout_s)
         peer = node_id(error.peer)
         session = self._peers.sessions.get(peer)
+        if session is None:
+            link = LinkEnds(peer, self.local_id, self.local_addr)
+            why = link.describe(Symptom.NO_ANSWER, "it has not connected")
+            error = ChannelClosedError(f"{error} ({why})", peer=peer)
         if session is None or channel not in session.channels:
             self._inboxes.tell_closed(peer, channel, error)
+
+    def _report_loss(self, channel: str, error: RemoteError) -> None:
+        """For exchanges: report a failed link to its peer, over the peer's own connection."""
+        if (connection := self._connections.get(NodeId(error.peer))) is not None:
+            connection.session.report_loss(channel, str(error))
+
+    def _input_unreachable(self, channel: str, error: RemoteError) -> None:
+        """For exchanges: the other side of :meth:`_report_loss`."""
+        peer, tasks = NodeId(error.peer), self._tasks
+        if tasks is None or tasks.cancel_scope.cancel_called or (peer, channel) in self._suspects:
+            return
+        self._suspects.add((peer, channel))
+        tasks.start_soon(self._fail_input, peer, channel, error)
+
+    async def _fail_input(self, peer: NodeId, channel: str, error: RemoteError) -> None:
+        """Fail the input unless it connects meanwhile, as it does if it retries for a late node."""
+        expected = self._inboxes.of(channel).expected
+        incarnation, abandoned = expected.get(peer), self._peers.sessions.get(peer)
+        await sleep_awake(self.config.keepalive_interval_s)
+        self._suspects.remove((peer, channel))
+        if incarnation is None or expected.get(peer) != incarnation:
+            return
+        session = self._peers.sessions.get(peer)
+        if session is None or channel not in session.channels:
+            self._inboxes.tell_closed(peer, channel, error)
+        elif session is abandoned and peer in self._returns:
+            self._returns.pop(peer).cancel()
+            self._end(session, PeerState.LOST, str(error), PeerLostError(str(error), peer=peer))
 
     def close_exchange(self, channel: str, failure: str = "") -> None:
         """Drop the buffered data of the exchange of ``channel``, and notify its peers."""

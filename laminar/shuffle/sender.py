@@ -42,9 +42,10 @@ from laminar.shuffle.arrow.codec import single_batch
 from laminar.shuffle.fan_out import collect, raise_failures
 from laminar.shuffle.outbound.broadcast import Sendable, check_message
 from laminar.shuffle.outbound.connection import Link
+from laminar.shuffle.outbound.link_statistics import statistics_of
 from laminar.shuffle.outbound.session import OutboundSession
 from laminar.shuffle.peer_events import PeerBoard, PeerEvent
-from laminar.shuffle.statistics import LinkStatistics, SenderStatistics
+from laminar.shuffle.statistics import SenderStatistics
 from laminar.time_slice import TimeSlice
 from laminar.wire.authentication import keyring_of
 from laminar.wire.messages import DEFAULT_CHANNEL, Barrier, Data
@@ -101,6 +102,10 @@ class ShuffleSender:
         """Callbacks by channel, invoked as soon as a peer closes it, without waiting for a send."""
         self._loss_callbacks: dict[str, Callable[[RemoteError, int], None]] = {}
         """Callbacks by channel, invoked with its loss and its last consumed frame number."""
+        self._reverse_loss_callbacks: dict[str, Callable[[RemoteError], None]] = {}
+        """Callbacks by channel, invoked when a peer cannot deliver that channel to this node."""
+        self._report_loss: Callable[[str, RemoteError], None] = lambda _channel, _error: None
+        """Reports a channel of a failed link to its peer, by another path; set by exchanges."""
         self._rounds = 0
         """The highest round of any ended link; a peer may remember it and reject lower ones."""
         self._board = PeerBoard(self.config.peers_max)
@@ -333,7 +338,7 @@ class ShuffleSender:
         """Return a snapshot of the counters of all peers."""
         now = anyio.current_time()
         return SenderStatistics(
-            peers={link.session.peer: _statistics(link, now) for link in self._links.values()},
+            peers={link.session.peer: statistics_of(link, now) for link in self._links.values()},
             certificates=self._tls.statistics() if self._tls else None,
         )
 
@@ -364,6 +369,8 @@ class ShuffleSender:
             lambda: self.incarnation,
             self._on_stop,
             self._on_loss,
+            lambda channel, error: self._report_loss(channel, error),  # noqa: PLW0108 - set later
+            self._on_reverse_loss,
         )
         session.round = self._rounds
         self._links[peer] = link
@@ -377,6 +384,10 @@ class ShuffleSender:
     def _on_loss(self, channel: str, error: RemoteError, consumed: int) -> None:
         if channel in self._loss_callbacks:
             self._loss_callbacks[channel](error, consumed)
+
+    def _on_reverse_loss(self, channel: str, error: RemoteError) -> None:
+        if channel in self._reverse_loss_callbacks:
+            self._reverse_loss_callbacks[channel](error)
 
     async def _run(self, link: Link) -> None:
         """Run a link until the sender closes or the link expires, then remove it."""
@@ -444,11 +455,12 @@ class ShuffleSender:
                 continue  # the link recovers or fails within its own timeouts
             if not link.busy:
                 why = f": {link.trouble}" if link.trouble and not link.alive else ""
-                failures[peer] = PeerLostError(
+                failures[peer] = error = PeerLostError(
                     f"peer {peer} did not acknowledge all messages within close_timeout_s "
                     f"({limit_s:g} s){why}. It may be missing {link.session.unconsumed}",
                     peer=peer,
                 )
+                link.report_undelivered(error)
                 return
             if not told:
                 told = True
@@ -477,18 +489,4 @@ def _unknown(peer: NodeId) -> str:
     return (
         f"no address for peer {peer}: call register_peer({str(peer)!r}, 'host:port'), or give the "
         f"sender a kv in which {peer} publishes {SHUFFLE_ADDR_KEY!r}"
-    )
-
-
-def _statistics(link: Link, now: float) -> LinkStatistics:
-    session = link.session
-    return LinkStatistics(
-        alive=link.alive,
-        silent_s=None if link.watchdog is None else now - link.watchdog.heard_at(now),
-        connections=link.connections,
-        trouble=link.trouble,
-        frames_sent=session.scheduler.frames_sent,
-        bytes_sent=session.scheduler.bytes_sent,
-        bytes_unencoded=session.scheduler.bytes_unencoded,
-        channels={name: channel.statistics(now) for name, channel in session.channels.items()},
     )

@@ -11,9 +11,12 @@ from laminar.config import ShuffleConfig
 
 
 class DialBudget:
-    """Time for the attempts to connect to one peer, until one succeeds."""
+    """Time for the attempts to connect to one peer, until one succeeds.
 
-    def __init__(self, config: ShuffleConfig) -> None:
+    ``spent_s`` is how long the link had already been failing.
+    """
+
+    def __init__(self, config: ShuffleConfig, spent_s: float = 0.0) -> None:
         self._config = config
         self.attempt_s = config.dial_timeout_s
         """Timeout of the next attempt. It doubles for a busy peer, because each abandoned attempt
@@ -23,15 +26,28 @@ class DialBudget:
         Maintained by :func:`~laminar.wire.dialler.attempt` and the code that dials in its block."""
         self.stalled = False
         """Whether the host accepted the latest attempt, but the network dropped the handshake."""
-        self._absent_s = config.reconnect_timeout_s
+        self._absent_s = config.reconnect_timeout_s - spent_s
         self._busy_s = config.busy_timeout_s
+        self._tried = self._unanswered = False
+
+    @property
+    def truncated(self) -> bool:
+        """Whether the next attempt is cut short, because it would probably end too late."""
+        return self._unanswered and 0 < self._absent_s < self.attempt_s
+
+    @property
+    def timeout_s(self) -> float:
+        """The time that the next attempt gets."""
+        return self._absent_s if self.truncated else self.attempt_s
 
     def failed(self, seconds: float, *, silent: bool) -> None:
         """Record an attempt that failed after ``seconds``; ``silent`` means that it timed out.
 
         Time beyond the attempt's timeout is due to a local pause, and is not charged.
         """
+        self._tried = True
         self.accepted = self.accepted and silent and not self.stalled
+        self._unanswered = silent and not self.accepted
         self.spend(min(seconds, self.attempt_s))
         if self.accepted:
             self.attempt_s *= 2
@@ -51,6 +67,6 @@ class DialBudget:
     @property
     def exceeded_s(self) -> float | None:
         """The timeout that has expired, or ``None`` while dialling may continue."""
-        if self._absent_s <= 0:
+        if self._tried and self._absent_s <= 0:
             return self._config.reconnect_timeout_s
         return self._config.busy_timeout_s if self._busy_s <= 0 else None

@@ -46,10 +46,12 @@ class Dialled:
 @contextmanager
 def attempt(budget: DialBudget) -> Iterator[None]:
     """Run one connection attempt under the timeout of ``budget``, and charge it on failure."""
-    budget.accepted = budget.stalled = False
+    timeout_s = budget.timeout_s
+    budget.stalled = budget.stalled and budget.truncated  # too short to detect a stall again
+    budget.accepted = False
     began = anyio.current_time()
     try:
-        with anyio.fail_after(budget.attempt_s):
+        with anyio.fail_after(timeout_s):
             yield
         budget.accepted = False
     except Exception as error:
@@ -64,7 +66,7 @@ def handshaking(stream: ByteStream, budget: DialBudget) -> Iterator[None]:
     try:
         yield
     except BaseException:
-        budget.stalled = stalled_at(stream) is not None
+        budget.stalled = budget.stalled or stalled_at(stream) is not None
         stream.close()
         raise
 

@@ -26,8 +26,10 @@ _TLS = (b"\x15\x03", b"\x16\x03")
 """The first bytes of a TLS alert record and of a TLS handshake record."""
 VERSION_MIN = 1
 VERSION_MAX = 3
-"""Version 2 adds the FINGERPRINT frame and the VNODE flag; version 3 RATE and COMPRESSED."""
+"""Version 2 adds the FINGERPRINT frame and the VNODE flag; version 3 RATE, COMPRESSED, and RESET
+from a receiver."""
 VERSION_COMPRESSED = 3
+VERSION_REVERSE_RESET = 3
 
 HEADER = struct.Struct("<IBBHQ")
 HEADER_BYTES = HEADER.size

@@ -51,7 +51,8 @@ class Keepalive:
         """Why the connection was declared dead; empty otherwise."""
         self.symptom: Symptom | None = None
         self._stalled_at: int | None = None
-        self._stalled_s = 0.0
+        self.stalled_s = 0.0
+        """How long the network has been dropping data, rounded up to whole intervals."""
         self._heard_at = now
         self._heard_since_look = False
         self._timeout_s = timeout_s
@@ -79,13 +80,13 @@ class Keepalive:
         self._busy_s = 0.0 if heard else self._busy_s + elapsed
         self._silent_s = 0.0 if heard or host_heard else self._silent_s + elapsed
         if stalled_at != self._stalled_at:
-            self._stalled_at, self._stalled_s = stalled_at, 0.0
+            self._stalled_at, self.stalled_s = stalled_at, 0.0
         if stalled_at is not None:
-            self._stalled_s += elapsed
+            self.stalled_s += elapsed
         if self._silent_s > self._timeout_s:
             self.cause = f"no data received for {self._timeout_s:g} s"
             self.symptom = Symptom.NO_ANSWER
-        elif self._stalled_s > self._timeout_s and self._silent_s < self._timeout_s / 2:
+        elif self.stalled_s > self._timeout_s and self._silent_s < self._timeout_s / 2:
             # With a silent host this is a partition, which the first rule reports.
             self.cause = f"small packets arrive, but no data has for {self._timeout_s:g} s"
             self.symptom = Symptom.LARGE_PACKETS
@@ -95,6 +96,10 @@ class Keepalive:
         if self.dead:
             return Verdict.DEAD
         return Verdict.FINE if heard else Verdict.PING
+
+    def time_out_stall(self) -> None:
+        """Declare the connection dead because its data is stalled, however briefly."""
+        self.cause, self.symptom = Symptom.LARGE_PACKETS.value[0], Symptom.LARGE_PACKETS
 
     def heard_at(self, now: float) -> float:
         """The time of the last received data, as known at ``now``.

@@ -10,6 +10,7 @@ from laminar.config import ShuffleConfig
 from laminar.errors import StreamBrokenError, StreamError
 from laminar.net.link_failure import LinkEnds, Symptom
 from laminar.net.stream import ByteStream, stalled_at
+from laminar.time_slice import sleep_awake
 from laminar.wire.keepalive import Keepalive, Verdict
 
 
@@ -77,6 +78,18 @@ class Watchdog:
     def stalled(self) -> bool:
         """Whether the network is dropping the data of this connection now."""
         return stalled_at(self._stream) is not None
+
+    @property
+    def stalled_s(self) -> float:
+        """How long data had been stalled when the connection was closed for that; otherwise 0."""
+        return self._keepalive.stalled_s if self.large_packets_dropped else 0.0
+
+    async def close_if_stalled(self, after_s: float) -> None:
+        """Close the stream if its data is stalled in ``after_s``, ahead of the usual timeout."""
+        await sleep_awake(after_s)
+        if self.stalled and not self.dead:
+            self._keepalive.time_out_stall()
+            self._stream.close()
 
     @property
     def symptom(self) -> Symptom | None:

@@ -106,7 +106,7 @@ class Inboxes:
             if channel in session.channels:
                 session.channels[channel].close(self._epochs.over(channel))
 
-    def tell_closed(self, peer: NodeId, channel: str, error: ChannelClosedError) -> None:
+    def tell_closed(self, peer: NodeId, channel: str, error: RemoteError) -> None:
         """Notify a consumer that expects ``peer`` that it will send nothing on ``channel``."""
         if self.expects(peer, channel):
             self._claimed[channel].put_gone([channel], peer, error)

@@ -25,6 +25,7 @@ from laminar.wire.frames import (
     SEQUENCED_MAX,
     VERSION_COMPRESSED,
     VERSION_MAX,
+    VERSION_REVERSE_RESET,
     Body,
     Flag,
     Frame,
@@ -217,6 +218,8 @@ class InboundSession:
         self._by_number: dict[int, InboundChannel] = {}
         self.owing: dict[str, InboundChannel] = {}
         """Channels for which a CREDIT or STOP frame is due."""
+        self._losses: list[bytes] = []
+        """RESET frames to send, for channels in the opposite direction."""
         self._resets: list[int] = []
         """Numbers of channels that the peer has closed, to be confirmed."""
         self._pong: int | None = None
@@ -250,6 +253,7 @@ class InboundSession:
         self.awaiting = None
         self.owing.clear()
         self._resets.clear()
+        self._losses.clear()
         self._pong = None
         self._ping = False
         self._version, self.meter, self._rate = version, None, None
@@ -400,6 +404,12 @@ class InboundSession:
         if bytes_per_s is not None:
             self._rate = 0 if bytes_per_s == inf else max(1, round(bytes_per_s))
 
+    def report_loss(self, name: str, why: str) -> None:
+        """Notify the peer that this node cannot deliver its own channel ``name`` to it."""
+        if self._version >= VERSION_REVERSE_RESET and len(self._losses) < self.config.channels_max:
+            self._losses.append(encode_frame(Kind.RESET, control.encode_reset(name, why)))
+            self.wake()
+
     # -- what the user takes -------------------------------------------------------------
 
     def owe_all(self) -> None:
@@ -417,11 +427,11 @@ class InboundSession:
     def has_work(self) -> bool:
         """Whether :meth:`take` would return something."""
         due = self._pong is not None or self._rate is not None
-        return bool(self.owing or self._resets or self._ping or due)
+        return bool(self.owing or self._resets or self._losses or self._ping or due)
 
     def take(self) -> list[bytes]:
         """The replies to send now."""
-        replies = []
+        replies, self._losses = self._losses, []
         if self._pong is not None:
             replies.append(encode_frame(Kind.PONG, sequence=self._pong))
             self._pong = None

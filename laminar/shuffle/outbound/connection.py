@@ -21,6 +21,7 @@ from laminar.errors import (
     ClosedError,
     PeerLostError,
     PeerRestartedError,
+    PeerUnreachableError,
     RemoteError,
     StreamBrokenError,
     StreamError,
@@ -37,7 +38,9 @@ from laminar.shuffle.outbound.waiting import SendStall, blocked, turn
 from laminar.shuffle.outbound.writer import Writer
 from laminar.shuffle.peer_events import PeerState
 from laminar.wire.close_frame import RECEIVER_DONE
+from laminar.wire.control import decode_reset
 from laminar.wire.frames import (
+    VERSION_REVERSE_RESET,
     Frame,
     FrameDecoder,
     Kind,
@@ -63,6 +66,8 @@ class Link:
         incarnation: Callable[[], Incarnation],
         on_stop: Callable[[str, ChannelClosedError], None],
         on_loss: Callable[[str, RemoteError, int], None],
+        on_undelivered: Callable[[str, RemoteError], None],
+        on_reverse_loss: Callable[[str, PeerUnreachableError], None],
     ) -> None:
         self.session = session
         self.alive = False
@@ -79,11 +84,15 @@ class Link:
         self._on_stop = on_stop
         self._on_loss = on_loss
         """Called with a channel, its error and the number of its last consumed frame."""
+        self._on_undelivered = on_undelivered
+        self._on_reverse_loss = on_reverse_loss
         self.watchdog: Watchdog | None = None
         """The watchdog of the current connection, if any."""
         self._budget = ProgressBudget(config)
         self._broken_after_s: float | None = None
         """How long the previous connection lasted, if it broke."""
+        self._stalled_s = 0.0
+        """How long the previous connection was stalled, if that ended it."""
         self._newest_life = 0
         """The highest incarnation reported for the peer."""
         self._lifetime: anyio.CancelScope | None = None
@@ -264,26 +273,34 @@ class Link:
         while not self._closing:
             before = list(self.session.channels.values())
             sent = [channel.window.first_unsent for channel in before]
-            connected = await self.connector.connect()
+            stalled_s, self._stalled_s = self._stalled_s, 0.0
+            connected = await self.connector.connect(stalled_s)
             if connected is None:
                 await self._sleep_until_needed()
                 continue
             stream, decoder = connected
             with closing(stream):
-                self._check_progress(zip(before, sent, strict=True))
+                self._check_progress(zip(before, sent, strict=True), stalled_s)
                 self._note_connected()
                 await self._serve(stream, decoder)
             if self._fruitless > 1:  # the first retry is immediate: its Welcome may show progress
                 await anyio.sleep(self.connector.pause_s(self._fruitless - 2))
 
-    def _check_progress(self, sent: Iterable[tuple[OutboundChannel, int]]) -> None:
+    def _check_progress(
+        self, sent: Iterable[tuple[OutboundChannel, int]], stalled_s: float
+    ) -> None:
         """Raise if connections keep losing all their data; ``sent`` is from before the Welcome."""
         lasted_s, self._broken_after_s = self._broken_after_s, None
         rewound = any(channel.window.first_unsent < position for channel, position in sent)
-        if lasted_s is None or not rewound or self.session.advanced or self.session.over:
+        if lasted_s is None or not rewound or self.session.over:
             self._budget.renew()
             return
-        self._budget.spend(lasted_s)
+        if self.session.advanced:
+            self._budget.renew()
+        if stalled_s and not self._budget.failing:
+            self._budget.spend(stalled_s)  # it worked until then
+        elif not self.session.advanced:
+            self._budget.spend(lasted_s)
         if self._budget.exceeded:
             raise self.connector.give_up(self._config.reconnect_timeout_s)
 
@@ -307,6 +324,12 @@ class Link:
             if not channel.released:
                 self._on_loss(channel.name, error, channel.window.consumed)
 
+    def report_undelivered(self, error: RemoteError) -> None:
+        """Report the channels with unconsumed data, for which the peer may still be waiting."""
+        for name, channel in self.session.channels.items():
+            if channel.used:
+                self._on_undelivered(name, error)
+
     def _abandon(self, error: RemoteError, unharmed: PeerState) -> None:
         """Abandon the session, and report the loss on the affected channels.
 
@@ -315,6 +338,8 @@ class Link:
         error.peer = self.session.peer
         self.alive = self.connector.failing = False
         self.connector.trouble = str(error)
+        if error is self.connector.timed_out:
+            self.report_undelivered(error)
         channels = list(self.session.channels.values())
         lost = self.session.abandon(error)
         self._report_losses(channels, error)
@@ -365,6 +390,8 @@ class Link:
         async with anyio.create_task_group() as tasks:
             tasks.start_soon(self._writer.run, stream, self._renew)
             tasks.start_soon(watchdog.keep)
+            if self._budget.failing:  # the next Welcome shows whether anything has arrived
+                tasks.start_soon(watchdog.close_if_stalled, self._budget.remaining_s)
             try:
                 with anyio.move_on_after(lifetime_s) as self._lifetime:
                     while True:
@@ -374,6 +401,7 @@ class Link:
                 self._note_disconnected("the connection reached its age or byte limit")
             except StreamError as error:
                 self._broken_after_s = anyio.current_time() - began
+                self._stalled_s = watchdog.stalled_s
                 self._note_disconnected(watchdog.explain(error, self.connector.ends))
                 if watchdog.large_packets_dropped:
                     _log.warning("reconnecting: %s", self.trouble)
@@ -397,9 +425,14 @@ class Link:
     def _on_frame(self, frame: Frame) -> None:
         session = self.session
         if session.state is State.OPEN:
-            session.on_frame(frame)
-            if frame.kind == Kind.CREDIT:
+            if frame.kind == Kind.CREDIT and session.confirms_delivery(frame):
                 self._budget.renew()
+            if frame.kind == Kind.RESET and session.scheduler.version >= VERSION_REVERSE_RESET:
+                name, why = decode_reset(frame.body_bytes())
+                why = f"peer {session.peer} cannot deliver {name!r} to this node: {why}"
+                self._on_reverse_loss(name, PeerUnreachableError(why, peer=session.peer))
+            else:
+                session.on_frame(frame)
             return
         channels = list(session.channels.values())
         session.on_frame(frame)

@@ -58,6 +58,8 @@ class Connector:
         """Why the last attempt failed, or the last connection ended."""
         self.failing = False
         """Whether it is dialling and its last attempt failed."""
+        self.timed_out: RemoteError | None = None
+        """The latest error of :meth:`give_up`."""
         self.budget = DialBudget(config)
         """The time budget for attempts since the last connection."""
         self._local = local
@@ -81,9 +83,12 @@ class Connector:
         if self._attempt is not None and (self._session.met or self.failing):
             self._attempt.cancel()
 
-    async def connect(self) -> Connected | None:
-        """Dial until connected. On timeout, raise if data is outstanding, or return ``None``."""
-        failures, self.budget = 0, DialBudget(self._config)
+    async def connect(self, stalled_s: float = 0.0) -> Connected | None:
+        """Dial until connected. On timeout, raise if data is outstanding, or return ``None``.
+
+        ``stalled_s``, for which the previous connection was stalled, counts towards the timeout.
+        """
+        failures, self.budget = 0, DialBudget(self._config, stalled_s)
         while (exceeded_s := self.budget.exceeded_s) is None:
             with anyio.CancelScope() as self._attempt:
                 connected = await self._try_to_connect(self.budget, failures)
@@ -109,8 +114,10 @@ class Connector:
         """The error for a peer that was not reached in ``after_s``."""
         peer, why = self._session.peer, f"after {after_s:g} s of trying: {self.trouble}"
         if self._session.met:
-            return PeerLostError(f"peer {peer} is lost {why}")
-        return PeerUnreachableError(f"peer {peer} is unreachable {why}")
+            self.timed_out = PeerLostError(f"peer {peer} is lost {why}")
+        else:
+            self.timed_out = PeerUnreachableError(f"peer {peer} is unreachable {why}")
+        return self.timed_out
 
     async def _try_to_connect(self, budget: DialBudget, failures: int) -> Connected | None:
         """Dial once, and back off on failure."""

@@ -8,6 +8,9 @@ from __future__ import annotations
 
 from laminar.config import ShuffleConfig
 
+_TIMER_ERROR_S = 0.01
+"""A timer may fire this early, which must not earn the link another connection."""
+
 
 class ProgressBudget:
     """The time spent on consecutive connections that lost all the data sent on them."""
@@ -16,6 +19,7 @@ class ProgressBudget:
         self._limit_s = config.reconnect_timeout_s
         self._charge_max_s = config.keepalive_timeout_s + 2 * config.keepalive_interval_s
         """A stall is detected within this time; a longer connection was idle or its peer busy."""
+        self._connection_min_s = config.keepalive_interval_s
         self._spent_s = 0.0
         self._connections = 0
 
@@ -24,9 +28,14 @@ class ProgressBudget:
         self._spent_s, self._connections = 0.0, 0
 
     def spend(self, seconds: float) -> None:
-        """Record a connection that lasted ``seconds``, and delivered none of its data."""
+        """Record a connection that delivered none of its data in its last ``seconds``."""
         self._spent_s += min(seconds, self._charge_max_s)
         self._connections += 1
+
+    @property
+    def remaining_s(self) -> float:
+        """The time in which the next connection must deliver something."""
+        return max(self._limit_s - self._spent_s, self._connection_min_s)
 
     @property
     def failing(self) -> bool:
@@ -36,4 +45,4 @@ class ProgressBudget:
     @property
     def exceeded(self) -> bool:
         """Whether the peer is lost. A single broken connection is never enough."""
-        return self._connections > 1 and self._spent_s >= self._limit_s
+        return self._connections > 1 and self._spent_s >= self._limit_s - _TIMER_ERROR_S

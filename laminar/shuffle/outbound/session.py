@@ -413,6 +413,11 @@ class OutboundSession:
         self._life = None
         return outstanding
 
+    def confirms_delivery(self, credit: Frame) -> bool:
+        """Whether ``credit`` is for a frame that arrived after the latest Welcome."""
+        channel = self._by_number.get(credit.channel)
+        return channel is not None and credit.sequence > self._received.get(channel.name, 0)
+
     def _on_credit(self, frame: Frame) -> None:
         channel = self._by_number.get(frame.channel)
         if channel is not None:
