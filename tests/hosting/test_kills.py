@@ -136,9 +136,13 @@ def test_a_run_waits_for_the_workers_of_dask_and_ends_with_its_scheduler(source,
         check(source, out)
         process = start(source, out, servers)
         wait_for_rows(process, out)
-        servers.workers()[0].suspend()  # or the run may be over first
-        servers.scheduler.kill()
-        _, said = process.communicate(timeout=RUN_LIMIT_S)
+        worker = servers.workers()[0]
+        worker.suspend()  # or the run may be over first
+        try:
+            servers.scheduler.kill()
+            _, said = process.communicate(timeout=RUN_LIMIT_S)
+        finally:
+            kill_all(worker)  # suspended, it cannot notice that its agent has exited
     assert process.returncode == 1
     assert f"the Dask scheduler at {servers.address.removeprefix('tcp://')} is unreachable" in said
     assert "Traceback" not in said
