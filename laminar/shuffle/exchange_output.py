@@ -21,7 +21,7 @@ from laminar.partition.fingerprint import Agreement
 from laminar.partition.partitioner import Partitioner
 from laminar.shuffle.arrow.compaction import unpin
 from laminar.shuffle.arrow.ipc_limits import check_carried
-from laminar.shuffle.arrow.known_schema import SchemaWatch
+from laminar.shuffle.arrow.known_schema import KnownSchema, SchemaWatch
 from laminar.shuffle.fan_out import collect, raise_failures
 from laminar.shuffle.loopback import LocalLane
 from laminar.shuffle.outbound.broadcast import Sendable, SharedData, SharedStream
@@ -56,6 +56,8 @@ class ExchangeOutput:
         self._nodes = partitioner.nodes
         self._agreement = agreement
         self._schemas = SchemaWatch(channel, sender.config.schema_change)
+        self._carried = KnownSchema(pa.schema([]))
+        """The last schema that was found to survive the wire."""
         self._shared = SharedStream(channel, sender.config)
         self._slice = TimeSlice()
         self._dismissed: set[NodeId] = set()
@@ -125,8 +127,9 @@ class ExchangeOutput:
         """The parts of a batch, each as a message for its node."""
         local = self._sender.local_id
         remote = [part for node, part in parts if node != local]
-        if remote:
+        if remote and not self._carried.matches(schema):
             check_carried(schema)
+            self._carried = KnownSchema(schema)
         # Encode a broadcast batch only once.
         shared = len(remote) > 1 and all(part is remote[0] for part in remote)
         same = self._shared.encode(remote[0]) if shared else None

@@ -238,7 +238,9 @@ class PartitionedShuffle:
                 size += size_of(message.batch)
             elif isinstance(message, End) and peer is not None:
                 self._unfinished.remove(peer)
-            event = self._exchange.next_here() if size < STEP_BYTES else None
+            # Iteration decompresses in a thread.
+            enough = size >= STEP_BYTES or self._exchange._inbox.needs_prefetch()
+            event = None if enough else self._exchange.next_here()
         return batches
 
     def _store(self, batches: list[pa.RecordBatch]) -> None:

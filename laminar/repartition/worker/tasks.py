@@ -182,6 +182,7 @@ class Worker:
                 steps = thread.steps(work, receivers)
                 while number in self._reads and (step := await self._next(steps)) is not None:
                     await self._deliver(step, receivers, fabric)
+                del steps  # a recalled read still has a batch
             if number in self._reads:
                 self._reads.remove(number)
                 self._send(Done(number))
