@@ -50,8 +50,8 @@ class Read:
 class Replace:
     """Start a replacement process in this slot."""
 
-    again: int
-    """The number of splits that are read again because of the loss."""
+    again: frozenset[int]
+    """The splits that are read again because of the loss."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -286,7 +286,7 @@ class Scheduler:
                         again.add(split)
         orders: list[Order] = [(by, Forget(lost, self._next)) for by in self._living()]
         if not self.done:
-            orders.append((lost, Replace(len(again))))
+            orders.append((lost, Replace(frozenset(again))))
         for other in self._workers:
             other.awaits.discard(lost)
         return [*orders, *self._let_in()]

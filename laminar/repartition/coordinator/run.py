@@ -226,7 +226,7 @@ class Run:
                 self._losses.reads(order.split, splits)
                 await self._slots.members[number].send(Work(order, splits, source))
             elif isinstance(order, Replace):
-                self._losses.replaced(order.again)
+                self._losses.replaced(sum(len(self._packs[one][1]) for one in order.again))
                 spread = self._plan.layout.spread if self._plan else ()
                 partitions = set(owned(number, self._spec.partitions, self._spec.workers))
                 await self._delete_begun(partitions.difference(spread))

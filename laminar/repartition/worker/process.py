@@ -58,11 +58,6 @@ HEAP_BLOCK_BYTES = 8 << 20
 """Once it has freed a block of this size, glibc reuses smaller ones instead of unmapping them: see
 M_MMAP_THRESHOLD in mallopt(3). That saves the page faults of numpy's temporary arrays."""
 
-SCARCE_MEMORY_BYTES = 512 << 20
-SCARCE_MEMORY_DECAY_MS = 100
-"""With a memory limit this small, return freed memory sooner than Arrow's default of one second, in
-which a worker frees as much as its whole limit."""
-
 
 def shuffle_config(run_id: str, key: str, budget: Budget) -> ShuffleConfig:
     """The shuffle configuration; the key admits only the workers of this run."""
@@ -201,7 +196,4 @@ def main() -> None:
     raise_file_limit()
     bytes(HEAP_BLOCK_BYTES)
     number, workers, memory_limit_bytes = (int(text) for text in sys.argv[1:4])
-    allocator = pa.default_memory_pool().backend_name
-    if memory_limit_bytes <= SCARCE_MEMORY_BYTES and allocator == "jemalloc":
-        pa.jemalloc_set_decay_ms(SCARCE_MEMORY_DECAY_MS)
     anyio.run(serve, number, sys.argv[4], divide(memory_limit_bytes, workers))
