@@ -3,12 +3,13 @@ import pytest
 from laminar.cli.commands.shuffle import job_spec
 from laminar.cli.main import build_parser
 from laminar.errors import ConfigError
+from laminar.hosting.cores import WorkerSize
 from laminar.io.input_options import CsvOptions, InputOptions
 
 
 def reading(*options):
     arguments = ["shuffle", "in.csv", "--by", "id", "--out", "out", *options]
-    return job_spec(build_parser().parse_args(arguments)).reading
+    return job_spec(build_parser().parse_args(arguments), WorkerSize(1, 1, 1 << 30)).reading
 
 
 def test_all_options():
