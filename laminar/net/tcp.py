@@ -320,7 +320,7 @@ async def listening_socket(addr: str) -> socket.socket:
                 if error.errno != errno.EADDRINUSE:
                     break
         else:
-            if len(addrs) > 1:
+            if addrs != [addr]:  # a range, even of one port
                 raise no_free_port(addr) from failure
             break
     raise StreamBrokenError(f"cannot listen at {addr}: {failure}") from failure

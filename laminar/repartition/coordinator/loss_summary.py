@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from laminar.errors import WorkerError
+from laminar.errors import NAMED_MAX, WorkerError
 from laminar.io.read.plan import Split
 from laminar.repartition.protocol import Progress
 
@@ -15,6 +15,8 @@ class Losses:
     def __init__(self) -> None:
         self.told: list[str] = []
         """One message per lost worker, straggler or failing link."""
+        self.warnings: list[str] = []
+        """The first reports of failing links, for the summary."""
         self.count = 0
         self.progress: list[Progress] = []
         """The last reports of the lost workers."""
@@ -32,6 +34,12 @@ class Losses:
         self._how = how
         if progress is not None:
             self.progress.append(progress)
+
+    def warn(self, text: str) -> None:
+        """Record a failing link."""
+        self.told.append(text)
+        if len(self.warnings) < NAMED_MAX and text not in self.warnings:
+            self.warnings.append(text)
 
     def replaced(self, again: int) -> None:
         """Record that a replacement starts and ``again`` splits are read again."""

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 import time
 from collections import Counter
 from collections.abc import Container, Iterable, Mapping
@@ -59,6 +60,8 @@ from laminar.repartition.scheduler import (
 )
 from laminar.repartition.skew import skew_notes
 from laminar.repartition.summary import OnProgress, Snapshot, Summary
+
+_log = logging.getLogger(__name__)
 
 
 class Run:
@@ -288,7 +291,9 @@ class Run:
             )
 
     def _warn(self, text: str) -> None:
-        self._losses.told.append(text)
+        self._losses.warn(text)
+        if self._on_progress is None:  # nothing else would show it while the job waits
+            _log.warning("%s", text)
         self.show()
 
     def show(self, phase: str = "") -> None:
@@ -351,6 +356,7 @@ class Run:
                 *self._results.notes,
                 *notes,
                 *(self._before.notes() if self._before else ()),
+                *self._losses.warnings,
                 *self._losses.notes(),
             ),
         )

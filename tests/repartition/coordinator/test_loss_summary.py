@@ -1,3 +1,4 @@
+from laminar.errors import NAMED_MAX
 from laminar.io.read.plan import Split
 from laminar.repartition.coordinator.loss_summary import Losses
 from laminar.repartition.protocol import Progress
@@ -30,3 +31,11 @@ def test_a_file_that_ends_its_readers_is_named():
     assert "reading one of 2 files, in.parquet to in.parquet: " in str(
         losses.last_straw([SPLIT] * 2)
     )
+
+
+def test_the_summary_repeats_the_first_distinct_link_warnings():
+    losses = Losses()
+    for number in (0, *range(2 * NAMED_MAX)):
+        losses.warn(f"link {number}")
+    assert losses.warnings == [f"link {number}" for number in range(NAMED_MAX)]
+    assert len(losses.told) == 1 + 2 * NAMED_MAX
