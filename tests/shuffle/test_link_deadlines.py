@@ -10,7 +10,15 @@ from laminar.errors import ChannelClosedError, PeerUnreachableError, RemoteError
 from laminar.shuffle.partitioned import PartitionedShuffle
 from laminar.shuffle.peer_events import PeerState
 from laminar.testing.simulation import simulate
-from tests.shuffle.test_link_failures import CONFIG, FAULTS, LINK, drain, open_exchanges, open_node
+from tests.shuffle.test_link_failures import (
+    CONFIG,
+    FAULTS,
+    LINK,
+    drain,
+    open_exchanges,
+    open_node,
+    run_inline,
+)
 from tests.wiring import numbered
 
 ROUND_TRIPS_S = 0.1
@@ -106,7 +114,7 @@ def test_both_consumers_of_a_one_way_link_fail(fault):
 
 
 @pytest.mark.parametrize("fault", ["refused", "large packets"])
-def test_both_nodes_of_a_shuffle_fail_on_a_one_way_link(fault):
+def test_both_nodes_of_a_shuffle_fail_on_a_one_way_link(fault, monkeypatch):
     inject, remedy = FAULTS[fault]
     rows = numbered(0, 5000)
     settings = {"nodes": ["a", "b"], "partitions": 4, "memory_limit": "1MiB"}
@@ -127,13 +135,8 @@ def test_both_nodes_of_a_shuffle_fail_on_a_one_way_link(fault):
                     for name, exchange in nodes.items():
                         tasks.start_soon(run, name, exchange)
 
-    with pytest.MonkeyPatch.context() as patch:  # virtual time would jump while a thread works
-        patch.setattr(anyio.to_thread, "run_sync", run_inline)
-        simulate(1, scenario)
-
-
-async def run_inline(function, *arguments, **_):
-    return function(*arguments)
+    monkeypatch.setattr(anyio.to_thread, "run_sync", run_inline)
+    simulate(1, scenario)
 
 
 @pytest.mark.parametrize(

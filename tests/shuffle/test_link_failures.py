@@ -90,7 +90,14 @@ def test_a_loss_that_a_send_raises_does_not_fail_the_consumer():
     simulate(1, scenario)
 
 
-def test_a_shuffle_does_not_finish_while_its_rows_are_undelivered(caplog):
+async def run_inline(function, *arguments, **_):
+    """Replaces ``to_thread.run_sync``: virtual time would jump while a thread works."""
+    return function(*arguments)
+
+
+def test_a_shuffle_does_not_finish_while_its_rows_are_undelivered(caplog, monkeypatch):
+    monkeypatch.setattr(anyio.to_thread, "run_sync", run_inline)
+
     async def scenario(simulation):
         simulation.network.refuse("a", "b")
         rows = numbered(0, 100)
@@ -98,17 +105,18 @@ def test_a_shuffle_does_not_finish_while_its_rows_are_undelivered(caplog):
         settings |= {"by": rows.schema.names[0], "spill_dir": None, "hash": "laminar"}
 
         async def run(name, exchange):
-            async with PartitionedShuffle(name, exchange, 10, **settings) as shuffle:
-                await shuffle.insert(rows.slice(0, 0))
-                await shuffle.finish()
+            started = anyio.current_time()
+            with pytest.raises(PeerUnreachableError, match=LINK):  # noqa: PT012 - at either call
+                async with PartitionedShuffle(name, exchange, 10, **settings) as shuffle:
+                    await shuffle.insert(rows.slice(0, 0))
+                    await shuffle.finish()
+            assert anyio.current_time() - started < 35
 
         async with AsyncExitStack() as stack:
             a, b = [await open_node(stack, simulation.network, name) for name in "ab"]
             async with anyio.create_task_group() as tasks:
                 tasks.start_soon(run, "b", b)
-                with pytest.raises(PeerUnreachableError, match=LINK):
-                    await run("a", a)
-                tasks.cancel_scope.cancel()
+                tasks.start_soon(run, "a", a)
 
     simulate(1, scenario)
     assert "can connect to TCP b:1" in caplog.text
