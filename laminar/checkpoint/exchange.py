@@ -85,7 +85,7 @@ class JobExchange:
     ) -> None:
         try:
             if exc_type is None and self._ended:
-                # A loss after the exchange has closed would leave the peer waiting for ever.
+                # A loss after the exchange has closed would leave the peer waiting indefinitely.
                 await self._exchange._wait_consumed()
         finally:
             await self._exchange.__aexit__(exc_type, exc, traceback)

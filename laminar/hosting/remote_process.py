@@ -35,14 +35,14 @@ class RemoteProcess(WorkerProcess):
         self._ended = anyio.Event()
         self._order, self.orders = anyio.create_memory_object_stream[Order](inf)
         self._happened, self._events = anyio.create_memory_object_stream[Event](inf)
-        self._tell(start)
+        self._send_order(start)
 
     async def write(self, data: bytes) -> None:
         for begin in range(0, len(data), PIECE_BYTES):
-            self._tell(Input(data[begin : begin + PIECE_BYTES]))
+            self._send_order(Input(data[begin : begin + PIECE_BYTES]))
 
     async def close_input(self) -> None:
-        self._tell(EndOfInput())
+        self._send_order(EndOfInput())
 
     async def follow(
         self, said: Callable[[bytes], None], complained: Callable[[str], None] | None = None
@@ -65,7 +65,7 @@ class RemoteProcess(WorkerProcess):
     def kill(self, why: str = "") -> None:
         if not self._ended.is_set():
             self._why = self._why or why
-            self._tell(Kill())
+            self._send_order(Kill())
             self._on_kill(self)
 
     async def aclose(self) -> None:
@@ -75,7 +75,7 @@ class RemoteProcess(WorkerProcess):
         for stream in (self._order, self.orders, self._happened, self._events):
             stream.close()
 
-    def _tell(self, order: Order) -> None:
+    def _send_order(self, order: Order) -> None:
         if not self._ended.is_set():
             self._order.send_nowait(order)
 
