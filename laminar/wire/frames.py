@@ -206,6 +206,11 @@ class FrameDecoder:
         """True between two frames: the stream may end here without loss."""
         return self._body is None and self._start == self._end
 
+    @property
+    def missing_bytes(self) -> int:
+        """About how much of a large body has yet to arrive; 0 outside of one."""
+        return len(self._rest)
+
     def received(self, count: int) -> list[Frame]:
         """Process ``count`` bytes received into :meth:`buffer`; return the complete frames.
 

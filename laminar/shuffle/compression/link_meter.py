@@ -18,6 +18,12 @@ PERIOD_READS: Final = 8
 READ_BYTES_MAX: Final = 192 << 10
 """A larger read may be a backlog that accumulated while the receiver was busy."""
 
+PACED_BYTES: Final = 48 << 10
+"""Less than TCP's initial receive window, so that pauses cannot keep the measured rate low."""
+
+PAUSE_S_MIN: Final = 0.001
+PAUSE_S_MAX: Final = 0.01
+
 
 class LinkMeter:
     """The median rate at which bytes arrive, for consecutive periods."""
@@ -48,6 +54,11 @@ class LinkMeter:
         self._reads = self._bytes = 0
         self._period_ends = now + PERIOD_S
         return None if before == self._rate == inf else self._rate
+
+    def pause_s(self, missing_bytes: int) -> float:
+        """How long to let the rest of a frame accumulate, instead of waking for every packet."""
+        seconds = min(missing_bytes, PACED_BYTES) / self._rate
+        return min(seconds, PAUSE_S_MAX) if seconds >= PAUSE_S_MIN else 0.0
 
     def _median(self) -> float:
         slower = 0

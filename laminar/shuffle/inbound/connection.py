@@ -117,12 +117,16 @@ class InboundConnection:
             close = session.on_frames(decoder.received(count))
             if close is not None:
                 return close
-            if session.meter is not None:
+            pause_s = 0.0
+            if (meter := session.meter) is not None:
                 now, drained = anyio.current_time(), count < len(buffer)
-                rate = session.meter.record(now, count, drained=drained, partial=not decoder.idle)
+                rate = meter.record(now, count, drained=drained, partial=not decoder.idle)
                 session.report_rate(rate)
+                pause_s = meter.pause_s(decoder.missing_bytes) if drained else 0.0
             if self._sleeps is not None and session.has_work:
                 self.wake()
+            if pause_s:
+                await anyio.sleep(pause_s)
 
     async def _write(self) -> None:
         """Send the welcome, credit and answers, and sleep while there are none."""
