@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import os
+import sys
+from contextlib import suppress
 from pathlib import Path
 
 
@@ -31,6 +33,17 @@ def sync_file(path: Path) -> None:
         os.fsync(descriptor)
     finally:
         os.close(descriptor)
+
+
+def start_writeback(descriptor: int, start: int, stop: int) -> None:
+    """Ask the system to write a range that was just written to disk now, without waiting for it.
+
+    Linux otherwise keeps gigabytes in the cache, and a later sync idles until they are written.
+    Python lacks ``sync_file_range``; on dirty pages, this advice has the same effect.
+    """
+    if sys.platform == "linux":
+        with suppress(OSError):  # only a hint: the sync reports write errors
+            os.posix_fadvise(descriptor, start, stop - start, os.POSIX_FADV_DONTNEED)
 
 
 def sync_folder(folder: Path) -> None:

@@ -15,7 +15,7 @@ from typing import IO, Any, Final, Protocol, TypeVar
 
 import pyarrow as pa
 
-from laminar.durable import sync_file, sync_folder
+from laminar.durable import start_writeback, sync_file, sync_folder
 from laminar.errors import OutputError, ResumeError, StoreError
 from laminar.io.location import shown
 from laminar.io.read.sources import fingerprint, reason
@@ -26,6 +26,9 @@ T = TypeVar("T")
 
 SYNC_THREADS: Final = 8
 """Concurrent syncs let the disk schedule its writes; serial ones would leave it idle."""
+
+WRITEBACK_BYTES: Final = 1 << 20
+"""Smaller writes would fragment the file."""
 
 UPLOAD_THREADS: Final = 8
 """One connection rarely exceeds 100 MB/s, and is latency-bound for small files."""
@@ -39,6 +42,9 @@ class PartFile(Protocol):
 
     def open(self) -> Any:
         """Open a sink that Arrow can write to; the caller closes it."""
+
+    def appended(self, sink: Any) -> None:
+        """Called with the open sink after each row group, so that storing it can begin."""
 
     def finish(self) -> int:
         """Finish the closed file; returns its size in bytes. Durable once it has a receipt."""
@@ -129,6 +135,7 @@ class FolderFile:
     def __init__(self, path: Path, finished: Callable[[], None]) -> None:
         self._path = path
         self._finished = finished
+        self._written_back = 0
 
     def __str__(self) -> str:
         return str(self._path)
@@ -136,6 +143,12 @@ class FolderFile:
     def open(self) -> Any:
         """See :meth:`PartFile.open`."""
         return pa.OSFile(str(self._path), "wb")
+
+    def appended(self, sink: Any) -> None:
+        """See :meth:`PartFile.appended`."""
+        if (size := sink.tell()) - self._written_back >= WRITEBACK_BYTES:
+            start_writeback(sink.fileno(), self._written_back, size)
+            self._written_back = size
 
     def finish(self) -> int:
         """See :meth:`PartFile.finish`."""
@@ -234,6 +247,9 @@ class BucketFile:
         """See :meth:`PartFile.open`."""
         open_file: Any = pa.PythonFile
         return open_file(self, "w")
+
+    def appended(self, sink: Any) -> None:
+        """Nothing to do: :meth:`write` uploads each full part."""
 
     def write(self, data: bytes) -> int:
         """Append bytes, uploading each part when it is full."""

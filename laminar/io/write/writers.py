@@ -160,6 +160,7 @@ class ParquetFile:
         if self._writer is None:
             self._writer = self._open()
         self._writer.write(unified(rows))
+        self._file.appended(self._sink)
 
     def _append_spilled(self, spill: Spill) -> None:
         mapped, tables = spill.read()
@@ -288,6 +289,7 @@ class ArrowFile:
                 writer.write_batch(
                     conform(self._extend_dictionaries(batch), self._encoding.logical)
                 )
+            self._file.appended(self._sink)
         except (pa.ArrowException, OSError) as error:
             raise cannot_write(self._file, error) from error
 

@@ -32,6 +32,17 @@ def test_a_receipt_means_that_the_file_and_its_name_are_on_the_disk(tmp_path, mo
     assert set(synced[-len(folders) :]) == folders
 
 
+def test_writeback_covers_each_byte_once_in_large_ranges(tmp_path, monkeypatch):
+    ranges, step = [], module.WRITEBACK_BYTES * 2 // 3
+    monkeypatch.setattr(module, "start_writeback", lambda _, *bounds: ranges.append(bounds))
+    file = part_files(tmp_path).create("part-0")
+    with file.open() as sink:
+        for _ in range(5):
+            sink.write(bytes(step))
+            file.appended(sink)
+    assert ranges == [(0, 2 * step), (2 * step, 4 * step)]
+
+
 def test_a_disk_that_fails_late_is_no_finished_file(tmp_path, monkeypatch):
     def fail(path):
         raise OSError(errno.ENOSPC, "No space left on device")
