@@ -43,6 +43,8 @@ class Flusher:
         self._limiter = CapacityLimiter(threads)
         self._send, self._receive = anyio.create_memory_object_stream[Generation](0)
         self._counting = Lock()
+        self._active: list[anyio.Event] = []
+        """For each thread that is writing, in the order in which they will stop."""
         self.rows_written = 0
         self.busy = False
 
@@ -63,6 +65,12 @@ class Flusher:
     async def wait_idle(self) -> None:
         """Wait until all row groups are written."""
         await self.write({})  # accepted only once all earlier generations are written
+
+    async def wait_for_threads(self, count: int) -> None:
+        """Wait until ``count`` of the threads are idle, or have been since the call."""
+        excess = len(self._active) + count - int(self._limiter.total_tokens)
+        if excess > 0:
+            await self._active[excess - 1].wait()
 
     async def take_outputs(self) -> Outputs:
         """Wait until idle, and detach the open outputs; later rows go to new files."""
@@ -110,10 +118,16 @@ class Flusher:
                     return
                 handle(item)
 
-        run = partial(anyio.to_thread.run_sync, work, limiter=self._limiter, abandon_on_cancel=True)
+        async def run() -> None:
+            try:
+                await anyio.to_thread.run_sync(work, limiter=self._limiter, abandon_on_cancel=True)
+            finally:
+                self._active.pop(0).set()
+
         try:
             async with anyio.create_task_group() as tasks:
                 for _ in range(min(len(pending), int(self._limiter.total_tokens))):
+                    self._active.append(anyio.Event())
                     tasks.start_soon(run)
         finally:
             pending.clear()  # stops abandoned threads

@@ -81,6 +81,10 @@ class FileSink:
         """Write in the background until ``tasks`` is cancelled."""
         self._flusher.start(tasks)
 
+    async def wait_for_threads(self, count: int) -> None:
+        """See :meth:`Flusher.wait_for_threads`."""
+        await self._flusher.wait_for_threads(count)
+
     def hold(
         self, _source: int, batch: pa.RecordBatch, runs: Sequence[tuple[int, int, int]]
     ) -> None:

@@ -48,6 +48,7 @@ from laminar.repartition.protocol import (
 from laminar.repartition.scheduler import Finish, Forget, Readmit, Recall, Save
 from laminar.repartition.worker.arrivals import Arrivals
 from laminar.repartition.worker.collector import Collector
+from laminar.repartition.worker.cpu_load import CpuLoad
 from laminar.repartition.worker.deliveries import Delivery, ReadEnd, encode_ends
 from laminar.repartition.worker.fabric import Fabric, node_name
 from laminar.repartition.worker.file_sink import FileSink
@@ -110,6 +111,7 @@ class Worker:
         self._arrivals = Arrivals(job.since, before)
         self._partition_rows = ""
         self._limiter = CapacityLimiter(layout.readers)
+        self._load = CpuLoad(spec.threads)
         self._sink_turn = anyio.Lock(fast_acquire=True)
         self._reads: set[int] = set()
         """The reads that are assigned, and neither done nor recalled."""
@@ -133,8 +135,8 @@ class Worker:
         assign, works = anyio.create_memory_object_stream[Work](math.inf)
         async with anyio.create_task_group() as self._tasks:
             self._tasks.start_soon(self._report, fabric)
-            for thread in self._threads:
-                self._tasks.start_soon(self._read, thread, works, fabric)
+            for rank in range(len(self._threads)):
+                self._tasks.start_soon(self._read, rank, works, fabric)
             self._sink.start(self._tasks)
             self._tasks.start_soon(self._receive, fabric)
             async for message in messages:
@@ -173,20 +175,29 @@ class Worker:
         self._forget(order.reader, order.reads)
 
     async def _read(
-        self, thread: ReadThread, works: MemoryObjectReceiveStream[Work], fabric: Fabric
+        self, rank: int, works: MemoryObjectReceiveStream[Work], fabric: Fabric
     ) -> None:
-        """Execute reads in ``thread``; a recalled one ends after its current batch."""
+        """Execute reads in one thread; a recalled one ends after its current batch."""
         async for work in works:
             number = work.read.number
             with fabric.receivers(work.read) as receivers:
-                steps = thread.steps(work, receivers)
+                steps = self._threads[rank].steps(work, receivers)
                 while number in self._reads and (step := await self._next(steps)) is not None:
                     await self._deliver(step, receivers, fabric)
+                    await self._yield_to_encoders(rank)
                 del steps  # a recalled read still has a batch
             if number in self._reads:
                 self._reads.remove(number)
                 self._send(Done(number))
                 await self._send_ends(fabric)
+
+    async def _yield_to_encoders(self, rank: int) -> None:
+        """More runnable threads than cores cost a tenth more CPU time, and hold more rows.
+
+        While the worker waits for a disk or a link, reading and encoding overlap instead.
+        """
+        if isinstance(self._sink, FileSink) and self._load.is_saturated():
+            await self._sink.wait_for_threads(rank + 1)
 
     async def _next(self, steps: Iterator[Step]) -> Step | None:
         return await anyio.to_thread.run_sync(

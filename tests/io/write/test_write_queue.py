@@ -74,6 +74,31 @@ async def test_a_second_generation_waits_for_the_first():
     assert file.rows == [1, 3]
 
 
+async def test_threads_count_as_idle_when_the_generation_has_no_work_for_them():
+    gates = [threading.Event(), threading.Event()]
+    flusher, idle = Flusher(lambda number: RecordingFile(gates[number]), threads=3), []
+    reached = {count: anyio.Event() for count in (1, 2, 3)}
+
+    async def wait_for(count):
+        await flusher.wait_for_threads(count)
+        idle.append((count, flusher.rows_written))
+        reached[count].set()
+
+    async with anyio.create_task_group() as tasks:
+        flusher.start(tasks)
+        await flusher.write({0: rows(1), 1: rows(2)})
+        await anyio.wait_all_tasks_blocked()
+        for count in reached:
+            tasks.start_soon(wait_for, count)
+        await reached[1].wait()
+        await anyio.wait_all_tasks_blocked()
+        for count, gate in enumerate(gates, 2):
+            gate.set()
+            await reached[count].wait()
+        tasks.cancel_scope.cancel()
+    assert idle == [(1, 0), (2, 1), (3, 2)]
+
+
 async def test_a_failure_ends_the_tasks():
     class Failing(RecordingFile):
         def write(self, rows, *, last):
