@@ -21,7 +21,14 @@ from laminar.bus.bus import Bus, Dial
 from laminar.bus.subscription import Subscription
 from laminar.errors import PeerLostError, PeerUnreachableError, WorkerError
 from laminar.hosting.addresses import own_host
-from laminar.hosting.conversation import JOB, TLS_REMEDY, TOPIC, Conversation, bus_config
+from laminar.hosting.conversation import (
+    JOB,
+    TLS_REMEDY,
+    TOPIC,
+    Conversation,
+    bus_config,
+    with_roles,
+)
 from laminar.hosting.local import Piecewise, follow, kill, start
 from laminar.hosting.messages import (
     PIECE_BYTES,
@@ -124,7 +131,7 @@ async def serve(ticket: Ticket) -> None:
             raise _unreachable(ends.describe(Symptom.LARGE_PACKETS))
         if lost is not None:
             raise PeerLostError(
-                f"{platform.node()} lost its connection to the driver: {lost}", peer=JOB
+                f"{platform.node()} lost its connection to the driver: {with_roles(lost)}", peer=JOB
             )
 
 
@@ -160,7 +167,9 @@ async def _reach(bus: Bus, address: str, timeout_s: float) -> None:
 
 
 def _unreachable(why: str) -> PeerUnreachableError:
-    return PeerUnreachableError(f"{platform.node()} cannot reach the driver: {why}", peer=JOB)
+    return PeerUnreachableError(
+        f"{platform.node()} cannot reach the driver: {with_roles(why)}", peer=JOB
+    )
 
 
 async def _stay(bus: Bus, conversation: Conversation, reconnect_timeout_s: float) -> str | None:

@@ -5,6 +5,7 @@ A broken connection is re-established without message loss.
 
 from __future__ import annotations
 
+import re
 from contextlib import suppress
 from typing import Final
 
@@ -33,6 +34,12 @@ TLS_REMEDY: Final = (
 
 BUSY_TIMEOUT_S: Final = 20.0
 """Neither end does CPU-bound work, so a peer that is unresponsive for this long is hung."""
+
+
+def with_roles(reason: str) -> str:
+    """A link failure with the node ids of driver and agent replaced by what users know them as."""
+    reason = re.sub(rf"\b(?:peer {JOB}|(?<!the )(?<= ){JOB})(?=[ ;]|$)", "the driver", reason)
+    return re.sub(r"\b(?:peer )?agent-[0-9a-f]{16}\b", "a worker", reason)
 
 
 def bus_config(key: str, options: NetworkOptions, node: NodeId) -> ShuffleConfig:

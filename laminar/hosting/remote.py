@@ -25,7 +25,14 @@ from laminar.errors import ProtocolError, WorkerError
 from laminar.hosting.addresses import driver_addresses
 from laminar.hosting.agent import Ticket, new_agent
 from laminar.hosting.agent_pool import AgentPool
-from laminar.hosting.conversation import JOB, TLS_REMEDY, TOPIC, Conversation, bus_config
+from laminar.hosting.conversation import (
+    JOB,
+    TLS_REMEDY,
+    TOPIC,
+    Conversation,
+    bus_config,
+    with_roles,
+)
 from laminar.hosting.cores import WorkerSize
 from laminar.hosting.host import raise_file_limit
 from laminar.hosting.messages import (
@@ -300,7 +307,7 @@ class RemoteHost:
     def _disconnected(self, agent: str, reason: str) -> None:
         if agent not in self._machines or agent in self._gone:
             return
-        self._link_failures[agent] = reason
+        self._link_failures[agent] = with_roles(reason)
         self._pool.disconnected(agent, anyio.current_time())
         if self._conversations[agent].is_stuck(self.network.options.reconnect_timeout_s):
             self._refused.add(agent)

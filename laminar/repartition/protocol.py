@@ -414,7 +414,7 @@ def failure_of(error: LaminarError | MemoryError) -> Failure:
     for kind, name in _FAILURES:
         if isinstance(error, kind):
             return Failure(name, str(error))
-    return Failure("other", f"{type(error).__name__}: {error}")
+    return Failure("other", str(error))
 
 
 def error_of(failure: Failure, worker: str) -> LaminarError:

@@ -17,9 +17,12 @@ import pytest
 from laminar import map_partitions, run_shuffle
 from laminar.errors import ConfigError, OutputError, WorkerError
 from laminar.hosting import remote, supervisor
+from laminar.hosting.agent import new_agent
+from laminar.hosting.conversation import with_roles
 from laminar.hosting.local import environment
 from laminar.hosting.network import NetworkOptions
 from laminar.hosting.remote import RemoteHost
+from laminar.net.link_failure import LinkEnds, Symptom
 from laminar.repartition.coordinator.job import run_job
 from laminar.repartition.spec import JobSpec
 from laminar.repartition.worker.process import check_shared
@@ -220,6 +223,14 @@ def leaves(error):
     if isinstance(error, BaseExceptionGroup):
         return [leaf for inner in error.exceptions for leaf in leaves(inner)]
     return [error]
+
+
+@pytest.mark.parametrize("symptom", Symptom)
+def test_link_failures_name_roles_instead_of_node_ids(symptom):
+    def described(source, target):
+        return LinkEnds(source, target, "job.job-0:9000", "TCP", "10.0.0.2").describe(symptom)
+
+    assert with_roles(described(new_agent(), "job")) == described("a worker", "the driver")
 
 
 async def _fails(cluster, **options):

@@ -210,7 +210,9 @@ async def test_the_splits_of_a_straggler_go_to_others(
         await run_job(spec(source, tmp_path / "out"), snapshots.append)
     assert multiset((tmp_path / "out").iterdir()) == multiset(orders)
     slow = f"worker 1 (pid {snapshots[-1].pids[1]})"
-    assert snapshots[-1].losses == (f"{slow} reads slowly; others take over its splits",)
+    assert snapshots[-1].losses == (
+        f"{slow} is slow to read or to send; others take over its splits",
+    )
 
 
 async def test_a_hung_read_of_the_only_worker_moves_to_another_thread(

@@ -219,7 +219,9 @@ class Run:
         orders = scheduler.recall(by) if self._stragglers.is_overdue(by, now) else []
         if orders:
             self._stragglers.recalled(by)
-            self._losses.told.append(f"{member.name} reads slowly; others take over its splits")
+            self._losses.told.append(
+                f"{member.name} is slow to read or to send; others take over its splits"
+            )
         return orders
 
     async def _carry_out(self, orders: Iterable[Order]) -> None:

@@ -324,8 +324,8 @@ def _check_memory(spec: JobSpec, facts: Sequence[FileFacts]) -> None:
     if spec.memory_limit_bytes < least:
         needed, least_mib = -(-unit.size_bytes // MIB), -(-least // MIB)
         raise InputError(
-            f"{largest.source.name}: {unit.what} takes {needed:,} MiB and must fit in memory: "
-            f"use --memory-limit {least_mib}MiB or more, "
+            f"{largest.source.name}: {unit.what} takes {needed:,} MiB to read and must fit in "
+            f"memory: use --memory-limit {least_mib}MiB or more, "
             f"not {spec.memory_limit_bytes // MIB}MiB"
         )
 
