@@ -15,7 +15,7 @@ from contextvars import ContextVar
 from dataclasses import dataclass, replace
 from functools import partial
 from hashlib import file_digest
-from typing import Final
+from typing import Any, Final
 
 import msgspec
 import pyarrow as pa
@@ -38,7 +38,6 @@ from laminar.io.read.plan import SourceFormat, Split
 from laminar.io.read.readers import Reader
 from laminar.io.read.reconcile import reconcile
 from laminar.io.read.sources import Kinds, SourceFile
-from laminar.io.read.text.bad_rows import BadRows
 from laminar.io.read.text.csv_hints import hints
 from laminar.io.read.text.csv_types import DATE_ORDERS
 from laminar.io.schema import selected
@@ -307,13 +306,13 @@ def _options(
     )
 
 
-def _inspect(options: InputOptions, file: SourceFile, bad_rows: BadRows | None) -> FileFacts:
+def _inspect(options: InputOptions, file: SourceFile, **hooks: Any) -> FileFacts:
     return inspect(
         file,
         csv=options.csv,
         wanted=options.select,
         record_bytes_max=BUDGET.record_bytes,
-        bad_rows=bad_rows,
+        **hooks,
     )
 
 

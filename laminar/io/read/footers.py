@@ -76,6 +76,7 @@ def inspect(
     sample_int96: bool = False,
     record_bytes_max: int = RECORD_BYTES_MIN,
     bad_rows: BadRows | None = None,
+    before_growing: Callable[[int], None] | None = None,
 ) -> FileFacts:
     """Inspect one file; with ``whole_csv``, scan a CSV or JSON file completely.
 
@@ -88,7 +89,9 @@ def inspect(
     and their malformed rows are added to it.
     """
     on_bad_row = None if bad_rows is None else bad_rows.add
-    text = TextFile(source.name, SAMPLE_BYTES, record_bytes_max, on_bad_row, source.legacy)
+    text = TextFile(
+        source.name, SAMPLE_BYTES, record_bytes_max, on_bad_row, source.legacy, before_growing
+    )
     look: dict[str, Callable[[SourceFile], FileFacts]] = {
         "parquet": partial(
             _inspect_parquet,

@@ -15,9 +15,11 @@ from laminar.io.read.discovery import is_hidden
 from laminar.io.read.file_facts import FileFacts
 from laminar.io.read.sources import SourceFile, local_path
 from laminar.io.read.text.bad_rows import BadRows
+from laminar.io.read.text.long_records import PROCESS_LOCK, long_record_guard
 from laminar.io.read.text.records import EmptyFileError
 
 INSPECTION_THREADS: Final = 8
+LONG_RECORD_BYTES: Final = 1 << 20
 
 
 def inspect_all(
@@ -31,12 +33,14 @@ def inspect_all(
     """The facts of each file. With a ``report`` path, bad rows are skipped and listed there.
 
     Empty text files, which Spark and Dask write for empty partitions, are skipped with a note
-    unless there is no other file.
+    unless there is no other file. Files with long records are inspected one at a time.
     """
 
     def look(source: SourceFile) -> FileFacts | EmptyFileError:
         try:
-            return inspect(source, bad_rows=None if report is None else bad_rows)
+            with long_record_guard(PROCESS_LOCK, LONG_RECORD_BYTES) as before_growing:
+                listed = None if report is None else bad_rows
+                return inspect(source, bad_rows=listed, before_growing=before_growing)
         except EmptyFileError as error:
             return error
 

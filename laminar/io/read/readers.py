@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import AbstractContextManager, nullcontext
 from itertools import accumulate, chain
 from pathlib import Path
 from typing import Any
@@ -27,6 +28,7 @@ from laminar.io.read.text.csv_reader import CsvReader
 from laminar.io.read.text.csv_types import ANY_NUMBER, DATE_ORDERS, ColumnTypes
 from laminar.io.read.text.json_blocks import is_divisible
 from laminar.io.read.text.json_reader import JsonReader
+from laminar.io.read.text.long_records import long_record_guard
 from laminar.io.read.text.records import TextFile
 from laminar.io.read.where.row_filter import RowFilter
 from laminar.io.schema import arranged, conform, selected, without
@@ -60,11 +62,15 @@ class Reader:
         folder: Path | None = None,
         columns: Sequence[str] | None = None,
         options: InputOptions = InputOptions(),  # noqa: B008 - a value that never changes
+        long_records: AbstractContextManager[object] = nullcontext(),  # noqa: B008 - stateless
     ) -> None:
         """``columns`` are the columns to return; Parquet files are read with column projection.
 
         With ``options.where``, the schemas hold only these and the filter's columns.
+        ``long_records`` is a lock, held from a text record longer than a batch to the split's end.
         """
+        self._long_records = long_records
+        self._before_growing: Callable[[int], None] | None = None
         self._logical = logical
         self._columns = columns
         self._options = options
@@ -91,7 +97,9 @@ class Reader:
         batch, if it has changed since planning: do not use the rows before the end.
         """
         try:
-            yield from self._rows(split)
+            guard = long_record_guard(self._long_records, self._budget.batch_bytes)
+            with guard as self._before_growing:
+                yield from self._rows(split)
         except InputError:
             _check_unchanged(split)  # a changed file is the more informative error
             raise
@@ -291,7 +299,8 @@ class Reader:
     def _text_file(self, split: Split) -> TextFile:
         block_bytes = min(TEXT_BLOCK_BYTES_MAX, self._budget.batch_bytes)
         skip = None if self._options.bad_rows is None else lambda *_: None  # planning listed them
-        return TextFile(split.source, block_bytes, self._budget.record_bytes, skip, split.legacy)
+        limit = self._budget.record_bytes
+        return TextFile(split.source, block_bytes, limit, skip, split.legacy, self._before_growing)
 
     def _json(self, split: Split) -> Iterator[pa.RecordBatch]:
         schema = without(self._logical, [name for name, _ in split.constants])

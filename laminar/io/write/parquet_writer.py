@@ -35,12 +35,12 @@ class WriterSetup:
 class ParquetWriter:
     """Writes rows of a physical schema to ``sink``, which the caller closes."""
 
-    def __init__(self, sink: Any, setup: WriterSetup) -> None:
+    def __init__(self, sink: Any, setup: WriterSetup, **options: Any) -> None:
         self._sink = sink
         self._setup = setup
         self._nans: Counter[int] = Counter()
         self._relay: Any = _Relay(sink) if setup.is_annotated else None
-        self._writer = setup.open(self._relay or sink)
+        self._writer = setup.open(self._relay or sink, **options)
 
     def write(self, rows: pa.Table) -> None:
         """Append one row group."""

@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+import dataclasses
 from collections import Counter
 from collections.abc import Collection
 from dataclasses import dataclass
 from functools import cached_property
 from itertools import takewhile
 from pathlib import Path
+from threading import Lock
 from typing import Any, Final, Protocol
 
 import pyarrow as pa
@@ -15,6 +17,7 @@ import pyarrow.compute as pc
 import pyarrow.parquet as pq
 
 from laminar.errors import OutputError
+from laminar.io.allocators import release_freed_memory
 from laminar.io.dialects.logical_types import is_ordered, name_of
 from laminar.io.dialects.metadata import for_file
 from laminar.io.memory_budget import OUT_OF_MEMORY
@@ -23,6 +26,7 @@ from laminar.io.output_options import OutputFormat
 from laminar.io.read.sources import reason
 from laminar.io.schema import changed_fields, conform, physical_schema
 from laminar.io.sort_key import SortKey
+from laminar.io.write import long_values
 from laminar.io.write.parquet_writer import ParquetWriter, WriterSetup, column_paths
 from laminar.io.write.part_files import PartFile
 from laminar.shuffle.buffer.spill import Spill
@@ -55,12 +59,22 @@ class Room:
     footers_bytes: int
     """The remaining budget for row group metadata."""
     row_group_bytes: int
-    """The target size of row groups built from spilled rows."""
+    """The target size of row groups built from spilled rows, and one thread's memory."""
+    pages_bytes: int = 0
+    """The remaining budget for large pages that open files retain; see :mod:`.long_values`."""
+    long_value_lock: Lock = dataclasses.field(default_factory=Lock)
+    """Held while a value is encoded that is too long for one thread's memory."""
 
-    def admits(self, rows: pa.Table) -> bool:
-        """Whether to write ``rows`` as a row group now; charges its metadata to the budget."""
+    def admits(self, rows: pa.Table, pages_bytes: int = 0) -> bool:
+        """Whether to write ``rows`` as a row group now; charges its metadata to the budget.
+
+        ``pages_bytes`` is by how much the memory that its file retains would grow.
+        """
         if rows.get_total_buffer_size() < COLUMN_CHUNK_BYTES_MIN * rows.num_columns:
             return False
+        if pages_bytes > max(0, self.pages_bytes):
+            return False
+        self.pages_bytes -= pages_bytes
         self.footers_bytes -= FOOTER_BYTES_PER_COLUMN * rows.num_columns
         return self.footers_bytes >= 0
 
@@ -139,11 +153,13 @@ class ParquetFile:
         self._room = room
         self._writer: ParquetWriter | None = None
         self._spill: Spill | None = None
+        self._batch_rows = long_values.WRITE_BATCH_ROWS
+        self._retained_bytes = 0
 
     def write(self, rows: pa.Table, *, last: bool = False) -> None:
         """Append ``rows``."""
         try:
-            if self._spill is None and (last or self._room.admits(rows)):
+            if self._spill is None and (last or self._is_admitted(rows)):
                 self._append(rows)
             elif rows.num_rows:
                 self._spill = self._spill or Spill(self._scratch)
@@ -156,10 +172,23 @@ class ParquetFile:
         """The size of all finished row groups."""
         return 0 if self._sink is None else int(self._sink.tell())
 
+    def _is_admitted(self, rows: pa.Table) -> bool:
+        batch_rows = self._batch_rows if self._writer else long_values.write_batch_rows(rows)
+        retained = long_values.retained_bytes(rows, batch_rows)
+        if admitted := self._room.admits(rows, retained - self._retained_bytes):
+            self._retained_bytes = retained
+        return admitted
+
     def _append(self, rows: pa.Table) -> None:
         if self._writer is None:
+            self._batch_rows = long_values.write_batch_rows(rows)
             self._writer = self._open()
-        self._writer.write(unified(rows))
+        if long_values.exceeds(rows, self._room.row_group_bytes):
+            with self._room.long_value_lock:
+                self._writer.write(long_values.in_small_chunks(unified(rows)))
+                release_freed_memory()
+        else:
+            self._writer.write(unified(rows))
         self._file.appended(self._sink)
 
     def _append_spilled(self, spill: Spill) -> None:
@@ -191,7 +220,9 @@ class ParquetFile:
 
     def _open(self) -> ParquetWriter:
         self._sink = self._file.open()
-        return parquet_writer(self._sink, self._encoding)
+        return ParquetWriter(
+            self._sink, self._encoding.parquet_setup, write_batch_size=self._batch_rows
+        )
 
 
 def parquet_writer(where: Any, encoding: Encoding) -> ParquetWriter:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
+from contextlib import AbstractContextManager, nullcontext
 from pathlib import Path
 
 import pyarrow as pa
@@ -23,6 +24,7 @@ class SplitReader:
         layout: Layout,
         columns: Sequence[str] | None = None,
         scratch: Path | None = None,
+        long_records: AbstractContextManager[object] = nullcontext(),  # noqa: B008 - stateless
     ) -> None:
         columns = columns or spec.reading.select
         logical = unpack_schema(layout.schema)
@@ -39,6 +41,7 @@ class SplitReader:
             scratch,
             columns and spec.writing.sources(columns),
             spec.reading,
+            long_records,
         )
 
     def batches(self, split: Split) -> Iterator[pa.RecordBatch]:

@@ -168,7 +168,8 @@ class FileSink:
         return part_name(partition, job.run_id + later, job.spec.output_format, job.spec.hash)
 
     def _new_room(self) -> Room:
-        return Room(self._budget.footers_bytes, self._budget.holding_bytes // self._threads)
+        holding = self._budget.holding_bytes
+        return Room(self._budget.footers_bytes, holding // self._threads, holding // 2)
 
     def _open_output(self, partition: int) -> PartitionOutput:
         name, options = self._name(partition), self._job.spec.writing

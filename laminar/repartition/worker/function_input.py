@@ -13,6 +13,7 @@ from laminar.errors import InputError, LaminarError, PartitioningError
 from laminar.io.memory_budget import MIB
 from laminar.io.naming import partition_of
 from laminar.io.read.plan import Split
+from laminar.io.read.text.long_records import PROCESS_LOCK
 from laminar.io.schema import conform, physical_schema, unpack_schema
 from laminar.partition.hash_names import HashName
 from laminar.partition.hash_partitioner import HashPartitioner
@@ -54,7 +55,7 @@ class FunctionInput:
 
     def split_reader(self) -> Callable[[Split], Iterator[pa.RecordBatch]]:
         """A function for one thread that reads splits, with their keys cast for the shuffle."""
-        reader = SplitReader(self._spec, self._plan.layout, scratch=self._scratch)
+        reader = SplitReader(self._spec, self._plan.layout, None, self._scratch, PROCESS_LOCK)
 
         def read(split: Split) -> Iterator[pa.RecordBatch]:
             batches = filter(len, reader.batches(split))  # an empty input's key may not cast

@@ -35,7 +35,7 @@ class ResultWriter:
         self._spec = spec
         self._run_id = run_id
         self._files = files
-        self._room = Room(budget.footers_bytes, budget.holding_bytes)
+        self._room = Room(budget.footers_bytes, budget.holding_bytes, budget.holding_bytes)
         self._group_bytes = min(ROW_GROUP_BYTES_MAX, budget.holding_bytes // 4)
         self._layouts: dict[tuple[str, ...], tuple[Layout, tuple[str, ...]]] = {}
         self._written: dict[int, tuple[Written, ...]] = {}

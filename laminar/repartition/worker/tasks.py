@@ -24,6 +24,7 @@ import pyarrow as pa
 from anyio import CapacityLimiter
 from anyio.streams.memory import MemoryObjectReceiveStream
 
+from laminar.io.read.text.long_records import PROCESS_LOCK
 from laminar.io.schema import unpack_schema
 from laminar.io.write.part_files import part_files
 from laminar.partition.hash_partitioner import HashPartitioner
@@ -93,7 +94,7 @@ class Worker:
             keys = [one.by for one in spec.compute.inputs]
         else:
             self._sink = FileSink(number, job, budget, files, self._shared)
-            readers = [lambda: SplitReader(spec, layout, scratch=files.scratch).batches]
+            readers = [lambda: SplitReader(spec, layout, None, files.scratch, PROCESS_LOCK).batches]
             keys = [spec.by]
         routes = {source: _routes(job, by) for source, by in enumerate(keys) if by}
         self._totals = ReadTotals(spec.by)

@@ -10,7 +10,7 @@ from typing import Any, Final, NamedTuple, TypeVar
 import pyarrow as pa
 
 from laminar.errors import InputError
-from laminar.io.memory_budget import MIB, RECORD_BYTES_MIN
+from laminar.io.memory_budget import MIB, RECORD_BYTES_MAX, RECORD_BYTES_MIN, RECORD_COPIES
 from laminar.io.read.sources import locate, reason
 
 UTF16_MARKS: Final = (codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)
@@ -41,6 +41,8 @@ class TextFile:
     """Called with the file name, record and cause. Without it, a bad row is an error."""
     legacy: bool = False
     """See :attr:`~laminar.io.read.sources.SourceFile.legacy`."""
+    before_growing: Callable[[int], None] | None = None
+    """Called with the size of an incomplete record before more of it is read. May block."""
 
     def open(self, encoding: str = "utf-8") -> Any:
         """A decompressed UTF-8 stream without a byte order mark."""
@@ -56,6 +58,8 @@ class TextFile:
 
     def read_size(self, held_bytes: int) -> int:
         """How much to read after an incomplete record: doubles it, up to the limit."""
+        if self.before_growing is not None:
+            self.before_growing(held_bytes)
         return min(max(self.block_bytes, held_bytes), self.record_bytes_max - held_bytes)
 
     def reject(self, record: Record, cause: str) -> None:
@@ -72,7 +76,10 @@ class TextFile:
     def too_long(self) -> str:
         """The cause to report for a record past the limit."""
         limit = self.record_bytes_max // MIB
-        return f"the record is longer than {limit:,} MiB; a larger --memory-limit raises this limit"
+        remedy = f"--memory-limit must be {RECORD_COPIES} times its size"
+        if self.record_bytes_max >= RECORD_BYTES_MAX:
+            remedy = "split its values"
+        return f"the record is longer than {limit:,} MiB; {remedy}"
 
 
 def bisect(
