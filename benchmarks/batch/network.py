@@ -28,7 +28,7 @@ from benchmarks.settings import Settings
 
 HOSTS = ("a", "b", "c")
 HEAD = HOSTS[0]
-MBIT = 100
+MBIT, SLOW_MBIT = 100, 25
 NOISE_BYTES = 300_000_000
 START_TIMEOUT_SECONDS = 120.0
 DASK = {"Dask P2P": None, "Dask P2P, zstd": "zstd"}
@@ -36,7 +36,7 @@ DASK = {"Dask P2P": None, "Dask P2P, zstd": "zstd"}
 WIRE, WIRE_MB = "wire bytes / input bytes", "MB on the wire"
 
 METHOD = (
-    f"Three network namespaces on a bridge are the hosts. Each sends at most {MBIT} Mbit/s and "
+    "Three network namespaces on a bridge are the hosts. Each sends at the stated rate and "
     "runs a Dask worker with one thread; the first also runs the scheduler and the client. All "
     "share this machine's cores and disk, so reading and writing files uses no network. Every "
     "trial has a new cluster, whose start is not timed. Wire bytes are what the three interfaces "
@@ -45,7 +45,7 @@ METHOD = (
 
 
 def contests(settings: Settings) -> Iterator[Contest]:
-    """The case that compression is for, and two in which it must cost nothing."""
+    """Two cases that compression is for, and two in which it must cost nothing."""
     scale = scaled(settings, 1)
     lineitem = data.lineitem(settings.cache, scale)
     dask = [Contestant.afresh(it, partial(_dask_trial, it, lineitem, settings)) for it in DASK]
@@ -63,6 +63,15 @@ def contests(settings: Settings) -> Iterator[Contest]:
             "already imported `dask.dataframe`. It runs with its default of uncompressed "
             "connections, and with zstd."
         ),
+        warm_ups=0,
+    )
+    yield Contest(
+        title=f"Three hosts at {SLOW_MBIT} Mbit/s: lineitem SF {scale:g} into {PARTITIONS}",
+        unit="seconds",
+        higher_is_better=False,
+        groups=[_both(partial(_cluster_trial, lineitem, KEY, settings, mbit=SLOW_MBIT))],
+        measures=[Measure(WIRE)],
+        remark="The same job where the link, not the shared cores, limits the compressed rows too.",
         warm_ups=0,
     )
     size = int(scaled(settings, NOISE_BYTES))
@@ -95,8 +104,10 @@ def _loopback_trial(source: Path, settings: Settings, root: Path) -> Sample:
     return our_trial(source, KEY, settings, laminar=release.command(root))
 
 
-def _cluster_trial(source: Path, by: str, settings: Settings, root: Path) -> Sample:
-    with _cluster(settings, root) as (lan, scheduler):
+def _cluster_trial(
+    source: Path, by: str, settings: Settings, root: Path, mbit: int = MBIT
+) -> Sample:
+    with _cluster(settings, root, mbit) as (lan, scheduler):
         before = _sent_bytes(lan)
         sample = our_trial(
             source,
@@ -134,7 +145,9 @@ def _dask_trial(name: str, source: Path, settings: Settings) -> Sample:
 
 
 @contextmanager
-def _cluster(settings: Settings, root: Path, **options: object) -> Iterator[tuple[Lan, str]]:
+def _cluster(
+    settings: Settings, root: Path, mbit: int = MBIT, **options: object
+) -> Iterator[tuple[Lan, str]]:
     """Hosts with a Dask cluster that imports Laminar from ``root``, and its address."""
     if why_not := find_way().why_not:
         raise PeerMissing(f"no hosts can be made: {why_not}")
@@ -157,7 +170,7 @@ def _cluster(settings: Settings, root: Path, **options: object) -> Iterator[tupl
 
         scheduler = f"tcp://{lan.addr(HEAD, 8786)}"
         for host in HOSTS:
-            lan.limit(host, MBIT)
+            lan.limit(host, mbit)
         for child in [start("scheduler", HEAD), *(start("worker", host) for host in HOSTS)]:
             found = Path(child.expect(START_TIMEOUT_SECONDS)["laminar"])
             if found.parents[1] != root:
