@@ -82,6 +82,11 @@ class PartitionOutput:
         except (pa.ArrowException, OSError) as error:
             raise cannot_write(f"{self._files}/{self._name}", error) from error
 
+    def prefetch(self) -> None:
+        """Start to load the spilled rows that :meth:`close` needs. Thread-safe."""
+        if (source := self._spill or self._file) is not None:
+            source.prefetch()
+
     def close(self) -> tuple[Written, ...]:
         """Write the remaining rows and finish the files; later calls only return them."""
         try:

@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from contextlib import suppress
 from functools import partial
 from threading import Lock
-from typing import TypeAlias, TypeVar
+from typing import Final, TypeAlias, TypeVar
 
 import anyio
 import anyio.to_thread
@@ -24,6 +25,8 @@ Generation: TypeAlias = tuple[dict[int, list[Run]], bool, bool]
 
 Outputs: TypeAlias = dict[int, PartitionOutput]
 """The open outputs, by partition."""
+
+PREFETCHED_OUTPUTS: Final = 16
 
 
 class Flusher:
@@ -81,8 +84,10 @@ class Flusher:
     async def close(self, outputs: Outputs) -> dict[int, tuple[Written, ...]]:
         """Finish the files of ``outputs``, and return them by partition."""
         files: dict[int, tuple[Written, ...]] = {}
+        prefetch = _prefetcher(list(outputs.values()))
 
         def close(partition: int) -> None:
+            prefetch()
             files[partition] = outputs[partition].close()
 
         await self._consume(list(outputs), close)
@@ -94,12 +99,16 @@ class Flusher:
                 self.busy = True
                 for partition in row_groups.keys() - self._outputs.keys():
                     self._outputs[partition] = self._open_output(partition)
-                await self._consume(bundles(row_groups), partial(self._write, last, close))
+                pending = bundles(row_groups)
+                closing = [it for bundle in pending for it in reversed(bundle)] if close else []
+                prefetch = _prefetcher([self._outputs[partition] for partition in closing])
+                await self._consume(pending, partial(self._write, last, close, prefetch))
                 self.busy = False
 
-    def _write(self, last: bool, close: bool, bundle: Bundle) -> None:
+    def _write(self, last: bool, close: bool, prefetch: Callable[[], None], bundle: Bundle) -> None:
         for partition, rows in assemble(bundle, slices=self._slices):
             output, count = self._outputs[partition], rows.num_rows
+            prefetch()
             output.write(rows, last=last)
             del rows  # free the memory: closing may merge spilled rows
             if close:
@@ -131,3 +140,18 @@ class Flusher:
                     tasks.start_soon(run)
         finally:
             pending.clear()  # stops abandoned threads
+
+
+def _prefetcher(outputs: list[PartitionOutput]) -> Callable[[], None]:
+    """A function to call before each of ``outputs`` is closed, from the last to the first.
+
+    The disk then loads the spilled rows of the next ones while the threads encode.
+    """
+
+    def prefetch() -> None:
+        with suppress(IndexError):
+            outputs.pop().prefetch()
+
+    for _ in range(PREFETCHED_OUTPUTS):
+        prefetch()
+    return prefetch

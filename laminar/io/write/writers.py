@@ -113,6 +113,9 @@ class PartitionFile(Protocol):
     def write(self, rows: pa.Table, *, last: bool = False) -> None:
         """Append rows in the physical schema; ``last`` means that no more follow."""
 
+    def prefetch(self) -> None:
+        """Start to load the spilled rows that :meth:`close` needs. Thread-safe."""
+
     def close(self) -> int:
         """Finish the file, make it durable, and return its size in bytes."""
 
@@ -203,6 +206,11 @@ class ParquetFile:
                 mapped.release()
         if held:
             self._append(pa.concat_tables(held))
+
+    def prefetch(self) -> None:
+        """See :meth:`PartitionFile.prefetch`."""
+        if self._spill is not None:
+            self._spill.prefetch()
 
     def close(self) -> int:
         """Write the spilled rows and the footer, and finish the file."""
@@ -323,6 +331,9 @@ class ArrowFile:
             self._file.appended(self._sink)
         except (pa.ArrowException, OSError) as error:
             raise cannot_write(self._file, error) from error
+
+    def prefetch(self) -> None:
+        """Nothing is spilled."""
 
     def close(self) -> int:
         """Write the footer and finish the file."""

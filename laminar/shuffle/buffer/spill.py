@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import os
+import sys
 import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
@@ -24,6 +26,8 @@ MEASUREMENT_S: Final = 0.25
 
 COMPRESSED_BYTES_MAX: Final = 64 << 20
 """A larger table is not compressed, because that copies it."""
+
+PREFETCH_BYTES: Final = 32 << 20
 
 
 class _AnonymousFile:
@@ -60,6 +64,12 @@ class Spill(_AnonymousFile):
             for batch in batches:
                 writer.write_batch(batch)
         return self._end_table()
+
+    def prefetch(self) -> None:
+        """Ask the system to load the start of the file into its cache, without waiting for it."""
+        if sys.platform == "linux":
+            with suppress(OSError, ValueError):  # only a hint; another thread may have closed it
+                os.posix_fadvise(self._file.fileno(), 0, PREFETCH_BYTES, os.POSIX_FADV_WILLNEED)
 
     def read(self) -> tuple[MappedFile, Iterator[pa.Table]]:
         """Return the mapping, for releasing pages already read, and all tables in order."""

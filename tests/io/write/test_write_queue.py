@@ -8,7 +8,7 @@ from anyio.lowlevel import checkpoint
 
 from laminar.error_groups import root_cause
 from laminar.errors import OutputError
-from laminar.io.write.write_queue import Flusher
+from laminar.io.write.write_queue import PREFETCHED_OUTPUTS, Flusher
 from laminar.shuffle.buffer.row_buffer import Run
 
 
@@ -18,6 +18,10 @@ class RecordingFile:
         self.closed = False
         self.last = False
         self.gate = gate
+        self.prefetches = 0
+
+    def prefetch(self):
+        self.prefetches += not self.closed
 
     def write(self, rows, *, last):
         if self.gate is not None:
@@ -97,6 +101,26 @@ async def test_threads_count_as_idle_when_the_generation_has_no_work_for_them():
             await reached[count].wait()
         tasks.cancel_scope.cancel()
     assert idle == [(1, 0), (2, 1), (3, 2)]
+
+
+async def test_outputs_are_prefetched_a_bounded_distance_before_they_are_closed():
+    ahead = []
+
+    class Counting(RecordingFile):
+        def close(self):
+            assert self.prefetches == 1
+            ahead.append(sum(file.prefetches and not file.closed for file in files))
+            return super().close()
+
+    files = [Counting() for _ in range(50)]
+    flusher = Flusher(files.__getitem__, threads=1)
+    async with anyio.create_task_group() as tasks:
+        flusher.start(tasks)
+        await flusher.write({number: rows(number) for number in range(50)}, last=True, close=True)
+        await flusher.wait_idle()
+        tasks.cancel_scope.cancel()
+    assert len(ahead) == 50
+    assert max(ahead) == PREFETCHED_OUTPUTS + 1
 
 
 async def test_a_failure_ends_the_tasks():
