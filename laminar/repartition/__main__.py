@@ -5,9 +5,9 @@ import os
 from collections.abc import Callable
 from importlib import import_module
 
-KEEP_FREED_PAGES = "dirty_decay_ms:10000"
-"""Row groups are freed and collected in cycles, which may outlast jemalloc's default of a second;
-each would then fault its pages in again. A worker near its limit releases them itself."""
+KEEP_FREED_PAGES = "dirty_decay_ms:-1"
+"""Row groups are freed and collected in cycles. jemalloc would unmap their pages under the GIL,
+only to fault them in again. A worker near its limit releases them itself."""
 
 
 def load() -> Callable[[], None]:

@@ -12,7 +12,7 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from laminar.io.memory_budget import MIB
-from laminar.io.nested import leaf_arrays
+from laminar.io.nested import leaf_arrays, storage
 
 PAGE_BYTES: Final = MIB
 WRITE_BATCH_ROWS: Final = 1024
@@ -22,7 +22,9 @@ LARGE_PAGE_BYTES: Final = 4 * MIB
 ENCODING_COPIES: Final = 6
 RETAINED_COPIES: Final = 3
 
-_BINARY: Final = (pa.string(), pa.large_string(), pa.binary(), pa.large_binary())
+_BINARY_IDS: Final = frozenset(
+    kind.id for kind in (pa.string(), pa.large_string(), pa.binary(), pa.large_binary())
+)
 
 
 def write_batch_rows(rows: pa.Table) -> int:
@@ -45,9 +47,12 @@ def retained_bytes(rows: pa.Table, batch_rows: int) -> int:
 def exceeds(rows: pa.Table, memory_bytes: int) -> bool:
     """Whether a single value takes more than ``memory_bytes`` to encode."""
     most = memory_bytes // ENCODING_COPIES
-    return rows.get_total_buffer_size() > most and any(
-        column.get_total_buffer_size() > most and _longest(column) > most for column in rows.columns
+    columns = (
+        rows.column(index)
+        for index, kind in enumerate(map(storage, rows.schema.types))
+        if kind.num_fields or kind.id in _BINARY_IDS
     )
+    return any(column.nbytes > most and _longest(column) > most for column in columns)
 
 
 def in_small_chunks(rows: pa.Table) -> pa.Table:
@@ -69,5 +74,5 @@ def _last_column_bytes(rows: pa.Table) -> int:
 
 def _longest(column: Any) -> int:
     """The length of the longest string or binary value, also within lists and structs."""
-    arrays = [array for array in leaf_arrays(column.chunks) if array.type in _BINARY]
+    arrays = [array for array in leaf_arrays(column.chunks) if array.type.id in _BINARY_IDS]
     return max((pc.max(pc.binary_length(array)).as_py() or 0 for array in arrays), default=0)

@@ -70,7 +70,8 @@ class Room:
 
         ``pages_bytes`` is by how much the memory that its file retains would grow.
         """
-        if rows.get_total_buffer_size() < COLUMN_CHUNK_BYTES_MIN * rows.num_columns:
+        least = COLUMN_CHUNK_BYTES_MIN  # counting rows is cheaper than adding up many slices
+        if len(rows) < least and rows.get_total_buffer_size() < least * rows.num_columns:
             return False
         if pages_bytes > max(0, self.pages_bytes):
             return False
