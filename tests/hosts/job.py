@@ -35,7 +35,7 @@ class LanCluster(ProcessCluster):
         super().launch(ticket)
 
 
-def tell(kind, value):
+def emit(kind, value):
     sys.stdout.write(json.dumps([kind, value]) + "\n")
     sys.stdout.flush()
 
@@ -46,7 +46,7 @@ def shuffle(folder, options):
     def show(snapshot):
         nonlocal shown
         for text in snapshot.losses[shown:]:
-            tell("warning", text)
+            emit("warning", text)
         shown = len(snapshot.losses)
 
     out = folder / "out"
@@ -71,7 +71,7 @@ def stream(folder, options, source=None):
         job,
         store=folder / "state",
         on_progress=lambda _: None,
-        on_event=lambda text: text.startswith("finished") or tell("warning", text),
+        on_event=lambda text: text.startswith("finished") or emit("warning", text),
         **options,
     ).workers
 
@@ -86,7 +86,7 @@ def main(kind, folder, machines, addresses, options, timeout_s, standbys):
     worker_membership.SPARES = standbys
     supervisor.LATE_WORKERS_WAIT_S = 2 * timeout_s
     try:
-        tell(
+        emit(
             "workers",
             {
                 "shuffle": shuffle,
@@ -95,7 +95,7 @@ def main(kind, folder, machines, addresses, options, timeout_s, standbys):
             }[kind](Path(folder), {"on": "dask", **options}),
         )
     except LaminarError as error:
-        tell("error", str(error))
+        emit("error", str(error))
 
 
 if __name__ == "__main__":

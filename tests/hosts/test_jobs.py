@@ -123,7 +123,8 @@ def job(kind, tmp_path):
 
 def link(protocol, source, target):
     """The description of a link between these IP addresses."""
-    return rf"{protocol} from \S+ \({re.escape(source)}\) to \S+ at {re.escape(target)}:\d+: "
+    name = r"[\w -]+"
+    return rf"{protocol} from {name} \({re.escape(source)}\) to {name} at {re.escape(target)}:\d+: "
 
 
 # A finite stream may finish on one worker, before the replacement of the other joins.
