@@ -100,6 +100,9 @@ def _section(folder: Path, name: str, settings: Settings, usual: str) -> str:
     module, results = importlib.import_module(f"benchmarks.{name}"), load(folder, name)
     parts = [f"## {SECTIONS[name]}", f'```sh\nmake bench BENCH_ARGS="--only {name}"\n```']
     parts.append(getattr(module, "METHOD", ""))
+    environments = {result.environment for result in results.values()}
+    if len(environments) == 1 and environments != {usual}:
+        parts.append(usual := environments.pop())
     previous = None
     for contest in module.contests(settings):
         repeated, previous = contest.remark == previous, contest.remark
