@@ -24,6 +24,7 @@ import pyarrow as pa
 from anyio import CapacityLimiter
 from anyio.streams.memory import MemoryObjectReceiveStream
 
+from laminar.io.memory_budget import FIXED_PART_BYTES
 from laminar.io.read.text.long_records import PROCESS_LOCK
 from laminar.io.schema import unpack_schema
 from laminar.io.write.part_files import part_files
@@ -69,6 +70,9 @@ PEERS_PER_S_MAX = 32
 
 REPORTS_WITH_OLD_ROWS = 5
 """Rows per partition are recomputed once in this many reports: there may be many partitions."""
+
+LIBRARY_BYTES = FIXED_PART_BYTES // 2
+"""Resident without any rows. Ignoring it would release pages in every report at a small limit."""
 
 
 class Worker:
@@ -270,7 +274,7 @@ class Worker:
             if number % REPORTS_WITH_OLD_ROWS == 0:
                 self._count_rows()
             self._send(progress := self._progress(fabric))
-            if progress.rss_bytes > self._job.spec.memory_limit_bytes:
+            if progress.rss_bytes > self._job.spec.memory_limit_bytes + LIBRARY_BYTES:
                 pa.default_memory_pool().release_unused()
             await anyio.sleep(interval_s)
 
