@@ -9,6 +9,9 @@ from __future__ import annotations
 
 from laminar.config import ShuffleConfig
 
+ATTEMPT_S_MIN = 0.001
+"""A rounding error would otherwise remain of the budget, and time out every attempt at once."""
+
 
 class DialBudget:
     """Time for the attempts to connect to one peer, until one succeeds.
@@ -38,7 +41,7 @@ class DialBudget:
     @property
     def timeout_s(self) -> float:
         """The time that the next attempt gets."""
-        return self._absent_s if self.truncated else self.attempt_s
+        return max(self._absent_s, ATTEMPT_S_MIN) if self.truncated else self.attempt_s
 
     def failed(self, seconds: float, *, silent: bool) -> None:
         """Record an attempt that failed after ``seconds``; ``silent`` means that it timed out.
