@@ -229,14 +229,12 @@ class ParquetFile:
 
     def _open(self) -> ParquetWriter:
         self._sink = self._file.open()
-        return ParquetWriter(
-            self._sink, self._encoding.parquet_setup, write_batch_size=self._batch_rows
-        )
+        return parquet_writer(self._sink, self._encoding, write_batch_size=self._batch_rows)
 
 
-def parquet_writer(where: Any, encoding: Encoding) -> ParquetWriter:
+def parquet_writer(where: Any, encoding: Encoding, **options: Any) -> ParquetWriter:
     """A writer that leaves the schema as it is: names of list elements, types, ids."""
-    return ParquetWriter(where, encoding.parquet_setup)
+    return ParquetWriter(where, encoding.parquet_setup, **options)
 
 
 def _parquet_setup(encoding: Encoding) -> WriterSetup:
