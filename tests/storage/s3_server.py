@@ -1,6 +1,8 @@
 """A small S3 server: as much of it as a store needs, and requests that go wrong."""
 
 import re
+import socket
+import struct
 import threading
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from urllib.parse import parse_qs, unquote, urlsplit
@@ -15,7 +17,9 @@ class S3Server(ThreadingHTTPServer):
     """One bucket, as a context manager that serves it.
 
     ``troubles`` are what happens to the next objects that are put: ``throttled``, ``conflict``, or
-    ``unanswered``, which is done, but the connection closes without an answer.
+    ``unanswered``, which is done, but the connection closes without an answer. ``resets`` says
+    for the next requests of any kind whether the connection is reset ``before`` or ``after`` the
+    request is applied, or not at all (None).
     """
 
     def __init__(self):
@@ -23,6 +27,7 @@ class S3Server(ThreadingHTTPServer):
         self.url = f"http://127.0.0.1:{self.server_port}"
         self.objects = {}
         self.troubles = []
+        self.resets = []
         self.lock = threading.Lock()
 
     def __enter__(self):
@@ -41,6 +46,21 @@ class _Handler(BaseHTTPRequestHandler):
     @property
     def name(self):
         return unquote(urlsplit(self.path).path).split("/", 2)[2]
+
+    def parse_request(self):
+        if not super().parse_request():
+            return False
+        with self.server.lock:
+            self.reset = self.server.resets.pop(0) if self.server.resets else None
+        if self.reset == "before":
+            self.reset_connection()
+        return self.reset != "before"
+
+    def reset_connection(self):
+        self.connection.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
+        self.rfile.close()  # the socket stays open while a file refers to it
+        self.connection.close()
+        self.close_connection = True
 
     def do_PUT(self):
         server = self.server
@@ -86,6 +106,9 @@ class _Handler(BaseHTTPRequestHandler):
         self.answer(200, f"<DeleteResult>{deleted}</DeleteResult>".encode())
 
     def answer(self, status, content=b"", content_range=None):
+        if self.reset == "after":
+            self.reset_connection()
+            return
         self.send_response(status)
         self.send_header("Content-Length", str(len(content)))
         self.send_header("ETag", '"1"')

@@ -1,14 +1,16 @@
 """An object store in a bucket: S3 or a compatible service, Google Cloud Storage or Azure.
 
 Objects are created with a conditional put (if absent), which the service enforces. ``obstore``
-makes the requests, and retries those that were throttled or got no response.
+makes the requests, and retries those that were throttled or could not connect. It does not retry a
+put or delete that got no response, as it cannot know that this is safe; this module does.
 """
 
 from __future__ import annotations
 
+import re
 import time
-from collections.abc import Iterator, Sequence
-from contextlib import contextmanager
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager, suppress
 from typing import Any, Final
 
 import pyarrow as pa
@@ -18,8 +20,11 @@ from laminar.storage.cloud.bucket import without_password
 from laminar.storage.cloud.clients import open_obstore
 from laminar.storage.store import Data, check_name, check_same, parts_of
 
-CONFLICT_PAUSES_S: Final = (0.0, 0.05, 0.1, 0.2, 0.4, 0.8, 1.6, 3.2)
-"""The delay before each attempt of a conditional put."""
+RETRY_PAUSES_S: Final = (0.0, 0.05, 0.1, 0.2, 0.4, 0.8, 1.6, 3.2)
+"""The delay before each attempt of a conditional put or a delete."""
+
+_NO_RESPONSE: Final = re.compile(r"HttpError \{\s*kind: (Interrupted|Timeout|Unknown)\b")
+"""``obstore`` has one exception class for these and all other failures."""
 
 
 class ObjectStore:
@@ -57,13 +62,21 @@ class ObjectStore:
     def create(self, name: str, data: Data | Sequence[Data]) -> None:
         """See :meth:`laminar.storage.store.Store.create`."""
         parts = [memoryview(part).cast("B") for part in parts_of(data)]
-        with self._failing_as("write", check_name(name)):
-            for pause_s in CONFLICT_PAUSES_S:
+        self._retry("write", check_name(name), lambda: self._put_if_absent(name, parts))
+
+    def _retry(self, action: str, name: str, attempt: Callable[[], bool]) -> None:
+        """Call the idempotent ``attempt`` again while it returns False or gets no response."""
+        with self._failing_as(action, name):
+            for number, pause_s in enumerate(RETRY_PAUSES_S, 1):
                 time.sleep(pause_s)
-                if self._put_if_absent(name, parts):
-                    return
+                try:
+                    if attempt():
+                        return
+                except self._failed as error:
+                    if number == len(RETRY_PAUSES_S) or not _NO_RESPONSE.search(str(error)):
+                        raise
         raise StoreError(
-            f"cannot write {self}/{name}: {len(CONFLICT_PAUSES_S)} attempts conflicted with "
+            f"cannot {action} {self}/{name}: {len(RETRY_PAUSES_S)} attempts conflicted with "
             "concurrent requests; check that only one job uses this store"
         )
 
@@ -106,11 +119,13 @@ class ObjectStore:
 
     def delete(self, name: str) -> None:
         """See :meth:`laminar.storage.store.Store.delete`."""
-        with self._failing_as("delete", check_name(name)):
-            try:
+
+        def attempt() -> bool:
+            with suppress(FileNotFoundError):  # some services report a missing object as an error
                 self._api.delete(self._bucket, name)
-            except FileNotFoundError:
-                return  # some services report a missing object as an error
+            return True
+
+        self._retry("delete", check_name(name), attempt)
 
     @contextmanager
     def _failing_as(self, action: str, name: str) -> Iterator[None]:

@@ -1,21 +1,33 @@
 """Objects in a bucket: in memory, and of an S3 server on which requests go wrong."""
 
+import random
+from datetime import timedelta
+
 import pytest
 
 from laminar.errors import AlreadyExistsError, StoreError
 from laminar.storage.cloud.object_store import ObjectStore
 from laminar.testing.storage import STORE_CHECKS
 from tests.storage.s3_server import S3Server
+from tests.wiring import free_addr
 
 pytest.importorskip("obstore")
 
 from obstore.store import MemoryStore, S3Store
+
+INSTANT = timedelta(milliseconds=1)
+NO_BACKOFF = {"backoff": {"init_backoff": INSTANT, "max_backoff": 2 * INSTANT}}
 
 
 @pytest.fixture
 def server():
     with S3Server() as server:
         yield server
+
+
+@pytest.fixture
+def three_attempts(monkeypatch):
+    monkeypatch.setattr("laminar.storage.cloud.object_store.RETRY_PAUSES_S", (0, 0, 0))
 
 
 def bucket_of(server, **options):
@@ -51,12 +63,7 @@ def test_a_throttled_request_is_repeated(server):
 def test_an_object_whose_answer_was_lost_is_ours(server):
     store = ObjectStore(bucket_of(server))
     server.troubles = ["unanswered"]
-    try:
-        store.create("a", b"mine")
-    except AlreadyExistsError:
-        raise
-    except StoreError:  # it may leave the repetition to us
-        store.create("a", b"mine")
+    store.create("a", b"mine")
     with pytest.raises(AlreadyExistsError):
         store.create("a", b"yours")
 
@@ -68,11 +75,34 @@ def test_an_error_is_short_and_says_where(server):
         store.create("a", b"")
 
 
-def test_a_conflicting_put_is_retried(server, monkeypatch):
-    monkeypatch.setattr("laminar.storage.cloud.object_store.CONFLICT_PAUSES_S", (0, 0, 0))
+def test_a_conflicting_put_is_retried(server, three_attempts):
     store = ObjectStore(bucket_of(server))
     server.troubles = ["conflict"] * 5
     with pytest.raises(StoreError, match="3 attempts conflicted"):
         store.create("a", b"record")
     store.create("a", b"record")
     assert server.objects == {"a": b"record"}
+
+
+@pytest.mark.parametrize("seed", range(3))
+@pytest.mark.parametrize("check", STORE_CHECKS, ids=lambda check: check.__name__)
+def test_reset_connections_do_not_change_results(check, seed, server, monkeypatch):
+    monkeypatch.setattr("laminar.storage.cloud.object_store.RETRY_PAUSES_S", (0,) * 40)
+    server.resets = random.Random(seed).choices(["before", "after", None, None], k=30)
+    check(ObjectStore(bucket_of(server, retry_config=NO_BACKOFF)))
+
+
+def test_persistent_resets_are_reported(server, three_attempts):
+    server.resets = ["before"] * 4
+    with pytest.raises(StoreError, match=r"^cannot write .*/a: .*error sending request$"):
+        ObjectStore(bucket_of(server)).create("a", b"")
+    assert server.resets == ["before"]
+
+
+def test_a_refused_connection_is_retried_by_obstore_alone(server, monkeypatch):
+    pauses = []
+    monkeypatch.setattr("laminar.storage.cloud.object_store.time.sleep", pauses.append)
+    server.url = f"http://{free_addr()}"
+    with pytest.raises(StoreError, match="after 10 retries"):
+        ObjectStore(bucket_of(server, retry_config=NO_BACKOFF)).create("a", b"")
+    assert not any(pauses)
