@@ -1,7 +1,9 @@
-"""Keeps the allocators from caching the copies of very long values."""
+"""Controls how much freed memory the allocators keep."""
 
 from __future__ import annotations
 
+import ctypes
+import sys
 from functools import cache
 from typing import Final
 
@@ -13,6 +15,13 @@ _M_TRIM_THRESHOLD: Final = -1
 _M_MMAP_THRESHOLD: Final = -3
 
 
+def set_malloc_thresholds(*, mmap_bytes: int, trim_bytes: int) -> None:
+    """Set glibc's ``M_MMAP_THRESHOLD`` and ``M_TRIM_THRESHOLD``; no effect with other libraries."""
+    if sys.platform == "linux" and (mallopt := getattr(ctypes.CDLL(None), "mallopt", None)):
+        mallopt(_M_MMAP_THRESHOLD, mmap_bytes)
+        mallopt(_M_TRIM_THRESHOLD, trim_bytes)
+
+
 def release_freed_memory() -> None:
     """Return Arrow's unused memory to the system, and from now on glibc's large blocks."""
     pa.default_memory_pool().release_unused()
@@ -22,8 +31,4 @@ def release_freed_memory() -> None:
 @cache
 def _fix_mmap_threshold() -> None:
     """By default it grows with the blocks, which then stay in the heap of every thread."""
-    import ctypes  # most inputs never get here
-
-    if (mallopt := getattr(ctypes.CDLL(None), "mallopt", None)) is not None:
-        mallopt(_M_MMAP_THRESHOLD, MAPPED_BYTES_MIN)
-        mallopt(_M_TRIM_THRESHOLD, 2 * MAPPED_BYTES_MIN)
+    set_malloc_thresholds(mmap_bytes=MAPPED_BYTES_MIN, trim_bytes=2 * MAPPED_BYTES_MIN)

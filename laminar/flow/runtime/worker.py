@@ -7,7 +7,6 @@ standard input closes, which means that the supervisor has exited.
 
 from __future__ import annotations
 
-import ctypes
 import gc
 import json
 import logging
@@ -38,6 +37,7 @@ from laminar.hosting.host import take_stdin
 from laminar.hosting.link_reports import report_links
 from laminar.hosting.network import WorkerNetwork
 from laminar.hosting.user_modules import install_modules
+from laminar.io.allocators import set_malloc_thresholds
 from laminar.node.config import NodeConfig
 from laminar.node.node import Node
 from laminar.state.keyed_state import KeyedState
@@ -105,10 +105,7 @@ def retain_freed_memory() -> None:
 
     Faulting those pages in again takes about as long as the arithmetic on them.
     """
-    if sys.platform == "linux" and (mallopt := getattr(ctypes.CDLL(None), "mallopt", None)):
-        m_trim_threshold, m_mmap_threshold = -1, -3
-        mallopt(m_trim_threshold, RETAINED_BYTES)
-        mallopt(m_mmap_threshold, RETAINED_BYTES // 4)
+    set_malloc_thresholds(mmap_bytes=RETAINED_BYTES // 4, trim_bytes=RETAINED_BYTES)
 
 
 def warm_up() -> None:
