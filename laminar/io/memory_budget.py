@@ -41,6 +41,9 @@ per-column overhead equals that of copying several kilobytes."""
 MANY_PARTITIONS: Final = 32
 """From this count on, batches are larger: each partition has a fixed cost per batch."""
 
+PAGE_BYTES: Final = MIB
+"""The default size of a Parquet page in all common writers."""
+
 PAGES_BYTES_MIN: Final = 64 * MIB
 """Counted in the fixed part when the limit is small: pages are rarely below 1 MiB."""
 

@@ -11,12 +11,11 @@ from typing import Any, Final
 import pyarrow as pa
 import pyarrow.compute as pc
 
-from laminar.io.memory_budget import MIB
+from laminar.io.memory_budget import MIB, PAGE_BYTES
 from laminar.io.nested import leaf_arrays, storage
 
-PAGE_BYTES: Final = MIB
 WRITE_BATCH_ROWS: Final = 1024
-"""Arrow's defaults: the target size of a page, and the rows after which it is checked."""
+"""Arrow's default for the rows after which the size of a page is checked."""
 
 LARGE_PAGE_BYTES: Final = 4 * MIB
 ENCODING_COPIES: Final = 6

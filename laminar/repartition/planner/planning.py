@@ -17,7 +17,7 @@ from laminar.io.commit.tables import Table, as_stored, open_table
 from laminar.io.dialects.spark import with_calendar
 from laminar.io.hive import check_folders
 from laminar.io.location import shown
-from laminar.io.memory_budget import MIB, ReaderNeeds, beyond_pages, readers_max
+from laminar.io.memory_budget import MIB, PAGE_BYTES, ReaderNeeds, beyond_pages, readers_max
 from laminar.io.nested import leaves
 from laminar.io.read.dataset import split_of, unify
 from laminar.io.read.discovery import find_sources
@@ -51,9 +51,6 @@ from laminar.repartition.planner.hot_partitions import with_spread
 from laminar.repartition.planner.spark_table import spark_schema, with_create_table
 from laminar.repartition.protocol import PlanRequest
 from laminar.repartition.spec import JobSpec
-
-PAGE_BYTES: Final = 1 << 20
-"""The default size of a Parquet page in all common writers."""
 
 SPLIT_BYTES_MAX: Final = 64 << 20
 SPLITS_TOGETHER: Final = 8
