@@ -18,6 +18,7 @@ from typing import BinaryIO, Final, Protocol, Self
 from laminar.hosting.network import WorkerNetwork
 
 STDERR_LINES_KEPT: Final = 50
+STDERR_LINE_BYTES_MAX: Final = 8192
 FATAL: Final = "Fatal Python error"
 
 LIKELY_CAUSES: Final[dict[int, str]] = {
@@ -98,8 +99,12 @@ class WorkerProcess(ABC):
         last = next((line for line in said if line.startswith(FATAL)), said[-1] if said else "")
         return f"{self.name} {how}" + (f"; last output: {last}" if last else "")
 
+    def _stderr_splitter(self, complained: Callable[[str], None] | None) -> LineSplitter:
+        return LineSplitter(lambda line: self._keep(complained, line), STDERR_LINE_BYTES_MAX + 1)
+
     def _keep(self, complained: Callable[[str], None] | None, line: bytes) -> None:
-        text = line.decode(errors="replace").rstrip()
+        text = line[:STDERR_LINE_BYTES_MAX].decode(errors="replace").rstrip()
+        text += "…" * (len(line) > STDERR_LINE_BYTES_MAX)
         self._stderr.append(text)
         if complained is not None:
             complained(text)
@@ -136,13 +141,15 @@ class Host(Protocol):
 class LineSplitter:
     """Splits a stream of chunks into lines, and calls a function with each complete line."""
 
-    def __init__(self, function: Callable[[bytes], None]) -> None:
+    def __init__(self, function: Callable[[bytes], None], bytes_max: int | None = None) -> None:
+        """Only the first ``bytes_max`` of each line are kept."""
+        self._bytes_max = bytes_max
         self._function = function
         self.held = b""
         """The incomplete last line."""
 
     async def feed(self, piece: bytes) -> None:
         """Process the next chunk; never blocks."""
-        *whole, self.held = (self.held + piece).split(b"\n")
+        *whole, self.held = (line[: self._bytes_max] for line in (self.held + piece).split(b"\n"))
         for line in whole:
             self._function(line)

@@ -14,7 +14,6 @@ import sys
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from dataclasses import replace
-from functools import partial
 from pathlib import Path
 from typing import Final, Self, TypeAlias
 
@@ -37,6 +36,8 @@ ENVIRONMENT: Final = {
     "JE_ARROW_MALLOC_CONF": "narenas:1",
     # numpy's linear algebra is not used, but starts a thread per core that spins for work.
     "OPENBLAS_NUM_THREADS": "1",
+    # Python would buffer what user code prints to a pipe, and workers exit without flushing.
+    "PYTHONUNBUFFERED": "1",
 }
 
 Piecewise: TypeAlias = Callable[[bytes], Awaitable[None]]
@@ -93,11 +94,10 @@ class ChildProcess(WorkerProcess):
     async def follow(
         self, said: Callable[[bytes], None], complained: Callable[[str], None] | None = None
     ) -> int:
-        keep = partial(self._keep, complained)
-        out, err = LineSplitter(said), LineSplitter(keep)
+        out, err = LineSplitter(said), self._stderr_splitter(complained)
         code = await follow(self.process, out.feed, err.feed)
         if err.held:
-            keep(err.held)
+            self._keep(complained, err.held)
         return code
 
     async def wait(self) -> None:

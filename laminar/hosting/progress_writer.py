@@ -5,11 +5,16 @@ from __future__ import annotations
 import math
 import os
 import shutil
+import sys
 from collections.abc import Callable, Sequence
 from typing import Final, TextIO
+from weakref import WeakKeyDictionary
 
 REDRAW_INTERVAL_S: Final = 0.1
 WIDTH_MIN: Final = 20
+
+_on_screen: Final[WeakKeyDictionary[ProgressWriter, TextIO]] = WeakKeyDictionary()
+"""The writers whose next redraw would erase a line that is written to their stream directly."""
 
 
 class Redrawn:
@@ -48,6 +53,8 @@ class ProgressWriter:
         self._interval_s = REDRAW_INTERVAL_S if self.redraws else log_interval_s
         self._due_s = 0.0 if self.redraws else log_interval_s
         self._failed = False
+        if self.redraws:
+            _on_screen[self] = stream
 
     def show(
         self, seconds: float, render: Callable[[], Sequence[str]], *, force: bool = False
@@ -76,3 +83,10 @@ class ProgressWriter:
                 self._screen.draw(lines, above)
         except (OSError, ValueError):  # full, or closed
             self._failed, self._due_s = True, math.inf
+
+
+def write_above_progress(text: str) -> None:
+    """Write a line to standard error, above any progress that is displayed there."""
+    if sys.stderr is not None:
+        showing = (it for it, to in _on_screen.items() if to is sys.stderr and it._screen.lines)
+        (next(showing, None) or ProgressWriter(sys.stderr, math.inf)).event(text)

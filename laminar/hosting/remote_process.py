@@ -47,7 +47,7 @@ class RemoteProcess(WorkerProcess):
     async def follow(
         self, said: Callable[[bytes], None], complained: Callable[[str], None] | None = None
     ) -> int:
-        out, err = LineSplitter(said), LineSplitter(lambda line: self._keep(complained, line))
+        out, err = LineSplitter(said), self._stderr_splitter(complained)
         async for event in self._events:
             if isinstance(event, Output):
                 await out.feed(event.data)

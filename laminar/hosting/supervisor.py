@@ -23,6 +23,8 @@ from laminar.backoff import backoff_s
 from laminar.errors import WorkerError
 from laminar.hosting.host import Host, WorkerProcess
 from laminar.hosting.link_policy import Endpoint, LinkPolicy, Verdict
+from laminar.hosting.progress_writer import write_above_progress
+from laminar.hosting.worker_output import WorkerOutput
 
 LATE_WORKERS_WAIT_S: Final = 15.0
 """How long the first ready worker waits for the others before the job starts without them."""
@@ -139,10 +141,11 @@ class WorkerSupervisor:
         self._links = LinkPolicy(host.network.options.reconnect_timeout_s)
         self._module = module
         self._timeouts = timeouts
-        self._on_log = on_log
+        self._on_log = on_log or write_above_progress
         self._tasks = tasks
         self._emit, self._events = anyio.create_memory_object_stream[WorkerEvent](math.inf)
-        self._running: list[SupervisedWorker] = []
+        self._running: dict[SupervisedWorker, WorkerOutput] = {}
+        self._one_exited = anyio.Event()
         self._failed_attempts = 0
         self._not_before = -math.inf
 
@@ -155,7 +158,7 @@ class WorkerSupervisor:
             await anyio.sleep_until(self._not_before)
         process = await self._host.start(name, self._module, arguments)
         worker = SupervisedWorker(name, process, self._failed_attempts)
-        self._running.append(worker)
+        self._running[worker] = WorkerOutput(name, self._on_log)
         self._tasks.start_soon(self._follow, worker)
         return worker
 
@@ -231,11 +234,16 @@ class WorkerSupervisor:
             worker.heard_at, worker.silent_s = anyio.current_time(), 0.0
             self._emit.send_nowait(Message(worker, line))
 
-        code = await worker.process.follow(received, self._on_log)
+        output = self._running[worker]
+        code = await worker.process.follow(
+            received, lambda line: output.add(line, anyio.current_time())
+        )
+        output.flush()
         worker.exited = True
         self._links.forget(worker.endpoint)
         await worker.process.aclose()
-        self._running.remove(worker)
+        del self._running[worker]
+        self._one_exited.set()
         self._emit.send_nowait(Exited(worker, code, worker.process.exit_reason(code)))
 
     async def _wait_for_others(self, first: SupervisedWorker) -> None:
@@ -246,6 +254,8 @@ class WorkerSupervisor:
         timeouts = self._timeouts
         while True:
             await anyio.sleep(timeouts.check_interval_s)
+            for output in self._running.values():
+                output.flush(anyio.current_time())
             for worker in self._running if self.watching else ():
                 if worker.exited or not worker.process.pid:  # without a pid, it awaits a machine
                     continue
@@ -258,6 +268,15 @@ class WorkerSupervisor:
                 elif worker.ready and worker.silent_s >= timeouts.warning_s:
                     self._emit.send_nowait(Unresponsive(worker, worker.silent_s))
 
+    async def _drain(self) -> None:
+        """Kill the workers and read their remaining output, which may explain a failure."""
+        for worker in self._running:
+            worker.process.kill()
+        with anyio.move_on_after(EXIT_TIMEOUT_S):
+            while self._running:
+                self._one_exited = anyio.Event()
+                await self._one_exited.wait()
+
     async def _close(self) -> None:
         self._emit.close()
         self._events.close()
@@ -265,6 +284,8 @@ class WorkerSupervisor:
             worker.process.kill()
         for worker in self._running:
             await worker.process.aclose()
+        for output in self._running.values():
+            output.flush()
 
 
 @asynccontextmanager
@@ -273,15 +294,20 @@ async def supervise(
 ) -> AsyncIterator[WorkerSupervisor]:
     """Supervise workers that run ``python -m module`` on ``host``; leaving the block kills them.
 
-    ``on_log`` gets the lines of their standard error. If this process is killed, they see EOF on
-    their standard input and exit.
+    The lines of their standard error go to ``on_log``, or else to this process's standard error,
+    labelled and rate-limited. If this process is killed, they see EOF on their input and exit.
     """
     tasks = anyio.create_task_group()
     supervisor = WorkerSupervisor(host, module, timeouts, on_log, tasks)
     try:
         async with tasks:
             tasks.start_soon(supervisor._watch)
-            yield supervisor
+            try:
+                yield supervisor
+            except Exception:
+                await supervisor._drain()
+                raise
+            await supervisor._drain()
             tasks.cancel_scope.cancel()
     finally:
         await supervisor._close()

@@ -6,13 +6,14 @@ import inspect
 import pickle
 import sys
 import traceback
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import contextmanager
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from functools import cache
 from typing import TYPE_CHECKING, Any
 
 from laminar.errors import ConfigError, FunctionError, LaminarError
+from laminar.hosting.worker_output import log_levels, set_log_levels
 
 if TYPE_CHECKING:
     import pyarrow as pa
@@ -26,6 +27,7 @@ class PackedFunction:
     path: tuple[str, ...]
     modules: str = ""
     """The user's modules, for workers on other machines."""
+    log_levels: Mapping[str, int] = field(default_factory=dict)
 
     @classmethod
     def of(
@@ -50,13 +52,16 @@ class PackedFunction:
                 f"cannot send the function to the workers: {error}; "
                 "create connections, locks and files inside it"
             ) from error
-        return cls(pickled, tuple(map(str, sys.path)), pack_modules() if remote else "")
+        return cls(
+            pickled, tuple(map(str, sys.path)), pack_modules() if remote else "", log_levels()
+        )
 
     def load(self) -> Callable[..., object]:
         """Unpickle it in a worker. Raises :class:`~laminar.errors.FunctionError`."""
         from laminar.hosting.user_modules import install_modules
 
         install_modules(self.modules)
+        set_log_levels(self.log_levels)
         sys.path[:] = dict.fromkeys([*self.path, *sys.path])
         with user_code("cannot load the function on a worker"):
             function: Callable[..., object] = pickle.loads(self.pickled)

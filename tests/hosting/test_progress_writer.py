@@ -1,10 +1,11 @@
 import io
+import sys
 
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from laminar.hosting.progress_writer import WIDTH_MIN, ProgressWriter, fitted
+from laminar.hosting.progress_writer import WIDTH_MIN, ProgressWriter, fitted, write_above_progress
 
 
 class Terminal(io.StringIO):
@@ -22,6 +23,18 @@ def test_a_terminal_is_redrawn_in_place_with_events_above(monkeypatch):
     writer.close()
     frames = screen.getvalue().replace("\x1b[2K", "").split("\x1b[2F\x1b[0J")
     assert frames == ["a\nworkers\n", "b\nworkers\n", "a worker exited\nb\nworkers\n", ""]
+
+
+def test_a_line_from_elsewhere_is_not_erased_by_the_next_redraw(monkeypatch):
+    monkeypatch.setenv("TERM", "xterm")
+    monkeypatch.setattr(sys, "stderr", screen := Terminal())
+    writer = ProgressWriter(screen, log_interval_s=10)
+    writer.show(0, lambda: ["bar"])
+    write_above_progress("during")
+    writer.close()
+    write_above_progress("after")
+    frames = screen.getvalue().replace("\x1b[2K", "").split("\x1b[1F\x1b[0J")
+    assert frames == ["bar\n", "during\nbar\n", "after\n"]
 
 
 @pytest.mark.parametrize(("stream", "term"), [(io.StringIO, "xterm"), (Terminal, "dumb")])

@@ -33,6 +33,7 @@ from laminar.hosting.supervisor import (
     supervise,
 )
 from laminar.hosting.user_modules import pack_modules
+from laminar.hosting.worker_output import log_levels
 
 FAILURE_NOTICE_S: Final = 3.0
 """A failed worker is replaced unless the whole job fails within this time."""
@@ -125,10 +126,10 @@ class JobWorkers:
 
     async def _start(self, supervisor: WorkerSupervisor, name: str) -> None:
         body = await anyio.to_thread.run_sync(_pickled, self._assign(name))
-        head = json.dumps({"path": sys.path, "modules": self._modules, "size": len(body)}).encode()
+        head = {"path": sys.path, "modules": self._modules, "logs": log_levels(), "size": len(body)}
         self.workers[name] = worker = Worker(await supervisor.spawn(name))
         self._running.add(name)
-        await worker.process.write(head + b"\n" + body)
+        await worker.process.write(json.dumps(head).encode() + b"\n" + body)
 
     async def _handle_events(
         self, supervisor: WorkerSupervisor, links: WorkerLinks, tasks: TaskGroup

@@ -37,6 +37,7 @@ from laminar.hosting.host import take_stdin
 from laminar.hosting.link_reports import report_links
 from laminar.hosting.network import WorkerNetwork
 from laminar.hosting.user_modules import install_modules
+from laminar.hosting.worker_output import set_log_levels
 from laminar.io.allocators import set_malloc_thresholds
 from laminar.node.config import NodeConfig
 from laminar.node.node import Node
@@ -85,6 +86,7 @@ def main() -> NoReturn:
     # Where the user's modules are found; on another machine the libraries may be elsewhere.
     sys.path[:] = [*head["path"], *(path for path in sys.path if path not in head["path"])]
     install_modules(head["modules"])
+    set_log_levels(head.get("logs", {}))
     assignment: Assignment = pickle.loads(source.read(head["size"]))
     shuffle = network.configure(assignment.node.shuffle, assignment.node.node)
     node = replace(assignment.node, listen=network.listen, shuffle=shuffle)

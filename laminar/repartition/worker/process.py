@@ -6,6 +6,7 @@ speaks :mod:`laminar.repartition.protocol` on its standard input and output.
 
 from __future__ import annotations
 
+import logging
 import os
 import platform
 import sys
@@ -185,6 +186,7 @@ def fail(error: BaseException, out: BinaryIO) -> NoReturn:
 
 def leave(code: int) -> NoReturn:
     """Exit immediately, without waiting for threads."""
+    sys.stdout.flush()
     sys.stderr.flush()
     os._exit(code)
 
@@ -193,6 +195,8 @@ def main() -> None:
     """The entry point; the arguments come from :mod:`.worker_slots`."""
     pa.set_cpu_count(1)
     pa.set_io_thread_count(2)
+    # The driver shows this process's logs, and reports lost workers and failing links itself.
+    logging.getLogger("laminar").setLevel(logging.ERROR)
     raise_file_limit()
     bytes(HEAP_BLOCK_BYTES)
     number, workers, memory_limit_bytes = (int(text) for text in sys.argv[1:4])

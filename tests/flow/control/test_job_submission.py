@@ -1,5 +1,6 @@
 """What is checked before a job runs, and whole runs with real workers."""
 
+import re
 import sqlite3
 import sys
 import threading
@@ -60,7 +61,7 @@ def test_an_error_of_a_function_ends_the_job_with_its_reason(numbers):
     job = flow.read(flow.files(numbers / "in")).map(broken).write(flow.parquet(numbers / "out"))
     with pytest.raises(JobError, match="divide by zero"):
         flow.run(job, workers=1, store=numbers / "state", on_event=said.append)
-    assert "in broken" in said[said.index("Traceback (most recent call last):") + 1]
+    assert re.search(r"^(\[.+\] )Traceback .*\n\1 .*in broken", "\n".join(said), re.MULTILINE)
     assert list((numbers / "out").glob("*.parquet")) == []
 
 
