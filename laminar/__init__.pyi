@@ -92,6 +92,7 @@ from laminar.partition.keyless_partitioners import RoundRobinPartitioner as Roun
 from laminar.partition.keyless_partitioners import SinglePartitioner as SinglePartitioner
 from laminar.partition.partitioner import Partitioner as Partitioner
 from laminar.partition.range_partitioner import RangePartitioner as RangePartitioner
+from laminar.partition.range_partitioner import range_boundaries as range_boundaries
 from laminar.repartition.map_partitions import map_partitions as map_partitions
 from laminar.repartition.run_shuffle import run_shuffle as run_shuffle
 from laminar.security.keyring import Keyring as Keyring

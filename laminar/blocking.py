@@ -21,7 +21,15 @@ from __future__ import annotations
 import logging
 import os
 from collections import deque
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Iterator, Sequence
+from collections.abc import (
+    AsyncIterator,
+    Awaitable,
+    Callable,
+    Iterable,
+    Iterator,
+    Mapping,
+    Sequence,
+)
 from concurrent.futures import CancelledError
 from contextlib import AbstractAsyncContextManager, ExitStack, contextmanager, suppress
 from functools import partial, wraps
@@ -39,12 +47,15 @@ from laminar.model import CheckpointBarrier, NodeId, node_id
 from laminar.node.config import NodeConfig
 from laminar.node.node import Node
 from laminar.partition.hash_names import HashName
+from laminar.partition.numbered_partitioner import PartitionNumbers
 from laminar.partition.partitioner import Partitioner
+from laminar.partition.range_partitioner import Nulls
 from laminar.shuffle.aligner import Aligned
-from laminar.shuffle.arrow.codec import ArrowData, batches_of
+from laminar.shuffle.arrow.codec import ArrowData, batches_to_send
 from laminar.shuffle.buffer.partition_buffer import BufferPool
 from laminar.shuffle.exchange import Exchange
-from laminar.shuffle.partitioned import PartitionedShuffle, Rows, steps_of
+from laminar.shuffle.partitioned import PartitionedShuffle, Rows
+from laminar.shuffle.routing import Key
 from laminar.threads import call_in
 from laminar.wire.messages import Data
 
@@ -222,7 +233,7 @@ class BlockingExchange(BlockingIterator[Aligned]):
 
     def _read(self, data: ArrowData) -> Iterator[pa.RecordBatch]:
         try:
-            yield from batches_of(data)
+            yield from batches_to_send(data)
         except Exception as error:  # even a RemoteError, which comes from another exchange
             self.fail(error)
             raise
@@ -292,11 +303,11 @@ class BlockingShuffle:
         if self._thread.portal is not None:  # otherwise closing the node has closed it
             self._stack.__exit__(*error)
 
-    def insert(self, data: Rows) -> None:
+    def insert(self, data: Rows, partition: PartitionNumbers | None = None) -> None:
         """See :meth:`PartitionedShuffle.insert`; a stream is read in the calling thread."""
         try:
-            for batch in steps_of(data):
-                self._thread.call(self._source.insert, batch)
+            for batch in self._source._steps(data, partition):
+                self._thread.call(self._source._insert_step, batch)
         except BaseException as error:
             self._thread.call(self._source._fail, error)
             raise
@@ -313,6 +324,16 @@ class BlockingShuffle:
     def zip(self, *others: BlockingShuffle) -> Iterator[tuple[int, list[pa.RecordBatchReader]]]:
         """See :meth:`PartitionedShuffle.zip`."""
         return self._source.zip(*(other._source for other in others))
+
+    @property
+    def partition_rows(self) -> dict[int, int]:
+        """See :attr:`PartitionedShuffle.partition_rows`."""
+        return self._source.partition_rows
+
+    @property
+    def partition_bytes(self) -> dict[int, int]:
+        """See :attr:`PartitionedShuffle.partition_bytes`."""
+        return self._source.partition_bytes
 
     @property
     def spilled_bytes(self) -> int:
@@ -418,9 +439,14 @@ class BlockingNode:
         self,
         name: str,
         *,
-        by: str | Sequence[str],
+        by: Key | None = None,
         nodes: Sequence[str],
-        partitions: int = 64,
+        partitions: int | None = None,
+        boundaries: pa.RecordBatch | pa.Table | None = None,
+        nulls: Nulls = "at_end",
+        broadcast: bool = False,
+        gather: str | None = None,
+        schema: pa.Schema | None = None,
         memory_limit: int | str | BufferPool = "1GiB",
         spill_dir: str | os.PathLike[str] | None = None,
         hash: HashName = "laminar",  # noqa: A002
@@ -430,9 +456,14 @@ class BlockingNode:
         shuffle = self._thread.call(
             self._require_node().shuffle,
             name,
-            by=_listed(by),
+            by=by if by is None or isinstance(by, str | int | Mapping) else list(by),
             nodes=_listed(nodes),
             partitions=partitions,
+            boundaries=boundaries,
+            nulls=nulls,
+            broadcast=broadcast,
+            gather=gather,
+            schema=schema,
             memory_limit=memory_limit,
             spill_dir=spill_dir,
             hash=hash,

@@ -49,16 +49,20 @@ from laminar.node.readiness import wait_ready
 from laminar.node.status import Status, encode
 from laminar.partition.hash_names import HashName
 from laminar.partition.partitioner import Partitioner
+from laminar.partition.range_partitioner import Nulls
 from laminar.shuffle.buffer.partition_buffer import BufferPool
 from laminar.shuffle.exchange import Exchange
 from laminar.shuffle.partitioned import PartitionedShuffle
 from laminar.shuffle.receiver import ShuffleReceiver
+from laminar.shuffle.routing import Key
 from laminar.shuffle.sender import ShuffleSender
 from laminar.wire.acceptor import Acceptor
 from laminar.wire.dialler import Dialler
 from laminar.wire.messages import Purpose
 
 if TYPE_CHECKING:
+    import pyarrow as pa
+
     from laminar.admin.server import Admin
     from laminar.cluster.etcd import EtcdKv
 
@@ -371,18 +375,29 @@ class Node:
         self,
         name: str,
         *,
-        by: str | Sequence[str],
+        by: Key | None = None,
         nodes: Sequence[str],
-        partitions: int = 64,
+        partitions: int | None = None,
+        boundaries: pa.RecordBatch | pa.Table | None = None,
+        nulls: Nulls = "at_end",
+        broadcast: bool = False,
+        gather: str | None = None,
+        schema: pa.Schema | None = None,
         memory_limit: int | str | BufferPool = "1GiB",
         spill_dir: str | os.PathLike[str] | None = None,
         hash: HashName = "laminar",  # noqa: A002
         epoch: int = 0,
     ) -> PartitionedShuffle:
-        """Hash rows ``by`` key into ``partitions``, which are spread evenly over ``nodes``.
+        """Distribute a bounded input into ``partitions``, which are spread evenly over ``nodes``.
+
+        Rows are hashed ``by`` key, into 64 partitions by default, or with ``boundaries`` divided
+        into ranges of the key. Without ``by``, ``insert`` names the partitions. With ``broadcast``,
+        every node has all rows in partition 0. With ``gather``, that node has all partitions: by
+        default one for each sender. A partition keeps the order of each sender's rows.
 
         Every node calls this with the same ``name``; reuse a name with a higher ``epoch``. Rows
         beyond this node's ``memory_limit`` spill to ``spill_dir``, by default the temporary one.
+        ``schema`` is required only if no node may insert anything.
         """
         return PartitionedShuffle(
             self.id,
@@ -391,6 +406,11 @@ class Node:
             by=by,
             nodes=nodes,
             partitions=partitions,
+            boundaries=boundaries,
+            nulls=nulls,
+            broadcast=broadcast,
+            gather=gather,
+            schema=schema,
             memory_limit=memory_limit,
             spill_dir=spill_dir,
             hash=hash,

@@ -6,7 +6,7 @@ compared: a node learns its key types from its first rows, and a later release m
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from hashlib import blake2b
 from itertools import islice
 from typing import Any, Final, TypeAlias
@@ -24,7 +24,8 @@ from laminar.partition.keyless_partitioners import (
     RoundRobinPartitioner,
     SinglePartitioner,
 )
-from laminar.partition.partitioner import Partitioner
+from laminar.partition.numbered_partitioner import NumberedPartitioner
+from laminar.partition.partitioner import Column, Partitioner
 from laminar.partition.placement import PLACEMENT_VERSION
 from laminar.partition.range_partitioner import RangePartitioner
 
@@ -63,9 +64,9 @@ class Agreement:
         """The first value of each name, and the node that had it."""
         self._checked: dict[str, Fingerprint] = {}
         self._hash = self.own.get("hash function", "")
-        self._key_types: dict[str, pa.DataType | None] = {}
+        self._key_types: dict[tuple[int, Column], pa.DataType | None] = {}
         if sends and isinstance(partitioner, HashPartitioner) and len(partitioner.nodes) > 1:
-            self._key_types = dict.fromkeys(partitioner.columns)
+            self._key_types = dict.fromkeys(enumerate(partitioner.columns, 1))
         self.check(node, self.own)
 
     def check(self, node: str, theirs: Fingerprint) -> None:
@@ -87,7 +88,7 @@ class Agreement:
     def learn(self, batch: pa.RecordBatch) -> bool:
         """Add the key types of ``batch`` to :attr:`own`; return whether that changed it."""
         before = self.own
-        for number, (name, known) in enumerate(self._key_types.items(), 1):
+        for (number, name), known in self._key_types.items():
             column = batch.column(name)
             # Without values the type is often a reader's guess, and nulls hash alike in all types.
             if (known is not None and column.type == known) or column.null_count == len(column):
@@ -95,7 +96,7 @@ class Agreement:
             found = key_classes(number, column.type, self._hash)
             self.check(self._node, found)
             self.own = dict(islice({**self.own, **found}.items(), _NAMES_MAX))
-            self._key_types[name] = column.type
+            self._key_types[number, name] = column.type
         return self.own is not before
 
 
@@ -113,6 +114,8 @@ def _describe(partitioner: Partitioner) -> Iterator[tuple[str, object]]:
     nodes = partitioner.nodes
     yield from (("kind", name) for kind, name in _KINDS.items() if isinstance(partitioner, kind))
     yield "nodes", f"[{', '.join(sorted(nodes))}]"
+    if isinstance(partitioner, NumberedPartitioner):
+        yield from partitioner.description.items()
     if isinstance(partitioner, RangePartitioner | CustomPartitioner):
         yield "node order", f"[{', '.join(nodes)}]"
     if isinstance(partitioner, HashPartitioner):
@@ -129,10 +132,11 @@ def _describe(partitioner: Partitioner) -> Iterator[tuple[str, object]]:
         yield "boundaries", "; ".join(map(_boundaries, partitioner.boundaries.columns))
 
 
-def _describe_key(columns: tuple[str, ...]) -> Iterator[tuple[str, object]]:
+def _describe_key(columns: tuple[Column, ...]) -> Iterator[tuple[str, object]]:
     yield "the number of key columns", len(columns)
     # The sides of a join may name their keys differently; the same names must be in one order.
-    yield _short(f"the order of the keys {', '.join(sorted(columns))}"), f"({', '.join(columns)})"
+    if names := [column for column in columns if isinstance(column, str)]:
+        yield _short(f"the order of the keys {', '.join(sorted(names))}"), f"({', '.join(names)})"
 
 
 def _boundaries(column: Any) -> str:
@@ -144,9 +148,47 @@ def _boundaries(column: Any) -> str:
 
 
 def key_classes(number: int, kind: pa.DataType, function: str) -> Fingerprint:
-    """The part of a fingerprint that describes the type of key column ``number``."""
-    classes = hash_classes(kind, function).items()
-    return {_short(f"the type of key {number}{path}"): name for path, name in classes}
+    """The part of a fingerprint that describes the type of key column ``number``.
+
+    If two types differ in no name that both have, keys that an engine finds equal hash equally.
+    """
+    classes = [("type", path, name) for path, name in hash_classes(kind, function).items()]
+    return {
+        _short(f"the {what} of key {number}{path}"): _short(value)
+        for what, path, value in (*classes, *_meaning(kind))
+    }
+
+
+def keys_meet(kinds: Iterable[pa.DataType]) -> bool:
+    """Whether equal keys of these types get the same partition, as exchanges check it."""
+    seen: dict[str, str] = {}
+    return all(
+        seen.setdefault(name, value) == value
+        for kind in kinds
+        for name, value in key_classes(1, kind, "laminar").items()
+    )
+
+
+def _meaning(kind: Any, path: str = "") -> Iterator[tuple[str, str, str]]:
+    """What engines compare by and the hash ignores."""
+    is_extension = False
+    while True:
+        if isinstance(kind, pa.BaseExtensionType):
+            kind, is_extension = kind.storage_type, True
+        elif pat.is_dictionary(kind) or pat.is_run_end_encoded(kind):
+            kind = kind.value_type
+        else:
+            break
+    if kind in (pa.string(), pa.large_string(), pa.string_view()):
+        yield "encoding", path, "text"
+    elif is_extension and _class_of(kind, "laminar") == "bytes":
+        yield "encoding", path, "a binary type such as UUID"  # engines parse text into it
+    elif pat.is_timestamp(kind) or pat.is_date(kind):
+        yield "time zone", path, "a zone" if getattr(kind, "tz", None) else "no zone"
+    elif pat.is_struct(kind):
+        yield "fields", path, f"({', '.join(field.name for field in kind)})"
+    for index in range(kind.num_fields):
+        yield from _meaning(kind.field(index).type, f"{path}.{index + 1}")
 
 
 def hash_classes(kind: Any, hash: str = "laminar") -> dict[str, str]:  # noqa: A002

@@ -12,9 +12,9 @@ HashName: TypeAlias = Literal["laminar", "spark", "iceberg"]
 HASH_NAMES: Final[tuple[HashName, ...]] = get_args(HashName)
 
 
-def check_hash(name: str, key: Sequence[str]) -> None:
+def check_hash(name: str, key: Sequence[str | int]) -> None:
     """Raise :class:`ConfigError` unless the hash exists and accepts this many key columns."""
     if name not in HASH_NAMES:
         raise ConfigError(f"the hash must be one of {', '.join(HASH_NAMES)}, got {name!r}")
     if name == "iceberg" and len(key) != 1:
-        raise ConfigError(f"Iceberg buckets by exactly one column, got {', '.join(key)}")
+        raise ConfigError(f"Iceberg buckets by exactly one column, got {', '.join(map(str, key))}")

@@ -23,7 +23,7 @@ from laminar.partition.buckets import (
 )
 from laminar.partition.hash_names import HashName, check_hash
 from laminar.partition.hashing import VNodes, check_key_type, hash_columns, vnodes_of
-from laminar.partition.partitioner import Parts, checked_nodes, column_index, key_names
+from laminar.partition.partitioner import Column, Parts, checked_nodes, column_index, key_columns
 from laminar.partition.placement import Placement, check_counts, place
 
 DEFAULT_VNODES: Final = 256
@@ -38,9 +38,10 @@ _KEY_CHECKS: Final = {
 class HashPartitioner:
     """Sends rows with equal keys to the same node.
 
-    ``columns`` are the key, their order matters; ``nodes`` are the destinations. Every node
-    of an exchange is given the same columns, vnodes, and set of nodes. ``placement`` assigns
-    each vnode an index in ``nodes``; without it they are placed by rendezvous hashing.
+    ``columns`` are the key, by name or position; their order matters. ``nodes`` are the
+    destinations. Every node of an exchange is given the same columns, vnodes, and set of nodes.
+    ``placement`` assigns each vnode an index in ``nodes``; without it they are placed by rendezvous
+    hashing.
 
     With ``hash="spark"`` or ``hash="iceberg"``, a row's vnode is its bucket in a table of that
     engine with ``vnodes`` buckets. Iceberg takes one key column; a null key goes to vnode 0.
@@ -50,14 +51,14 @@ class HashPartitioner:
 
     def __init__(
         self,
-        columns: Sequence[str],
+        columns: Sequence[Column],
         nodes: Sequence[str],
         vnodes: int = DEFAULT_VNODES,
         *,
         placement: Sequence[int] | npt.NDArray[np.integer[Any]] | None = None,
         hash: HashName = "laminar",  # noqa: A002 - named after --hash
     ) -> None:
-        self.columns = key_names(columns)
+        self.columns = key_columns(columns)
         check_hash(hash, self.columns)
         self.hash = hash
         self.nodes = checked_nodes(nodes)
@@ -68,17 +69,13 @@ class HashPartitioner:
             if placement is None
             else _checked_placement(placement, vnodes, len(self.nodes))
         )
-        # The rank of a vnode in the order (node, vnode), and the first rank of each node.
-        # The narrowest type is fastest: numpy uses a radix sort for up to 16 bits.
-        by_node = np.argsort(self.placement, kind="stable")
-        self._ranks = np.empty(vnodes, np.min_scalar_type(vnodes - 1))
-        self._ranks[by_node] = np.arange(vnodes)
-        self._node_starts = np.searchsorted(self.placement[by_node], np.arange(len(self.nodes) + 1))
+        self._ranks, self._node_starts = ranks_by_node(self.placement, len(self.nodes))
 
     def check(self, schema: pa.Schema) -> None:
         """Raise :class:`UnsupportedKeyError` unless batches of ``schema`` can be split."""
         for column in self.columns:
-            _KEY_CHECKS[self.hash](schema.field(column_index(schema, column)).type, column)
+            field = schema.field(column_index(schema, column))
+            _KEY_CHECKS[self.hash](field.type, field.name)
 
     def vnodes(self, batch: pa.RecordBatch) -> VNodes:
         """The vnode of each row: ``uint32[batch.num_rows]``.
@@ -112,6 +109,17 @@ class HashPartitioner:
             return []
         ranks = self._ranks.take(self.vnodes(batch))
         return split_by_rank(batch, ranks, self._node_starts)
+
+
+def ranks_by_node(
+    placement: Placement, nodes: int
+) -> tuple[npt.NDArray[Any], npt.NDArray[np.intp]]:
+    """The rank of each vnode in the order (node, vnode), and the first rank of each node."""
+    by_node = np.argsort(placement, kind="stable")
+    # The narrowest type is fastest: numpy uses a radix sort for up to 16 bits.
+    ranks = np.empty(len(placement), np.min_scalar_type(len(placement) - 1))
+    ranks[by_node] = np.arange(len(placement))
+    return ranks, np.searchsorted(placement[by_node], np.arange(nodes + 1))
 
 
 def runs(vnodes: npt.NDArray[np.integer[Any]]) -> list[tuple[int, int, int]]:

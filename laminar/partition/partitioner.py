@@ -3,13 +3,16 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Protocol, TypeAlias
+from typing import Protocol, TypeAlias, cast
 
 import pyarrow as pa
 
 from laminar.errors import ConfigError, UnsupportedKeyError
 from laminar.model import NodeId, node_id
 from laminar.partition.placement import check_counts
+
+Column: TypeAlias = str | int
+"""A column's name, or its position from 0."""
 
 Parts: TypeAlias = list[tuple[int, pa.RecordBatch]]
 """Index of a node, and its rows."""
@@ -55,8 +58,22 @@ def key_names(columns: Sequence[str]) -> tuple[str, ...]:
     return names
 
 
-def column_index(schema: pa.Schema, column: str) -> int:
+def key_columns(columns: Sequence[Column]) -> tuple[Column, ...]:
+    """Like :func:`key_names`. A position may repeat, as when a join compares a column twice."""
+    given = columns if isinstance(columns, str) else tuple(columns)
+    if any(isinstance(column, int) for column in given):
+        return tuple(given)
+    return key_names(cast("Sequence[str]", given))
+
+
+def column_index(schema: pa.Schema, column: Column) -> int:
     """The index of ``column``; raises :class:`UnsupportedKeyError` if missing or ambiguous."""
+    if isinstance(column, int):
+        if not 0 <= column < len(schema):
+            raise UnsupportedKeyError(
+                f"column {column}: not found; the positions are 0 to {len(schema) - 1}"
+            )
+        return column
     indices = schema.get_all_field_indices(column)
     if len(indices) != 1:
         found = f"ambiguous, found {len(indices)} times" if indices else "not found"

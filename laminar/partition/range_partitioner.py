@@ -108,11 +108,16 @@ class RangePartitioner:
 
         Raises :class:`UnsupportedKeyError` like :meth:`check`.
         """
+        indices = self.indices(batch)
+        return split_by_node(batch, indices, len(self.nodes)) if batch.num_rows else []
+
+    def indices(self, batch: pa.RecordBatch) -> npt.NDArray[np.intp]:
+        """The index of each row's range. Raises :class:`UnsupportedKeyError` like :meth:`check`."""
         self.check(batch.schema)
         if batch.num_rows == 0:
-            return []
+            return np.empty(0, np.intp)
         bounds, rows = self._places(_key_columns(batch, self.by))
-        return split_by_node(batch, np.searchsorted(bounds, rows, side="right"), len(self.nodes))
+        return np.searchsorted(bounds, rows, side="right")
 
     def _places(
         self, columns: Sequence[pa.Array[Any]]
@@ -125,6 +130,27 @@ class RangePartitioner:
         places = _combined(ranks)
         count = len(self.nodes) - 1
         return places[:count], places[count:]
+
+
+def range_boundaries(
+    sample: pa.RecordBatch | pa.Table,
+    by: str | Sequence[str] | Mapping[str, Order],
+    partitions: int,
+    *,
+    nulls: Nulls = "at_end",
+) -> pa.Table:
+    """The ``boundaries`` for :meth:`laminar.Node.shuffle` that divide ``sample`` evenly.
+
+    See :meth:`RangePartitioner.from_sample`.
+    """
+    key = [by] if isinstance(by, str) else by
+    ranges = RangePartitioner.from_sample([sample], key, range_names(partitions), nulls=nulls)
+    return ranges.boundaries
+
+
+def range_names(count: int) -> list[str]:
+    """Stand-ins for the nodes of a partitioner whose ranges are not nodes."""
+    return [str(number) for number in range(count)]
 
 
 def _first_rows(places: npt.NDArray[np.int64], nodes: int) -> list[int]:

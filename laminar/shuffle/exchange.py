@@ -27,7 +27,7 @@ from laminar.model import CheckpointBarrier, CheckpointId, NodeId, node_id
 from laminar.partition.fingerprint import Agreement, Fingerprint
 from laminar.partition.partitioner import Partitioner
 from laminar.shuffle.aligner import Aligned, BarrierAligner
-from laminar.shuffle.arrow.codec import ArrowData, batches_of
+from laminar.shuffle.arrow.codec import ArrowData, batches_to_send
 from laminar.shuffle.arrow.known_schema import SchemaWatch
 from laminar.shuffle.exchange_output import ExchangeOutput
 from laminar.shuffle.inbound.inbox import Item, fingerprint_of, label
@@ -206,7 +206,7 @@ class Exchange:
         those, to any node, to complete the call.
         """
         unsent = self._begin_send()
-        for batch in batches_of(data):
+        for batch in batches_to_send(data):
             await self._send_batch(batch, unsent)
         self._finish_send(unsent)
 

@@ -14,30 +14,32 @@ from types import TracebackType
 from typing import Final, Self, TypeAlias, cast
 
 import anyio
-import numpy as np
 import pyarrow as pa
 
 from laminar.config.sizes import parse_size
 from laminar.errors import ClosedError, ConfigError, SchemaError, SpillError
 from laminar.model import NodeId
 from laminar.net.tasks import leave
-from laminar.partition.fingerprint import Agreement, fingerprint, key_classes
-from laminar.partition.gather import gather_rows
+from laminar.partition.fingerprint import Agreement
 from laminar.partition.hash_names import HashName
-from laminar.partition.hash_partitioner import HashPartitioner, runs
-from laminar.partition.hashing import VNODES_MAX
-from laminar.partition.partitioner import checked_nodes
+from laminar.partition.numbered_partitioner import PartitionNumbers, checked_numbers
+from laminar.partition.partitioner import Partitioner
+from laminar.partition.range_partitioner import Nulls
 from laminar.shuffle.aligner import Aligned
 from laminar.shuffle.arrow.codec import (
     ArrowData,
     SupportsArrowArray,
     SupportsArrowStream,
     batches_of,
+    copied,
+    empty_batch,
+    is_pyarrow,
     size_of,
     split_rows,
 )
-from laminar.shuffle.buffer.partition_buffer import BufferPool, PartitionBuffer
+from laminar.shuffle.buffer.partition_buffer import BufferPool, PartitionBuffer, schema_error
 from laminar.shuffle.exchange import Exchange
+from laminar.shuffle.routing import Key, Routing
 from laminar.wire.messages import Data, End
 
 _log = logging.getLogger(__name__)
@@ -59,39 +61,51 @@ class PartitionedShuffle:
     def __init__(
         self,
         node: NodeId,
-        exchange: Callable[[HashPartitioner], Exchange],
+        exchange: Callable[[Partitioner], Exchange],
         stall_warning_s: float,
         *,
-        by: str | Sequence[str],
+        by: Key | None,
         nodes: Sequence[str],
-        partitions: int,
+        partitions: int | None,
         memory_limit: int | str | BufferPool,
         spill_dir: str | os.PathLike[str] | None,
         hash: HashName,  # noqa: A002
+        boundaries: pa.RecordBatch | pa.Table | None = None,
+        nulls: Nulls = "at_end",
+        broadcast: bool = False,
+        gather: str | None = None,
+        schema: pa.Schema | None = None,
     ) -> None:
-        ids = sorted(checked_nodes(nodes))
-        if node not in ids:
-            raise ConfigError(f"nodes must include this node, {node}; got {', '.join(ids)}")
-        if type(partitions) is not int or not 1 <= partitions <= VNODES_MAX:
-            raise ConfigError(f"partitions must be 1 to {VNODES_MAX}, got {partitions!r}")
-        key, placement = [by] if isinstance(by, str) else by, np.arange(partitions) % len(ids)
-        self._partitioner = HashPartitioner(key, ids, partitions, placement=placement, hash=hash)
+        routing = Routing(
+            node,
+            nodes,
+            by=by,
+            partitions=partitions,
+            hash=hash,
+            boundaries=boundaries,
+            nulls=nulls,
+            broadcast=broadcast,
+            gather=gather,
+        )
+        if schema is not None and not isinstance(schema, pa.Schema):
+            raise ConfigError(f"schema must be a pyarrow.Schema, got {type(schema).__name__}")
+        self._routing, self._schema = routing, schema
         if not isinstance(memory_limit, BufferPool):
             try:
                 memory_limit = BufferPool(parse_size(memory_limit), spill_dir)
             except SpillError as error:  # only on this machine: its peers would wait forever
-                exchange(self._partitioner).fail(error)
+                exchange(routing.partitioner).fail(error)
                 raise
         elif spill_dir is not None:
             raise ConfigError("memory_limit is a BufferPool: pass spill_dir to the pool instead")
         self.pool = memory_limit
         """The memory budget. Pass it as ``memory_limit`` of another shuffle to share it."""
-        self.partitions = range(ids.index(node), partitions, len(ids))
+        self.partitions = routing.local
         """The partitions of this node."""
-        self._exchange = exchange(self._partitioner)
+        self._exchange = exchange(routing.partitioner)
         self.name = self._exchange.name
         self._stall_s = stall_warning_s
-        self._unfinished = set(ids)
+        self._unfinished = set(routing.nodes)
         self._buffer: PartitionBuffer | None = None
         self._failure: Exception | None = None
         self._open = self._schema_sent = self._finished = False
@@ -121,12 +135,13 @@ class PartitionedShuffle:
         finally:
             await self._free()
 
-    async def insert(self, data: Rows) -> None:
+    async def insert(self, data: Rows, partition: PartitionNumbers | None = None) -> None:
         """Send any Arrow data, or an iterable of it. Streams are read in a worker thread.
 
+        In a shuffle without a key, ``partition`` is that of all these rows, or has one per row.
         All nodes insert the same schema. Raises as :meth:`finish` does, and what ``data`` raises.
         """
-        steps = steps_of(data)
+        steps = self._steps(data, partition)
         with self._failing():
             if isinstance(data, pa.RecordBatch | pa.Table):
                 for step in steps:
@@ -134,6 +149,32 @@ class PartitionedShuffle:
             else:
                 while (batch := await anyio.to_thread.run_sync(next, steps, None)) is not None:
                     await self._send(batch)
+
+    def _steps(self, data: Rows, partition: PartitionNumbers | None) -> Iterator[pa.RecordBatch]:
+        """The rows of ``data`` as :meth:`_send` takes them. Runs in any thread."""
+        numbers = None
+        if partition is not None:
+            if not self._routing.takes_numbers:
+                raise ConfigError(f"shuffle {self.name!r} places rows itself: omit partition")
+            numbers = checked_numbers(partition, self._routing.count)
+        rows = 0
+        for batch in steps_of(data):
+            if self._schema is not None and not batch.schema.equals(self._schema):
+                raise schema_error(self._schema, batch.schema)
+            start, rows = rows, rows + len(batch)
+            if numbers is None or not numbers.ndim:
+                yield self._routing.outgoing(batch, numbers)
+            elif rows <= len(numbers):
+                yield self._routing.outgoing(batch, numbers[start:rows])
+            else:
+                break
+        if numbers is not None and numbers.ndim and rows != len(numbers):
+            found = "more" if rows > len(numbers) else f"{rows:,}"
+            raise ConfigError(f"partition has {len(numbers):,} values, but there are {found} rows")
+
+    async def _insert_step(self, batch: pa.RecordBatch) -> None:
+        with self._failing():
+            await self._send(batch)
 
     async def _send(self, batch: pa.RecordBatch) -> None:
         if not self._schema_sent:  # a node that gets no rows needs it too
@@ -151,6 +192,8 @@ class PartitionedShuffle:
         if self._finished:
             return
         with self._failing():
+            if self._schema is not None and not self._schema_sent:
+                await self._send(self._routing.outgoing(empty_batch(self._schema), None))
             await self._exchange.end()
             with anyio.move_on_after(self._stall_s):
                 await self._received.wait()
@@ -191,13 +234,21 @@ class PartitionedShuffle:
         Raises :class:`~laminar.errors.PartitionerMismatchError` unless they are co-partitioned.
         """
         inputs = (self, *others)
-        agreement = Agreement(self.name, self.name, self._partitioner, sends=False)
+        agreement = Agreement(self.name, self.name, self._routing.partitioner, sends=False)
         for each in inputs:
-            agreement.check(each.name, fingerprint(each._partitioner))
-            for number, column in enumerate(each._partitioner.columns, 1):
-                kind = each._result().schema.field(column).type
-                agreement.check(each.name, key_classes(number, kind, each._partitioner.hash))
+            for fingerprint in each._routing.fingerprints(each._result().schema):
+                agreement.check(each.name, fingerprint)
         return ((p, [each.reader(p) for each in inputs]) for p in self.partitions)
+
+    @property
+    def partition_rows(self) -> dict[int, int]:
+        """The rows of each local partition that has any, after :meth:`finish`."""
+        return dict(sorted(self._result().rows.items()))
+
+    @property
+    def partition_bytes(self) -> dict[int, int]:
+        """Their estimated size in memory, whether or not they are spilled."""
+        return dict(sorted(self._result().size_bytes.items()))
 
     @property
     def spilled_bytes(self) -> int:
@@ -211,7 +262,7 @@ class PartitionedShuffle:
         if self._buffer is None:
             raise SchemaError(
                 f"shuffle {self.name!r} has no schema because no node inserted anything; "
-                "insert schema.empty_table() for an empty input"
+                "pass schema= to node.shuffle, or insert schema.empty_table()"
             )
         return self._buffer
 
@@ -244,12 +295,12 @@ class PartitionedShuffle:
         return batches
 
     def _store(self, batches: list[pa.RecordBatch]) -> None:
-        buffer = self._buffer = self._buffer or self.pool.buffer(batches[0].schema)
         for batch in batches:
             # A local part is a slice, which would keep the other nodes' rows in memory.
             pins = batch.num_rows and batch.get_total_buffer_size() > size_of(batch)
-            own = gather_rows(batch, np.arange(batch.num_rows)) if pins else batch
-            buffer.add(own, runs(self._partitioner.vnodes(own)))
+            rows, runs = self._routing.incoming(copied(batch) if pins else batch)
+            self._buffer = self._buffer or self.pool.buffer(rows.schema)
+            self._buffer.add(rows, runs)
 
     # -- failure ---------------------------------------------------------------------------
 
@@ -290,4 +341,5 @@ def steps_of(data: Rows) -> Iterator[pa.RecordBatch]:
     )
     for each in cast("Iterable[ArrowData]", data if many else [data]):
         for batch in batches_of(each):
-            yield from (piece.rows for piece in split_rows(batch, STEP_BYTES, sys.maxsize))
+            for piece in split_rows(batch, STEP_BYTES, sys.maxsize):
+                yield piece.rows if is_pyarrow(each) else copied(piece.rows)

@@ -38,7 +38,7 @@ from laminar.net.tasks import leave
 from laminar.net.tcp import TcpNetwork
 from laminar.net.tls import TlsNetwork
 from laminar.security.keyring import Keyring
-from laminar.shuffle.arrow.codec import single_batch
+from laminar.shuffle.arrow.codec import copied, single_batch
 from laminar.shuffle.fan_out import collect, raise_failures
 from laminar.shuffle.outbound.broadcast import Sendable, check_message
 from laminar.shuffle.outbound.connection import Link
@@ -216,7 +216,7 @@ class ShuffleSender:
                 raise UnknownPeerError(_unknown(peer))
             link = self._start_link(peer)
         if isinstance(message, Data) and _is_foreign(message):
-            message = Data(single_batch(message.batch), message.channel, message.vnode)
+            message = Data(copied(single_batch(message.batch)), message.channel, message.vnode)
         if not link.offer(message):
             raise Backpressure(f"no credit for {peer} on {message.channel!r}")
 

@@ -10,9 +10,8 @@ import pyarrow as pa
 import pyarrow.types as pat
 
 from laminar.errors import UnsupportedKeyError
-from laminar.io.nested import children, is_text, storage
 from laminar.partition.buckets import DECIMAL_DIGITS_MAX
-from laminar.partition.fingerprint import hash_classes
+from laminar.partition.fingerprint import keys_meet
 
 _EXACT_IN_FLOAT64_BITS: Final = 53
 
@@ -31,7 +30,7 @@ def aligned(
         typed = [name for name in fields if not pat.is_null(fields[name].type)]
         typed = [name for name in typed if name not in empty] or typed[:1]
         kinds = [_decoded(fields[name].type) for name in typed] or [pa.null()]
-        alike = _hash_alike(kinds)
+        alike = keys_meet(kinds)
         common = kinds[0] if alike else _common(kinds)
         if common is None:
             found = ", ".join(f"{name}.{it.name} is {it.type}" for name, it in fields.items())
@@ -48,30 +47,6 @@ def aligned(
 
 def _decoded(kind: Any) -> Any:
     return kind.value_type if pat.is_dictionary(kind) else kind
-
-
-def _hash_alike(kinds: Sequence[Any]) -> bool:
-    classes = [(hash_classes(kind, "laminar"), _meaning(kind)) for kind in kinds]
-    return all(other == classes[0] for other in classes) and not _parses_text(kinds)
-
-
-def _parses_text(kinds: Sequence[Any]) -> bool:
-    """Whether text meets a binary extension type, such as UUID, which engines parse it into."""
-    if any(is_text(storage(kind)) for kind in kinds):
-        return any(
-            isinstance(kind, pa.BaseExtensionType) and not is_text(storage(kind)) for kind in kinds
-        )
-    nested = zip(*(children(storage(kind)).values() for kind in kinds), strict=False)
-    return any(_parses_text([field.type for field in fields]) for fields in nested)
-
-
-def _meaning(kind: Any) -> object:
-    """What engines compare by and the hash ignores: a time zone, and names in a struct."""
-    if pat.is_struct(kind):
-        return [(field.name, _meaning(field.type)) for field in kind]
-    if hasattr(kind, "value_type"):
-        return _meaning(kind.value_type)
-    return bool(getattr(kind, "tz", None))
 
 
 def _common(kinds: Sequence[Any]) -> Any:

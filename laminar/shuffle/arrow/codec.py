@@ -12,11 +12,12 @@ import io
 from collections.abc import Callable, Iterator
 from typing import Literal, NamedTuple, Protocol, cast, runtime_checkable
 
+import numpy as np
 import pyarrow as pa
 
 from laminar.config import Compression
 from laminar.errors import BatchTooLargeError, ProtocolError
-from laminar.partition.gather import no_rows
+from laminar.partition.gather import gather_rows, no_rows
 from laminar.shuffle.arrow.compaction import dragging_columns, trim
 from laminar.shuffle.arrow.decompression_limit import inflated_bytes
 from laminar.shuffle.arrow.ipc_limits import UNREADABLE, check_carried
@@ -64,8 +65,7 @@ def batches_of(data: ArrowData) -> Iterator[pa.RecordBatch]:
             empty = False
             yield batch
         if empty:  # deliver the schema even without rows
-            columns = [no_rows(field.type) for field in reader.schema]
-            yield pa.RecordBatch.from_arrays(columns, schema=reader.schema)
+            yield empty_batch(reader.schema)
     elif isinstance(data, SupportsArrowArray):
         yield pa.record_batch(data)
     else:
@@ -73,6 +73,26 @@ def batches_of(data: ArrowData) -> Iterator[pa.RecordBatch]:
             f"expected a pyarrow.RecordBatch or an object with the Arrow PyCapsule interface "
             f"(polars, pandas, DuckDB), got {type(data).__name__}"
         )
+
+
+def empty_batch(schema: pa.Schema) -> pa.RecordBatch:
+    """A batch without rows, of any schema."""
+    return pa.RecordBatch.from_arrays(list(map(no_rows, schema.types)), schema=schema)
+
+
+def batches_to_send(data: ArrowData) -> Iterator[pa.RecordBatch]:
+    """Like :func:`batches_of`, but the caller may change its frame while these are queued."""
+    return batches_of(data) if is_pyarrow(data) else map(copied, batches_of(data))
+
+
+def is_pyarrow(data: object) -> bool:
+    """Whether ``data`` is immutable: converting a frame may share the memory of numpy arrays."""
+    return isinstance(data, pa.RecordBatch | pa.Table | pa.RecordBatchReader)
+
+
+def copied(batch: pa.RecordBatch) -> pa.RecordBatch:
+    """The rows of ``batch`` in buffers of their own; dictionaries are shared."""
+    return gather_rows(batch, np.arange(batch.num_rows)) if batch.num_columns else batch
 
 
 def _reader_of(data: pa.Table | SupportsArrowStream) -> pa.RecordBatchReader:

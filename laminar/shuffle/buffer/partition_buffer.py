@@ -22,8 +22,7 @@ from typing import Any, Final, Self
 import pyarrow as pa
 
 from laminar.errors import ClosedError, ConfigError, SchemaError, SpillError
-from laminar.partition.gather import no_rows
-from laminar.shuffle.arrow.codec import any_type, concat, has_dictionaries, size_of
+from laminar.shuffle.arrow.codec import any_type, concat, empty_batch, has_dictionaries, size_of
 from laminar.shuffle.arrow.compaction import trim
 from laminar.shuffle.arrow.ipc_limits import check_carried
 from laminar.shuffle.buffer.row_buffer import Holding, Run, pieces
@@ -119,7 +118,7 @@ class PartitionBuffer:
         ``SchemaError`` for another schema and ``SpillError`` if the disk is full.
         """
         if not batch.schema.equals(self.schema):
-            raise _schema_error(self.schema, batch.schema)
+            raise schema_error(self.schema, batch.schema)
         runs = [run for run in runs if run[2] > run[1]]
         row_bytes = size_of(batch) / max(1, batch.num_rows)
         with self._pool._lock:
@@ -215,7 +214,7 @@ def reader_of(schema: pa.Schema, batches: Iterator[pa.RecordBatch]) -> pa.Record
 
     def padded() -> Iterator[pa.RecordBatch]:
         if (first := next(batches, None)) is None:
-            first = pa.RecordBatch.from_arrays(list(map(no_rows, schema.types)), schema=schema)
+            first = empty_batch(schema)
         yield first
         del first
         yield from batches
@@ -264,7 +263,7 @@ def _dictionary_buffers(array: Any) -> Iterator[pa.Buffer]:
         yield from _dictionary_buffers(array.values)
 
 
-def _schema_error(expected: pa.Schema, found: pa.Schema) -> SchemaError:
+def schema_error(expected: pa.Schema, found: pa.Schema) -> SchemaError:
     """Name only the first difference: peers receive a truncated message."""
     pairs = enumerate(zip_longest(expected, found), 1)
     number, old, new = next(

@@ -28,7 +28,7 @@ from laminar.errors import (
 )
 from laminar.model import Incarnation, NodeId
 from laminar.net.stream import ByteStream, Network
-from laminar.shuffle.arrow.codec import batches_of
+from laminar.shuffle.arrow.codec import batches_to_send
 from laminar.shuffle.outbound.broadcast import Sendable, SharedData
 from laminar.shuffle.outbound.channel import OutboundChannel
 from laminar.shuffle.outbound.connector import Connector
@@ -183,7 +183,7 @@ class Link:
         )
 
     async def _send_batch(self, channel: OutboundChannel, message: Data) -> None:
-        for batch in batches_of(message.batch):
+        for batch in batches_to_send(message.batch):
             channel.check_schema(batch.schema)  # fail before waiting for credit
             for piece in list(self.session.pieces(batch)):  # an oversized row fails before any send
                 offer = partial(self.session.offer_piece, channel, piece, message.vnode)
