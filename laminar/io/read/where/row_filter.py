@@ -98,7 +98,7 @@ class RowFilter:
     def _bind(self) -> tuple[Engine, Node]:
         if len({column.lower() for column in self.columns}) < len(self.columns):
             raise SqlError("the names of two columns differ only in case")
-        engine = Engine(_time_zone(self._schema))
+        engine = Engine(time_zone(self._schema))
         tree = engine.parse(self._where)
         narrow = {field.name for field in self._schema if has_nanoseconds(field.type)}
         if sum(_clamp(node, narrow) for node in descendants(tree)):
@@ -191,7 +191,7 @@ def _clamp(node: Node, narrow: set[str]) -> int:
     return clamped
 
 
-def _time_zone(schema: pa.Schema) -> str:
+def time_zone(schema: pa.Schema) -> str:
     """The zone of the condition's columns, in which literals and date parts are interpreted."""
     kinds: list[Any] = list(schema.types)
     for kind in kinds:

@@ -42,7 +42,7 @@ class Engine:
 
         self._errors = duckdb.Error
         self._connection: Any = duckdb.connect(config=_SETTINGS)
-        self._query(f"SET TimeZone = {_literal(zone)}")
+        self._query(f"SET TimeZone = {literal(zone)}")
         self._query("SET error_on_division_by_zero = false; SET enable_progress_bar = false")
         self._template = self._statement("SELECT 1")
 
@@ -59,9 +59,9 @@ class Engine:
         """The SQL of a syntax tree."""
         if node.get("literal", {}).get("kind") in ("INTEGER", "STRING"):  # saves a query
             text = node["literal"]["text"]
-            return _literal(text) if node["literal"]["kind"] == "STRING" else f"({text})"
+            return literal(text) if node["literal"]["kind"] == "STRING" else f"({text})"
         self._template["statements"][0]["node"]["select_list"] = [node]
-        (sql,) = self._query(f"SELECT json_deserialize_sql({_literal(json.dumps(self._template))})")
+        (sql,) = self._query(f"SELECT json_deserialize_sql({literal(json.dumps(self._template))})")
         return f"({sql.removeprefix('SELECT ')})"
 
     def evaluate(self, expression: str, rows: Any) -> Any:
@@ -93,7 +93,7 @@ class Engine:
         return impure
 
     def _statement(self, sql: str) -> Node:
-        (text,) = self._query(f"SELECT json_serialize_sql({_literal(sql)})")
+        (text,) = self._query(f"SELECT json_serialize_sql({literal(sql)})")
         parsed: Node = json.loads(text)
         if parsed["error"]:
             raise SqlError(parsed["error_message"].partition("\n")[0])
@@ -142,6 +142,6 @@ def identifier(name: str) -> str:
     return '"' + name.replace('"', '""') + '"'
 
 
-def _literal(text: str) -> str:
+def literal(text: str) -> str:
     """A quoted string. Binding a parameter instead would import pandas."""
     return "'" + text.replace("'", "''") + "'"
