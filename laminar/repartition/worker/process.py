@@ -12,6 +12,7 @@ import platform
 import sys
 import threading
 import traceback
+from contextlib import suppress
 from functools import partial
 from pathlib import Path
 from typing import BinaryIO, NoReturn
@@ -186,7 +187,8 @@ def fail(error: BaseException, out: BinaryIO) -> NoReturn:
 
 def leave(code: int) -> NoReturn:
     """Exit immediately, without waiting for threads."""
-    sys.stdout.flush()
+    with suppress(OSError, ValueError):  # the driver is gone, or user code has closed the stream
+        sys.stdout.flush()
     sys.stderr.flush()
     os._exit(code)
 
