@@ -9,8 +9,7 @@ import traceback
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import contextmanager
 from dataclasses import dataclass, field
-from functools import cache
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 from laminar.errors import ConfigError, FunctionError, LaminarError
 from laminar.hosting.worker_output import log_levels, set_log_levels
@@ -92,23 +91,13 @@ class Query:
     """A DuckDB query in which each input is a table."""
 
     sql: str
+    per_partition: bool = False
+    """Whether the user intends clauses that would give another result over all rows."""
 
-    def __call__(self, /, **inputs: pa.RecordBatchReader) -> Any:
-        """Bind the query to one partition; it runs when the result is read."""
-        connection = _shared_database().cursor()
-        if [one.type.name for one in connection.extract_statements(self.sql)] != ["SELECT"]:
-            connection = _database()  # tables and settings must not reach the next partition
-        for name, reader in inputs.items():
-            connection.register(name, reader.read_all())  # a query may scan an input twice
-        return connection.sql(self.sql)
+    def __call__(self, /, **inputs: pa.RecordBatchReader) -> Iterator[pa.RecordBatch]:
+        """Run the query on one partition, with default settings; a job plans its own."""
+        from laminar.repartition.map_sql.database import Database
+        from laminar.repartition.protocol import QueryPlan
 
-
-def _database() -> Any:
-    import duckdb
-
-    settings: Any = {"threads": 1, "python_enable_replacements": False}
-    return duckdb.connect(config=settings)
-
-
-_shared_database = cache(_database)
-"""Opening a database and faulting in its memory takes as long as a join of one partition."""
+        with Database(QueryPlan()) as database:
+            yield from database.run(self.sql, inputs, 1 << 30)

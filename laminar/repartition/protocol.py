@@ -134,6 +134,20 @@ class InputPlan:
     """The packed schema that the function receives."""
     shuffled: bool
     """If not, it is broadcast or already partitioned, and each worker reads what it needs."""
+    select: tuple[str, ...] | None = None
+    """The columns that a query needs, if they are fewer than the user selected."""
+
+
+@dataclass(frozen=True, slots=True)
+class QueryPlan:
+    """How workers run the query of ``laminar map``."""
+
+    time_zone: str = "UTC"
+    schema: str = ""
+    """The packed schema of the result; empty if it is known only once the query has run."""
+    origins: tuple[tuple[str, int] | None, ...] = ()
+    """For each result column that keeps its type: its input, and its position there."""
+    warnings: tuple[str, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)
@@ -143,6 +157,7 @@ class ComputePlan:
     hash: HashName
     partitions: int
     inputs: tuple[InputPlan, ...]
+    query: QueryPlan | None = None
 
     def for_workers(self) -> ComputePlan:
         """Without the splits that the scheduler hands out."""
@@ -300,6 +315,7 @@ class Computing:
     """The function is about to run on this partition."""
 
     partition: int
+    warnings: tuple[str, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)

@@ -50,7 +50,7 @@ def job_spec(arguments: argparse.Namespace, size: WorkerSize) -> JobSpec:
         where={name: " and ".join(map("({})".format, parts)) for name, parts in conditions.items()},
     )
     return compute_spec(
-        Query(utf8(arguments.sql, "--sql")),
+        Query(utf8(arguments.sql, "--sql"), arguments.per_partition),
         inputs,
         arguments.partitions,
         size,

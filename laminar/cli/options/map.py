@@ -16,7 +16,8 @@ Partition the inputs by key, run a DuckDB query ONCE PER PARTITION, and concaten
 The output equals that of one query over all rows if rows with different keys never interact:
 filters, projections, joins on the key, and GROUP BY, DISTINCT or window PARTITION BY clauses that
 include the whole key. Anything else, such as a global count(*), ORDER BY or LIMIT, applies to each
-partition separately. Laminar does not check this.
+partition separately and causes a warning; `laminar sql` runs such a query over all rows. Only the
+columns that the query uses are read.
 """
 
 EXAMPLES: Final = """\
@@ -44,6 +45,11 @@ def register(add_parser: Adder) -> None:
     parser.set_defaults(dry_run=False, split_hot_keys=False)
     add = parser.add_argument
     add("--sql", required=True, metavar="QUERY", help="the query; each input is a table")
+    add(
+        "--per-partition",
+        action="store_true",
+        help="do not warn about clauses that apply to each partition separately",
+    )
     for option, metavar, text in (
         ("input", "NAME=PATH", "a file, folder, glob, table or URI; a NAME may have several"),
         ("by", "NAME=COL[,COL]", "the key of an input"),

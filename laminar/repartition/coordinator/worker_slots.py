@@ -18,9 +18,11 @@ from laminar.hosting.supervisor import (
     supervise,
 )
 from laminar.repartition.protocol import (
+    Computing,
     FromWorker,
     LinkFailing,
     Membership,
+    Planned,
     ToWorker,
     Unreachable,
     decode,
@@ -85,7 +87,10 @@ class WorkerSlots:
         event = await self.supervisor.next_event()
         member = self._by_worker[event.worker]
         if isinstance(event, Message):
-            return member, cast(FromWorker, decode(event.line))
+            message = cast(FromWorker, decode(event.line))
+            for warning in _warnings(message):
+                self.supervisor.on_warning(warning)
+            return member, message
         if isinstance(event, Exited):
             member.address = ""
         return member, event
@@ -101,6 +106,12 @@ class WorkerSlots:
     async def stop(self) -> None:
         """Shut down the finished workers."""
         await self.supervisor.stop(member.worker for member in self.members)
+
+
+def _warnings(message: FromWorker) -> tuple[str, ...]:
+    if isinstance(message, Planned) and message.compute and message.compute.query:
+        return message.compute.query.warnings
+    return message.warnings if isinstance(message, Computing) else ()
 
 
 @asynccontextmanager

@@ -20,7 +20,7 @@ from laminar.io.read.sources import Kinds
 from laminar.io.schema import pack_schema, physical_schema, selected, unpack_schema
 from laminar.partition.hash_names import HashName
 from laminar.partition.hash_partitioner import HashPartitioner
-from laminar.repartition.function import Query, user_code
+from laminar.repartition.function import Query
 from laminar.repartition.planner.key_types import aligned
 from laminar.repartition.planner.planning import check_apart, make_plan
 from laminar.repartition.planner.split_reader import SplitReader
@@ -37,6 +37,9 @@ EXPANSION: Final = 4
 
 SAMPLED_SPLITS: Final = 8
 
+OVERPARTITIONED_MAX: Final = 4
+"""A small input is read in place if it has up to this multiple of the default partition count."""
+
 Partitioning = tuple[HashName, int]
 
 
@@ -48,18 +51,22 @@ def plan_compute(spec: JobSpec, compute: Compute, *, cautious: bool = False) -> 
     specs = spec.input_specs
     files = _input_files(spec, specs)
     plans = {name: _plan_input(name, one, cautious) for name, one in specs.items()}
-    stored = {
-        name: physical_schema(
-            selected(unpack_schema(plan.layout.schema), specs[name].reading.select), ()
-        )
-        for name, plan in plans.items()
-    }
+    function = compute.function.load()  # fail before the shuffle if it does not load
+    needed: dict[str, tuple[str, ...]] = {}
+    if isinstance(function, Query):
+        from laminar.repartition.planner import query_plan  # DuckDB is slow to import
+
+        needed = query_plan.needed_columns(function, spec, _stored_schemas(specs, plans))
+        for name, columns in needed.items():
+            specs[name] = with_select(specs[name], columns)
+            plans[name] = _plan_input(name, specs[name], cautious)
+    stored = _stored_schemas(specs, plans)
     keys = {name: one.by for name, one in specs.items() if one.by}
     try:
         schemas = aligned(stored, keys)
     except UnsupportedKeyError:  # the types of an input without rows are often guesses
         schemas = aligned(stored, keys, [it for it in keys if _is_empty(specs[it], plans[it])])
-    _check_function(compute, schemas)
+    query = query_plan.plan_query(function, spec, schemas) if isinstance(function, Query) else None
 
     sizes = {name: estimated_bytes(plans[name].splits, plans[name].layout) for name in keys}
     existing = {
@@ -69,14 +76,17 @@ def plan_compute(spec: JobSpec, compute: Compute, *, cautious: bool = False) -> 
         if (found := _partitioning(specs[name], plans[name], files[name]))
     }
     key_types = {tuple(selected(schemas[name], by).types) for name, by in keys.items()}
-    usable = [found for found in existing.values() if found[0] == "laminar" or len(key_types) == 1]
-    chosen = _choose(spec, compute, sum(sizes.values()), usable)
+    usable = {
+        name: it for name, it in existing.items() if it[0] == "laminar" or len(key_types) == 1
+    }
+    chosen = _choose(spec, compute, sizes, usable)
 
     inputs, notes = [], []
     for name, plan in plans.items():
         in_place = existing.get(name) == chosen
         shuffled = name in keys and not in_place
-        inputs.append(InputPlan(plan.layout, plan.splits, pack_schema(schemas[name]), shuffled))
+        schema = pack_schema(schemas[name])
+        inputs.append(InputPlan(plan.layout, plan.splits, schema, shuffled, needed.get(name)))
         notes += [f"input {name!r}: {note}" for note in plan.notes]
         if in_place:
             notes.append(f"input {name!r} is already partitioned by its key and is not shuffled")
@@ -95,7 +105,12 @@ def plan_compute(spec: JobSpec, compute: Compute, *, cautious: bool = False) -> 
         size_bytes=sum(plan.size_bytes for plan in moved),
         notes=tuple(notes),
     )
-    return Planned(totals, ComputePlan(*chosen, tuple(inputs)))
+    return Planned(totals, ComputePlan(*chosen, tuple(inputs), query))
+
+
+def with_select(spec: JobSpec, columns: tuple[str, ...] | None) -> JobSpec:
+    """The spec of an input that reads only ``columns``, if there are any."""
+    return replace(spec, reading=replace(spec.reading, select=columns)) if columns else spec
 
 
 def estimated_bytes(splits: Iterable[Split], layout: Layout) -> float:
@@ -134,31 +149,36 @@ def _plan_input(name: str, spec: JobSpec, cautious: bool) -> Plan:
         raise type(error)(f"input {name!r}: {error}") from error
 
 
+def _stored_schemas(specs: dict[str, JobSpec], plans: dict[str, Plan]) -> dict[str, pa.Schema]:
+    return {
+        name: physical_schema(
+            selected(unpack_schema(plan.layout.schema), specs[name].reading.select), ()
+        )
+        for name, plan in plans.items()
+    }
+
+
 def _is_empty(spec: JobSpec, plan: Plan) -> bool:
     with closing(SplitReader(spec, plan.layout, spec.by)) as reader:
         return not any(len(batch) for split in plan.splits for batch in reader.batches(split))
 
 
-def _check_function(compute: Compute, schemas: dict[str, pa.Schema]) -> None:
-    """Fail before the shuffle if the function does not load or a query does not bind."""
-    function = compute.function.load()
-    if isinstance(function, Query):
-        empty = {name: pa.RecordBatchReader.from_batches(one, []) for name, one in schemas.items()}
-        with user_code("the query is invalid", function):
-            if function(**empty) is None:
-                raise ConfigError("--sql must end with a query that returns rows")
-
-
 def _choose(
-    spec: JobSpec, compute: Compute, size_bytes: float, existing: Iterable[Partitioning]
+    spec: JobSpec, compute: Compute, sizes: dict[str, float], existing: dict[str, Partitioning]
 ) -> Partitioning:
     """The first existing partitioning that suits the job, or a new one."""
     if not compute.choose_partitions:
-        suited = (one for one in existing if one[1] == spec.partitions)
+        suited = (one for one in existing.values() if one[1] == spec.partitions)
         return next(suited, ("laminar", spec.partitions))
-    suited = (one for one in existing if one[1] > max(1, size_bytes / spec.memory_limit_bytes))
-    count = default_partitions(size_bytes, spec.workers, spec.memory_limit_bytes)
-    return next(suited, ("laminar", count))
+    total = sum(sizes.values())
+    count = default_partitions(total, spec.workers, spec.memory_limit_bytes)
+    for one in existing.values():
+        in_place = sum(sizes[name] for name, other in existing.items() if other == one)
+        # Partitions of an unusual size must save most of the shuffle.
+        usual = count <= one[1] <= OVERPARTITIONED_MAX * count
+        if one[1] > max(1, total / spec.memory_limit_bytes) and (usual or 2 * in_place >= total):
+            return one
+    return "laminar", count
 
 
 def _partitioning(spec: JobSpec, plan: Plan, files: list[str]) -> Partitioning | None:

@@ -7,9 +7,10 @@ from typing import Any, Final
 
 import pyarrow as pa
 
-from laminar.errors import FunctionError
+from laminar.errors import FunctionError, OutputError
 from laminar.io.commit.tables import as_stored, open_table
 from laminar.io.hive import check_folders
+from laminar.io.nested import leaves
 from laminar.io.read.plan import Layout
 from laminar.io.schema import check_columns, pack_schema
 from laminar.io.write.derived import with_derived
@@ -45,5 +46,27 @@ def result_layout(spec: JobSpec, first: pa.RecordBatch) -> tuple[Layout, tuple[s
         if getattr(schema.field(key.column).type, "ordered", False):
             column: Any = first.column(key.column)
             categories[key.column] = column.dictionary.cast(pa.string()).to_pylist()
-    notes = check_writable(schema, (), spec.output_format, spec.codec)
+    notes = check_result_types(spec, schema)
     return Layout(pack_schema(schema), (), 0.0, categories=categories), notes
+
+
+def check_result_types(spec: JobSpec, schema: pa.Schema) -> tuple[str, ...]:
+    """Notes on types that the output format changes.
+
+    Raises :class:`~laminar.errors.OutputError`, which names a column that it cannot store.
+    """
+    try:
+        return check_writable(schema, (), spec.output_format, spec.codec)
+    except OutputError:
+        for field in schema:
+            try:
+                check_writable(pa.schema([field]), (), spec.output_format, "none")
+            except OutputError as error:
+                remedy = "cast it to another type"
+                if any(pa.types.is_interval(leaf.type) for leaf in leaves([field])):
+                    remedy = "convert the interval to seconds, in DuckDB with epoch()"
+                raise OutputError(
+                    f"column {field.name!r} of {RESULT} is {field.type}, which cannot be written "
+                    f"as {spec.output_format}: {remedy}"
+                ) from error
+        raise

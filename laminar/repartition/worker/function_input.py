@@ -17,12 +17,14 @@ from laminar.io.read.text.long_records import PROCESS_LOCK
 from laminar.io.schema import conform, physical_schema, unpack_schema
 from laminar.partition.hash_names import HashName
 from laminar.partition.hash_partitioner import HashPartitioner
+from laminar.repartition.planner.compute_plan import with_select
 from laminar.repartition.planner.split_reader import SplitReader
 from laminar.repartition.protocol import InputPlan
 from laminar.repartition.spec import JobSpec
+from laminar.repartition.worker.function_reader import InputReader
 from laminar.repartition.worker.heavy_hitters import HeavyHitters
 from laminar.shuffle.arrow.codec import size_of
-from laminar.shuffle.buffer.partition_buffer import BufferPool, reader_of
+from laminar.shuffle.buffer.partition_buffer import BufferPool
 
 SAMPLED_ROWS: Final = 50_000
 """Approximate sample size when an oversized partition is searched for a hot key."""
@@ -41,7 +43,7 @@ class FunctionInput:
         self.shuffled = plan.shuffled
         self.error: LaminarError | None = None
         """Why a read failed; the function may have wrapped or ignored the exception."""
-        self._spec = spec
+        self._spec = with_select(spec, plan.select)
         self._plan = plan
         self._hash = hash_name
         self._scratch = pool.spill_dir
@@ -78,19 +80,18 @@ class FunctionInput:
                         f"{limit // MIB:,} MiB: partition it by a key, or raise the limit"
                     )
 
-    def check(self, partition: int) -> int:
-        """Verify that a partition can be passed to the function; returns its size in bytes."""
+    def check(self, partition: int) -> tuple[int, str | None]:
+        """Verify a partition; returns its size in bytes, and a warning if it has a hot key."""
         if not self._spec.by:
-            return max(self._broadcast_bytes, self.buffer.size_bytes[0])
+            return max(self._broadcast_bytes, self.buffer.size_bytes[0]), None
         rows, size = self.buffer.rows[partition], self.buffer.size_bytes[partition]
         if self._in_place:
             rows = self._verified_rows(partition)
             size = round(rows * self._plan.layout.row_bytes)
         elif rows * self._plan.layout.row_bytes > self._spec.memory_limit_bytes:
             size = max(size, sum(map(self._decoded_bytes, self._rows(partition))))
-        if size > self._spec.memory_limit_bytes:
-            self._refuse_hot_key(partition, rows, size)
-        return size
+        oversized = size > self._spec.memory_limit_bytes
+        return size, self._hot_key(partition, rows, size) if oversized else None
 
     def reader(self, partition: int) -> pa.RecordBatchReader:
         """The function's argument."""
@@ -103,7 +104,7 @@ class FunctionInput:
                 self.error = error
                 raise
 
-        return reader_of(self._schema, batches())
+        return InputReader(self.name, self._schema, batches)
 
     def _decoded_bytes(self, batch: pa.RecordBatch) -> int:
         """The size that the function sees; the buffer keeps repeated text dictionary-encoded."""
@@ -139,7 +140,7 @@ class FunctionInput:
                 )
         return rows
 
-    def _refuse_hot_key(self, partition: int, rows: int, size: int) -> None:
+    def _hot_key(self, partition: int, rows: int, size: int) -> str | None:
         limit = self._spec.memory_limit_bytes
         sample = HeavyHitters(self._spec.by, every=rows // SAMPLED_ROWS | 1)
         for batch in self._rows(partition):
@@ -147,9 +148,10 @@ class FunctionInput:
         for key, count in sample.top().items():
             share = count / sample.rows
             if size * share > limit:
-                raise InputError(
-                    f"input {self.name!r} has a hot key, {key}, in partition {partition}: about "
-                    f"{rows * share:,.0f} rows and {size * share / MIB:,.0f} MiB, above the memory "
-                    f"limit of {limit // MIB:,} MiB. Raise the limit, filter the key out, or add a "
-                    "column to the key"
+                return (
+                    f"warning: input {self.name!r} has a hot key, {key}, in partition {partition}: "
+                    f"about {rows * share:,.0f} rows and {size * share / MIB:,.0f} MiB, above the "
+                    f"memory limit of {limit // MIB:,} MiB. Its rows stream from disk; if the job "
+                    "is slow or runs out of memory, filter the key out, or add a column to the key"
                 )
+        return None

@@ -2,11 +2,13 @@
 
 import sys
 import threading
+from contextlib import suppress
 
-import anyio
+import duckdb
 import pandas as pd
 import polars as pl
 import pyarrow as pa
+import pyarrow.dataset as ds
 import pyarrow.parquet as pq
 import pytest
 
@@ -14,72 +16,15 @@ from laminar import HashPartitioner, LaminarError, map_partitions
 from laminar.errors import ConfigError, FunctionError, InputError, UnsupportedKeyError
 from laminar.hosting.cores import WorkerSize
 from laminar.io.input_options import InputOptions
-from laminar.io.memory_budget import MIB, divide
+from laminar.io.memory_budget import MIB
 from laminar.io.naming import part_name
 from laminar.io.output_options import OutputOptions
-from laminar.io.write.part_files import part_files
-from laminar.partition.hash_partitioner import runs
-from laminar.repartition.coordinator.results import Results
 from laminar.repartition.function import Query
 from laminar.repartition.map_partitions import compute_spec, named_inputs
 from laminar.repartition.planner.compute_plan import default_partitions, plan_compute
 from laminar.repartition.planner.key_types import aligned
-from laminar.repartition.protocol import Assignment
-from laminar.repartition.worker.function_sink import FunctionSink
+from laminar.repartition.worker.function_reader import InputReader
 from tests.repartition.compute.queries import ALL, KEYS, expected, found, write_inputs
-
-
-@pytest.fixture
-def anyio_backend():
-    return "asyncio"
-
-
-@pytest.fixture
-def rows(tmp_path):
-    pq.write_table(pa.table({"k": range(20)}), tmp_path / "rows.parquet")
-    return {"rows": tmp_path / "rows.parquet"}
-
-
-@pytest.fixture
-def compute(tmp_path, monkeypatch):
-    monkeypatch.setattr(sys, "path", sys.path[:])
-
-    async def run(function, inputs, by="k", broadcast=(), partitions=3, held=64 * MIB, **options):
-        out = tmp_path / "out"
-        out.mkdir()
-        named = named_inputs(
-            {name: (str(it),) for name, it in inputs.items()}, by, broadcast, InputOptions()
-        )
-        spec = compute_spec(
-            function, named, partitions, WorkerSize(1, 1, 64 * MIB), out=out, **options
-        )
-        planned, results = plan_compute(spec, spec.compute), Results()
-        job = Assignment(spec, planned.plan.layout, out, "ab", ("",), (1,))
-        sink = FunctionSink(
-            0,
-            job,
-            spec.compute.function,
-            planned.compute,
-            divide(held, 1),
-            part_files(out),
-            lambda message: results.add(0, message),
-        )
-        for source, splits in planned.packs(1):
-            keys = HashPartitioner(named[source].by, ["a"], partitions, hash=planned.compute.hash)
-            read = sink.inputs[source].split_reader()
-            for batch in (one for split in splits for one in read(split)):
-                ((_, part),) = keys.split(batch)
-                sink.hold(source, part, runs(keys.vnodes(part)))
-                await sink.drain()
-        try:
-            async with anyio.create_task_group() as tasks:
-                sink.start(tasks)
-                await sink.finish()
-        except ExceptionGroup as group:
-            raise group.exceptions[0] from None
-        return results
-
-    return run
 
 
 async def test_spilled_inputs_give_the_same_result(compute, tmp_path):
@@ -99,6 +44,9 @@ async def test_spilled_inputs_give_the_same_result(compute, tmp_path):
         lambda rows: pl.DataFrame(rows).lazy(),
         lambda rows: rows.read_pandas().sample(frac=1, random_state=0),
         lambda rows: pd.DataFrame(index=rows.read_pandas()["k"]),
+        lambda rows: rows.read_pandas()["k"],
+        lambda rows: pl.DataFrame(rows)["k"],
+        lambda rows: pl.DataFrame(rows).to_struct(),
     ],
 )
 async def test_any_arrow_data_is_a_result(compute, rows, tmp_path, function):
@@ -161,19 +109,13 @@ async def test_invalid_results_are_named(compute, rows, function, why):
         await compute(function, rows)
 
 
-@pytest.mark.parametrize(
-    ("broadcast", "why"),
-    [([], "input 'big' has a hot key, k = 7, in"), (["big"], "broadcast input 'big' exceeds")],
-)
-async def test_what_exceeds_the_memory_limit_is_named(compute, rows, tmp_path, broadcast, why):
+async def test_a_broadcast_input_that_exceeds_the_memory_limit_is_named(compute, rows, tmp_path):
     batch = pa.record_batch({"k": [7] * 1000 + [8], "text": ["x" * 1000] * 1001})
     with pa.ipc.new_file(tmp_path / "big.arrow", batch.schema) as file:
         for _ in range(70):
             file.write(batch)
-    with pytest.raises(InputError, match=why):
-        await compute(
-            lambda rows, big: None, rows | {"big": tmp_path / "big.arrow"}, "k", broadcast
-        )
+    with pytest.raises(InputError, match="broadcast input 'big' exceeds"):
+        await compute(lambda rows, big: None, rows | {"big": tmp_path / "big.arrow"}, "k", ["big"])
 
 
 @pytest.mark.parametrize(
@@ -298,16 +240,17 @@ def test_invalid_calls_are_refused(options, why):
 @pytest.mark.parametrize("sql", ["from rows", "create table copied as from rows; from copied"])
 def test_a_query_sees_nothing_of_other_partitions(sql):
     results = [Query(sql)(rows=pa.table({"k": [k]}).to_reader()) for k in range(2)]
-    assert [result.fetchall() for result in results] == [[(0,)], [(1,)]]
+    assert [next(result).to_pydict() for result in results] == [{"k": [0]}, {"k": [1]}]
 
 
-@pytest.mark.parametrize(("broadcast", "why"), [([], "has a hot key"), (["big"], "'big' exceeds")])
-async def test_repeated_text_counts_at_its_decoded_size(compute, rows, tmp_path, broadcast, why):
+async def test_repeated_text_counts_at_its_decoded_size(compute, rows, tmp_path):
     batch = pa.record_batch({"k": [None] * 1000 + [8], "text": ["x" * 1000] * 1001})
     pq.write_table(pa.Table.from_batches([batch] * 70), tmp_path / "big.parquet")
     inputs = rows | {"big": tmp_path / "big.parquet"}
-    with pytest.raises(InputError, match=why):
-        await compute(lambda rows, big: None, inputs, broadcast=broadcast)
+    results = await compute(lambda rows, big: None, inputs)
+    assert "input 'big' has a hot key, k = null, in partition" in results.warnings[0]
+    with pytest.raises(InputError, match="'big' exceeds"):
+        await compute(lambda rows, big: None, inputs, broadcast=["big"])
 
 
 async def test_a_pandas_outer_join_keeps_its_types_as_the_error_advises(compute, rows, tmp_path):
@@ -319,3 +262,80 @@ async def test_a_pandas_outer_join_keeps_its_types_as_the_error_advises(compute,
     await compute(join, rows | {"most": tmp_path / "most.parquet"})
     joined = pq.read_table(tmp_path / "out").sort_by("k")
     assert joined["v"] == pa.chunked_array([[*range(19), None]])
+
+
+async def test_a_series_keeps_the_keys_of_its_group_by(compute, rows, tmp_path):
+    await compute(lambda rows: rows.read_pandas().assign(n=1).groupby("k")["n"].sum(), rows)
+    assert found(tmp_path / "out") == pa.table({"n": [1] * 20, "k": range(20)})
+
+
+def in_steps(rows):
+    batches = []
+    with suppress(StopIteration):
+        while True:
+            batches.append(rows.read_next_batch())
+    return pa.Table.from_batches(batches, rows.schema)
+
+
+WHOLE = {
+    "read_all": lambda rows: rows.read_all(),
+    "read_pandas": lambda rows: pa.table(rows.read_pandas()),
+    "polars": lambda rows: pl.DataFrame(rows).to_arrow(),
+    "export": pa.table,
+}
+READS = WHOLE | {
+    "iteration": lambda rows: pa.Table.from_batches(list(rows), rows.schema),
+    "steps": in_steps,
+    "duckdb": lambda rows: duckdb.connect().from_arrow(rows).to_arrow_table(),
+    "cast": lambda rows: rows.cast(rows.schema).read_all(),
+    "scanner": lambda rows: ds.Scanner.from_batches(rows).to_table(),
+}
+
+
+def reader():
+    rows = pa.table({"k": range(5), "text": pa.array(list("abcab")).dictionary_encode()})
+    return InputReader("rows", rows.schema, lambda: iter(rows.to_batches(2))), rows.to_pylist()
+
+
+@pytest.mark.parametrize("first", READS)
+def test_a_second_read_gives_the_rows_again_or_an_error(first):
+    for second, read in READS.items():
+        rows, right = reader()
+        assert READS[first](rows).to_pylist() == right
+        try:
+            again = read(rows).to_pylist()
+        except (FunctionError, duckdb.Error) as error:
+            again = right if second not in WHOLE and "already" in str(error) else error
+        assert again == right, second
+
+
+@pytest.mark.parametrize("read", READS)
+def test_a_read_continues_after_a_first_batch(read):
+    rows, right = reader()
+    assert next(rows).to_pylist() + READS[read](rows).to_pylist() == right
+
+
+async def test_an_input_that_was_read_can_be_returned(compute, rows, tmp_path):
+    await compute(lambda rows: rows if rows.read_all() else None, rows)
+    assert found(tmp_path / "out") == pa.table({"k": range(20)})
+
+
+@pytest.mark.parametrize(
+    ("partitioned", "existing", "count"),
+    [("small", 2, 5), ("small", 8, 8), ("small", 100, 5), ("large", 2, 2)],
+)
+def test_a_tiny_input_does_not_set_the_partition_count(tmp_path, partitioned, existing, count):
+    sizes = {"small": 2000, "large": 5000}
+    for name, size in sizes.items():
+        (tmp_path / name).mkdir()
+        text = "x" * 7000 * (name == "large")  # 33 MiB: five partitions of an eighth of the limit
+        batch = pa.record_batch({"k": range(size), "text": [text] * size})
+        parts = existing if name == partitioned else 1
+        keys = HashPartitioner(["k"], list(map(str, range(parts))), parts, placement=range(parts))
+        for number, part in keys.split(batch):
+            file = part_name(number, "ab", "parquet") if name == partitioned else "all.parquet"
+            pq.write_table(pa.table(part), tmp_path / name / file, use_dictionary=False)
+    named = named_inputs({it: (str(tmp_path / it),) for it in sizes}, "k", (), InputOptions())
+    size = WorkerSize(1, 1, 64 * MIB)
+    spec = compute_spec(lambda small, large: None, named, None, size, out=tmp_path / "out")
+    assert plan_compute(spec, spec.compute).compute.partitions == count

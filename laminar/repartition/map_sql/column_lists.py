@@ -1,0 +1,127 @@
+"""The columns that the clauses of a query produce, in DuckDB's order and with its names. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from dataclasses import replace
+
+import pyarrow as pa
+
+from laminar.io.read.where.sql import Node
+from laminar.repartition.map_sql.relations import Column, Relation, Scope, coalesced, positional
+from laminar.repartition.map_sql.syntax import arguments, expressions, operands, ordinal
+
+
+def grouping_term(node: Node, scope: Scope, outputs: Sequence[Column]) -> Column:
+    """An item of GROUP BY or DISTINCT ON, which may be the number of an output column."""
+    index, known = ordinal(node), positional(outputs)
+    return known[index] if index is not None and 0 <= index < len(known) else scope.value(node)
+
+
+def output_columns(select: Node, scope: Scope) -> list[Column]:
+    """The columns of a SELECT list."""
+    columns: list[Column] = []
+    for item in select["select_list"]:
+        if item["class"] == "STAR" and not item["columns"]:
+            columns += _star(item, scope)
+        elif _expands(item, scope):
+            columns.append(Column(None))
+        else:
+            name = item["alias"] or item.get("column_names", [""])[-1]
+            columns.append(replace(scope.value(item), name=name.lower(), hidden=False))
+    return columns
+
+
+def _star(star: Node, scope: Scope) -> Iterator[Column]:
+    table = star["relation_name"].lower()
+    columns = [it for it in scope.columns if (it.table == table if table else not it.hidden)]
+    qualified = [*star["qualified_exclude_list"], *(it["key"] for it in star["rename_list"])]
+    # Which side of USING remains after a qualified exclusion is not worth modelling.
+    merged = any(it.hidden for it in scope.columns) and any(it["table"] for it in qualified)
+    if merged or not columns:  # without columns, it expands a struct
+        yield Column(None)
+        return
+    excluded = {("", name.lower()) for name in star["exclude_list"]}
+    excluded |= set(map(_qualified, star["qualified_exclude_list"]))
+    renamed = {_qualified(it["key"]): it["value"].lower() for it in star["rename_list"]}
+    replaced = {it["key"].lower(): it["value"] for it in star["replace_list"]}
+    for column in columns:
+        names = ("", column.name or ""), (column.table, column.name or "")
+        if excluded.isdisjoint(names):
+            value = scope.value(replaced[column.name]) if column.name in replaced else column
+            name = next((renamed[it] for it in names if it in renamed), column.name)
+            yield replace(value, name=name, hidden=False)
+
+
+def _qualified(name: Node) -> tuple[str, str]:
+    return name["table"].lower(), name["column"].lower()
+
+
+def _expands(item: Node, scope: Scope) -> bool:
+    """Whether an item of a SELECT list may stand for several columns."""
+    if item.get("function_name", "").lower() in ("unnest", "unlist") and arguments(item):
+        first, *options = arguments(item)
+        origin = scope.value(first).origin
+        if options or (pa.types.is_struct(origin.kind) if origin else not item["alias"]):
+            return True
+    return any(node["class"] == "STAR" for node in expressions([item]))
+
+
+def generated_columns(table: Node, scope: Scope) -> tuple[Column, ...]:
+    """The columns of VALUES or of a table function."""
+    if table["type"] == "EXPRESSION_LIST":
+        return tuple(Column(f"col{index}") for index, _ in enumerate(operands(table["values"][0])))
+    name = table["function"]["function_name"].lower()
+    single = name in ("range", "generate_series") or (
+        name == "unnest" and not _expands({**table["function"], "alias": name}, scope)
+    )
+    plain = single and table["with_ordinality"] == "WITHOUT_ORDINALITY"
+    return (Column(name if plain else None),)
+
+
+def with_names(rows: Relation, names: Sequence[str]) -> Relation:
+    """``rows`` with new names for its first columns."""
+    known = positional(rows.columns)
+    columns = [replace(it, name=name.lower()) for it, name in zip(known, names, strict=False)]
+    if len(names) <= len(known):
+        return replace(rows, columns=(*columns, *rows.columns[len(names) :]))
+    columns += [Column(name.lower()) for name in names[len(known) :]]
+    return replace(rows, columns=(*columns, Column(None)))
+
+
+def paired_columns(
+    left: Relation, right: Relation, *, by_name: bool
+) -> list[tuple[Column, Column]]:
+    """The columns that a set operation combines."""
+    if by_name:
+        others = {column.name: column for column in right.columns}
+        pairs = [
+            (it, others.pop(it.name, Column()) if it.name else Column()) for it in left.columns
+        ]
+        return pairs + [(Column(name), other) for name, other in others.items()]
+    known = list(zip(positional(left.columns), positional(right.columns), strict=False))
+    return known + [(Column(one.name), Column()) for one in left.columns[len(known) :]]
+
+
+def using_pairs(join: Node, left: Relation, right: Relation) -> list[tuple[int, int]]:
+    """The columns that USING or NATURAL equates, as indices into those of both sides."""
+    ones, others = (
+        {it.name: i for i, it in reversed([*enumerate(side.columns, start)]) if not it.hidden}
+        for side, start in ((left, 0), (right, len(left.columns)))
+    )
+    names = ones if join["ref_type"] == "NATURAL" else [it.lower() for it in join["using_columns"]]
+    return [(ones[it], others[it]) for it in names if it and it in ones and it in others]
+
+
+def with_using(rows: Relation, using: Sequence[tuple[int, int]], kind: str) -> Relation:
+    """Put the merged column of each USING pair in the place of the left one."""
+    columns, hidden = list(rows.columns), []
+    for first, second in using:
+        one, other = rows.columns[first], rows.columns[second]
+        merged = coalesced(one, other) if kind in ("FULL", "OUTER") else one
+        columns[first] = replace(other if kind == "RIGHT" else merged, table="")
+        columns[second] = replace(other, hidden=True)
+        hidden.append((first, replace(one, hidden=True)))
+    for first, column in sorted(hidden, key=lambda it: -it[0]):
+        columns.insert(first, column)
+    return replace(rows, columns=tuple(columns))

@@ -1,0 +1,219 @@
+"""What is known about the rows of a subquery when it runs on one partition. Pure.
+
+Each scan of a partitioned input is a *source*. Its rows have a key, which determines their
+partition. A relation without sources is *complete*: every partition computes all its rows. One with
+a single source is partitioned: the partitions together compute each row once. Two sources merge
+when their whole keys are equated; until then, the rows that pair different partitions are missing.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping, Sequence
+from dataclasses import dataclass, field, replace
+from functools import reduce
+from itertools import takewhile
+from typing import Any, NamedTuple, TypeAlias
+
+import pyarrow as pa
+
+from laminar.io.read.where.sql import Node
+from laminar.repartition.map_sql.syntax import arguments
+
+_SELECTORS = frozenset(
+    {"min", "max", "first", "last", "any_value", "mode", "arg_min", "arg_max", "min_by", "max_by"}
+    | {"lag", "lead", "first_value", "last_value", "nth_value"}
+)
+"""Functions that return one of the values of their first argument."""
+
+
+class Source(NamedTuple):
+    """One scan of a partitioned input."""
+
+    number: int
+    name: str
+    width: int
+    """The number of key columns."""
+
+
+class Origin(NamedTuple):
+    """The input column whose values a column has."""
+
+    input: str
+    position: int
+    kind: Any
+
+
+@dataclass(frozen=True, slots=True, eq=False)
+class Column:
+    """A column of a relation. Names are in lower case."""
+
+    name: str | None = ""
+    """None stands for any number of columns whose names are unknown."""
+    table: str = ""
+    keys: frozenset[tuple[Source, int]] = frozenset()
+    """The key columns that it equals, by source and position in the key."""
+    padded: frozenset[tuple[object, bool]] = frozenset()
+    """The joins, with a side of each, that may replace it with null in any partition."""
+    origin: Origin | None = None
+    hidden: bool = False
+    """Whether USING has merged it with another column, so that only a qualified name finds it."""
+
+
+Equality: TypeAlias = tuple[Column, Column, bool]
+"""Two columns, and whether null equals null."""
+
+
+@dataclass(frozen=True, slots=True)
+class Relation:
+    """The result of a query or of an item of its FROM clause."""
+
+    columns: tuple[Column, ...] = (Column(None),)
+    sources: frozenset[Source] = frozenset()
+    ordered: bool = False
+    """Whether its rows were sorted in each partition."""
+
+    def groups_by_key(self, columns: Iterable[Column]) -> bool:
+        """Whether rows that agree in ``columns`` are in the same partition."""
+        keys = {key for column in columns if not column.padded for key in column.keys}
+        return all((it, part) in keys for it in self.sources for part in range(it.width))
+
+    def merged(self, old: Source, new: Source) -> Relation:
+        """With ``new`` in place of ``old``; complete if ``new`` belongs to an outer query."""
+        columns = tuple(
+            replace(column, keys=frozenset((new if it == old else it, i) for it, i in column.keys))
+            for column in self.columns
+        )
+        return replace(self, columns=columns, sources=self.sources - {old})
+
+    def filtered(self, equalities: Sequence[Equality]) -> Relation:
+        """The rows that satisfy ``equalities``, which may involve columns of outer queries."""
+        now = {column: column for one, other, _ in equalities for column in (one, other)}
+        for _ in equalities:  # enough passes for the longest chain
+            for one, other, null_safe in equalities:
+                left, right = now[one], now[other]
+                if not (null_safe and (left.padded or right.padded)):
+                    now[one], now[other] = _equated(left, right), _equated(right, left)
+        own = [now.get(column, column) for column in self.columns]
+        result = replace(self, columns=(*own, *now.values()))
+        while links := [(it, to) for it in result.sources for to in result.linked(it)]:
+            result = result.merged(*max(links))
+        return replace(result, columns=result.columns[: len(own)])
+
+    def linked(self, source: Source) -> set[Source]:
+        """The other sources whose key equals that of ``source`` in every row."""
+        exact = [column.keys for column in self.columns if not column.padded]
+        by_part = (
+            {it for keys in exact if (source, part) in keys for it, i in keys if i == part}
+            for part in range(source.width)
+        )
+        return set.intersection(*by_part) - {source}
+
+
+@dataclass(frozen=True, slots=True)
+class Scope:
+    """The names that an expression can refer to."""
+
+    columns: Sequence[Column] = ()
+    parent: Scope | None = None
+    aliases: Mapping[str, Node | None] = field(default_factory=dict)
+    """The aliased expressions of the SELECT list; None if several have the alias."""
+    outputs: Sequence[Column] = ()
+    """The output columns, in clauses where they may take precedence over ``columns``."""
+
+    def value(self, node: Node) -> Column:
+        """What is known about the value of an expression."""
+        if node["class"] == "COLUMN_REF":
+            return self._find([name.lower() for name in node["column_names"]])
+        if node["type"] == "OPERATOR_COALESCE":
+            return reduce(coalesced, map(self.value, node["children"]))
+        if node.get("function_name", "").lower() in _SELECTORS and not node["schema"]:
+            # A third or a named argument may be a default value.
+            names = [argument["name"] for argument in node["arguments"]]
+            if names in ([""], ["", ""]):
+                return Column(origin=self.value(arguments(node)[0]).origin)
+        return Column()
+
+    def equalities(self, condition: Node | None) -> list[Equality]:
+        """The equalities that hold wherever ``condition`` is true."""
+        if condition is None:
+            return []
+        kind = condition["type"]
+        if kind == "CONJUNCTION_AND":
+            return [it for child in condition["children"] for it in self.equalities(child)]
+        if kind == "OPERATOR_IS_NOT_NULL":
+            column = self.value(condition["children"][0])
+            return [(column, column, False)]
+        if kind in ("COMPARE_EQUAL", "COMPARE_NOT_DISTINCT_FROM"):
+            left, right = self.value(condition["left"]), self.value(condition["right"])
+            return [(left, right, kind != "COMPARE_EQUAL")]
+        return []
+
+    def has(self, path: Sequence[str]) -> bool:
+        """Whether a name may belong to this query, and not to an outer one."""
+        first = path[0].lower()
+        return any(it.name is None or first in (it.name, it.table) for it in self.columns)
+
+    def _find(self, path: Sequence[str]) -> Column:
+        *qualifier, name = path
+        visible = [
+            column
+            for column in self.columns
+            if (qualifier == [column.table] if qualifier else not column.hidden)
+        ]
+        found = next((column for column in visible if column.name == name), None)
+        rivals = [] if qualifier else [it for it in self.outputs if it.name == name]
+        if found is not None:
+            agree = all(found.keys <= it.keys and it.padded <= found.padded for it in rivals)
+            return found if agree else Column()
+        is_field = qualifier and any(column.name == path[0] for column in self.columns)
+        if is_field or any(column.name is None for column in visible):
+            return Column()
+        if not qualifier and name in self.aliases:
+            node = self.aliases[name]
+            others = {alias: it for alias, it in self.aliases.items() if alias != name}
+            return Column() if node is None else replace(self, aliases=others).value(node)
+        return Column() if self.parent is None else self.parent._find(path)
+
+
+def positional(columns: Iterable[Column]) -> list[Column]:
+    """The leading columns, whose positions are known."""
+    return list(takewhile(lambda column: column.name is not None, columns))
+
+
+def padded(columns: Iterable[Column], join: object, side: bool = False) -> list[Column]:
+    """``columns``, which are null where ``join`` finds no row on their side."""
+    return [replace(column, padded=column.padded | {(join, side)}) for column in columns]
+
+
+def coalesced(one: Column, other: Column) -> Column:
+    """The first of two columns that is not null."""
+    either = one.padded ^ other.padded
+    # A full join never pads both of its sides.
+    opposite = len(either) == 2 and len({join for join, _ in either}) == 1
+    opposite = opposite and len(one.padded) == len(other.padded)
+    exact = opposite or not (one.padded and other.padded)
+    pads = one.padded & other.padded if exact else one.padded | other.padded
+    return Column(one.name, "", one.keys & other.keys, pads, common_origin(one, other))
+
+
+def common_origin(one: Column, other: Column) -> Origin | None:
+    """The origin of a column that has values of both."""
+    if one.origin is None or other.origin is None or one.origin.kind != other.origin.kind:
+        return None
+    has_categories = getattr(one.origin.kind, "ordered", False)
+    return None if has_categories and one.origin != other.origin else one.origin
+
+
+def comparable(one: Column, other: Column) -> bool:
+    """Whether two columns are compared without a cast that could make different values equal."""
+    if one.origin is None or other.origin is None:
+        return False
+    kinds = one.origin.kind, other.origin.kind
+    return bool(kinds[0] == kinds[1]) or all(map(pa.types.is_integer, kinds))
+
+
+def _equated(column: Column, other: Column) -> Column:
+    # The planner has checked that the key columns of all inputs are compared exactly.
+    parts, exact = {part for _, part in column.keys}, comparable(column, other)
+    keys = column.keys | {key for key in other.keys if exact or key[1] in parts}
+    return replace(column, keys=keys, padded=frozenset())
