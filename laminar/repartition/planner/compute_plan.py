@@ -58,7 +58,8 @@ def plan_compute(spec: JobSpec, compute: Compute, *, cautious: bool = False) -> 
 
         needed = query_plan.needed_columns(function, spec, _stored_schemas(specs, plans))
         for name, columns in needed.items():
-            specs[name] = with_select(specs[name], columns)
+            needed[name] = _with_stored_column(columns, plans[name])
+            specs[name] = with_select(specs[name], needed[name])
             plans[name] = _plan_input(name, specs[name], cautious)
     stored = _stored_schemas(specs, plans)
     keys = {name: one.by for name, one in specs.items() if one.by}
@@ -147,6 +148,14 @@ def _plan_input(name: str, spec: JobSpec, cautious: bool) -> Plan:
         return make_plan(spec, whole_csv=cautious)
     except (InputError, ConfigError, UnsupportedKeyError) as error:
         raise type(error)(f"input {name!r}: {error}") from error
+
+
+def _with_stored_column(columns: tuple[str, ...], plan: Plan) -> tuple[str, ...]:
+    """Text files have no row count, so folder columns alone do not tell how many rows they have."""
+    text = [split for split in plan.splits if split.format in ("csv", "json")]
+    if any(set(columns) <= dict(split.constants).keys() for split in text):
+        return tuple(dict.fromkeys([unpack_schema(plan.layout.schema).names[0], *columns]))
+    return columns
 
 
 def _stored_schemas(specs: dict[str, JobSpec], plans: dict[str, Plan]) -> dict[str, pa.Schema]:

@@ -104,6 +104,14 @@ async def test_only_the_used_columns_and_the_key_are_read(compute, tmp_path):
     assert found(tmp_path / "out") == expected(inputs, sql)
 
 
+@pytest.mark.parametrize(("name", "text"), [("a.csv", "v\n1\n2\n"), ("a.jsonl", '{"v": 1}\n' * 2)])
+async def test_a_query_of_only_folder_columns_sees_every_row(compute, tmp_path, name, text):
+    (tmp_path / "in/k=7").mkdir(parents=True)
+    (tmp_path / "in/k=7" / name).write_text(text)
+    await compute(Query("select k, count(*) n from rows group by k"), {"rows": tmp_path / "in"})
+    assert found(tmp_path / "out").to_pylist() == [{"k": 7, "n": 2}]
+
+
 async def test_a_misspelled_column_is_matched_against_all_columns(compute, tmp_path):
     with pytest.raises(FunctionError, match=r'(?s)query is invalid.*"price"'):
         await compute(Query("select pirce from rows"), write(tmp_path, k=[1], price=[2]))
