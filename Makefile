@@ -3,6 +3,7 @@
 #   make demo      repartition six million rows and check the result with another engine
 #   make test      run the tests
 #   make test-clusters  run the tests on clusters of Ray and Dask
+#   make test-tpc  check the results of laminar.sql on TPC-H and TPC-DS
 #   make test-interop  run the tests against Spark, Kafka, MinIO, Kubernetes and older releases
 #   make test-lowest  run a shuffle, a stream and the I/O tests with the oldest dependencies
 #   make test-latest  run the tests with the newest releases of all dependencies
@@ -59,9 +60,9 @@ WHEEL_DIR := $(BUILD)/wheel
 
 .DEFAULT_GOAL := help
 .DELETE_ON_ERROR:
-.PHONY: help demo test test-wheel test-clusters test-interop test-lowest test-latest nightly \
-    simulate simulate-gossip simulate-jobs simulate-consensus verify check docs bench fuzz fmt \
-    requirements clean
+.PHONY: help demo test test-wheel test-clusters test-tpc test-interop test-lowest test-latest \
+    nightly simulate simulate-gossip simulate-jobs simulate-consensus verify check docs bench \
+    fuzz fmt requirements clean
 
 help:
 	@sed -n 's/^#   //p' Makefile
@@ -156,6 +157,9 @@ test-clusters: $(VENV)/clusters/.ready
 	$(VENV)/clusters/bin/python -m benchmarks.namespace \
 	    $(VENV)/clusters/bin/python -m pytest tests/hosting $(PYTEST_ARGS)
 
+test-tpc: $(VENV)/dev/.ready $(VENV)/tpc/.installed
+	TPC_PYTHON=$(abspath $(VENV))/tpc/bin/python $(DEV)/$(PYTEST) -m tpc tests/query $(PYTEST_ARGS)
+
 # Needs Java 17 and Maven; the summary names any server that is missing.
 test-interop: $(VENV)/interop/.ready
 	$(VENV)/interop/bin/python -m pytest -n 2 --dist loadfile -m "interop and not nightly" \
@@ -185,7 +189,7 @@ nightly: $(VENV)/dev/.ready
 	$(DEV)/$(PYTEST) -m "nightly and not interop" $(PYTEST_ARGS)
 	$(DEV)/$(PYTEST) --every-loop $(PYTEST_ARGS)
 	HYPOTHESIS_PROFILE=explore $(DEV)/$(PYTEST) -m hypothesis --timeout 3600 $(PYTEST_ARGS)
-	@$(MAKE) test-latest
+	@$(MAKE) test-latest test-tpc
 	@$(MAKE) test-clusters PYTEST_ARGS="-m nightly"
 	@$(MAKE) test-interop PYTEST_ARGS="-m 'interop and nightly'"
 	@$(MAKE) simulate simulate-gossip simulate-jobs simulate-consensus
@@ -226,10 +230,10 @@ docs: $(VENV)/dev/.ready
 
 # --- bench -------------------------------------------------------------------------------
 
-# PyFlink wants an old pyarrow, and DuckDB's extension for S3 an old DuckDB: they have environments
-# of their own.
-bench: $(VENV)/bench/.ready $(VENV)/flink/.installed $(VENV)/duckdb-s3/.installed
+# Peers that need other versions of pyarrow, DuckDB or pyspark have environments of their own.
+bench: $(VENV)/bench/.ready $(patsubst %,$(VENV)/%/.installed,flink duckdb-s3 tpc sql-peers)
 	FLINK_PYTHON=$(VENV)/flink/bin/python DUCKDB_S3_PYTHON=$(VENV)/duckdb-s3/bin/python \
+	    TPC_PYTHON=$(VENV)/tpc/bin/python SQL_PEERS_PYTHON=$(VENV)/sql-peers/bin/python \
 	    $(BENCH)/python -m benchmarks $(BENCH_ARGS)
 
 # --- fuzz --------------------------------------------------------------------------------
@@ -251,7 +255,7 @@ requirements: $(VENV)/dev/.ready
 	    $(COMPILE) pyproject.toml requirements/$$name.in --constraints requirements/runtime.txt \
 	        --output-file requirements/$$name.txt || exit 1; \
 	done
-	for name in flink duckdb-s3; do \
+	for name in flink duckdb-s3 tpc sql-peers; do \
 	    $(filter-out --extra uvloop,$(COMPILE)) requirements/$$name.in \
 	        --output-file requirements/$$name.txt || exit 1; \
 	done

@@ -30,6 +30,7 @@ SECTIONS = {
     "batch.cores": "File shuffle on many cores",
     "batch.join": "Partitioned join",
     "batch.join_sf10": "Partitioned join at scale factor 10",
+    "batch.sql": "SQL",
     "batch.engines": "Distributed engines",
     "batch.startup": "Fixed costs",
     "batch.split": "Splitting rows",
@@ -56,7 +57,10 @@ SECTIONS = {
     "gossip": "Gossip",
 }
 """The heading of each benchmark module, in the order of the page."""
-PACKAGES = "pyarrow polars duckdb dask ray pyspark bytewax quixstreams pyzmq rocksdict uvloop trio"
+PACKAGES = (
+    "pyarrow polars duckdb datafusion dask ray pyspark bytewax quixstreams pyzmq rocksdict uvloop "
+    "trio"
+)
 TEMPLATE = Path(__file__).with_name("docs_template.md")
 
 
@@ -129,6 +133,8 @@ def environment() -> str:
     for name, command in {
         "Flink": [os.environ.get("FLINK_PYTHON", ""), "-c", program, "apache-flink"],
         "DuckDB for S3": [os.environ.get("DUCKDB_S3_PYTHON", ""), "-c", program, "duckdb"],
+        "Sail": [os.environ.get("SQL_PEERS_PYTHON", ""), "-c", program, "pysail"],
+        "Daft": [os.environ.get("SQL_PEERS_PYTHON", ""), "-c", program, "daft"],
         "etcd": ["etcd", "--version"],
         "serf": ["serf", "version"],
     }.items():

@@ -8,6 +8,7 @@ Package layout; each layer imports only from the layers below it::
 
     laminar.testing       contract suites and fakes; imports all, imported by none
     laminar.cli           the command line
+    laminar.query         ``laminar sql``: DataFusion's plans, run in stages across workers
     laminar.flow          exactly-once streaming jobs: sources, keyed state, windows, sinks
     laminar.repartition   the job behind ``laminar shuffle``: planner, coordinator, workers
     laminar.sharding      several processes behind the address of one node

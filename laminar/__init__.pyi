@@ -63,6 +63,7 @@ from laminar.errors import PeerLostError as PeerLostError
 from laminar.errors import PeerRestartedError as PeerRestartedError
 from laminar.errors import PeerUnreachableError as PeerUnreachableError
 from laminar.errors import ProtocolError as ProtocolError
+from laminar.errors import QueryError as QueryError
 from laminar.errors import RemoteError as RemoteError
 from laminar.errors import ResumeError as ResumeError
 from laminar.errors import SchemaError as SchemaError
@@ -93,6 +94,7 @@ from laminar.partition.keyless_partitioners import SinglePartitioner as SinglePa
 from laminar.partition.partitioner import Partitioner as Partitioner
 from laminar.partition.range_partitioner import RangePartitioner as RangePartitioner
 from laminar.partition.range_partitioner import range_boundaries as range_boundaries
+from laminar.query.sql import sql as sql
 from laminar.repartition.map_partitions import map_partitions as map_partitions
 from laminar.repartition.run_shuffle import run_shuffle as run_shuffle
 from laminar.security.keyring import Keyring as Keyring

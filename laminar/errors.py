@@ -346,6 +346,10 @@ class FunctionError(JobError):
     """The function of ``map_partitions`` raised an exception or returned an invalid result."""
 
 
+class QueryError(JobError):
+    """A query of ``laminar.sql`` is invalid, or has failed in DataFusion."""
+
+
 class OutputError(JobError):
     """The output cannot be written, or conflicts with existing files."""
 

@@ -97,6 +97,8 @@ class Activity:
     partition_rows: Sequence[int] = ()
     notes: tuple[str, ...] = ()
     """Notable events, one line each."""
+    stages: tuple[Worker, ...] = ()
+    """The stages of a SQL query, whose state is their time."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -139,6 +141,7 @@ class Overview:
     waits: tuple[Wait, ...]
     """Longest first."""
     partitions: Partitions | None
+    stages: tuple[Worker, ...] = ()
 
 
 class Recorder:
@@ -172,6 +175,7 @@ class Recorder:
             workers_hidden=len(activity.workers) - len(workers),
             waits=waits[:WAITS_MAX],
             partitions=partitions,
+            stages=activity.stages,
         )
 
     def _remember(self, now: float, totals: Mapping[str, int]) -> None:

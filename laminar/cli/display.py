@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Final, TextIO
 
-from laminar.cli.text import count, duration, plural, rate, size
+from laminar.cli.text import count, duration, plural, rate, size, stage_line
 from laminar.hosting.progress_writer import ProgressWriter
 from laminar.repartition.protocol import Progress
 from laminar.repartition.summary import Snapshot
@@ -12,6 +12,7 @@ from laminar.repartition.summary import Snapshot
 LINE_INTERVAL_S: Final = 2.0
 BAR_WIDTH: Final = 24
 WORKERS_SHOWN: Final = 16
+STAGES_SHOWN: Final = 8
 
 
 class Display:
@@ -71,6 +72,9 @@ def line(snapshot: Snapshot) -> str:
         for number, seconds in enumerate(snapshot.silent_s)
         if seconds
     )
+    if snapshot.stages:
+        stage = stage_line(snapshot.stages[-1])
+        return f"{snapshot.phase}: {duration(snapshot.seconds)}, {stage}{silent}"
     done = share(snapshot)
     percent = "" if done is None else f"{done:4.0%}, "
     return (
@@ -88,7 +92,10 @@ def _computed(snapshot: Snapshot) -> str:
 
 
 def render(snapshot: Snapshot) -> list[str]:
-    """The lines of the bar and of the workers."""
+    """The lines of the bar and of the workers, or of the latest stages of a SQL query."""
+    if snapshot.stages:
+        earlier = snapshot.stages[-STAGES_SHOWN:-1]
+        return [*(f"  {stage_line(stage)}" for stage in earlier), line(snapshot)]
     done = share(snapshot)
     percent = "   –" if done is None else f"{done:4.0%}"
     speed = snapshot.rows_read / snapshot.seconds if snapshot.seconds > 0 else 0.0

@@ -21,6 +21,7 @@ from laminar.cli.options import (
     node,
     run,
     shuffle,
+    sql,
     top,
 )
 from laminar.cli.options import map as map_options
@@ -33,6 +34,7 @@ EXIT_INTERRUPTED: Final = 130
 _OPTIONS: Final = (
     shuffle,
     map_options,
+    sql,
     run,
     manifest,
     checkpoints,

@@ -9,7 +9,7 @@ from laminar.storage.cloud.bucket import without_password
 
 if TYPE_CHECKING:
     from laminar.repartition.planner.preview import Preview
-    from laminar.repartition.summary import Summary
+    from laminar.repartition.summary import StageProgress, Summary
 
 _UNITS: Final = ("KiB", "MiB", "GiB", "TiB")
 
@@ -56,7 +56,9 @@ def plural(number: int, noun: str) -> str:
 def summary_lines(summary: Summary) -> list[str]:
     """The summary of a finished job, as lines."""
     rows = plural(summary.rows, "row")
-    head = f"{rows} in {plural(summary.partitions, 'partition')} in {duration(summary.seconds)}"
+    parts = plural(len(summary.stages), "stage") if summary.stages else None
+    parts = parts or plural(summary.partitions, "partition")
+    head = f"{rows} in {parts} in {duration(summary.seconds)}"
     # Not a subset of the shuffled bytes: framing makes small batches larger on the wire.
     wire = f", {size(summary.bytes_sent)} on the wire between {plural(summary.workers, 'worker')}"
     if summary.bytes_sent < summary.bytes_unencoded:
@@ -64,10 +66,20 @@ def summary_lines(summary: Summary) -> list[str]:
     return [
         f"{head} ({rate(summary.rows_per_second)})",
         f"  shuffled {size(summary.bytes_shuffled)} of rows{wire if summary.workers > 1 else ''}",
+        *(f"  {stage_line(stage)}" for stage in summary.stages),
         f"  wrote {size(summary.bytes_written)} to {summary.output}",
         f"  largest worker {size(summary.peak_rss_bytes)}",
         *(["", f"{summary.create_table};"] if summary.create_table else []),
     ]
+
+
+def stage_line(stage: StageProgress) -> str:
+    """A stage of a SQL query with its output so far."""
+    spilled = f", {size(stage.spilled_bytes)} spilled" if stage.spilled_bytes else ""
+    return (
+        f"stage {stage.number}: {plural(stage.rows, 'row')}, {size(stage.size_bytes)}{spilled}, "
+        f"{duration(stage.seconds)} ({printable(stage.description)})"
+    )
 
 
 def preview_lines(preview: Preview) -> list[str]:

@@ -99,9 +99,10 @@ def map_partitions(  # type: ignore[misc] # the overloads take these options and
         laminar.map_partitions(join, inputs={"orders": "orders/", "items": "lineitem/"},
                                by={"orders": "o_orderkey", "items": "l_orderkey"}, out="joined/")
 
-    The function receives one ``pyarrow.RecordBatchReader`` per input, by name; each can be read
-    once. Rows with equal keys are in the same call, in no particular order. It returns Arrow data,
-    an iterator of such data, or None. After a worker is lost, its partitions are computed again.
+    The function receives one ``pyarrow.RecordBatchReader`` per input, by name; a second
+    ``read_all()`` returns the rows again. Rows with equal keys are in the same call, in no
+    particular order. It returns Arrow data, an iterator of such data, or None. After a worker is
+    lost, its partitions are computed again.
 
     ``broadcast`` names inputs that every call receives whole, or maps further names to data.
     ``by``, ``select``, ``where`` and the format options take one value, or a mapping by input name.
@@ -113,12 +114,7 @@ def map_partitions(  # type: ignore[misc] # the overloads take these options and
     a :class:`~laminar.errors.LaminarError` and publishes nothing on failure; a
     :class:`~laminar.errors.FunctionError` has the partition and the function's traceback.
     """
-    data = _all_inputs(inputs, broadcast)
-    streams = [
-        name for name, one in data.items() if isinstance(one, ArrowStream) and not engine_of(one)
-    ]
-    if on is not None and streams:
-        raise ConfigError(f"input {min(streams)!r} is in memory, but a cluster reads shared files")
+    data = all_inputs(inputs, broadcast, on)
     if out is None and (table or partition_by or append):
         raise ConfigError("table, partition_by and append require out")
     named = named_inputs(
@@ -161,7 +157,7 @@ def map_partitions(  # type: ignore[misc] # the overloads take these options and
             compression=compression,
             overwrite=overwrite,
         )
-        spec = _with_staged(spec, data, inputs_kept, staging=staging, on=on, scheduler=scheduler)
+        spec = with_staged(spec, data, inputs_kept, staging=staging, on=on, scheduler=scheduler)
         host = open_cluster(on, sizing, network, scheduler=scheduler, advertise=advertise)
         if host is not None:
             inputs_kept.callback(host.close)
@@ -181,17 +177,30 @@ def named_inputs(
 
     Raises :class:`~laminar.errors.ConfigError`.
     """
-    for option, value in {"by": by, "broadcast": dict.fromkeys(broadcast), **options}.items():
-        if isinstance(value, Mapping) and (unknown := value.keys() - sources.keys()):
-            raise ConfigError(
-                f"{option} names {min(unknown)!r}, but the inputs are {', '.join(sources)}"
-            )
+    _check_names(sources, {"by": by, "broadcast": dict.fromkeys(broadcast)})
     keys = by if isinstance(by, Mapping) else dict.fromkeys(sources.keys() - set(broadcast), by)
     inputs = []
+    for one in reading_inputs(sources, reading, **options):
+        key = column_names(keys.get(one.name) or ())
+        if bool(key) == (one.name in broadcast):
+            raise ConfigError(f"input {one.name!r} must either have a key (by) or be broadcast")
+        inputs.append(replace(one, by=key))
+    keyed = [one for one in inputs if one.by]
+    if not keyed:
+        raise ConfigError("at least one input must have a key (by)")
+    if len({len(one.by) for one in keyed}) > 1:
+        found = "; ".join(f"{one.name}: {', '.join(one.by)}" for one in keyed)
+        raise ConfigError(f"all keys must have the same number of columns, got {found}")
+    return tuple(inputs)
+
+
+def reading_inputs(
+    sources: Mapping[str, tuple[str, ...]], reading: InputOptions, **options: Any
+) -> tuple[NamedInput, ...]:
+    """:func:`named_inputs` without keys."""
+    _check_names(sources, options)
+    inputs = []
     for name, files in sources.items():
-        key = column_names(keys.get(name) or ())
-        if bool(key) == (name in broadcast):
-            raise ConfigError(f"input {name!r} must either have a key (by) or be broadcast")
         own = {
             option: value[name] if isinstance(value, Mapping) else value
             for option, value in options.items()
@@ -201,17 +210,19 @@ def named_inputs(
             own["select"] = column_names(own["select"])
         if own.get("bad_rows") is not None:
             own["bad_rows"] = os.fspath(own["bad_rows"])
-        inputs.append(NamedInput(name, files, key, replace(reading, **own)))
+        inputs.append(NamedInput(name, files, (), replace(reading, **own)))
     reports = [os.path.realpath(one.reading.bad_rows) for one in inputs if one.reading.bad_rows]
     if len(set(reports)) < len(reports):
         raise ConfigError("each input requires its own path for bad rows")
-    keyed = [one for one in inputs if one.by]
-    if not keyed:
-        raise ConfigError("at least one input must have a key (by)")
-    if len({len(one.by) for one in keyed}) > 1:
-        found = "; ".join(f"{one.name}: {', '.join(one.by)}" for one in keyed)
-        raise ConfigError(f"all keys must have the same number of columns, got {found}")
     return tuple(inputs)
+
+
+def _check_names(sources: Mapping[str, object], options: Mapping[str, object]) -> None:
+    for option, value in options.items():
+        if isinstance(value, Mapping) and (unknown := value.keys() - sources.keys()):
+            raise ConfigError(
+                f"{option} names {min(unknown)!r}, but the inputs are {', '.join(sources)}"
+            )
 
 
 def compute_spec(
@@ -235,16 +246,23 @@ def compute_spec(
     )
 
 
-def _all_inputs(inputs: object, broadcast: object) -> dict[str, Data]:
+def all_inputs(inputs: object, broadcast: object, on: str | None) -> dict[str, Data]:
+    """The data by name. Raises :class:`~laminar.errors.ConfigError`."""
     if not isinstance(inputs, Mapping) or not all(isinstance(name, str) for name in inputs):
-        raise ConfigError("inputs must map argument names to data, like {'orders': 'orders/'}")
+        raise ConfigError("inputs must map names to data, like {'orders': 'orders/'}")
     more = broadcast if isinstance(broadcast, Mapping) else {}
     if twice := inputs.keys() & more.keys():
         raise ConfigError(f"both inputs and broadcast have data for {min(twice)!r}")
-    return {**inputs, **more}
+    data = {**inputs, **more}
+    streams = [
+        name for name, one in data.items() if isinstance(one, ArrowStream) and not engine_of(one)
+    ]
+    if on is not None and streams:
+        raise ConfigError(f"input {min(streams)!r} is in memory, but a cluster reads shared files")
+    return data
 
 
-def _with_staged(spec: JobSpec, data: Mapping[str, Data], kept: ExitStack, **where: Any) -> JobSpec:
+def with_staged(spec: JobSpec, data: Mapping[str, Data], kept: ExitStack, **where: Any) -> JobSpec:
     """Write the inputs that are not files to files; one that is given twice is read once."""
     if spec.compute is None:
         return spec

@@ -10,11 +10,27 @@ from laminar.repartition.protocol import Progress, unpacked
 
 
 @dataclass(frozen=True, slots=True)
+class StageProgress:
+    """A stage of a SQL query that is running or has finished."""
+
+    number: int
+    description: str
+    """Its inputs and its output, like ``orders, stage 1 → hash by o_custkey``."""
+    rows: int = 0
+    size_bytes: int = 0
+    """The rows that it has emitted, and their size in memory."""
+    spilled_bytes: int = 0
+    """What shuffles and operators wrote to disk while it ran."""
+    seconds: float = 0.0
+    is_finished: bool = False
+
+
+@dataclass(frozen=True, slots=True)
 class Snapshot:
     """The progress of a job, as passed to ``on_progress``."""
 
     phase: str
-    """``starting``, ``shuffling``, ``publishing``."""
+    """``starting``, ``shuffling`` or for a SQL query ``running``, ``publishing``."""
     seconds: float
     rows_total: int | None
     bytes_total: int
@@ -33,6 +49,8 @@ class Snapshot:
     """Rows covered by the last resume checkpoint."""
     computed: tuple[int, int] | None = None
     """For ``map_partitions``: the numbers of completed and total partitions."""
+    stages: tuple[StageProgress, ...] = ()
+    """For ``laminar.sql``: the stages so far."""
 
     @property
     def rows_read(self) -> int:
@@ -92,8 +110,10 @@ class Summary:
     create_table: str | None = None
     """With ``hash="spark"``: the statement that registers the output as a bucketed table."""
     bytes_spilled: int = 0
-    """For ``map_partitions``: bytes of input spilled to disk."""
+    """For ``map_partitions`` and ``laminar.sql``: bytes spilled to disk."""
     threads: int = 1
     """Threads per worker."""
     bytes_unencoded: int = 0
     """What ``bytes_sent`` would have been without compression."""
+    stages: tuple[StageProgress, ...] = ()
+    """For ``laminar.sql``: the stages, in the order in which they ran."""

@@ -5,11 +5,10 @@ from __future__ import annotations
 import argparse
 import re
 import secrets
+from importlib import import_module
 from pathlib import PurePosixPath
 from typing import Final
 
-from laminar.cli.commands import map as map_command
-from laminar.cli.commands import shuffle
 from laminar.cli.main import build_parser
 from laminar.cli.options.common import network_options
 from laminar.config import KEY_BYTES_TYPICAL
@@ -41,15 +40,17 @@ def run(arguments: argparse.Namespace) -> int:
     ports = network_options(job).ports
     volumes = [_volume(text) for text in arguments.volume]
     shared = job.store if arguments.job == "run" else job.out
-    if "://" not in shared and not any(
-        PurePosixPath(shared).is_relative_to(it.path) for it in volumes
+    if (
+        shared is not None
+        and "://" not in shared
+        and not any(PurePosixPath(shared).is_relative_to(it.path) for it in volumes)
     ):
         raise ConfigError(
             f"pods do not share {shared}: mount a volume there with --volume CLAIM:PATH"
         )
     cpus, memory_bytes = 1, None
     if arguments.job != "run":
-        kind = map_command if arguments.job == "map" else shuffle
+        kind = import_module(f"laminar.cli.commands.{arguments.job}")
         spec = kind.job_spec(job, kind.sizing_of(job).on_cluster(()))
         cpus = spec.threads
         # A fixed part for the worker, and one for the command itself.

@@ -5,6 +5,7 @@ from __future__ import annotations
 import argparse
 from collections.abc import Sequence
 from dataclasses import replace
+from typing import Any
 
 from laminar.cli.arguments import columns, utf8
 from laminar.cli.commands import shuffle
@@ -12,6 +13,7 @@ from laminar.cli.options.inputs import input_options
 from laminar.cli.options.outputs import output_options
 from laminar.errors import ConfigError
 from laminar.hosting.cores import WorkerSize
+from laminar.io.input_options import InputOptions
 from laminar.repartition.function import Query
 from laminar.repartition.map_partitions import compute_spec, named_inputs
 from laminar.repartition.sizing import Sizing
@@ -31,24 +33,10 @@ def sizing_of(arguments: argparse.Namespace) -> Sizing:
 def job_spec(arguments: argparse.Namespace, size: WorkerSize) -> JobSpec:
     """The job that the arguments describe."""
     utf8(arguments.out, "--out")
-    sources = _by_name(arguments.named_input, "--input")
-    if len({name.lower() for name in sources}) < len(sources):
-        raise ConfigError("--input names must differ in more than case, which SQL ignores")
-    conditions = _by_name(arguments.named_where, "--where")
-    reports = _by_name(arguments.named_bad_rows, "--bad-rows")
-    csv_types = _types(arguments.named_csv_types, "--csv-types")
-    reading = input_options(arguments)
-    inputs = named_inputs(
-        sources,
-        _columns(arguments.named_by, "--by"),
-        [utf8(name, "--broadcast") for name in arguments.named_broadcast],
-        reading,
-        csv={name: replace(reading.csv, types=types) for name, types in csv_types.items()},
-        folder_types=_types(arguments.named_folder_types, "--folder-types"),
-        bad_rows={name: paths[-1] for name, paths in reports.items()},
-        select=_columns(arguments.named_select, "--select"),
-        where={name: " and ".join(map("({})".format, parts)) for name, parts in conditions.items()},
-    )
+    sources, reading, options = input_arguments(arguments)
+    keys = _columns(arguments.named_by, "--by")
+    broadcast = [utf8(name, "--broadcast") for name in arguments.named_broadcast]
+    inputs = named_inputs(sources, keys, broadcast, reading, **options)
     return compute_spec(
         Query(utf8(arguments.sql, "--sql"), arguments.per_partition),
         inputs,
@@ -61,6 +49,27 @@ def job_spec(arguments: argparse.Namespace, size: WorkerSize) -> JobSpec:
         compression=arguments.compression,
         overwrite=arguments.overwrite,
     )
+
+
+def input_arguments(
+    arguments: argparse.Namespace,
+) -> tuple[dict[str, tuple[str, ...]], InputOptions, dict[str, Any]]:
+    """The files of each input, the options of all, and further options by input."""
+    sources = _by_name(arguments.named_input, "--input")
+    if len({name.lower() for name in sources}) < len(sources):
+        raise ConfigError("--input names must differ in more than case, which SQL ignores")
+    conditions = _by_name(arguments.named_where, "--where")
+    reports = _by_name(arguments.named_bad_rows, "--bad-rows")
+    csv_types = _types(arguments.named_csv_types, "--csv-types")
+    reading = input_options(arguments)
+    options = {
+        "csv": {name: replace(reading.csv, types=types) for name, types in csv_types.items()},
+        "folder_types": _types(arguments.named_folder_types, "--folder-types"),
+        "bad_rows": {name: paths[-1] for name, paths in reports.items()},
+        "select": _columns(arguments.named_select, "--select"),
+        "where": {name: " and ".join(map("({})".format, it)) for name, it in conditions.items()},
+    }
+    return sources, reading, options
 
 
 def _by_name(given: Sequence[str], option: str) -> dict[str, tuple[str, ...]]:

@@ -9,7 +9,7 @@ import gc
 import json
 import os
 import sys
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from contextlib import redirect_stdout
 from functools import partial
 from typing import Any, Final
@@ -26,13 +26,12 @@ from laminar.cli.streams import complain, settle
 from laminar.cli.text import count, one_line, preview_lines, summary_lines
 from laminar.errors import ConfigError, LaminarError, ResumeError, WorkerError
 from laminar.hosting.cores import WorkerSize
-from laminar.hosting.host import Host
 from laminar.hosting.prefork import PreforkHost
 from laminar.repartition.coordinator.job import run_job
 from laminar.repartition.run_shuffle import open_cluster
 from laminar.repartition.sizing import Sizing
 from laminar.repartition.spec import JobSpec
-from laminar.repartition.summary import Snapshot, Summary
+from laminar.repartition.summary import OnProgress, Snapshot, Summary
 
 EXIT_OK: Final = 0
 EXIT_FAILURE: Final = 1
@@ -71,8 +70,19 @@ def run_batch_job(
         return EXIT_FAILURE
     spec = spec_of(arguments, cluster.size if cluster else sizing.on_this_machine())
     host = cluster or PreforkHost(spec.workers, "laminar.repartition", network)
+    return run_shown(arguments, spec, lambda show: run_job(spec, show, host))
+
+
+def run_shown(
+    arguments: argparse.Namespace,
+    spec: JobSpec,
+    job: Callable[[OnProgress], Awaitable[Summary]],
+    report: Callable[[Summary], int] | None = None,
+) -> int:
+    """Run ``job`` with a progress display; ``report`` replaces the printing of its summary."""
     display = Display() if arguments.quiet else StreamDisplay(sys.stderr)
-    code = anyio.run(_start, arguments, spec, host, display)
+    report = report or partial(_tell, as_json=arguments.json, quiet=arguments.quiet)
+    code = anyio.run(_start, arguments, spec, partial(_run, job, report), display)
     if code > EXIT_SIGNAL:  # do not join a thread that may be blocked on a slow disk
         settle()
         os._exit(code)
@@ -122,13 +132,16 @@ def json_object(summary: Summary) -> dict[str, Any]:
         "peak_rss_bytes": summary.peak_rss_bytes,
         "output": utf8(summary.output, "--out"),
         **({"create_table": summary.create_table} if summary.create_table else {}),
+        **({"stages": list(map(dataclasses.asdict, summary.stages))} if summary.stages else {}),
     }
 
 
 async def _start(
-    arguments: argparse.Namespace, spec: JobSpec, host: Host | None, display: Display
+    arguments: argparse.Namespace,
+    spec: JobSpec,
+    run: Callable[[Display], Awaitable[int]],
+    display: Display,
 ) -> int:
-    run = partial(_run, spec, host, as_json=arguments.json, quiet=arguments.quiet)
     if arguments.dashboard is None:
         return await run(display)
     from laminar.cli.run_dashboard import with_dashboard  # an HTTP server
@@ -137,7 +150,9 @@ async def _start(
 
 
 async def _run(
-    spec: JobSpec, host: Host | None, display: Display, *, as_json: bool, quiet: bool
+    job: Callable[[OnProgress], Awaitable[Summary]],
+    report: Callable[[Summary], int],
+    display: Display,
 ) -> int:
     outcome: Summary | None = None
     rows_saved = 0
@@ -151,7 +166,7 @@ async def _run(
         nonlocal outcome, rows_saved
         try:
             with redirect_stdout(sys.stderr):  # Ray prints node events
-                outcome = await run_job(spec, show, host)
+                outcome = await job(show)
         except ConfigError:
             raise
         except LaminarError as error:
@@ -164,7 +179,7 @@ async def _run(
     stopped_by = await until_signal(work)
     display.close()
     if outcome is not None:
-        return _tell(outcome, as_json, quiet)
+        return report(outcome)
     if stopped_by is not None:
         complain("laminar: interrupted; there is no output")
     if rows_saved:
@@ -194,10 +209,15 @@ def _dry_run(spec: JobSpec, as_json: bool) -> int:
     return EXIT_FAILURE if failure else EXIT_OK
 
 
+def print_notes(summary: Summary) -> None:
+    """Notes are printed even with ``--quiet``."""
+    for note in summary.notes:
+        complain(f"laminar: {note}" if note.startswith("warning: ") else f"laminar: note: {note}")
+
+
 def _tell(summary: Summary, as_json: bool, quiet: bool) -> int:
     """Print the summary; returns the exit code."""
-    for note in summary.notes:
-        complain(f"laminar: note: {note}")
+    print_notes(summary)
     if as_json:
         failure = _print(json.dumps(json_object(summary)))
     else:

@@ -26,7 +26,7 @@ def register(add: Adder) -> None:
         add,
         "manifest",
         "print a Kubernetes manifest for a batch or streaming job",
-        "Print the manifest of an Indexed Job whose pods run `laminar shuffle`, `laminar map` or "
+        "Print the manifest of an Indexed Job whose pods run `laminar shuffle`, `map`, `sql` or "
         "`laminar run`, with its Service and Secret.",
         EXAMPLES,
     )
@@ -66,5 +66,5 @@ def register(add: Adder) -> None:
         metavar="NAME",
         help="use the entry `keys` of this existing Secret instead of generating a key",
     )
-    option("job", choices=["shuffle", "map", "run"], help="command that the pods run")
+    option("job", choices=["shuffle", "map", "sql", "run"], help="command that the pods run")
     option("arguments", nargs=argparse.REMAINDER, metavar="…", help="arguments of that command")

@@ -40,9 +40,6 @@ def register(add_parser: Adder) -> None:
         formatter_class=argparse.RawDescriptionHelpFormatter,
         conflict_handler="resolve",  # some input options are per input here
     )
-    add_input_options(parser)
-    parser.set_defaults(select=None, where=None, csv_types=None, folder_types=None, bad_rows=None)
-    parser.set_defaults(dry_run=False, split_hot_keys=False)
     add = parser.add_argument
     add("--sql", required=True, metavar="QUERY", help="the query; each input is a table")
     add(
@@ -50,6 +47,17 @@ def register(add_parser: Adder) -> None:
         action="store_true",
         help="do not warn about clauses that apply to each partition separately",
     )
+    add_named_inputs(parser, with_keys=True)
+    add_job_options(parser)
+    add_output_options(parser, size)
+
+
+def add_named_inputs(parser: argparse.ArgumentParser, *, with_keys: bool) -> None:
+    """Add the options of a job with several inputs."""
+    add_input_options(parser)
+    parser.set_defaults(select=None, where=None, csv_types=None, folder_types=None, bad_rows=None)
+    parser.set_defaults(dry_run=False, split_hot_keys=False)
+    add = parser.add_argument
     for option, metavar, text in (
         ("input", "NAME=PATH", "a file, folder, glob, table or URI; a NAME may have several"),
         ("by", "NAME=COL[,COL]", "the key of an input"),
@@ -60,6 +68,8 @@ def register(add_parser: Adder) -> None:
         ("folder-types", "NAME=COL=TYPE", "the type of a column that partition folders define"),
         ("bad-rows", "NAME=PATH", "skip the malformed rows of an input and list them at PATH"),
     ):
+        if not with_keys and option in ("by", "broadcast"):
+            continue
         add(
             f"--{option}",
             dest=f"named_{option.replace('-', '_')}",
@@ -75,5 +85,3 @@ def register(add_parser: Adder) -> None:
         metavar="N",
         help="number of partitions (default: from the input size and --memory-limit)",
     )
-    add_job_options(parser)
-    add_output_options(parser, size)

@@ -100,12 +100,12 @@ def register(add_parser: Adder) -> None:
     add_output_options(shuffle, size)
 
 
-def add_job_options(parser: argparse.ArgumentParser) -> None:
-    """Add the options that ``laminar shuffle`` and ``laminar map`` share."""
+def add_job_options(parser: argparse.ArgumentParser, *, requires_out: bool = True) -> None:
+    """Add the options that all batch jobs share."""
     add = parser.add_argument
     add(
         "--out",
-        required=True,
+        required=requires_out,
         type=folder,
         metavar="DIR",
         help="output folder or object storage URI (s3://, gs://, az://); must be empty or not "
@@ -122,7 +122,7 @@ def add_job_options(parser: argparse.ArgumentParser) -> None:
         type=int,
         metavar="N",
         help="cores on which each worker reads, splits and encodes (default: about 4 for shuffle, "
-        "1 for map)",
+        "1 otherwise)",
     )
     add(
         "--memory-limit",

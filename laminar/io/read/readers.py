@@ -101,9 +101,9 @@ class Reader:
             with guard as self._before_growing:
                 yield from self._rows(split)
         except InputError:
-            _check_unchanged(split)  # a changed file is the more informative error
+            check_unchanged(split)  # a changed file is the more informative error
             raise
-        _check_unchanged(split)
+        check_unchanged(split)
 
     def _rows(self, split: Split) -> Iterator[pa.RecordBatch]:
         read = {
@@ -305,6 +305,7 @@ class Reader:
     def _json(self, split: Split) -> Iterator[pa.RecordBatch]:
         schema = without(self._logical, [name for name, _ in split.constants])
         wanted = None if self._options.select is None else set(schema.names)
+        schema = schema or pa.schema({"": pa.null()})  # rows count even if no column is read
         file = self._text_file(split)
         for piece in split.pieces if file.on_bad_row is None and is_divisible(file) else [None]:
             yield from JsonReader(file, piece, wanted, schema).batches()
@@ -333,10 +334,10 @@ class Reader:
                     "later value has another type"
                 )
             columns.append(values)
-        return pa.RecordBatch.from_arrays(columns, schema=schema)
+        return pa.RecordBatch.from_arrays(columns, schema=schema) if columns else text.select([])
 
 
-def _check_unchanged(split: Split) -> None:
+def check_unchanged(split: Split) -> None:
     """Raise :class:`~laminar.errors.InputError` if the file has changed since planning."""
     try:
         found = fingerprint(split.source)

@@ -32,8 +32,7 @@ def temporary_place() -> str:
 def temporary_folder() -> Iterator[Path]:
     """An empty folder in :func:`temporary_place`, deleted on exit."""
     place = temporary_place()
-    for lock in Path(place).glob(f"{PREFIX}*/{glob.escape(LOCK)}"):
-        _delete_if_abandoned(lock)
+    delete_abandoned()
     with ExitStack() as stack:
         root = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix=PREFIX, dir=place)))
         # The file gets its name only once it is locked, so a sweep never finds it free.
@@ -49,6 +48,12 @@ def temporary_folder() -> Iterator[Path]:
             yield root / "files"
         finally:
             (root / LOCK).unlink(missing_ok=True)  # before it is unlocked, or a sweep would race us
+
+
+def delete_abandoned() -> None:
+    """Delete the temporary folders of this user's killed processes on this machine."""
+    for lock in Path(temporary_place()).glob(f"{PREFIX}*/{glob.escape(LOCK)}"):
+        _delete_if_abandoned(lock)
 
 
 def _delete_if_abandoned(lock: Path) -> None:

@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
+from itertools import count
+
 from laminar.admin.overview import Activity, Figure, Headline, Worker
 from laminar.io.location import location, shown
 from laminar.repartition.protocol import Progress
@@ -11,6 +14,8 @@ from laminar.repartition.summary import Snapshot
 
 def run_activity(spec: JobSpec, snapshot: Snapshot, outcome: str = "") -> Activity:
     """The current activity of a run, or its ``outcome`` once it has ended."""
+    if snapshot.stages:
+        return _query_activity(spec, snapshot, outcome)
     rows = snapshot.partition_rows
     partitions = snapshot.computed[1] if snapshot.computed else spec.partitions
     unencoded = sum(worker.bytes_unencoded for worker in snapshot.workers if worker)
@@ -34,6 +39,33 @@ def run_activity(spec: JobSpec, snapshot: Snapshot, outcome: str = "") -> Activi
         },
         partition_rows=[rows.get(partition, 0) for partition in range(partitions)],
         notes=snapshot.losses,
+    )
+
+
+def _query_activity(spec: JobSpec, snapshot: Snapshot, outcome: str) -> Activity:
+    """A query has no total to measure its progress against: stages are planned as it runs."""
+    stages, workers = snapshot.stages, map(_worker, count(), snapshot.workers, snapshot.silent_s)
+    return Activity(
+        headline=_headline(spec, snapshot, outcome),
+        totals=(
+            Figure("rows emitted", sum(stage.rows for stage in stages), "rows"),
+            Figure("exchanged", sum(map(_sent, snapshot.workers)), "bytes"),
+            Figure("spilled", sum(stage.spilled_bytes for stage in stages), "bytes"),
+        ),
+        workers=tuple(replace(one, figures=one.figures[-2:]) for one in workers),
+        notes=snapshot.losses,
+        stages=tuple(
+            Worker(
+                f"stage {stage.number}: {stage.description}",
+                f"{'finished in' if stage.is_finished else 'running for'} {stage.seconds:.1f} s",
+                (
+                    Figure("rows", stage.rows, "rows"),
+                    Figure("bytes", stage.size_bytes, "bytes"),
+                    Figure("spilled", stage.spilled_bytes, "bytes"),
+                ),
+            )
+            for stage in stages
+        ),
     )
 
 

@@ -49,7 +49,7 @@ async def run_job(
                 summary = await _attempt(spec, on_progress, host, started, whole_csv=True)
                 return replace(summary, notes=(*summary.notes, f"read twice: {misled}"))
     except BaseExceptionGroup as group:
-        raise _explanation(group) from group
+        raise explanation(group) from group
 
 
 async def _attempt(
@@ -77,7 +77,7 @@ async def _attempt(
                     run.show()  # report the checkpointed rows even if the run fails
                 await slots.stop()
         except BaseExceptionGroup as group:
-            raise _explanation(group) from group
+            raise explanation(group) from group
         run.show("publishing")
         notes = await anyio.to_thread.run_sync(output.publish, run.files.values())
     if table is not None and run.schema:
@@ -100,7 +100,7 @@ def _request(
     return before.request(spec, output.place), before
 
 
-def _explanation(group: BaseExceptionGroup[BaseException]) -> BaseException:
+def explanation(group: BaseExceptionGroup[BaseException]) -> BaseException:
     """The most relevant Laminar error in a group, or the group if it has any other error."""
     leaves = list(leaves_of(group))
     if all(isinstance(leaf, LaminarError) for leaf in leaves):

@@ -49,8 +49,8 @@ def plan_compute(spec: JobSpec, compute: Compute, *, cautious: bool = False) -> 
     Raises what :func:`~laminar.repartition.planner.planning.make_plan` raises.
     """
     specs = spec.input_specs
-    files = _input_files(spec, specs)
-    plans = {name: _plan_input(name, one, cautious) for name, one in specs.items()}
+    files = input_files(spec, specs)
+    plans = {name: plan_input(name, one, cautious) for name, one in specs.items()}
     function = compute.function.load()  # fail before the shuffle if it does not load
     needed: dict[str, tuple[str, ...]] = {}
     if isinstance(function, Query):
@@ -58,9 +58,8 @@ def plan_compute(spec: JobSpec, compute: Compute, *, cautious: bool = False) -> 
 
         needed = query_plan.needed_columns(function, spec, _stored_schemas(specs, plans))
         for name, columns in needed.items():
-            needed[name] = _with_stored_column(columns, plans[name])
-            specs[name] = with_select(specs[name], needed[name])
-            plans[name] = _plan_input(name, specs[name], cautious)
+            specs[name] = with_select(specs[name], columns)
+            plans[name] = plan_input(name, specs[name], cautious)
     stored = _stored_schemas(specs, plans)
     keys = {name: one.by for name, one in specs.items() if one.by}
     try:
@@ -128,7 +127,7 @@ def default_partitions(size_bytes: float, workers: int, memory_limit_bytes: int)
     return min(PARTITIONS_MAX, workers * max(1, math.ceil(size_bytes / target / workers)))
 
 
-def _input_files(spec: JobSpec, specs: dict[str, JobSpec]) -> dict[str, list[str]]:
+def input_files(spec: JobSpec, specs: dict[str, JobSpec]) -> dict[str, list[str]]:
     """List the files of each input, and refuse a job that would overwrite any of them."""
     # Not from the splits: files that are empty or filtered out have none.
     files = {
@@ -143,19 +142,12 @@ def _input_files(spec: JobSpec, specs: dict[str, JobSpec]) -> dict[str, list[str
     return files
 
 
-def _plan_input(name: str, spec: JobSpec, cautious: bool) -> Plan:
+def plan_input(name: str, spec: JobSpec, cautious: bool) -> Plan:
+    """Plan one input; errors name it."""
     try:
         return make_plan(spec, whole_csv=cautious)
     except (InputError, ConfigError, UnsupportedKeyError) as error:
         raise type(error)(f"input {name!r}: {error}") from error
-
-
-def _with_stored_column(columns: tuple[str, ...], plan: Plan) -> tuple[str, ...]:
-    """Text files have no row count, so folder columns alone do not tell how many rows they have."""
-    text = [split for split in plan.splits if split.format in ("csv", "json")]
-    if any(set(columns) <= dict(split.constants).keys() for split in text):
-        return tuple(dict.fromkeys([unpack_schema(plan.layout.schema).names[0], *columns]))
-    return columns
 
 
 def _stored_schemas(specs: dict[str, JobSpec], plans: dict[str, Plan]) -> dict[str, pa.Schema]:

@@ -76,6 +76,23 @@ def arrow_filesystem(uri: str) -> tuple[pafs.FileSystem, str]:
     return pafs.FileSystem.from_uri(quote(uri, safe="%/:?@&=+$,;!*'()[]"))
 
 
+def s3_settings(uri: str) -> dict[str, Any] | None:
+    """Arguments of DataFusion's ``AmazonS3``; None without explicit credentials."""
+    settings = aws_settings(uri) | _temporary_credentials(uri)
+    names = ("access_key_id", "secret_access_key", "session_token")
+    source = settings if "aws_access_key_id" in settings else os.environ
+    found = {name: source.get(f"aws_{name}") or source.get(f"AWS_{name.upper()}") for name in names}
+    if not (found["access_key_id"] and found["secret_access_key"]):
+        return None
+    endpoint = settings.get(ENDPOINT)
+    region = settings.get("aws_region", "us-east-1") if endpoint else _region(urlsplit(uri).netloc)
+    return found | {
+        "endpoint": endpoint,
+        "region": region,
+        "allow_http": "aws_allow_http" in settings,
+    }
+
+
 def open_obstore(uri: str) -> Any:
     """The ``obstore`` store of ``uri``; it refreshes temporary credentials."""
     from obstore.store import from_url

@@ -1,0 +1,111 @@
+"""``laminar.sql`` on the 22 queries of TPC-H: seconds and memory."""
+
+from __future__ import annotations
+
+import math
+import os
+import pickle
+import sys
+import tempfile
+from collections.abc import Iterator
+from decimal import Decimal
+from functools import partial
+from pathlib import Path
+from typing import Any
+
+import duckdb
+
+from benchmarks import data
+from benchmarks.contest import Contest, Contestant, Sample
+from benchmarks.errors import ChildError, PeerMissing
+from benchmarks.parquet import scaled
+from benchmarks.peers.sql import CORES, WORKER_MEMORY_BYTES
+from benchmarks.process import Child, descendants, peak_rss_bytes
+from benchmarks.settings import Settings
+from tests import tpc
+
+OURS = "Laminar"
+TENTH = f"{OURS}, a tenth of the rows"
+TABLES = ("customer", "lineitem", "nation", "orders", "part", "partsupp", "region", "supplier")
+OWN_ENVIRONMENT = ("Sail", "Daft")
+MEMORY = "largest process MiB"
+QUERY_TIMEOUT_SECONDS = 600
+
+METHOD = f"""\
+The value is the sum over the 22 queries, each run once on Parquet files in the page cache, with
+{CORES} cores. Every result is compared with DuckDB's, in order. Laminar has {CORES} workers with
+{WORKER_MEMORY_BYTES >> 30} GiB each, and its time includes starting them for every query; the start
+of the other engines is not counted. DuckDB is limited to 2 GiB and Spark to 8 GiB. DataFusion, Sail
+and Daft have their default settings, without a memory limit."""
+
+
+def contests(settings: Settings) -> Iterator[Contest]:
+    """Without a warm-up, because a trial takes minutes."""
+    title = f"TPC-H SF {scaled(settings, 10):g}"
+
+    def contestant(name: str, engine: str = "", scale: float = 10) -> Contestant:
+        trial = partial(_trial, engine or name, scaled(settings, scale), settings)
+        return Contestant.afresh(name, trial, ours=name == OURS)
+
+    contest = partial(Contest, unit="seconds", higher_is_better=False, warm_ups=0)
+    yield contest(
+        title=f"{title}: engines for one machine",
+        groups=[[contestant(TENTH, OURS, 1), *map(contestant, (OURS, "DataFusion", "DuckDB"))]],
+        targets={(OURS, "DataFusion"): 1 / 2},
+    )
+    yield contest(
+        title=f"{title}: distributed engines",
+        groups=[list(map(contestant, (OURS, "Spark", *OWN_ENVIRONMENT)))],
+        targets={(OURS, "Spark"): 3.5},
+        remark="One trial each, in local mode.",
+        repeats=1,
+    )
+
+
+def _trial(engine: str, scale: float, settings: Settings) -> Sample:
+    python = os.environ.get("SQL_PEERS_PYTHON") if engine in OWN_ENVIRONMENT else sys.executable
+    if not (python and "TPC_PYTHON" in os.environ):
+        raise PeerMissing("TPC_PYTHON or SQL_PEERS_PYTHON is not set: run `make bench`")
+    tables = {name: str(data.tpch(settings.cache, name, scale)) for name in TABLES}
+    queries = tpc.queries("tpch")
+    settings.scratch.mkdir(parents=True, exist_ok=True)
+    with tempfile.TemporaryDirectory(dir=settings.scratch) as scratch:
+        options = {"engine": engine, "tables": tables, "queries": list(queries.values())}
+        child = Child("sql:run", settings.logs, python=python, scratch=scratch, **options)
+        reports, peak = {}, 0
+        try:
+            for number in queries:
+                reports[number] = report = child.expect(QUERY_TIMEOUT_SECONDS)
+                if "error" in report:
+                    raise ChildError(f"query {number}: {report['error']}")
+                peaks = (peak_rss_bytes(process.pid) for process in descendants(child.pid))
+                peak = max(peak, report["worker_bytes"], *peaks)
+        finally:
+            child.stop()
+        for number, text in queries.items():
+            answer = settings.cache / f"tpch-answer-{number}-sf{scale:g}.pickle"
+            rows = pickle.loads(Path(scratch, f"{number}.pickle").read_bytes())
+            if not _same(rows, _expected(text, tables, answer)):
+                raise ChildError(f"the result of query {number} differs from DuckDB's")
+    return Sample(sum(report["seconds"] for report in reports.values()), {MEMORY: peak / 2**20})
+
+
+def _expected(text: str, tables: dict[str, str], cached: Path) -> Any:
+    if not cached.exists():
+        with duckdb.connect() as connection:
+            for name, folder in tables.items():
+                connection.read_parquet(f"{folder}/*.parquet").create_view(name)
+            cached.write_bytes(pickle.dumps(connection.sql(text).fetchall()))
+    return pickle.loads(cached.read_bytes())
+
+
+def _same(found: list[tuple[Any, ...]], expected: list[tuple[Any, ...]]) -> bool:
+    """Engines keep different numbers of digits of a quotient of decimals."""
+
+    def close(a: Any, b: Any) -> bool:
+        is_fraction = isinstance(a, float | Decimal) and isinstance(b, float | Decimal)
+        return math.isclose(a, b, rel_tol=1e-9, abs_tol=2e-6) if is_fraction else bool(a == b)
+
+    return len(found) == len(expected) and all(
+        all(map(close, ours, theirs)) for ours, theirs in zip(found, expected, strict=True)
+    )

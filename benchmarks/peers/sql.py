@@ -1,0 +1,115 @@
+"""The 22 queries of TPC-H in each engine. Each imports only its own library."""
+
+from __future__ import annotations
+
+import os
+import pickle
+import time
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import contextmanager
+from pathlib import Path
+from typing import Any
+
+from benchmarks.child import Link
+
+CORES = 2
+WORKER_MEMORY_BYTES = 1 << 30
+
+Tables = Mapping[str, str]
+Started = Iterator[Callable[[str], list[tuple[Any, ...]]]]
+"""Starts an engine, yields the call that returns a query's rows, and stops the engine."""
+
+_worker_peaks: list[int] = []
+
+
+def run(link: Link, *, engine: str, tables: Tables, queries: list[str], scratch: str) -> None:
+    """Run each query once; report its seconds, or its error. The rows are left in ``scratch``."""
+    with contextmanager(_ENGINES[engine])(tables, scratch) as execute:
+        for number, text in enumerate(queries, 1):
+            started = time.monotonic()
+            try:
+                rows = execute(text)
+            except Exception as error:  # noqa: BLE001 - reported as this query's result
+                link.report(error=str(error).strip().splitlines()[0][:200])
+                continue
+            seconds = time.monotonic() - started
+            Path(scratch, f"{number}.pickle").write_bytes(pickle.dumps(rows))
+            link.report(seconds=seconds, worker_bytes=max(_worker_peaks, default=0))
+
+
+def _rows(table: Any) -> list[tuple[Any, ...]]:
+    return list(zip(*(column.to_pylist() for column in table.columns), strict=True))
+
+
+def _laminar(tables: Tables, _: str) -> Started:
+    from laminar import sql
+
+    def watch(snapshot: Any) -> None:
+        _worker_peaks.extend(worker.peak_rss_bytes for worker in snapshot.workers if worker)
+
+    options = {"workers": CORES, "memory_limit_bytes": WORKER_MEMORY_BYTES, "on_progress": watch}
+    yield lambda text: _rows(sql(text, tables, **options).read_all())
+
+
+def _datafusion(tables: Tables, _: str) -> Started:
+    from datafusion import SessionConfig, SessionContext
+
+    context = SessionContext(SessionConfig().with_target_partitions(CORES))
+    for name, folder in tables.items():
+        context.register_parquet(name, f"{folder}/")
+    yield lambda text: _rows(context.sql(text).to_arrow_table())
+
+
+def _duckdb(tables: Tables, scratch: str) -> Started:
+    import duckdb
+
+    config: Any = {"threads": CORES, "memory_limit": "2GiB", "temp_directory": scratch}
+    with duckdb.connect(config=config) as connection:
+        connection.execute("set parquet_metadata_cache = true")
+        for name, folder in tables.items():
+            connection.read_parquet(f"{folder}/*.parquet").create_view(name)
+        yield lambda text: connection.sql(text).fetchall()
+
+
+def _spark_views(spark: Any, tables: Tables) -> Callable[[str], list[tuple[Any, ...]]]:
+    for name, folder in tables.items():
+        spark.read.parquet(folder).createOrReplaceTempView(name)
+    return lambda text: list(map(tuple, spark.sql(text).collect()))
+
+
+def _spark(tables: Tables, scratch: str) -> Started:
+    from benchmarks.peers.spark import _session
+
+    with _session(f"local[{CORES}]", "", scratch) as spark:
+        spark.conf.set("spark.sql.shuffle.partitions", 8 * CORES)
+        spark.conf.set("spark.sql.autoBroadcastJoinThreshold", "64m")
+        yield _spark_views(spark, tables)
+
+
+def _sail(tables: Tables, _: str) -> Started:
+    from pysail.spark import SparkConnectServer
+    from pyspark.sql import SparkSession
+
+    server = SparkConnectServer("127.0.0.1")
+    server.start()
+    spark = SparkSession.builder.remote("sc://{}:{}".format(*server.listening_address))
+    yield _spark_views(spark.getOrCreate(), tables)
+    server.stop()
+
+
+def _daft(tables: Tables, _: str) -> Started:
+    os.environ.update(DAFT_ANALYTICS_ENABLED="0", DO_NOT_TRACK="1", DAFT_PROGRESS_BAR="0")
+    import daft
+
+    frames = {name: daft.read_parquet(f"{folder}/*.parquet") for name, folder in tables.items()}
+    yield lambda text: _rows(daft.sql(text, register_globals=False, **frames).to_arrow())
+
+
+_ENGINES: dict[str, Callable[[Tables, str], Started]] = {
+    "Laminar": _laminar,
+    "DataFusion": _datafusion,
+    "DuckDB": _duckdb,
+    "Spark": _spark,
+    "Sail": _sail,
+    "Daft": _daft,
+}

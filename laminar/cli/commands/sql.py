@@ -1,0 +1,103 @@
+"""``laminar sql``: plans a query, runs it like a batch job, and prints or publishes the result."""
+
+from __future__ import annotations
+
+import argparse
+import sys
+from collections.abc import Iterator
+from contextlib import ExitStack
+from dataclasses import replace
+from functools import partial
+from pathlib import Path
+
+from laminar.cli.arguments import utf8
+from laminar.cli.commands import shuffle
+from laminar.cli.commands.map import input_arguments, sizing_of
+from laminar.cli.options.common import network_options
+from laminar.cli.options.outputs import output_options
+from laminar.cli.result_table import json_lines, table_lines
+from laminar.cli.streams import complain
+from laminar.cli.text import one_line
+from laminar.errors import ConfigError, LaminarError
+from laminar.hosting.cores import WorkerSize
+from laminar.hosting.local import LocalHost
+from laminar.hosting.opening import serve_elsewhere
+from laminar.query.coordinator import run_query
+from laminar.query.engine import check_version
+from laminar.query.job import SqlJob
+from laminar.query.planning import explain, plan_query
+from laminar.query.sql import job_of, read_result
+from laminar.repartition.map_partitions import reading_inputs
+from laminar.repartition.run_shuffle import open_cluster
+from laminar.repartition.spec import JobSpec
+from laminar.repartition.summary import Summary
+
+
+def run(arguments: argparse.Namespace) -> int:
+    """Run the query; returns the exit code. Raises :class:`~laminar.errors.ConfigError`."""
+    check_version()
+    sizing, network = sizing_of(arguments), network_options(arguments)
+    where = {"scheduler": arguments.scheduler, "advertise": arguments.advertise}
+    with ExitStack() as kept:
+        try:
+            if not arguments.explain:
+                serve_elsewhere(arguments.on, arguments.advertise, arguments.scheduler, network)
+            size = sizing.on_cluster([1]) if arguments.on else sizing.on_this_machine()
+            job = _job(arguments, size, kept)
+            if arguments.explain:
+                return _print(iter([explain(job)]))
+            if cluster := open_cluster(arguments.on, sizing, network, **where):
+                kept.callback(cluster.close)
+                job = replace(job, spec=job.spec.resized(cluster.size))
+            plan = plan_query(job)
+        except ConfigError:
+            raise
+        except LaminarError as error:
+            complain(f"laminar: {one_line(error)}")
+            return shuffle.EXIT_FAILURE
+        host = cluster or LocalHost(job.spec.workers, network)
+        report = None if job.writes_files else partial(_print_result, job, arguments.json)
+        return shuffle.run_shown(
+            arguments, job.spec, lambda show: run_query(job, plan, show, host), report
+        )
+
+
+def job_spec(arguments: argparse.Namespace, size: WorkerSize) -> JobSpec:
+    """The inputs, output and workers that the arguments describe."""
+    with ExitStack() as kept:
+        return _job(arguments, size, kept).spec
+
+
+def _job(arguments: argparse.Namespace, size: WorkerSize, kept: ExitStack) -> SqlJob:
+    sources, reading, options = input_arguments(arguments)
+    return job_of(
+        utf8(arguments.query, "QUERY"),
+        reading_inputs(sources, reading, **options),
+        size,
+        kept,
+        out=arguments.out and utf8(arguments.out, "--out"),
+        partitions=arguments.partitions,
+        sizing=sizing_of(arguments),
+        writing=output_options(arguments),
+        output_format=arguments.format,
+        compression=arguments.compression,
+        overwrite=arguments.overwrite,
+    )
+
+
+def _print_result(job: SqlJob, as_json: bool, summary: Summary) -> int:
+    shuffle.print_notes(summary)
+    rows = read_result(Path(job.spec.out), ExitStack())
+    return _print(json_lines(rows) if as_json else table_lines(rows))
+
+
+def _print(lines: Iterator[str]) -> int:
+    try:
+        sys.stdout.writelines(f"{line}\n" for line in lines)
+        sys.stdout.flush()
+    except BrokenPipeError:  # the reader has what it wants
+        pass
+    except OSError as error:
+        complain(f"laminar: cannot write to standard output: {error.strerror or error}")
+        return shuffle.EXIT_FAILURE
+    return shuffle.EXIT_OK

@@ -1,0 +1,42 @@
+"""Options of ``laminar sql``."""
+
+from __future__ import annotations
+
+import argparse
+from typing import Final
+
+from laminar.cli.options.common import Adder, size
+from laminar.cli.options.map import add_named_inputs
+from laminar.cli.options.outputs import add_output_options
+from laminar.cli.options.shuffle import add_job_options
+
+DESCRIPTION: Final = """\
+Run a query over all rows of the inputs. DataFusion plans and executes it, and Laminar moves its
+rows between the workers. Without --out, the result is printed as a table, or with --json as one
+object per row. Requires the extra `sql`.
+"""
+
+EXAMPLES: Final = """\
+example:
+  laminar sql 'select o_custkey, count(*) from orders group by 1 order by 2 desc limit 10' \\
+      --input orders=orders/
+
+Exit codes are those of laminar shuffle.
+"""
+
+
+def register(add_parser: Adder) -> None:
+    """Add the command and its options."""
+    parser = add_parser(
+        "sql",
+        help="run a SQL query across workers",
+        description=DESCRIPTION,
+        epilog=EXAMPLES,
+        formatter_class=argparse.RawDescriptionHelpFormatter,
+        conflict_handler="resolve",  # some input options are per input here
+    )
+    parser.add_argument("query", metavar="QUERY", help="the query; each input is a table")
+    parser.add_argument("--explain", action="store_true", help="print the stages; run nothing")
+    add_named_inputs(parser, with_keys=False)
+    add_job_options(parser, requires_out=False)
+    add_output_options(parser, size)

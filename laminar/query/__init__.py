@@ -1,0 +1,1 @@
+"""``laminar.sql``: DataFusion plans and executes a query, and Laminar runs its exchanges."""

@@ -1,0 +1,37 @@
+"""The entry point of a worker process; see :mod:`.worker.process`."""
+
+import gc
+import os
+import sys
+from importlib import import_module
+
+from laminar.repartition.__main__ import KEEP_FREED_PAGES
+
+
+class _WithoutPandas:
+    def find_spec(self, name: str, *_: object, **__: object) -> None:
+        if name == "pandas":
+            raise ModuleNotFoundError(name)
+
+
+def start() -> None:
+    """Configure the allocators, import the libraries, and run the worker."""
+    given = os.environ.get("JE_ARROW_MALLOC_CONF")
+    os.environ["JE_ARROW_MALLOC_CONF"] = ",".join(filter(None, [KEEP_FREED_PAGES, given]))
+    gc.disable()  # imports leave no garbage worth collecting
+    # Importing DataFusion has pyarrow import pandas, which takes a third of the start. Only a
+    # user's function can need pyarrow to know pandas.
+    finders = sys.meta_path.copy()
+    if sys.argv.pop() == "without-functions":
+        sys.meta_path.insert(0, _WithoutPandas())
+    import_module("datafusion")
+    sys.meta_path[:] = finders
+    from laminar.query.worker.process import main
+
+    gc.freeze()
+    gc.enable()
+    main()
+
+
+if __name__ == "__main__":
+    start()

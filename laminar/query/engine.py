@@ -1,0 +1,202 @@
+"""DataFusion as Laminar configures it, on the driver and on the workers."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator
+from contextlib import contextmanager
+from dataclasses import dataclass
+from importlib import metadata
+from pathlib import Path
+from typing import Any, Final
+
+import pyarrow as pa
+
+from laminar.errors import ConfigError, LaminarError, QueryError
+from laminar.io.memory_budget import MIB
+from laminar.io.schema import conform
+from laminar.query.plan import operators as ops
+from laminar.query.plan.operators import Exchange, Plan, Read
+from laminar.query.plan.protobuf import Message
+from laminar.shuffle.arrow.codec import empty_batch
+
+MAJOR_VERSION: Final = 55
+"""The plan format and the semantics of operators change between major versions."""
+
+SETTINGS: Final = {
+    # These share state between partitions, which run in different processes here.
+    "execution.enable_file_stream_work_stealing": "false",
+    "optimizer.enable_dynamic_filter_pushdown": "false",
+    "optimizer.enable_physical_uncorrelated_scalar_subquery": "false",
+    # Interleaving needs DataFusion's own hash partitioning.
+    "optimizer.prefer_existing_union": "true",
+    # Broadcasts are chosen from measured sizes, not from estimates.
+    "optimizer.hash_join_single_partition_threshold": "0",
+    "optimizer.hash_join_single_partition_threshold_rows": "0",
+    # Rows that are not aggregated early must be shuffled.
+    "execution.skip_partial_aggregation_probe_ratio_threshold": "1.0",
+    "optimizer.enable_round_robin_repartition": "false",
+}
+
+_CONSUMERS: Final = {
+    "HashJoin": "a hash join, whose build side cannot spill",
+    "NestedLoopJoin": "a join without equality keys",
+    "CrossJoin": "a cross join, whose build side cannot spill",
+    "ExternalSorter": "a sort",
+    "SortPreservingMerge": "the merge of a sort",
+    "TopK": "ORDER BY with LIMIT",
+    "Aggregat": "an aggregation",
+}
+"""Operators by the names of their memory reservations."""
+
+
+@dataclass(frozen=True, slots=True)
+class Memory:
+    """How a worker divides its memory limit; the remainder is for batches in flight."""
+
+    limit_bytes: int
+
+    @property
+    def engine_bytes(self) -> int:
+        """DataFusion's pool, for hash tables and sorts."""
+        return self.limit_bytes // 2
+
+    @property
+    def buffer_bytes(self) -> int:
+        """Shuffled rows that are not spilled."""
+        return self.limit_bytes // 4
+
+    @property
+    def broadcast_bytes(self) -> int:
+        """The part of DataFusion's pool for the broadcast joins of a stage."""
+        return self.engine_bytes // 2
+
+    @property
+    def task_bytes(self) -> int:
+        """Small partitions are combined into tasks that together read up to this size."""
+        return min(64 * MIB, self.engine_bytes // 8)
+
+    def batch_rows(self, row_bytes: float) -> int:
+        """DataFusion's batch size."""
+        return max(128, min(32_768, int(self.limit_bytes / 128 / max(1.0, row_bytes))))
+
+
+def check_version() -> None:
+    """Raise :class:`~laminar.errors.ConfigError` unless the supported DataFusion is installed."""
+    remedy = "pip install 'laminar-fabric[sql]'"
+    try:
+        found = metadata.version("datafusion")
+    except metadata.PackageNotFoundError as error:
+        raise ConfigError(f"SQL queries require DataFusion: {remedy}") from error
+    if found.partition(".")[0] != str(MAJOR_VERSION):
+        raise ConfigError(
+            f"SQL queries require DataFusion {MAJOR_VERSION}, but {found} is installed: {remedy}"
+        )
+
+
+class Engine:
+    """A session whose object store and spill files are in ``folder``."""
+
+    def __init__(self, folder: Path, memory: Memory, cores: int, batch_rows: int) -> None:
+        check_version()
+        from datafusion import RuntimeEnvBuilder, SessionConfig, SessionContext
+        from datafusion.object_store import LocalFileSystem
+
+        self.partitions = max(2, cores)
+        """With one, DataFusion would plan no exchange, and a join would have to fit in memory."""
+        settings = SETTINGS | {
+            "execution.target_partitions": str(self.partitions),
+            "execution.batch_size": str(batch_rows),
+            "execution.sort_spill_reservation_bytes": str(min(10 * MIB, memory.engine_bytes // 16)),
+        }
+        config = SessionConfig({f"datafusion.{name}": value for name, value in settings.items()})
+        runtime = RuntimeEnvBuilder().with_fair_spill_pool(memory.engine_bytes)
+        self.folder = folder
+        self.context: Any = SessionContext(config, runtime.with_temp_file_path(folder))
+        scheme, host = ops.STORE.split("://")
+        self.context.register_object_store(f"{scheme}://", LocalFileSystem(str(folder)), host)
+
+    def spill_without_limit(self) -> None:
+        """Lift DataFusion's limit of 100 GB. That also moves its spill files to ``TMPDIR``."""
+        self.context.sql("set datafusion.runtime.max_temp_directory_size = '1000000G'")
+
+    def query(self, text: str) -> Any:
+        """The data frame of a query; statements with side effects are refused."""
+        from datafusion import SQLOptions
+
+        options = SQLOptions().with_allow_ddl(False).with_allow_dml(False)
+        return self.context.sql(text, options.with_allow_statements(False))
+
+    def load(self, encoded: bytes) -> Any:
+        """Deserialize a physical plan."""
+        from datafusion import ExecutionPlan
+
+        return ExecutionPlan.from_bytes(self.context, encoded)
+
+    def execute(self, plan: Any, partition: int) -> Iterator[pa.RecordBatch]:
+        """Run one partition of a loaded plan."""
+        return (batch.to_pyarrow() for batch in self.context.execute(plan, partition))
+
+    def schema_of(self, plan: Plan) -> pa.Schema:
+        """The schema of a stage, with all columns nullable: DataFusion's batches vary in that."""
+
+        def no_rows(leaf: Exchange | Read) -> ops.Operator:
+            return ops.empty(self.encoded_schema(leaf.schema))
+
+        [batch] = self.execute(self.load(ops.encode(ops.schema_probe(plan), no_rows)), 0)
+        return pa.schema([field.with_nullable(True) for field in batch.schema])
+
+    def encoded_schema(self, schema: pa.Schema) -> Message:
+        """``schema`` in the format of plans."""
+        if not len(schema):
+            return Message()
+        unique = pa.schema([field.with_name(str(number)) for number, field in enumerate(schema)])
+        self.context.register_record_batches("__schema", [[empty_batch(unique)]])
+        try:
+            scan = self.context.table("__schema").execution_plan().to_bytes(self.context)
+        finally:
+            self.context.deregister_table("__schema")
+        return ops.renamed_schema(ops.decode(scan), schema.names)
+
+
+def with_types(batch: pa.RecordBatch, schema: pa.Schema) -> pa.RecordBatch:
+    """Cast between DataFusion's types and those of a shuffle; a batch may have no columns."""
+    return conform(batch, schema) if len(schema) else batch
+
+
+@contextmanager
+def engine_errors(where: str) -> Iterator[None]:
+    """Raise DataFusion's errors, which are plain exceptions or panics, as ``QueryError``."""
+    try:
+        yield
+    except (LaminarError, MemoryError, GeneratorExit, KeyboardInterrupt, SystemExit):
+        raise
+    except BaseException as error:
+        raise QueryError(f"{where}: {_with_remedy(reason_of(error))}") from error
+
+
+def reason_of(error: BaseException) -> str:
+    """DataFusion's message without the names of the components that it passed through."""
+    text = str(error).rpartition("\ncaused by\n")[2]
+    text = text.partition("\nThis issue was likely caused by a bug")[0]
+    if signature := re.search(
+        r"No function matches the given name and argument types .*", str(error)
+    ):
+        return signature[0]
+    prefixes = "DataFusion error|Error during planning|Schema error|SQL error|External error"
+    text = re.sub(rf"^(?:(?:{prefixes}|Execution error|Arrow error): )+", "", text)
+    return re.sub(r'^(?:Parser|Tokenizer)Error\("(.*)"\)$', r"\1", text, flags=re.DOTALL)
+
+
+def _with_remedy(text: str) -> str:
+    if "No space left on device" in text:
+        return "the temporary folder is full: set TMPDIR to a larger disk, or add workers"
+    if "Resources exhausted" not in text and "Not enough memory" not in text:
+        return text
+    found = re.search(r"(?:for|from) (\w+)", text)
+    name = found[1] if found else "an operator"
+    what = next((what for key, what in _CONSUMERS.items() if key in name), name)
+    return (
+        f"out of memory in {what}: raise --memory-limit, or --partitions unless one key has most "
+        "of the rows; filter out such a key, or null keys, before the operator"
+    )

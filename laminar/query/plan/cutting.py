@@ -1,0 +1,161 @@
+"""Replaces the operators that move rows between partitions with exchanges.
+
+Invariant: every operator gets the partitioning and the order that DataFusion planned for it. What
+cannot be shown to keep this raises :class:`~.operators.NotDistributableError`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import dataclass, replace
+from typing import Final, NamedTuple
+
+import pyarrow as pa
+
+from laminar.errors import UnsupportedKeyError
+from laminar.partition.hashing import check_key_type
+from laminar.query.plan import operators as ops
+from laminar.query.plan.operators import (
+    Distribution,
+    Exchange,
+    Expression,
+    JoinType,
+    Kind,
+    NotDistributableError,
+    Operator,
+    Plan,
+)
+from laminar.shuffle.arrow.codec import has_dictionaries
+
+BY_PROBE_ROW: Final = (
+    JoinType.INNER,
+    JoinType.RIGHT,
+    JoinType.RIGHT_SEMI,
+    JoinType.RIGHT_ANTI,
+    JoinType.RIGHT_MARK,
+)
+"""Joins whose output for a probe row does not depend on other probe rows. Only these can use a
+broadcast: every worker would emit the build rows that it alone has not matched."""
+
+
+class _Needs(NamedTuple):
+    """What the operators above rely on."""
+
+    partitioning: bool = False
+    order: bool = False
+
+
+def cut(plan: Operator, schema_of: Callable[[Plan], pa.Schema], *, is_ordered: bool) -> Plan:
+    """``plan`` with exchanges. ``schema_of`` also checks that DataFusion accepts each stage."""
+    root = _Cutter(schema_of).visit(plan, _Needs(order=is_ordered))
+    schema_of(root)
+    return root
+
+
+def is_single(plan: Plan) -> bool:
+    """Whether ``plan`` has one partition in the whole job."""
+    if not isinstance(plan, Operator):
+        return plan.distribution == "gather"
+    if not plan.inputs:
+        return ops.leaf_partitions(plan) == 1
+    if plan.kind in (Kind.COALESCE_PARTITIONS, Kind.SORT_PRESERVING_MERGE):
+        return True
+    return plan.kind not in (Kind.UNION, Kind.REPARTITION) and is_single(plan.inputs[-1])
+
+
+@dataclass(frozen=True, slots=True)
+class _Cutter:
+    schema_of: Callable[[Plan], pa.Schema]
+
+    def visit(self, plan: Plan, needs: _Needs) -> Plan:
+        if not isinstance(plan, Operator) or not plan.inputs:
+            return plan
+        below = plan.inputs[0]
+        if plan.kind is Kind.REPARTITION:
+            return self._repartition(plan, needs)
+        if plan.kind is Kind.COALESCE_PARTITIONS:
+            return plan.over(self._gather(below, _Needs(order=needs.order and is_single(below))))
+        if plan.kind is Kind.SORT_PRESERVING_MERGE:
+            return plan.over(self._exchange(self._sorted_input(plan, _Needs()), "merge"))
+        if plan.kind is Kind.WINDOW:
+            ops.check_window(plan)
+        inner = _Needs(
+            needs.partitioning or ops.needs_partitioning(plan),
+            (needs.order and plan.kind is not Kind.SORT) or ops.needs_order(plan),
+        )
+        if plan.kind is Kind.WINDOW and not inner.order:
+            return plan.over(self._sorted_input(plan, inner))
+        if ops.is_partitioned_join(plan):
+            return self._partitioned_join(plan, needs, inner)
+        if plan.kind in ops.JOINS:
+            return self._shared_join(plan, inner)
+        return plan.over(*(self.visit(one, inner) for one in plan.inputs))
+
+    def _repartition(self, plan: Operator, needs: _Needs) -> Plan:
+        below, keys = plan.inputs[0], ops.hash_keys(plan)
+        if not keys:
+            raise NotDistributableError("a repartition that does not hash")
+        is_sorted = any(
+            isinstance(it, Operator) and ops.declares_order(it) for it in ops.walk(below)
+        )
+        if needs.order and is_sorted and (ops.preserves_order(plan) or is_single(below)):
+            raise NotDistributableError("a repartition that keeps the order of its input")
+        return self._hash(self.visit(below, _Needs()), keys)
+
+    def _hash(self, rows: Plan, keys: tuple[Expression, ...]) -> Exchange:
+        exchange = self._exchange(rows, "hash")
+        computed = ops.project(exchange, ((f"key {n}", key) for n, key in enumerate(keys)))
+        types = tuple(_checked(self.schema_of(computed)).types)
+        for kind in types:
+            try:
+                check_key_type(kind, "key")
+            except UnsupportedKeyError as error:
+                raise NotDistributableError(f"a key of type {kind}") from error
+        return replace(exchange, keys=keys, key_types=types)
+
+    def _sorted_input(self, plan: Operator, needs: _Needs) -> Plan:
+        """State the order explicitly: DataFusion may have derived it from below an exchange."""
+        below, keys = self.visit(plan.inputs[0], needs), ops.required_order(plan)
+        return ops.sort(below, keys) if keys else below
+
+    def _partitioned_join(self, join: Operator, needs: _Needs, inner: _Needs) -> Plan:
+        if ops.is_null_aware(join):
+            raise NotDistributableError("a partitioned join for NOT IN")
+        build = self.visit(join.inputs[0], _Needs(partitioning=True))
+        probe = self.visit(join.inputs[1], inner)
+        if isinstance(probe, Exchange) and ops.join_type(join) in BY_PROBE_ROW:
+            probe = replace(probe, is_optional=not needs.partitioning)
+        keys, exchanges = ops.join_keys(join), ops.hash_exchanges(join.over(build, probe))
+        if (
+            not isinstance(build, Exchange)
+            and ops.contains(build, Kind.FILTER)
+            and ops.hash_exchanges(probe)
+            and all(len(exchange.keys) == len(keys) for exchange in exchanges)
+        ):
+            build = self._hash(build, keys)  # no row moves, but its keys can filter the probe side
+        return join.over(build, probe)
+
+    def _shared_join(self, join: Operator, needs: _Needs) -> Plan:
+        """A join in which every partition of the probe side meets the whole build side."""
+        build, probe = join.inputs
+        if is_single(probe):
+            return join.over(self._gather(build, _Needs()), self.visit(probe, needs))
+        if ops.join_type(join) in BY_PROBE_ROW and not ops.is_null_aware(join):
+            rows = self.visit(build, _Needs())
+            return join.over(self._exchange(rows, "broadcast"), self.visit(probe, needs))
+        if needs.partitioning or (needs.order and ops.join_type(join) in BY_PROBE_ROW):
+            raise NotDistributableError("a join that needs all rows and keeps their partitions")
+        return join.over(self._gather(build, _Needs()), self._gather(probe, _Needs()))
+
+    def _gather(self, plan: Plan, needs: _Needs) -> Plan:
+        rows = self.visit(plan, needs)
+        return rows if is_single(rows) else self._exchange(rows, "gather")
+
+    def _exchange(self, rows: Plan, distribution: Distribution) -> Exchange:
+        return Exchange(rows, distribution, _checked(self.schema_of(rows)))
+
+
+def _checked(schema: pa.Schema) -> pa.Schema:
+    if has_dictionaries(schema):  # an Arrow IPC file cannot replace a dictionary
+        raise NotDistributableError("an intermediate column of a dictionary type")
+    return schema

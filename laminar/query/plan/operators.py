@@ -1,0 +1,406 @@
+"""The operators of a serialized plan. All knowledge of ``datafusion.proto`` is in this module."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from dataclasses import dataclass, replace
+from enum import IntEnum
+from typing import Any, Final, Literal, NamedTuple, TypeAlias
+
+import pyarrow as pa
+
+from laminar.query.plan.protobuf import Message
+
+STORE: Final = "laminar://files"
+"""The object store of all files in a plan. Each process maps it to a folder of its own."""
+
+Expression: TypeAlias = bytes
+Distribution: TypeAlias = Literal["hash", "broadcast", "gather", "merge"]
+"""``merge`` is a gather in which the output of each task remains a partition of its own."""
+
+
+class Kind(IntEnum):
+    """The allow-list: operators whose partitions may run in different processes."""
+
+    PARQUET_SCAN = 1
+    EMPTY = 3
+    PROJECTION = 4
+    GLOBAL_LIMIT = 6
+    LOCAL_LIMIT = 7
+    AGGREGATE = 8
+    HASH_JOIN = 9
+    SORT = 10
+    FILTER = 12
+    COALESCE_PARTITIONS = 13
+    REPARTITION = 14
+    WINDOW = 15
+    CROSS_JOIN = 16
+    UNION = 19
+    SORT_PRESERVING_MERGE = 21
+    NESTED_LOOP_JOIN = 22
+    PLACEHOLDER_ROW = 27
+    UNNEST = 30
+    COOPERATIVE = 32
+    GENERATE_SERIES = 33
+    MEMORY_SCAN = 35
+    ARROW_SCAN = 38
+
+
+class JoinType(IntEnum):
+    """The left input is the build side."""
+
+    INNER = 0
+    LEFT = 1
+    RIGHT = 2
+    FULL = 3
+    LEFT_SEMI = 4
+    LEFT_ANTI = 5
+    RIGHT_SEMI = 6
+    RIGHT_ANTI = 7
+    LEFT_MARK = 8
+    RIGHT_MARK = 9
+
+
+FILE_SCANS: Final = (Kind.PARQUET_SCAN, Kind.ARROW_SCAN)
+JOINS: Final = (Kind.HASH_JOIN, Kind.NESTED_LOOP_JOIN, Kind.CROSS_JOIN)
+
+_INPUT_FIELDS: Final[dict[Kind, tuple[int, ...]]] = {
+    **dict.fromkeys(Kind, (1,)),
+    **dict.fromkeys(JOINS, (1, 2)),
+    **dict.fromkeys((*FILE_SCANS, Kind.MEMORY_SCAN, Kind.GENERATE_SERIES), ()),
+    **dict.fromkeys((Kind.EMPTY, Kind.PLACEHOLDER_ROW), ()),
+    Kind.AGGREGATE: (4,),
+}
+_REVERSIBLE: Final = ("avg", "count", "max", "min", "sum")
+"""Window functions whose value does not depend on the order of the rows in the frame."""
+
+
+class NotDistributableError(Exception):
+    """The query must run in one task; the message names the part of it that requires that."""
+
+
+@dataclass(frozen=True, slots=True)
+class Operator:
+    """A ``PhysicalPlanNode``; ``message`` has its fields other than the inputs."""
+
+    kind: Kind
+    message: Message
+    inputs: tuple[Plan, ...] = ()
+
+    def over(self, *inputs: Plan) -> Operator:
+        """This operator with other inputs."""
+        return replace(self, inputs=inputs)
+
+
+@dataclass(frozen=True, slots=True)
+class Exchange:
+    """Rows change partition here."""
+
+    input: Plan
+    distribution: Distribution
+    schema: pa.Schema
+    keys: tuple[Expression, ...] = ()
+    key_types: tuple[pa.DataType, ...] = ()
+    is_optional: bool = False
+    """Whether only the join directly above relies on it."""
+
+
+@dataclass(frozen=True, slots=True)
+class Read:
+    """The output of a finished stage: as many of its first columns as ``schema`` has."""
+
+    stage: int
+    distribution: Distribution
+    schema: pa.Schema
+
+
+Plan: TypeAlias = Operator | Exchange | Read
+
+
+def decode(data: bytes) -> Operator:
+    """Parse a plan. Raises :class:`NotDistributableError` for an operator not in :class:`Kind`."""
+    [(number, _)] = (node := Message.decode(data)).fields
+    if number not in _INPUT_FIELDS:
+        raise NotDistributableError(f"operator {number} of DataFusion's PhysicalPlanNode")
+    kind, message = Kind(number), node.message(number)
+    inputs: list[Plan] = []
+    for field in _INPUT_FIELDS[kind]:
+        inputs += map(decode, message.repeated(field))
+        message = message.replace(field)
+    return Operator(kind, message, tuple(inputs))
+
+
+def encode(plan: Plan, leaf: Callable[[Any], Operator] | None = None) -> bytes:
+    """Serialize a plan, with the operator that ``leaf`` gives for each exchange or read."""
+    if not isinstance(plan, Operator):
+        if leaf is None:
+            raise TypeError(f"DataFusion has no operator for {type(plan).__name__}")
+        return encode(leaf(plan), leaf)
+    fields = _INPUT_FIELDS[plan.kind] * (len(plan.inputs) if plan.kind is Kind.UNION else 1)
+    inputs = zip(fields, (encode(one, leaf) for one in plan.inputs), strict=True)
+    return Message.of((plan.kind, Message((*plan.message.fields, *inputs)))).encode()
+
+
+def walk(plan: Plan, *, across: bool = False) -> Iterator[Plan]:
+    """The nodes of one stage, parents first; with ``across``, also those below its exchanges."""
+    yield plan
+    below = [plan.input] if across and isinstance(plan, Exchange) else getattr(plan, "inputs", ())
+    for one in below:
+        yield from walk(one, across=across)
+
+
+def hash_exchanges(plan: Plan) -> list[Exchange]:
+    """The exchanges that give a stage its partitioning."""
+    return [one for one in walk(plan) if isinstance(one, Exchange) and one.keys]
+
+
+def contains(plan: Plan, *kinds: Kind) -> bool:
+    """Whether an operator of one of these kinds is at or below ``plan``."""
+    return any(isinstance(one, Operator) and one.kind in kinds for one in walk(plan, across=True))
+
+
+# -- reading fields ------------------------------------------------------------------------------
+
+
+def leaf_partitions(leaf: Operator) -> int:
+    """The partition count of an operator without inputs."""
+    if leaf.kind in FILE_SCANS:
+        return len(leaf.message.message(1).repeated(1))
+    if leaf.kind is Kind.MEMORY_SCAN:
+        return len(leaf.message.repeated(1))
+    return 1 if leaf.kind is Kind.GENERATE_SERIES else max(1, leaf.message.integer(2))
+
+
+def file_groups(scan: Operator) -> list[list[str]]:
+    """The paths of each partition of a file scan."""
+    groups = scan.message.message(1).messages(1)
+    return [[file.text(1) for file in group.messages(1)] for group in groups]
+
+
+def scanned_columns(scan: Operator) -> list[str]:
+    """The columns that a file scan may use."""
+    config = scan.message.message(1)
+    names = [field.text(1) for field in config.message(2).messages(1)]
+    if not config.has(13):
+        return names
+    expressions = b"".join(config.repeated(13))
+    return [name for index, name in enumerate(names) if column(name, index) in expressions]
+
+
+def declares_order(operator: Operator) -> bool:
+    """Whether DataFusion knows the output to be sorted, whatever the input."""
+    if operator.kind in FILE_SCANS:
+        return operator.message.message(1).has(9)
+    return operator.kind in (Kind.SORT, Kind.GENERATE_SERIES)
+
+
+def hash_keys(repartition: Operator) -> tuple[Expression, ...]:
+    """The keys of a repartition; none if it does not hash."""
+    return tuple(repartition.message.message(5).message(2).repeated(1))
+
+
+def preserves_order(repartition: Operator) -> bool:
+    """Whether a repartition merges its sorted inputs."""
+    return bool(repartition.message.integer(6))
+
+
+def join_type(join: Operator) -> JoinType:
+    """A cross join is an inner join."""
+    field = {Kind.HASH_JOIN: 4, Kind.NESTED_LOOP_JOIN: 3}.get(join.kind)
+    return JoinType(join.message.integer(field) if field else 0)
+
+
+def join_keys(join: Operator) -> tuple[Expression, ...]:
+    """The keys of the build side of a hash join."""
+    return tuple(pair.repeated(1)[0] for pair in join.message.messages(3))
+
+
+def group_keys(operator: Operator) -> list[Expression]:
+    """The first output columns of a partial aggregation without grouping sets; otherwise none."""
+    message = operator.message
+    is_plain = not (message.integer(3) or message.has(8) or message.has(11) or message.integer(12))
+    return message.repeated(1) if operator.kind is Kind.AGGREGATE and is_plain else []
+
+
+def is_partitioned_join(operator: Operator) -> bool:
+    """Whether it joins equal partitions of its inputs, instead of sharing one build side."""
+    return operator.kind is Kind.HASH_JOIN and operator.message.integer(6) == 1
+
+
+def is_null_aware(join: Operator) -> bool:
+    """Whether it implements ``NOT IN``, where one null on the probe side changes every row."""
+    return join.kind is Kind.HASH_JOIN and bool(join.message.integer(10))
+
+
+def needs_partitioning(operator: Operator) -> bool:
+    """Whether it relies on equal keys being in one partition."""
+    if operator.kind is Kind.AGGREGATE:
+        return operator.message.integer(3) in (2, 4)  # final and single, partitioned
+    if operator.kind is Kind.WINDOW:
+        return any(function.has(5) for function in operator.message.messages(2))
+    return is_partitioned_join(operator)
+
+
+def needs_order(operator: Operator) -> bool:
+    """Whether it may rely on an order of its input that :func:`required_order` cannot state."""
+    message = operator.message
+    if operator.kind is Kind.AGGREGATE:
+        return any(function.message(4).has(5) for function in message.messages(2))
+    if operator.kind is Kind.WINDOW:
+        return message.has(7) or message.has(8)  # the input is not, or partially, sorted by key
+    fetch = {Kind.FILTER: 11, Kind.HASH_JOIN: 12}.get(operator.kind, 0)
+    return operator.kind in (Kind.GLOBAL_LIMIT, Kind.LOCAL_LIMIT) or message.has(fetch)
+
+
+def required_order(operator: Operator) -> list[Message]:
+    """The sort keys that a merge or a window requires of its input."""
+    if operator.kind is Kind.SORT_PRESERVING_MERGE:
+        return [key.message(10) for key in operator.message.messages(2)]
+    below, function = operator.inputs[0], operator.message.messages(2)[0]
+    while isinstance(below, Operator) and below.kind is Kind.WINDOW:
+        below = below.inputs[0]
+    existing = []
+    if isinstance(below, Operator) and below.kind is Kind.SORT:
+        existing = [key.message(10) for key in below.message.messages(2)]
+    # Any order of the partition keys will do, and the existing one costs nothing.
+    keys = {
+        key.repeated(1)[0]: key for key in existing if key.repeated(1)[0] in function.repeated(5)
+    }
+    others = [Message.of((1, key), (2, True)) for key in function.repeated(5) if key not in keys]
+    return [*keys.values(), *others, *function.messages(6)]
+
+
+def check_window(window: Operator) -> None:
+    """Raise :class:`NotDistributableError` if serialization has changed a function's meaning.
+
+    The format has no field for these three properties; only the column's name records them.
+    """
+    for function in window.message.messages(2):
+        name = function.text(8)
+        if " FILTER (WHERE " in name:
+            raise NotDistributableError("a window function with FILTER")
+        if " IGNORE NULLS" in name:
+            raise NotDistributableError("a window function with IGNORE NULLS")
+        _, is_ordered, order = name.rpartition(" ORDER BY [")
+        written = re.findall(r" (ASC|DESC) NULLS ", order)
+        planned = ["ASC" if key.integer(2) else "DESC" for key in function.messages(6)]
+        if is_ordered and written != planned and function.text(3) not in _REVERSIBLE:
+            raise NotDistributableError("a window function that is evaluated in reverse order")
+
+
+class Column(NamedTuple):
+    """A reference to an input column."""
+
+    name: str
+    position: int
+
+
+def as_column(expression: Expression) -> Column | None:
+    """The column, if the expression is no more than that."""
+    node = Message.decode(expression)
+    return Column(node.message(1).text(1), node.message(1).integer(2)) if node.has(1) else None
+
+
+# -- building operators --------------------------------------------------------------------------
+
+
+def column(name: str, position: int) -> Expression:
+    """Encoded as DataFusion encodes it, without fields that have their default."""
+    fields = [field for field in ((1, name), (2, position)) if field[1]]
+    return Message.of((1, Message.of(*fields))).encode()
+
+
+def project(plan: Plan, columns: Iterable[tuple[str, Expression]]) -> Operator:
+    """Compute the named expressions."""
+    fields = [field for name, value in columns for field in ((2, value), (3, name))]
+    return Operator(Kind.PROJECTION, Message.of(*fields), (plan,))
+
+
+def sort(plan: Plan, keys: Sequence[Message]) -> Operator:
+    """Sort each partition. DataFusion skips it if it can prove that the input is sorted."""
+    fields = [(2, Message.of((10, key))) for key in keys]
+    return Operator(Kind.SORT, Message.of(*fields, (3, -1), (4, True)), (plan,))
+
+
+def with_shared_build_side(join: Operator) -> Operator:
+    """A partitioned hash join as one whose build side has a single partition."""
+    return replace(join, message=join.message.replace(6))
+
+
+def swapped(join: Operator, left: Read, right: Read) -> Operator:
+    """A hash join with the same output, whose build side is ``right``."""
+    message, kind = join.message, join_type(join)
+    mirrored = {"LEFT": "RIGHT", "RIGHT": "LEFT"}
+    side, _, variant = kind.name.partition("_")
+    message = message.replace(4, JoinType[f"{mirrored.get(side, side)}_{variant}".rstrip("_")])
+    pairs = (Message.of((1, it.message(2)), (2, it.message(1))) for it in message.messages(3))
+    message = message.replace(3, *pairs)
+    if message.has(8):
+        condition = message.message(8)
+        columns = (it.replace(2, 1 - it.integer(2)) for it in condition.messages(2))
+        message = message.replace(8, condition.replace(2, *columns))
+    if not variant:  # semi, anti and mark joins emit the columns of one side
+        before, after = len(left.schema), len(right.schema)
+        moved = {n: n + after if n < before else n - before for n in range(before + after)}
+        message = message.replace(9, *(moved.get(n, n) for n in message.packed(9) or moved))
+    return Operator(join.kind, message, (right, left))
+
+
+def semi_join(
+    join: Operator, build: Plan, probe: Plan, on: Iterable[tuple[Expression, Expression]]
+) -> Operator:
+    """The rows of ``probe`` that have a key of ``build``, comparing nulls as ``join`` does."""
+    pairs = [(3, Message.of((1, left), (2, right))) for left, right in on]
+    message = Message.of(*pairs, (4, JoinType.RIGHT_SEMI), (7, join.message.integer(7)))
+    return Operator(Kind.HASH_JOIN, message, (build, probe))
+
+
+def empty(schema: Message) -> Operator:
+    """One partition without rows."""
+    return Operator(Kind.EMPTY, Message.of((1, schema)))
+
+
+def schema_probe(plan: Plan) -> Operator:
+    """An operator that emits one empty batch with the schema of ``plan``, and reads nothing.
+
+    Plans have no schema in Python. A cross join with an empty side opens the other side, but never
+    polls it; a nested loop join without results emits an empty batch.
+    """
+    unread = Operator(Kind.CROSS_JOIN, Message(), (empty(Message()), plan))
+    return Operator(Kind.NESTED_LOOP_JOIN, Message(), (empty(Message()), unread))
+
+
+def renamed_schema(memory_scan: Operator, names: Sequence[str]) -> Message:
+    """The schema of an in-memory table, with other column names, which may repeat."""
+    fields = zip(memory_scan.message.message(2).messages(1), names, strict=True)
+    return Message.of(*((1, field.replace(1, name)) for field, name in fields))
+
+
+def arrow_scan(schema: Message, paths: Sequence[str]) -> Operator:
+    """Read one Arrow IPC file per partition; it need only exist once its partition is executed."""
+    config = Message.of((2, schema), (8, STORE), (6, _unknown_statistics(schema)), (11, b""))
+    return with_files(Operator(Kind.ARROW_SCAN, Message.of((1, config))), paths)
+
+
+def with_files(scan: Operator, paths: Sequence[str]) -> Operator:
+    """An Arrow scan of other files, one per partition."""
+    groups = [Message.of((1, Message.of((1, path)))) for path in paths]
+    config = scan.message.message(1).replace(1, *groups)
+    return replace(scan, message=scan.message.replace(1, config))
+
+
+def in_store(scan: Operator, store: str, path_of: Callable[[str], str]) -> Operator:
+    """A scan of the same files at other paths, in another object store."""
+    config = scan.message.message(1)
+    groups = (
+        group.replace(1, *(file.replace(1, path_of(file.text(1))) for file in group.messages(1)))
+        for group in config.messages(1)
+    )
+    return replace(
+        scan, message=scan.message.replace(1, config.replace(1, *groups).replace(8, store))
+    )
+
+
+def _unknown_statistics(schema: Message) -> Message:
+    return Message.of(*((3, b"") for _ in schema.repeated(1)))

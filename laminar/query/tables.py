@@ -1,0 +1,243 @@
+"""The inputs of a query as DataFusion tables.
+
+A table is a folder in the engine's store. For plain Parquet it has links to the files, which
+DataFusion scans itself. Other inputs are read by Laminar and handed over as Arrow IPC files.
+"""
+
+from __future__ import annotations
+
+import os
+import re
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing
+from dataclasses import dataclass, replace
+from functools import cached_property, partial
+from pathlib import Path
+from typing import Any, Final
+from urllib.parse import urlsplit
+
+import pyarrow as pa
+import pyarrow.parquet as pq
+import pyarrow.types as pat
+
+from laminar.errors import InputError, SpillError
+from laminar.io.dialects import int96, spark
+from laminar.io.nested import leaves, map_fields
+from laminar.io.read.inspection import INSPECTION_THREADS
+from laminar.io.read.plan import Plan, Split
+from laminar.io.read.sources import S3_REASONS, local_path, locate
+from laminar.io.schema import conform, physical_schema, selected, unpack_schema
+from laminar.query.engine import Engine
+from laminar.query.plan import operators as ops
+from laminar.repartition.planner.compute_plan import estimated_bytes
+from laminar.repartition.planner.split_reader import SplitReader
+from laminar.repartition.spec import JobSpec
+from laminar.storage.cloud.clients import s3_settings
+
+_PLAIN_TYPES: Final = (
+    *(pat.is_boolean, pat.is_integer, pat.is_float32, pat.is_float64, pat.is_decimal128),
+    *(pat.is_string, pat.is_large_string, pat.is_binary, pat.is_large_binary),
+    *(pat.is_date32, pat.is_timestamp, pat.is_time),
+)
+_S3: Final = ("s3", "s3a")
+_PLAIN_OBJECT: Final = re.compile(r"s3a?://([\w.-]+)(?:/\w[\w.=-]*)+", re.ASCII)
+_PLAIN_FOLDER: Final = re.compile(r"\w+=[\w.-]+", re.ASCII)
+
+
+@dataclass(frozen=True)
+class Table:
+    """An input, as planned by the batch job's planner."""
+
+    number: int
+    name: str
+    spec: JobSpec
+    plan: Plan
+    is_plain: bool = False
+    """Whether DataFusion's Parquet scan gives the values that Laminar's reader gives."""
+
+    @classmethod
+    def of(cls, number: int, name: str, spec: JobSpec, plan: Plan) -> Table:
+        """Inspect the files."""
+        plan = replace(plan, layout=replace(plan.layout, dictionary_columns=()))
+        table = cls(number, name, spec, plan)
+        return replace(table, is_plain=table._has_plain_files())
+
+    @cached_property
+    def schema(self) -> pa.Schema:
+        """The columns, without dictionary encoding."""
+        return _decoded(selected(unpack_schema(self.plan.layout.schema), self.spec.reading.select))
+
+    @cached_property
+    def size_bytes(self) -> float:
+        """The estimated size in memory."""
+        return estimated_bytes(self.plan.splits, self.plan.layout)
+
+    @cached_property
+    def files(self) -> list[Split]:
+        """One split of each file."""
+        return list({split.source: split for split in self.plan.splits}.values())
+
+    @property
+    def folder(self) -> str:
+        """Its path in the engine's store."""
+        return f"tables/{self.number}"
+
+    @property
+    def bucket(self) -> str | None:
+        """The URL of the S3 bucket that holds a plain table."""
+        parts = urlsplit(self.files[0].source) if self.is_plain else None
+        return f"s3://{parts.netloc}" if parts and parts.scheme in _S3 else None
+
+    def link(self, engine: Engine) -> None:
+        """Make the files of a plain table appear in the engine's store.
+
+        Of a file in S3 that is only the footer, at the end of a sparse file: enough for planning.
+        """
+        for number, split in enumerate(self.files):
+            folders = (f"{name}={value}" for name, value in split.constants)
+            path = Path(engine.folder, self.folder, *folders, f"{number:09}.parquet")
+            path.parent.mkdir(parents=True, exist_ok=True)
+            if local := local_path(split.source):
+                path.symlink_to(os.path.abspath(local))
+                continue
+            filesystem, key = locate(split.source)
+            with filesystem.open_input_file(key) as remote, path.open("wb") as file:
+                end = remote.seek(remote.size() - 8)
+                start = end - int.from_bytes(remote.read(4), "little")
+                file.seek(remote.seek(start))
+                file.write(remote.read())
+
+    def in_bucket(self, engine: Engine, scan: ops.Operator) -> ops.Operator:
+        """A scan that was planned on footers, of the objects themselves."""
+        from datafusion.object_store import AmazonS3
+
+        files, bucket = self.files, urlsplit(self.files[0].source).netloc
+        if (settings := s3_settings(files[0].source)) is None:
+            raise InputError(f"{files[0].source}: {S3_REASONS['ACCESS_DENIED']}")
+        engine.context.register_object_store("s3://", AmazonS3(bucket, **settings), bucket)
+
+        def key(path: str) -> str:
+            return urlsplit(files[int(Path(path).stem)].source).path.removeprefix("/")
+
+        return ops.in_store(scan, f"s3://{bucket}", key)
+
+    def register(self, engine: Engine, parts: Sequence[Sequence[Split]]) -> None:
+        """Make the table known to the planner; if it is not plain, with a file for each part."""
+        context, url = engine.context, f"{ops.STORE}/{self.folder}/"
+        if self.is_plain:
+            folders = [name for name, _ in self.files[0].constants]
+            # Text is faster to scan and compare as views.
+            stored = pa.schema(
+                field.with_type(pa.string_view()) if pat.is_string(field.type) else field
+                for field in self.schema
+                if field.name not in folders
+            )
+            keys = [(name, self.schema.field(name).type) for name in folders]
+            context.register_parquet(f"__{self.number}", url, keys, schema=stored)
+        else:
+            (engine.folder / self.folder).mkdir(parents=True)
+            for number, splits in enumerate(parts):
+                path = engine.folder / self.folder / f"{number}.arrow"
+                self.convert(splits, self.schema.names, path)
+            context.register_arrow(f"__{self.number}", url, schema=self.schema)
+        provider = context.table_provider(f"__{self.number}")
+        context.deregister_table(f"__{self.number}")
+        for name in {self.name, self.name.lower()}:  # SQL lowercases names that are not quoted
+            context.catalog().schema().register_table(name, provider)
+
+    def convert(self, splits: Sequence[Split], columns: Sequence[str], path: Path) -> None:
+        """Write the rows of ``splits`` as Arrow IPC. Other columns only keep their positions."""
+        wanted = selected(self.schema, columns or self.schema.names[:1])
+        schema = pa.schema(
+            field if field.name in wanted.names else pa.field(field.name, pa.null())
+            for field in self.schema
+        )
+
+        def batches() -> Iterator[pa.RecordBatch]:
+            layout = self.plan.layout
+            with closing(SplitReader(self.spec, layout, wanted.names, path.parent)) as reader:
+                for split in splits:
+                    for batch in reader.batches(split):
+                        read = dict(zip(wanted.names, conform(batch, wanted).columns, strict=True))
+                        arrays = [read.get(name, pa.nulls(len(batch))) for name in schema.names]
+                        yield pa.RecordBatch.from_arrays(arrays, schema=schema)
+
+        write_arrow(path, schema, batches())
+
+    def _has_plain_files(self) -> bool:
+        files, names = self.files, self.schema.names
+        if not files or self.spec.reading.where is not None or len(set(names)) < len(names):
+            return False
+        folders = [name for name, _ in files[0].constants]
+        stored = [field for field in self.schema if field.name not in folders]
+        return (
+            bool(stored)
+            and names[len(stored) :] == folders
+            and all(any(test(leaf.type) for test in _PLAIN_TYPES) for leaf in leaves(self.schema))
+            and _is_reachable([split.source for split in files])
+            and _all_in_threads(partial(_is_plain_file, fields=stored), files)
+        )
+
+
+def table_of(scan: ops.Operator, tables: Sequence[Table]) -> Table | None:
+    """The table that a file scan reads; None if all of its files are pruned."""
+    paths = [path for group in ops.file_groups(scan) for path in group]
+    return tables[int(paths[0].split("/")[1])] if paths else None
+
+
+def write_arrow(path: Path, schema: pa.Schema, batches: Iterable[pa.RecordBatch]) -> None:
+    """Write the input of a task. Raises :class:`~laminar.errors.SpillError`."""
+    try:
+        with pa.OSFile(str(path), "wb") as file, pa.ipc.new_file(file, schema) as writer:
+            for batch in batches:
+                writer.write_batch(batch)
+    except OSError as error:
+        raise SpillError(
+            f"cannot write to {path.parent}: {error}; set TMPDIR to a larger disk, or add workers"
+        ) from error
+
+
+def _is_reachable(sources: Sequence[str]) -> bool:
+    """Whether the files are local, or in one bucket that DataFusion can open as Arrow does."""
+    if all(map(local_path, sources)):
+        return True
+    buckets = {match and match[1] for match in map(_PLAIN_OBJECT.fullmatch, sources)}
+    return len(buckets) == 1 and None not in buckets and s3_settings(sources[0]) is not None
+
+
+def _all_in_threads(test: Callable[[Split], bool], files: Sequence[Split]) -> bool:
+    with ThreadPoolExecutor(INSPECTION_THREADS) as pool:
+        return all(pool.map(test, files))
+
+
+def _is_plain_file(split: Split, fields: Sequence[pa.Field[Any]]) -> bool:
+    if split.format != "parquet":
+        return False
+    if split.scan and (split.scan.deleted or split.scan.renames or split.scan.fills):
+        return False
+    if not all(
+        value and _PLAIN_FOLDER.fullmatch(f"{name}={value}") for name, value in split.constants
+    ):
+        return False
+    filesystem, path = locate(split.source)
+    with filesystem.open_input_file(path) as raw, pq.ParquetFile(raw) as file:
+        if int96.leaf_numbers(file.metadata) or spark.JULIAN in (file.metadata.metadata or {}):
+            return False
+        if any(spark.calendars(file.schema_arrow, frozenset()).values()):
+            return False
+        stored = _decoded(file.schema_arrow)
+    types = dict(zip(stored.names, stored.types, strict=True))
+    return (
+        len(types) == len(stored)
+        and types.keys().isdisjoint(name for name, _ in split.constants)
+        and all(types.get(field.name) == field.type for field in fields)
+    )
+
+
+def _decoded(schema: pa.Schema) -> pa.Schema:
+    def plain(_: object, field: pa.Field[Any]) -> pa.Field[Any]:
+        is_encoded = pat.is_dictionary(field.type) or pat.is_run_end_encoded(field.type)
+        return field.with_type(field.type.value_type) if is_encoded else field
+
+    return physical_schema(map_fields(schema, plain), ())

@@ -1,0 +1,88 @@
+"""``laminar sql``: what it prints, and its exit codes."""
+
+import datetime
+import decimal
+import json
+from dataclasses import replace
+
+import pyarrow as pa
+import pyarrow.parquet as pq
+import pytest
+
+from laminar.cli.display import line, render
+from laminar.cli.main import main
+from laminar.cli.result_table import json_lines, table_lines
+from laminar.repartition.coordinator.activity import run_activity
+from laminar.repartition.summary import StageProgress
+from tests.hosting.test_clusters import laminar
+from tests.repartition.coordinator.test_activity import NOW, SPEC
+
+QUERY = "select city, sum(amount) total from sales group by 1 order by 2 desc"
+INPUT = "--input=sales=sales.csv"
+
+
+@pytest.fixture
+def folder(tmp_path, monkeypatch):
+    (tmp_path / "sales.csv").write_text("city,amount\nOslo,5\nLima,70\nOslo,7\n,100\n")
+    monkeypatch.chdir(tmp_path)
+    return tmp_path
+
+
+def test_without_out_it_prints_a_table(folder):
+    printed, _ = laminar(folder, "sql", QUERY, INPUT, "--workers=2", "--csv-null=")
+    assert printed.splitlines() == [
+        "city  total",
+        "----  -----",
+        "NULL    100",
+        "Lima     70",
+        "Oslo     12",
+        "(3 rows)",
+    ]
+
+
+def test_with_out_it_prints_the_stages(folder):
+    printed, _ = laminar(folder, "sql", QUERY, INPUT, "--workers=1", "--out=out", "--json")
+    assert pq.read_table("out")["total"].to_pylist() == [100, 70, 12]
+    assert json.loads(printed)["stages"][-1]["rows"] == 3
+
+
+def test_explain_and_an_invalid_query_start_no_worker(folder, capsys):
+    assert main(["sql", QUERY, INPUT, "--explain"]) == 0
+    assert capsys.readouterr().out.startswith("stage 1: sales → ")
+    assert main(["sql", "select town from sales", INPUT]) == 1
+    assert "invalid query: line 1, column 8: No field named town" in capsys.readouterr().err
+
+
+def test_values_are_printed_exactly_and_cannot_control_the_terminal():
+    rows = pa.table(
+        {
+            "text": ["a\x1b[2J\n"],
+            "amount": [decimal.Decimal("0.0000001")],
+            "moment": pa.array([1], pa.timestamp("ns")),
+            "nested": [{"day": datetime.date(2024, 1, 2), "data": [b"\x00"]}],
+            "ratio": [float("nan")],
+        }
+    )
+    assert json.loads(*json_lines(rows.to_reader())) == {
+        "text": "a\x1b[2J\n",
+        "amount": "0.0000001",
+        "moment": "1970-01-01 00:00:00.000000001",
+        "nested": {"day": "2024-01-02", "data": ["0x00"]},
+        "ratio": "nan",
+    }
+    assert list(table_lines(rows.to_reader()))[2].startswith(r"a\x1b[2J\n  0.0000001  1970")
+
+
+def test_progress_and_the_dashboard_show_each_stage():
+    stages = (
+        StageProgress(1, "t → hash by k", 1200, 2048, 1024, 1.5, is_finished=True),
+        StageProgress(2, "stage 1 → result", 7, 56, 0, 0.5),
+    )
+    snapshot = replace(NOW, phase="running", stages=stages)
+    first, second = render(snapshot)
+    assert first == "  stage 1: 1,200 rows, 2.0 KiB, 1.0 KiB spilled, 1.5 s (t → hash by k)"
+    assert second == line(snapshot)
+    assert "stage 2: 7 rows" in second
+    shown = run_activity(SPEC, snapshot).stages[0]
+    assert (shown.name, shown.state) == ("stage 1: t → hash by k", "finished in 1.5 s")
+    assert [figure.value for figure in shown.figures] == [1200, 2048, 1024]

@@ -1,0 +1,161 @@
+"""Invariant: a table has the values that ``laminar shuffle`` reads from the same input."""
+
+import datetime
+import decimal
+import json
+import uuid
+
+import pandas as pd
+import pyarrow as pa
+import pyarrow.csv as pcsv
+import pyarrow.parquet as pq
+import pytest
+from deltalake import DeltaTable, write_deltalake
+
+from laminar.query.plan import operators
+from laminar.query.plan.operators import Kind
+from tests.io.test_input_options import read
+from tests.query.workers import assert_same, run
+from tests.storage import moto_server
+
+MOMENT = datetime.datetime(2024, 2, 29, 12, tzinfo=datetime.UTC)
+ROWS = pa.table({"id": range(30), "part": [1, 2, 10] * 10, "text": ["a", None, "é" * 20] * 10})
+TYPES = pa.table(
+    {
+        "id": [1, 2],
+        "category": pa.array(["x", None]).dictionary_encode(),
+        "view": pa.array(["a view of many bytes", None], pa.string_view()),
+        "large": pa.array(["a", None], pa.large_string()),
+        "amount": [decimal.Decimal("1.50"), None],
+        "moment": pa.array([MOMENT, None], pa.timestamp("ms", "Asia/Tokyo")),
+        "unsigned": pa.array([2**64 - 1, None], pa.uint64()),
+        "nested": [{"a": [1, None], "b": "x"}, None],
+        "pairs": pa.array([[("k", 1)], None], pa.map_(pa.string(), pa.int64())),
+        "vector": pa.array([[1.5, 2.5], [0, 0]], pa.list_(pa.float32(), 2)),
+    }
+)
+OTHER_TYPES = pa.table(
+    {
+        "id": [1, 2],
+        "uuid": pa.array([uuid.UUID(int=5).bytes, None], pa.uuid()),
+        "seconds": pa.array([5, None], pa.duration("s")),
+        "nothing": pa.nulls(2),
+    }
+)
+
+
+def in_parts(write, suffix, folders=False):
+    def make(folder):
+        for value in (1, 2, 10):
+            rows = ROWS.filter(pa.compute.field("part") == value)
+            path = folder / (f"part={value}" if folders else "") / f"{value} #%*.{suffix}"
+            path.parent.mkdir(exist_ok=True)
+            write(rows.drop_columns("part") if folders else rows, path)
+
+    return make
+
+
+def write_json(rows, path):
+    path.write_text("".join(f"{json.dumps(row)}\n" for row in rows.to_pylist()))
+
+
+def write_arrow(rows, path):
+    with pa.ipc.new_file(path, rows.schema) as file:
+        file.write(rows)
+
+
+def single(rows, **options):
+    return lambda folder: pq.write_table(rows, folder / "0.parquet", **options)
+
+
+def null_folder(folder):
+    pq.write_to_dataset(ROWS, folder, partition_cols=["text"])
+
+
+def delta(folder):
+    write_deltalake(folder, ROWS, partition_by=["part"])
+    DeltaTable(folder).delete("id < 4")
+
+
+def widened(folder):
+    pq.write_table(ROWS, folder / "0.parquet")
+    pq.write_table(ROWS.set_column(0, "id", ROWS["id"].cast("int32")), folder / "1.parquet")
+
+
+def pandas_index(folder):
+    pd.DataFrame({"x": [5, 6]}, pd.RangeIndex(7, 9, name="id")).to_parquet(folder / "0.parquet")
+
+
+# How the input is made, and whether DataFusion scans it.
+INPUTS = {
+    "parquet": (in_parts(pq.write_table, "parquet"), True),
+    "parquet folders": (in_parts(pq.write_table, "parquet", folders=True), True),
+    "types": (single(TYPES), True),
+    "delta": (delta, True),
+    "other types": (single(OTHER_TYPES), False),
+    "int96": (single(TYPES.select(["id", "moment"]), use_deprecated_int96_timestamps=True), False),
+    "null folder": (null_folder, False),
+    "widened": (widened, False),
+    "pandas index": (pandas_index, False),
+    "csv": (in_parts(pcsv.write_csv, "csv"), False),
+    "csv folders": (in_parts(pcsv.write_csv, "csv", folders=True), False),
+    "json folders": (in_parts(write_json, "jsonl", folders=True), False),
+    "arrow": (in_parts(write_arrow, "arrow"), False),
+}
+
+
+def scans(outcome):
+    nodes = [node for stage in outcome.stages for node in operators.walk(stage.plan)]
+    return [node for node in nodes if getattr(node, "kind", None) in operators.FILE_SCANS]
+
+
+@pytest.mark.parametrize("name", INPUTS)
+def test_a_table_has_the_values_that_a_shuffle_reads(name, tmp_path):
+    make, is_plain = INPUTS[name]
+    make(tmp_path)
+    expected = read(str(tmp_path))[0]
+    outcome = run("select * from t order by id", {"t": tmp_path}, workers=2)
+    assert outcome.table.schema.names == expected.schema.names
+    assert_same(outcome.table, expected, ordered=False)
+    assert [scan.kind is Kind.PARQUET_SCAN for scan in scans(outcome)] == [is_plain]
+    last = expected.schema.names[-1]
+    counts = run(f'select count(*), count("{last}") from t', {"t": tmp_path}, workers=2).table
+    assert [it[0].as_py() for it in counts] == [len(expected), len(expected[last].drop_null())]
+
+
+def test_datafusion_prunes_columns_and_folders(tmp_path):
+    INPUTS["parquet folders"][0](tmp_path)
+    outcome = run("select sum(id) from t where part > 2", {"t": tmp_path})
+    [scan] = scans(outcome)
+    assert outcome.table.column(0).to_pylist() == [sum(range(2, 30, 3))]
+    assert (len(operators.file_groups(scan)), operators.scanned_columns(scan)) == (1, ["id"])
+
+
+def test_input_options_apply_before_the_query(tmp_path):
+    INPUTS["parquet"][0](tmp_path)
+    outcome = run(
+        "select * from Rows", {"Rows": tmp_path}, select=["text", "id"], where="part = 10"
+    )
+    expected = ROWS.filter(pa.compute.field("part") == 10).select(["text", "id"])
+    assert_same(outcome.table, expected, ordered=False)
+
+
+@moto_server.missing
+def test_datafusion_scans_plain_parquet_in_s3(tmp_path, monkeypatch):
+    with moto_server.MotoServer() as server:
+        server.environment(monkeypatch)
+        for part in range(2):
+            pq.write_table(ROWS, tmp_path / "rows", row_group_size=10)
+            key = f"t/day=2024-01-0{part + 1}/rows.parquet"
+            server.client.put_object(Bucket="lake", Key=key, Body=(tmp_path / "rows").read_bytes())
+        inputs = {"t": "s3://lake/t"}
+        outcome = run("select day::text d, sum(id) s from t where id > 27 group by 1", inputs)
+        recursive = (
+            "with recursive r(n) as (select sum(id) from t union select 0 from r) select * from r"
+        )
+        assert sorted(run(recursive, inputs).table["n"].to_pylist()) == [0, 870]
+    assert [scan.kind for scan in scans(outcome)] == [Kind.PARQUET_SCAN]
+    assert outcome.table.sort_by("d").to_pydict() == {
+        "d": ["2024-01-01", "2024-01-02"],
+        "s": [57, 57],
+    }

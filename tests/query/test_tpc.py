@@ -1,0 +1,38 @@
+"""TPC-H against DuckDB, and TPC-DS against DataFusion alone, on several workers."""
+
+from functools import cache
+
+import pytest
+
+from tests import tpc
+from tests.query.workers import assert_same, datafusion_alone, duckdb_alone, run
+
+pytestmark = pytest.mark.tpc
+
+
+@pytest.fixture(scope="session")
+def suites(tmp_path_factory):
+    @cache
+    def suite(name, scale):
+        return tpc.queries(name), tpc.generate(name, scale, tmp_path_factory.mktemp(name))
+
+    return suite
+
+
+@pytest.mark.parametrize("number", range(1, 23))
+def test_tpch_equals_duckdb(number, spilling, suites):
+    queries, inputs = suites("tpch", 0.05)
+    expected = duckdb_alone(queries[number], inputs)
+    outcome = run(queries[number], inputs)
+    assert len(expected) > 0
+    assert_same(outcome.table, expected, ordered=True, tolerance=2e-6)
+    assert (outcome.notes, outcome.spilled_bytes > 0) == ((), spilling)
+
+
+@pytest.mark.parametrize("number", range(1, 100))
+def test_tpcds_equals_datafusion_alone(number, spilling, suites):
+    queries, inputs = suites("tpcds", 0.05)
+    expected = datafusion_alone(queries[number], inputs)
+    outcome = run(queries[number], inputs, workers=2)
+    assert_same(outcome.table, expected, ordered=True)
+    assert outcome.notes == ()
