@@ -67,6 +67,8 @@ def _plain(value: Any) -> Any:
         return {key: _plain(item) for key, item in value.items()}
     if isinstance(value, list) or type(value) is tuple:
         return list(map(_plain, value))
+    if isinstance(value, pa.MonthDayNano):
+        return dict(zip(("months", "days", "nanoseconds"), value, strict=True))
     if isinstance(value, bytes):
         return f"0x{value.hex()}"
     if isinstance(value, Decimal):

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping, Sequence
-from typing import Any, Final, Literal, Self, TypeAlias
+from typing import Any, Final, Literal, Self, TypeAlias, cast
 
 import numpy as np
 import numpy.typing as npt
@@ -133,7 +133,7 @@ class RangePartitioner:
 
 
 def range_boundaries(
-    sample: pa.RecordBatch | pa.Table,
+    sample: object,
     by: str | Sequence[str] | Mapping[str, Order],
     partitions: int,
     *,
@@ -141,10 +141,11 @@ def range_boundaries(
 ) -> pa.Table:
     """The ``boundaries`` for :meth:`laminar.Node.shuffle` that divide ``sample`` evenly.
 
-    See :meth:`RangePartitioner.from_sample`.
+    ``sample`` is any Arrow data with at least one row. See :meth:`RangePartitioner.from_sample`.
     """
     key = [by] if isinstance(by, str) else by
-    ranges = RangePartitioner.from_sample([sample], key, range_names(partitions), nulls=nulls)
+    rows = pa.table(cast("Any", sample))
+    ranges = RangePartitioner.from_sample([rows], key, range_names(partitions), nulls=nulls)
     return ranges.boundaries
 
 

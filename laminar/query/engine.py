@@ -183,6 +183,10 @@ def reason_of(error: BaseException) -> str:
         r"No function matches the given name and argument types .*", str(error)
     ):
         return signature[0]
+    if raised := re.search(r'PyErr \{ type: .*?, value: (.*), traceback: Some\("(.*)"\) }', text):
+        frames = raised[2].replace("\\n", "\n").replace('\\"', '"')
+        return f"a function raised {raised[1]}\n{frames}".rstrip()
+    text = re.sub(r",? or (?:disable|set) the datafusion\.\S+ configuration", "", text)
     prefixes = "DataFusion error|Error during planning|Schema error|SQL error|External error"
     text = re.sub(rf"^(?:(?:{prefixes}|Execution error|Arrow error): )+", "", text)
     return re.sub(r'^(?:Parser|Tokenizer)Error\("(.*)"\)$', r"\1", text, flags=re.DOTALL)
@@ -196,6 +200,8 @@ def _with_remedy(text: str) -> str:
     found = re.search(r"(?:for|from) (\w+)", text)
     name = found[1] if found else "an operator"
     what = next((what for key, what in _CONSUMERS.items() if key in name), name)
+    if "join" not in what and "aggregation" not in what:
+        return f"out of memory in {what}: raise --memory-limit, or select fewer columns"
     return (
         f"out of memory in {what}: raise --memory-limit, or --partitions unless one key has most "
         "of the rows; filter out such a key, or null keys, before the operator"

@@ -20,7 +20,7 @@ from laminar.query.plan import operators as ops
 from laminar.query.plan.cutting import cut
 from laminar.query.plan.operators import NotDistributableError, Operator, Plan
 from laminar.query.plan.stages import StagePlanner
-from laminar.query.positions import check_null_treatment, with_position
+from laminar.query.positions import check_supported, with_position
 from laminar.query.tables import Table
 from laminar.repartition.planner.compute_plan import input_files, plan_input
 from laminar.repartition.planner.result_layout import result_layout
@@ -133,7 +133,7 @@ def _bound(engine: Engine, text: str) -> tuple[Any, Any]:
             return reason_of(error)
         return ""
 
-    check_null_treatment(text)
+    check_supported(text)
     with engine_errors("DataFusion cannot plan the query"):
         try:
             frame = engine.query(text)

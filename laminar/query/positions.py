@@ -44,6 +44,12 @@ _OTHER_OPERATOR: Final = {
     "=": "!=",
     "!=": "=",
 }
+_MISCOUNTED: Final = "ALL miscounts duplicates in DataFusion: number them with row_number() instead"
+_MISREAD: Final = {
+    ("ignore", "nulls", ")", "over"): "write IGNORE NULLS after the closing parenthesis",
+    ("except", "all"): f"EXCEPT {_MISCOUNTED}",
+    ("intersect", "all"): f"INTERSECT {_MISCOUNTED}",
+}
 _UNKNOWN_NAME: Final = "zzzzzzzzzzzz"
 _TRIED_MAX: Final = 20
 _LISTED_MAX: Final = 3
@@ -62,6 +68,8 @@ def with_position(query: str, reason: str, reason_for: Callable[[str], str]) -> 
     subject = _subject(reason)
     spellings = ("where", "having", "on") if "non-boolean predicate" in reason else (subject,)
     found = [it for it in _TOKEN.finditer(query) if _unquoted(it[0]) in spellings]
+    if f'named "{subject}"' in reason.lower():  # a name that is not lowercase must be quoted
+        found = [it for it in found if it[0] in reason and it[0].startswith('"')] or found
     if len(found) > 1:
         other = _OTHER_OPERATOR.get(subject.upper(), _UNKNOWN_NAME)
         for token in found[:_TRIED_MAX]:
@@ -75,16 +83,16 @@ def with_position(query: str, reason: str, reason_for: Callable[[str], str]) -> 
     return f"{places}{' or later' * (len(found) > _LISTED_MAX)}: {reason}" if found else reason
 
 
-def check_null_treatment(query: str) -> None:
-    """Raise :class:`~laminar.errors.QueryError` for a clause that DataFusion would ignore."""
+def check_supported(query: str) -> None:
+    """Raise :class:`~laminar.errors.QueryError` for syntax that DataFusion would misread."""
     tokens = [token for token in _TOKEN.finditer(query) if not token[0].startswith(("--", "/*"))]
-    words = [token[0].lower() for token in tokens]
+    words = tuple(token[0].lower() for token in tokens)
+    if words[:1] == ("explain",):
+        raise QueryError("invalid query: use --explain, or explain=True, instead of EXPLAIN")
     for index, token in enumerate(tokens):
-        if words[index : index + 4] == ["ignore", "nulls", ")", "over"]:
-            raise QueryError(
-                f"invalid query: {_place(query, token.start())}: write IGNORE NULLS after the "
-                "closing parenthesis"
-            )
+        for phrase, remedy in _MISREAD.items():
+            if words[index : index + len(phrase)] == phrase:
+                raise QueryError(f"invalid query: {_place(query, token.start())}: {remedy}")
 
 
 def _subject(reason: str) -> str:

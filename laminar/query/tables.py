@@ -22,6 +22,7 @@ import pyarrow.parquet as pq
 import pyarrow.types as pat
 
 from laminar.errors import InputError, SpillError
+from laminar.io import hive
 from laminar.io.dialects import int96, spark
 from laminar.io.nested import leaves, map_fields
 from laminar.io.read.inspection import INSPECTION_THREADS
@@ -40,6 +41,9 @@ _PLAIN_TYPES: Final = (
     *(pat.is_string, pat.is_large_string, pat.is_binary, pat.is_large_binary),
     *(pat.is_date32, pat.is_timestamp, pat.is_time),
 )
+_NO_ORDER: Final[list[list[str]]] = [[]]
+"""Otherwise DataFusion takes the order of each row group for that of the file, and omits sorts."""
+
 _S3: Final = ("s3", "s3a")
 _PLAIN_OBJECT: Final = re.compile(r"s3a?://([\w.-]+)(?:/\w[\w.=-]*)+", re.ASCII)
 _PLAIN_FOLDER: Final = re.compile(r"\w+=[\w.-]+", re.ASCII)
@@ -134,7 +138,9 @@ class Table:
                 if field.name not in folders
             )
             keys = [(name, self.schema.field(name).type) for name in folders]
-            context.register_parquet(f"__{self.number}", url, keys, schema=stored)
+            context.register_parquet(
+                f"__{self.number}", url, keys, schema=stored, file_sort_order=_NO_ORDER
+            )
         else:
             (engine.folder / self.folder).mkdir(parents=True)
             for number, splits in enumerate(parts):
@@ -165,6 +171,15 @@ class Table:
 
         write_arrow(path, schema, batches())
 
+    def _is_plain_folder(self, name: str, value: str | None) -> bool:
+        """DataFusion finds ``month = 1`` by the folder's name, and would miss ``month=01``."""
+        kind = self.schema.field(name).type
+        return (
+            _PLAIN_FOLDER.fullmatch(f"{name}={value or ''}") is not None
+            and (pat.is_integer(kind) or pat.is_string(kind) or pat.is_date32(kind))
+            and str(hive.column(value, kind, 1)[0].as_py()) == value
+        )
+
     def _has_plain_files(self) -> bool:
         files, names = self.files, self.schema.names
         if not files or self.spec.reading.where is not None or len(set(names)) < len(names):
@@ -175,6 +190,9 @@ class Table:
             bool(stored)
             and names[len(stored) :] == folders
             and all(any(test(leaf.type) for test in _PLAIN_TYPES) for leaf in leaves(self.schema))
+            and all(
+                self._is_plain_folder(*key) for key in {k for it in files for k in it.constants}
+            )
             and _is_reachable([split.source for split in files])
             and _all_in_threads(partial(_is_plain_file, fields=stored), files)
         )
@@ -215,10 +233,6 @@ def _is_plain_file(split: Split, fields: Sequence[pa.Field[Any]]) -> bool:
     if split.format != "parquet":
         return False
     if split.scan and (split.scan.deleted or split.scan.renames or split.scan.fills):
-        return False
-    if not all(
-        value and _PLAIN_FOLDER.fullmatch(f"{name}={value}") for name, value in split.constants
-    ):
         return False
     filesystem, path = locate(split.source)
     with filesystem.open_input_file(path) as raw, pq.ParquetFile(raw) as file:

@@ -60,7 +60,7 @@ class Routing:
             self.local, description = range(1), {"kind": "broadcast"}
         elif gather is not None:
             self.local = range(count * (node == gather))
-            placement[:], description["kind"] = ids.index(NodeId(gather)), f"gather on {gather}"
+            placement[:], description["kind"] = ids.index(NodeId(gather)), f"gather={gather!r}"
         elif boundaries is not None:
             orders = list(by.values()) if isinstance(by, Mapping) else None
             self._ranges = _ranges(self._columns, orders, boundaries, nulls)
@@ -139,7 +139,7 @@ def _ranges(
         number if by_position else column_index(boundaries.schema, one)
         for number, one in enumerate(columns)
     ]
-    names = [f"key {number}" for number in range(1, len(columns) + 1)]
+    names = [f"#{number} of by" for number in range(1, len(columns) + 1)]
     keys = pa.table([boundaries.column(index) for index in indices], names=names)
     by = dict(zip(names, orders, strict=True)) if orders else names
     return RangePartitioner(by, range_names(len(boundaries) + 1), keys, nulls=nulls)

@@ -131,6 +131,23 @@ def test_datafusion_prunes_columns_and_folders(tmp_path):
     assert (len(operators.file_groups(scan)), operators.scanned_columns(scan)) == (1, ["id"])
 
 
+def test_sorted_row_groups_do_not_make_a_sorted_file(tmp_path):
+    order = {"row_group_size": 3, "sorting_columns": [pq.SortingColumn(0)]}
+    pq.write_table(pa.table({"k": [1, 5, 9, 2, 3, 4]}), tmp_path / "0.parquet", **order)
+    result = run("select k from t order by k", {"t": tmp_path}).table
+    assert result["k"].to_pylist() == [1, 2, 3, 4, 5, 9]
+
+
+def test_a_folder_value_is_found_in_any_spelling(tmp_path):
+    (tmp_path / "month=01").mkdir()
+    pq.write_table(ROWS, tmp_path / "month=01" / "0.parquet")
+    types = {"t": {"month": "int64"}}
+    assert (
+        len(run("select id from t where month = 1", {"t": tmp_path}, folder_types=types).table)
+        == 30
+    )
+
+
 def test_input_options_apply_before_the_query(tmp_path):
     INPUTS["parquet"][0](tmp_path)
     outcome = run(

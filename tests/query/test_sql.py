@@ -75,6 +75,16 @@ def test_a_sort_beyond_memory_spills_and_its_files_are_in_order(hot, tmp_path):
     assert summary.bytes_spilled > 64 << 20
 
 
+def test_a_large_offset_spills(hot):
+    text = "select id, text from hot order by text limit 1 offset 700000"
+    assert laminar.sql(text, hot, **SMALL).read_all()["id"].to_pylist() == [700_000]
+
+
+def test_a_window_beyond_memory_names_the_operator(hot):
+    with pytest.raises(QueryError, match="out of memory in a window function"):
+        laminar.sql("select text, count(*) over (partition by k) from hot", hot, **SMALL)
+
+
 def test_a_null_key_beyond_memory_streams_through_a_join(hot, inputs):
     text = "select count(*), count(t.id), max(length(text)) from hot left join t on hot.k = t.id"
     result = laminar.sql(text, hot | inputs, **SMALL).read_all()
@@ -136,7 +146,9 @@ def test_python_functions_reach_the_workers(source, inputs, capfd):
 
 def test_an_error_in_a_function_fails_the_query(inputs):
     broken = datafusion.udf(lambda _: 1 / 0, [pa.int64()], pa.int64(), "immutable", "broken")
-    with pytest.raises(QueryError, match=r"(?s)stage 1 \(t → result\).*ZeroDivisionError"):
+    with pytest.raises(
+        QueryError, match=r"(?s)stage 1 \(t → result\): a function raised ZeroDivision"
+    ):
         laminar.sql("select broken(id) from t", inputs, udfs=[broken], workers=1)
 
 
@@ -159,6 +171,9 @@ def test_an_error_in_a_function_fails_the_query(inputs):
         ("select k from t where k = 'x'", r"line 1, column 27: .*Cannot cast"),
         ("select k from t where k", r"line 1, column 17: .*non-boolean"),
         ("select lag(v ignore nulls) over () from t", r"column 14: write IGNORE NULLS after"),
+        ("select k from t except all select 1", r"column 17: EXCEPT ALL miscounts"),
+        ("explain select k from t", r"use --explain"),
+        ('select K, "K" from t', r"column 11: No field named \"K\"(?!.*configuration)"),
         ("from t", r"selects no column"),
         ("copy t to 'elsewhere.csv'", r"DML not supported"),
         ("create table u as select * from t", r"DDL not supported"),

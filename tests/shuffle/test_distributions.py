@@ -161,6 +161,12 @@ def test_nodes_with_different_distributions_fail(ours, theirs):
     assert any(isinstance(error, PartitionerMismatchError) for error in errors)
 
 
+@pytest.mark.parametrize("frame_of", [pa.record_batch, pd.DataFrame, pl.DataFrame])
+def test_boundaries_divide_any_sample_evenly(frame_of):
+    boundaries = laminar.range_boundaries(frame_of({"k": range(90)}), {"k": "descending"}, 3)
+    assert boundaries["k"].to_pylist() == [59, 29]
+
+
 def test_misuse_is_refused():
     table = pa.table({"k": [1, 2]})
     cases = [

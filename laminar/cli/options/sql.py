@@ -40,3 +40,6 @@ def register(add_parser: Adder) -> None:
     add_named_inputs(parser, with_keys=False)
     add_job_options(parser, requires_out=False)
     add_output_options(parser, size)
+    parser.add_argument(
+        "--json", action="store_true", help="print JSON: the summary, or without --out each row"
+    )

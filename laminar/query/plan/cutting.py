@@ -77,11 +77,13 @@ class _Cutter:
             return plan.over(self._gather(below, _Needs(order=needs.order and is_single(below))))
         if plan.kind is Kind.SORT_PRESERVING_MERGE:
             return plan.over(self._exchange(self._sorted_input(plan, _Needs()), "merge"))
+        if plan.kind is Kind.SORT:
+            return ops.spillable(plan.over(self.visit(below, needs._replace(order=False))))
         if plan.kind is Kind.WINDOW:
             ops.check_window(plan)
         inner = _Needs(
             needs.partitioning or ops.needs_partitioning(plan),
-            (needs.order and plan.kind is not Kind.SORT) or ops.needs_order(plan),
+            needs.order or ops.needs_order(plan),
         )
         if plan.kind is Kind.WINDOW and not inner.order:
             return plan.over(self._sorted_input(plan, inner))

@@ -72,6 +72,14 @@ _INPUT_FIELDS: Final[dict[Kind, tuple[int, ...]]] = {
     **dict.fromkeys((Kind.EMPTY, Kind.PLACEHOLDER_ROW), ()),
     Kind.AGGREGATE: (4,),
 }
+_KEEPS_ROWS: Final = {
+    Kind.COALESCE_PARTITIONS,
+    Kind.PROJECTION,
+    Kind.SORT,
+    Kind.SORT_PRESERVING_MERGE,
+    Kind.WINDOW,
+}
+_TOP_K_ROWS_MAX: Final = 20_000
 _REVERSIBLE: Final = ("avg", "count", "max", "min", "sum")
 """Window functions whose value does not depend on the order of the rows in the frame."""
 
@@ -253,6 +261,19 @@ def needs_order(operator: Operator) -> bool:
     return operator.kind in (Kind.GLOBAL_LIMIT, Kind.LOCAL_LIMIT) or message.has(fetch)
 
 
+def buffered_reads(plan: Plan) -> list[Read]:
+    """The reads whose partitions a window holds whole, outside DataFusion's memory pool."""
+    reads = []
+    for node in walk(plan):
+        if isinstance(node, Operator) and node.kind is Kind.WINDOW:
+            is_bounded = any(map(node.message.has, (7, 8, 9)))
+            below = list(walk(node))
+            kinds = {one.kind for one in below if isinstance(one, Operator)}
+            if not is_bounded and kinds <= _KEEPS_ROWS:
+                reads += [one for one in below if isinstance(one, Read)]
+    return reads
+
+
 def required_order(operator: Operator) -> list[Message]:
     """The sort keys that a merge or a window requires of its input."""
     if operator.kind is Kind.SORT_PRESERVING_MERGE:
@@ -321,6 +342,15 @@ def sort(plan: Plan, keys: Sequence[Message]) -> Operator:
     """Sort each partition. DataFusion skips it if it can prove that the input is sorted."""
     fields = [(2, Message.of((10, key))) for key in keys]
     return Operator(Kind.SORT, Message.of(*fields, (3, -1), (4, True)), (plan,))
+
+
+def spillable(plan: Operator) -> Operator:
+    """A sort with a large limit as a sort and a limit: DataFusion's top-k cannot spill."""
+    fetch = plan.message.integer(3)
+    if not _TOP_K_ROWS_MAX < fetch < 2**32:
+        return plan
+    whole = replace(plan, message=plan.message.replace(3, -1).replace(5))
+    return Operator(Kind.LOCAL_LIMIT, Message.of((2, fetch)), (whole,))
 
 
 def with_shared_build_side(join: Operator) -> Operator:

@@ -15,11 +15,12 @@ import anyio.to_thread
 import pyarrow as pa
 from anyio.abc import TaskGroup, TaskStatus
 
+from laminar.errors import QueryError
 from laminar.node.node import Node
 from laminar.partition.hashing import VNODES_MAX
 from laminar.query.engine import Engine, Memory, engine_errors, with_types
 from laminar.query.plan import operators as ops
-from laminar.query.plan.operators import Read
+from laminar.query.plan.operators import Plan, Read
 from laminar.query.plan.stages import Stage
 from laminar.query.protocol import Assignment, FromWorker, StageDone
 from laminar.query.worker.binding import Binding, Feed, task_groups, written
@@ -135,6 +136,7 @@ class StageRunner:
         reads = [one for one in ops.walk(stage.plan) if isinstance(one, Read)]
         hashed = [self._shuffles[one.stage] for one in reads if one.distribution == "hash"]
         groups = task_groups(hashed, self._memory.task_bytes // threads, threads)
+        self._check_windows(stage, stage.plan)
         binding = Binding(
             self._engine, self._job.plan.tables, self._shuffles, self._rank, workers, groups
         )
@@ -150,6 +152,18 @@ class StageRunner:
             for partition, feeds in enumerate(tasks)
             if feeds is not None
         ]
+
+    def _check_windows(self, stage: Stage, plan: Plan) -> None:
+        """A window copies its partition once, so it can take half of the limit."""
+        for read in ops.buffered_reads(plan):
+            sizes = self._shuffles[read.stage].partition_bytes.values()
+            size = max(sizes, default=0) if read.distribution == "hash" else sum(sizes)
+            if size > self._memory.engine_bytes:
+                raise QueryError(
+                    f"stage {stage.number}: out of memory in a window function whose frame ends "
+                    f"with its partition, which has {size >> 20:,} MiB: raise --memory-limit, or "
+                    "--partitions unless one key has most of the rows; or join with a GROUP BY"
+                )
 
     def _counted(self, stage: Stage, feeds: list[Feed], execute: Callable[[], Batches]) -> Batches:
         output, schema = self.output, stage.output_schema
