@@ -231,9 +231,9 @@ docs: $(VENV)/dev/.ready
 # --- bench -------------------------------------------------------------------------------
 
 # Peers that need other versions of pyarrow, DuckDB or pyspark have environments of their own.
-bench: $(VENV)/bench/.ready $(patsubst %,$(VENV)/%/.installed,flink duckdb-s3 tpc sql-peers)
+bench: $(VENV)/bench/.ready $(patsubst %,$(VENV)/%/.installed,flink duckdb-s3 tpc sail)
 	FLINK_PYTHON=$(VENV)/flink/bin/python DUCKDB_S3_PYTHON=$(VENV)/duckdb-s3/bin/python \
-	    TPC_PYTHON=$(VENV)/tpc/bin/python SQL_PEERS_PYTHON=$(VENV)/sql-peers/bin/python \
+	    TPC_PYTHON=$(VENV)/tpc/bin/python SAIL_PYTHON=$(VENV)/sail/bin/python \
 	    $(BENCH)/python -m benchmarks $(BENCH_ARGS)
 
 # --- fuzz --------------------------------------------------------------------------------
@@ -255,7 +255,7 @@ requirements: $(VENV)/dev/.ready
 	    $(COMPILE) pyproject.toml requirements/$$name.in --constraints requirements/runtime.txt \
 	        --output-file requirements/$$name.txt || exit 1; \
 	done
-	for name in flink duckdb-s3 tpc sql-peers; do \
+	for name in flink duckdb-s3 tpc sail; do \
 	    $(filter-out --extra uvloop,$(COMPILE)) requirements/$$name.in \
 	        --output-file requirements/$$name.txt || exit 1; \
 	done

@@ -27,7 +27,6 @@ from tests import tpc
 OURS = "Laminar"
 TENTH = f"{OURS}, a tenth of the rows"
 TABLES = ("customer", "lineitem", "nation", "orders", "part", "partsupp", "region", "supplier")
-OWN_ENVIRONMENT = ("Sail", "Daft")
 MEMORY = "largest process MiB"
 QUERY_TIMEOUT_SECONDS = 600
 
@@ -35,8 +34,8 @@ METHOD = f"""\
 The value is the sum over the 22 queries, each run once on Parquet files in the page cache, with
 {CORES} cores. Every result is compared with DuckDB's, in order. Laminar has {CORES} workers with
 {WORKER_MEMORY_BYTES >> 30} GiB each, and its time includes starting them for every query; the start
-of the other engines is not counted. DuckDB is limited to 2 GiB and Spark to 8 GiB. DataFusion, Sail
-and Daft have their default settings, without a memory limit."""
+of the other engines is not counted. DuckDB is limited to 2 GiB and Spark to 8 GiB. DataFusion and
+Sail have their default settings, without a memory limit."""
 
 
 def contests(settings: Settings) -> Iterator[Contest]:
@@ -55,7 +54,7 @@ def contests(settings: Settings) -> Iterator[Contest]:
     )
     yield contest(
         title=f"{title}: distributed engines",
-        groups=[list(map(contestant, (OURS, "Spark", *OWN_ENVIRONMENT)))],
+        groups=[list(map(contestant, (OURS, "Spark", "Sail")))],
         targets={(OURS, "Spark"): 3.5},
         remark="One trial each, in local mode.",
         repeats=1,
@@ -63,9 +62,9 @@ def contests(settings: Settings) -> Iterator[Contest]:
 
 
 def _trial(engine: str, scale: float, settings: Settings) -> Sample:
-    python = os.environ.get("SQL_PEERS_PYTHON") if engine in OWN_ENVIRONMENT else sys.executable
+    python = os.environ.get("SAIL_PYTHON") if engine == "Sail" else sys.executable
     if not (python and "TPC_PYTHON" in os.environ):
-        raise PeerMissing("TPC_PYTHON or SQL_PEERS_PYTHON is not set: run `make bench`")
+        raise PeerMissing("TPC_PYTHON or SAIL_PYTHON is not set: run `make bench`")
     tables = {name: str(data.tpch(settings.cache, name, scale)) for name in TABLES}
     queries = tpc.queries("tpch")
     settings.scratch.mkdir(parents=True, exist_ok=True)

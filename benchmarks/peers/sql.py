@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 import pickle
 import time
 from collections.abc import Callable, Iterator, Mapping
@@ -97,19 +96,10 @@ def _sail(tables: Tables, _: str) -> Started:
     server.stop()
 
 
-def _daft(tables: Tables, _: str) -> Started:
-    os.environ.update(DAFT_ANALYTICS_ENABLED="0", DO_NOT_TRACK="1", DAFT_PROGRESS_BAR="0")
-    import daft
-
-    frames = {name: daft.read_parquet(f"{folder}/*.parquet") for name, folder in tables.items()}
-    yield lambda text: _rows(daft.sql(text, register_globals=False, **frames).to_arrow())
-
-
 _ENGINES: dict[str, Callable[[Tables, str], Started]] = {
     "Laminar": _laminar,
     "DataFusion": _datafusion,
     "DuckDB": _duckdb,
     "Spark": _spark,
     "Sail": _sail,
-    "Daft": _daft,
 }

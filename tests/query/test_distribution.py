@@ -124,7 +124,7 @@ def test_a_small_build_side_spares_the_shuffle_of_the_probe_side(text, sized, mo
 
 @pytest.mark.parametrize("kind", ["inner", "left", "right", "full"])
 def test_the_side_that_turns_out_smaller_becomes_the_build_side(kind, sized):
-    facts = "(select * from facts where abs(v) + k = 7)"  # DataFusion overestimates this
+    facts = "(select * from facts where abs(v) + k = 7)"  # overestimated
     text = f"select d.v, f.k, f.v from dimension d {kind} join {facts} f on d.k = f.k and d.v > f.v"
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr("laminar.query.engine.Memory.broadcast_bytes", 0)
