@@ -233,7 +233,7 @@ docs: $(VENV)/dev/.ready
 # Peers that need other versions of pyarrow, DuckDB or pyspark have environments of their own.
 bench: $(VENV)/bench/.ready $(patsubst %,$(VENV)/%/.installed,flink duckdb-s3 tpc sail)
 	FLINK_PYTHON=$(VENV)/flink/bin/python DUCKDB_S3_PYTHON=$(VENV)/duckdb-s3/bin/python \
-	    TPC_PYTHON=$(VENV)/tpc/bin/python SAIL_PYTHON=$(VENV)/sail/bin/python \
+	    TPC_PYTHON=$(VENV)/tpc/bin/python PYSAIL_PYTHON=$(VENV)/sail/bin/python \
 	    $(BENCH)/python -m benchmarks $(BENCH_ARGS)
 
 # --- fuzz --------------------------------------------------------------------------------

@@ -133,7 +133,7 @@ def environment() -> str:
     for name, command in {
         "Flink": [os.environ.get("FLINK_PYTHON", ""), "-c", program, "apache-flink"],
         "DuckDB for S3": [os.environ.get("DUCKDB_S3_PYTHON", ""), "-c", program, "duckdb"],
-        "Sail": [os.environ.get("SAIL_PYTHON", ""), "-c", program, "pysail"],
+        "Sail": [os.environ.get("PYSAIL_PYTHON", ""), "-c", program, "pysail"],
         "etcd": ["etcd", "--version"],
         "serf": ["serf", "version"],
     }.items():

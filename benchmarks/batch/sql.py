@@ -62,9 +62,9 @@ def contests(settings: Settings) -> Iterator[Contest]:
 
 
 def _trial(engine: str, scale: float, settings: Settings) -> Sample:
-    python = os.environ.get("SAIL_PYTHON") if engine == "Sail" else sys.executable
+    python = os.environ.get("PYSAIL_PYTHON") if engine == "Sail" else sys.executable
     if not (python and "TPC_PYTHON" in os.environ):
-        raise PeerMissing("TPC_PYTHON or SAIL_PYTHON is not set: run `make bench`")
+        raise PeerMissing("TPC_PYTHON or PYSAIL_PYTHON is not set: run `make bench`")
     tables = {name: str(data.tpch(settings.cache, name, scale)) for name in TABLES}
     queries = tpc.queries("tpch")
     settings.scratch.mkdir(parents=True, exist_ok=True)

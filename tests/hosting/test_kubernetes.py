@@ -195,20 +195,20 @@ def test_pods_run_a_query_and_a_replaced_first_pod_restarts_it(pods, tmp_path):
     check_output(tmp_path, 10_000)
 
 
-@pytest.mark.nightly
-@pytest.mark.timeout(300)
 @lan.missing
 @missing("kubernetes")
 def test_pods_run_laminar_sql(pods, tmp_path):
     pq.write_table(pa.table({"id": range(1000)}), tmp_path / "in.parquet")
     query = "select id % 3 k, count(*) n from t group by 1 order by 1"
-    start = pods(
-        "sql", query, f"--input=t={tmp_path}/in.parquet", f"--out={tmp_path}/out", "--workers=2"
-    )
+    start = pods("sql", query, f"--input=t={tmp_path}/in.parquet", f"--out={tmp_path}/out")
     finish(start(0), start(1))
     assert pq.read_table(tmp_path / "out")["n"].to_pylist() == [334, 333, 333]
 
 
+@pytest.mark.nightly
+@pytest.mark.timeout(300)
+@lan.missing
+@missing("kubernetes")
 def test_the_next_first_pod_resumes_a_shuffle(pods, tmp_path):
     start = pods(*shuffle_of(tmp_path, 5_000_000), "--save-every=0.05", "--memory-limit=64MiB")
     other, first = start(1), start(0)

@@ -111,7 +111,7 @@ def shuffled_rows(text, inputs):
     "text",
     [
         "select sum(f.v) from facts f join dimension d using (k)",
-        "select count(f.v) from (select * from dimension where v < 5) d left join facts f using (k)",
+        "select sum(f.v) from (select k from dimension where v < 5) d left join facts f using (k)",
         "select k, sum(f.v) from facts f join dimension d using (k) where d.v < 5 group by k",
     ],
 )
@@ -125,7 +125,8 @@ def test_a_small_build_side_spares_the_shuffle_of_the_probe_side(text, sized, mo
 @pytest.mark.parametrize("kind", ["inner", "left", "right", "full"])
 def test_the_side_that_turns_out_smaller_becomes_the_build_side(kind, sized):
     facts = "(select * from facts where abs(v) + k = 7)"  # overestimated
-    text = f"select d.v, f.k, f.v from dimension d {kind} join {facts} f on d.k = f.k and d.v > f.v"
+    on = "d.k = f.k and d.v > f.v"
+    text = f"select d.v, f.k, f.v from dimension d {kind} join {facts} f on {on}"
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr("laminar.query.engine.Memory.broadcast_bytes", 0)
         outcome = run(text, sized)
