@@ -48,6 +48,7 @@
         ├── OutputError            the output cannot be written or already exists
         │   └── ResumeError        the interrupted run is incompatible with this one
         ├── FunctionError          the function of ``map_partitions`` failed
+        ├── QueryError             a SQL query is invalid or has failed
         ├── WorkerError            a worker process died or reported a failure
         └── JobTakenError          another process coordinates the job instead of this one
 
