@@ -7,6 +7,10 @@ from importlib import import_module
 
 from laminar.repartition.__main__ import KEEP_FREED_PAGES
 
+SMALL_LIMIT_BYTES = 512 << 20
+"""DataFusion's allocator keeps up to 150 MiB of freed pages, for which a smaller limit has no room.
+Returning them at once would slow a query that does not spill by a third."""
+
 
 class _WithoutPandas:
     def find_spec(self, name: str, *_: object, **__: object) -> None:
@@ -18,6 +22,8 @@ def start() -> None:
     """Configure the allocators, import the libraries, and run the worker."""
     given = os.environ.get("JE_ARROW_MALLOC_CONF")
     os.environ["JE_ARROW_MALLOC_CONF"] = ",".join(filter(None, [KEEP_FREED_PAGES, given]))
+    if int(sys.argv[3]) < SMALL_LIMIT_BYTES:
+        os.environ.setdefault("MIMALLOC_PURGE_DELAY", "0")
     gc.disable()  # imports leave no garbage worth collecting
     # Importing DataFusion has pyarrow import pandas, which takes a third of the start. Only a
     # user's function can need pyarrow to know pandas.

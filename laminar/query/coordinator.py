@@ -37,9 +37,10 @@ from laminar.query.engine import Memory
 from laminar.query.job import QueryPlan, SqlJob
 from laminar.query.plan.stages import Size, Stage, StagePlanner
 from laminar.query.planning import plan_query
-from laminar.query.protocol import Assignment, Failure, LinkFailure, Ready, Report, Rows, StageDone
+from laminar.query.protocol import Assignment, Failure, LinkFailure, Report, Rows, StageDone
 from laminar.repartition.coordinator.job import explanation
 from laminar.repartition.coordinator.worker_slots import TIMEOUTS
+from laminar.repartition.protocol import Ready
 from laminar.repartition.summary import OnProgress, Snapshot, StageProgress, Summary
 
 ATTEMPTS_MAX: Final = 4

@@ -22,7 +22,7 @@ from laminar import errors
 from laminar.io.target import File
 from laminar.query.job import QueryPlan
 from laminar.query.plan.stages import Stage
-from laminar.repartition.protocol import Progress
+from laminar.repartition.protocol import Progress, Ready
 from laminar.repartition.spec import JobSpec
 
 
@@ -37,13 +37,6 @@ class Assignment:
     run_id: str
     place: Path | str | None
     """Where the result is written; None to send it as :class:`Rows`."""
-
-
-@dataclass(frozen=True, slots=True)
-class Ready:
-    """The worker listens at this address."""
-
-    address: str
 
 
 @dataclass(frozen=True, slots=True)

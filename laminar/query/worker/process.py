@@ -31,9 +31,9 @@ from laminar.io.write.temporary_folder import temporary_folder
 from laminar.node.config import NodeConfig
 from laminar.node.node import Node
 from laminar.query import protocol
-from laminar.query.protocol import Assignment, Failure, FromWorker, LinkFailure, Ready, Report
+from laminar.query.protocol import Assignment, Failure, FromWorker, LinkFailure, Report
 from laminar.query.worker.runner import Output, StageRunner
-from laminar.repartition.protocol import Progress
+from laminar.repartition.protocol import Progress, Ready
 from laminar.repartition.worker.process import HEAP_BLOCK_BYTES, leave, shuffle_config
 from laminar.repartition.worker.process_memory import peak_rss_bytes, rss_bytes
 
@@ -43,8 +43,9 @@ REPORT_INTERVAL_S: Final = 0.25
 class WorkerProcess:
     """The connection to the driver."""
 
-    def __init__(self, source: BinaryIO, out: BinaryIO, folder: Path) -> None:
+    def __init__(self, source: BinaryIO, out: BinaryIO, folder: Path, limit_bytes: int) -> None:
         self._source, self._out, self._folder = source, out, folder
+        self._memory_limit_bytes = limit_bytes
         self._lock = threading.Lock()
         self._runner: StageRunner | None = None
 
@@ -112,7 +113,10 @@ class WorkerProcess:
     async def _report_periodically(self, node: Node) -> None:
         while True:
             await anyio.sleep(REPORT_INTERVAL_S)
-            self.send(self._report(node))
+            self.send(report := self._report(node))
+            # DataFusion has an allocator of its own, which cannot reuse the pages that Arrow keeps.
+            if report.progress.rss_bytes > self._memory_limit_bytes:
+                pa.default_memory_pool().release_unused()
 
     def _report(self, node: Node) -> Report:
         output = self._runner.output if self._runner else Output()
@@ -146,7 +150,7 @@ def main() -> None:
     shuffle = network.configure(shuffle_config(run_id, network.key, budget), name)
     with temporary_folder() as folder:
         os.environ["TMPDIR"] = str(folder)  # so that what libraries leave is deleted too
-        worker = WorkerProcess(source, out, folder)
+        worker = WorkerProcess(source, out, folder, int(memory_limit_bytes))
         try:
             anyio.run(worker.serve, NodeConfig(name, listen=network.listen, shuffle=shuffle))
         except Exception as error:  # noqa: BLE001 - reported to the driver
