@@ -19,9 +19,10 @@ from benchmarks import data
 from benchmarks.contest import Contest, Contestant, Sample
 from benchmarks.errors import ChildError, PeerMissing
 from benchmarks.parquet import scaled
-from benchmarks.peers.sql import CORES, WORKER_MEMORY_BYTES
+from benchmarks.peers.sql import CORES, SMALL, SMALL_MEMORY_BYTES, WORKER_MEMORY_BYTES
 from benchmarks.process import Child, descendants, peak_rss_bytes
 from benchmarks.settings import Settings
+from laminar.io.memory_budget import FIXED_PART_BYTES
 from tests import tpc
 
 OURS = "Laminar"
@@ -44,7 +45,7 @@ def contests(settings: Settings) -> Iterator[Contest]:
 
     def contestant(name: str, engine: str = "", scale: float = 10) -> Contestant:
         trial = partial(_trial, engine or name, scaled(settings, scale), settings)
-        return Contestant.afresh(name, trial, ours=name == OURS)
+        return Contestant.afresh(name, trial, ours=name in (OURS, SMALL))
 
     contest = partial(Contest, unit="seconds", higher_is_better=False, warm_ups=0)
     yield contest(
@@ -56,7 +57,12 @@ def contests(settings: Settings) -> Iterator[Contest]:
         title=f"{title}: distributed engines",
         groups=[list(map(contestant, (OURS, "Spark", "Sail")))],
         targets={(OURS, "Spark"): 3.5},
-        remark="One trial each, in local mode.",
+        remark="Spark and Sail run in local mode.",
+    )
+    yield contest(
+        title=f"{title}: a memory limit that a tenth of the rows fills",
+        groups=[[contestant(f"{SMALL}, a tenth of the rows", SMALL, 1)], [contestant(SMALL)]],
+        ceilings={MEMORY: (SMALL_MEMORY_BYTES + FIXED_PART_BYTES) >> 20},
         repeats=1,
     )
 

@@ -6,6 +6,7 @@ import pickle
 import time
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -13,6 +14,8 @@ from benchmarks.child import Link
 
 CORES = 2
 WORKER_MEMORY_BYTES = 1 << 30
+SMALL_MEMORY_BYTES = 256 << 20
+SMALL = f"Laminar with {SMALL_MEMORY_BYTES >> 20} MiB"
 
 Tables = Mapping[str, str]
 Started = Iterator[Callable[[str], list[tuple[Any, ...]]]]
@@ -40,13 +43,13 @@ def _rows(table: Any) -> list[tuple[Any, ...]]:
     return list(zip(*(column.to_pylist() for column in table.columns), strict=True))
 
 
-def _laminar(tables: Tables, _: str) -> Started:
+def _laminar(tables: Tables, _: str, limit_bytes: int = WORKER_MEMORY_BYTES) -> Started:
     from laminar import sql
 
     def watch(snapshot: Any) -> None:
         _worker_peaks.extend(worker.peak_rss_bytes for worker in snapshot.workers if worker)
 
-    options = {"workers": CORES, "memory_limit_bytes": WORKER_MEMORY_BYTES, "on_progress": watch}
+    options = {"workers": CORES, "memory_limit_bytes": limit_bytes, "on_progress": watch}
     yield lambda text: _rows(sql(text, tables, **options).read_all())
 
 
@@ -98,6 +101,7 @@ def _sail(tables: Tables, _: str) -> Started:
 
 _ENGINES: dict[str, Callable[[Tables, str], Started]] = {
     "Laminar": _laminar,
+    SMALL: partial(_laminar, limit_bytes=SMALL_MEMORY_BYTES),
     "DataFusion": _datafusion,
     "DuckDB": _duckdb,
     "Spark": _spark,
