@@ -15,6 +15,7 @@ import pyarrow as pa
 
 from laminar.errors import ConfigError
 from laminar.hosting.cores import WorkerSize
+from laminar.hosting.host import Host
 from laminar.hosting.local import LocalHost
 from laminar.hosting.network import JobCompression, NetworkOptions
 from laminar.hosting.opening import serve_elsewhere
@@ -26,11 +27,12 @@ from laminar.io.write.temporary_folder import temporary_folder
 from laminar.query import planning
 from laminar.query.coordinator import run_query
 from laminar.query.engine import check_version
-from laminar.query.job import SqlJob
+from laminar.query.job import QueryPlan, SqlJob
 from laminar.repartition.map_partitions import (
     Columns,
     PerInput,
     all_inputs,
+    check_table_names,
     compute_spec,
     reading_inputs,
     with_staged,
@@ -153,13 +155,10 @@ def sql(  # type: ignore[misc] # the overloads take these options and no others
         job = replace(job, spec=spec)
         if explain:
             return planning.explain(job)
-        host = open_cluster(on, sizing, network, scheduler=scheduler, advertise=advertise)
-        if host is not None:
-            inputs_kept.callback(host.close)
-            job = replace(job, spec=spec.resized(host.size))
-        plan = planning.plan_query(job)
-        local = host or LocalHost(spec.workers, network)
-        summary = run_in_thread(partial(run_query, job, plan, on_progress, local))
+        job, plan, host = plan_for_host(
+            job, on, sizing, network, inputs_kept, scheduler=scheduler, advertise=advertise
+        )
+        summary = run_in_thread(partial(run_query, job, plan, on_progress, host))
         if out is not None:
             return summary
         for note in summary.notes:
@@ -185,8 +184,7 @@ def job_of(
     """
     if not isinstance(text, str):
         raise ConfigError(f"the query must be text, got {type(text).__name__}")
-    if len({one.name.lower() for one in inputs}) < len(inputs):
-        raise ConfigError("the names of inputs must differ in more than case, which SQL ignores")
+    check_table_names([one.name for one in inputs])
     if out is None and writing != OutputOptions():
         raise ConfigError("options for output files and tables require out; to sort, use ORDER BY")
     folder = kept.enter_context(temporary_folder()) if out is None else out
@@ -197,6 +195,21 @@ def job_of(
     target = open_table(spec.target)
     spec = spec.for_table(target.writing if target else None)
     return SqlJob(text, spec, out is not None, partitions, functions)
+
+
+def plan_for_host(
+    job: SqlJob,
+    on: str | None,
+    sizing: Sizing,
+    network: NetworkOptions,
+    kept: ExitStack,
+    **where: str | None,
+) -> tuple[SqlJob, QueryPlan, Host]:
+    """Size the job for its workers' host, which ``kept`` closes, and plan it."""
+    if cluster := open_cluster(on, sizing, network, **where):
+        kept.callback(cluster.close)
+        job = replace(job, spec=job.spec.resized(cluster.size))
+    return job, planning.plan_query(job), cluster or LocalHost(job.spec.workers, network)
 
 
 def read_result(folder: Path, kept: ExitStack) -> pa.RecordBatchReader:

@@ -217,6 +217,12 @@ def reading_inputs(
     return tuple(inputs)
 
 
+def check_table_names(names: Collection[str]) -> None:
+    """Raise :class:`~laminar.errors.ConfigError` unless a query can tell these inputs apart."""
+    if len({name.lower() for name in names}) < len(names):
+        raise ConfigError("the names of inputs must differ in more than case, which SQL ignores")
+
+
 def _check_names(sources: Mapping[str, object], options: Mapping[str, object]) -> None:
     for option, value in options.items():
         if isinstance(value, Mapping) and (unknown := value.keys() - sources.keys()):

@@ -191,6 +191,8 @@ def test_invalid_options_are_refused_before_workers_start(inputs, tmp_path, no_w
         laminar.sql("select * from t", inputs, sort_by="k")
     with pytest.raises(ConfigError, match=r"datafusion\.udf"):
         laminar.sql("select * from t", inputs, udfs=[len])
+    with pytest.raises(ConfigError, match="more than case"):
+        laminar.sql("select * from t", {"t": inputs["t"], "T": inputs["t"]})
     with pytest.raises(InputError, match="missing"):
         laminar.sql("select * from t", {"t": tmp_path / "missing"})
     assert list(tmp_path.iterdir()) == []

@@ -15,7 +15,7 @@ from laminar.errors import ConfigError
 from laminar.hosting.cores import WorkerSize
 from laminar.io.input_options import InputOptions
 from laminar.repartition.function import Query
-from laminar.repartition.map_partitions import compute_spec, named_inputs
+from laminar.repartition.map_partitions import check_table_names, compute_spec, named_inputs
 from laminar.repartition.sizing import Sizing
 from laminar.repartition.spec import JobSpec
 
@@ -34,6 +34,7 @@ def job_spec(arguments: argparse.Namespace, size: WorkerSize) -> JobSpec:
     """The job that the arguments describe."""
     utf8(arguments.out, "--out")
     sources, reading, options = input_arguments(arguments)
+    check_table_names(sources)
     keys = _columns(arguments.named_by, "--by")
     broadcast = [utf8(name, "--broadcast") for name in arguments.named_broadcast]
     inputs = named_inputs(sources, keys, broadcast, reading, **options)
@@ -56,8 +57,6 @@ def input_arguments(
 ) -> tuple[dict[str, tuple[str, ...]], InputOptions, dict[str, Any]]:
     """The files of each input, the options of all, and further options by input."""
     sources = _by_name(arguments.named_input, "--input")
-    if len({name.lower() for name in sources}) < len(sources):
-        raise ConfigError("--input names must differ in more than case, which SQL ignores")
     conditions = _by_name(arguments.named_where, "--where")
     reports = _by_name(arguments.named_bad_rows, "--bad-rows")
     csv_types = _types(arguments.named_csv_types, "--csv-types")

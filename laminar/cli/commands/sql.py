@@ -6,7 +6,6 @@ import argparse
 import sys
 from collections.abc import Iterator
 from contextlib import ExitStack
-from dataclasses import replace
 from functools import partial
 from pathlib import Path
 
@@ -20,15 +19,13 @@ from laminar.cli.streams import complain
 from laminar.cli.text import one_line
 from laminar.errors import ConfigError, LaminarError
 from laminar.hosting.cores import WorkerSize
-from laminar.hosting.local import LocalHost
 from laminar.hosting.opening import serve_elsewhere
 from laminar.query.coordinator import run_query
 from laminar.query.engine import check_version
 from laminar.query.job import SqlJob
-from laminar.query.planning import explain, plan_query
-from laminar.query.sql import job_of, read_result
+from laminar.query.planning import explain
+from laminar.query.sql import job_of, plan_for_host, read_result
 from laminar.repartition.map_partitions import reading_inputs
-from laminar.repartition.run_shuffle import open_cluster
 from laminar.repartition.spec import JobSpec
 from laminar.repartition.summary import Summary
 
@@ -46,16 +43,12 @@ def run(arguments: argparse.Namespace) -> int:
             job = _job(arguments, size, kept)
             if arguments.explain:
                 return _print(iter([explain(job)]))
-            if cluster := open_cluster(arguments.on, sizing, network, **where):
-                kept.callback(cluster.close)
-                job = replace(job, spec=job.spec.resized(cluster.size))
-            plan = plan_query(job)
+            job, plan, host = plan_for_host(job, arguments.on, sizing, network, kept, **where)
         except ConfigError:
             raise
         except LaminarError as error:
             complain(f"laminar: {one_line(error)}")
             return shuffle.EXIT_FAILURE
-        host = cluster or LocalHost(job.spec.workers, network)
         report = None if job.writes_files else partial(_print_result, job, arguments.json)
         return shuffle.run_shown(
             arguments, job.spec, lambda show: run_query(job, plan, show, host), report

@@ -25,9 +25,8 @@ def add_output_options(parser: argparse.ArgumentParser, size: Callable[[str], in
         action="append",
         default=[],
         metavar="COL[,COL]",
-        help="write Hive-style partition folders, like day=3/; without --by, the rows of a folder "
-        "are in one partition. Derive a column with 'date(ts) as day' (also year, month, "
-        "day, hour)",
+        help="write Hive-style partition folders, like day=3/. Derive a column with 'date(ts) as "
+        "day' (also year, month, day, hour)",
     )
     add(
         "--row-group-rows",

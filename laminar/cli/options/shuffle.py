@@ -61,7 +61,8 @@ def register(add_parser: Adder) -> None:
         default=[],
         metavar="COL[,COL]",
         help="key columns; may be repeated. Quote names with commas or surrounding spaces as in "
-        "CSV: --by '\"a, b\",c'",
+        "CSV: --by '\"a, b\",c'. With only --partition-by, the rows of a folder are in one "
+        "partition",
     )
     add_job_options(shuffle)
     add("--partitions", type=int, default=16, metavar="N", help="number of partitions (default 16)")

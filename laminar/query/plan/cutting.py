@@ -46,10 +46,8 @@ class _Needs(NamedTuple):
 
 
 def cut(plan: Operator, schema_of: Callable[[Plan], pa.Schema], *, is_ordered: bool) -> Plan:
-    """``plan`` with exchanges. ``schema_of`` also checks that DataFusion accepts each stage."""
-    root = _Cutter(schema_of).visit(plan, _Needs(order=is_ordered))
-    schema_of(root)
-    return root
+    """``plan`` with exchanges. ``schema_of`` also checks that DataFusion accepts a stage."""
+    return _Cutter(schema_of).visit(plan, _Needs(order=is_ordered))
 
 
 def is_single(plan: Plan) -> bool:

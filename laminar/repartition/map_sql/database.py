@@ -16,7 +16,7 @@ from laminar.io.schema import conform, unpack_schema
 from laminar.partition.gather import no_rows
 from laminar.repartition.map_sql.column_types import readable, restored
 from laminar.repartition.protocol import QueryPlan
-from laminar.shuffle.arrow.codec import size_of
+from laminar.shuffle.arrow.codec import empty_batch, size_of
 
 BATCH_ROWS: Final = 16_384
 """DuckDB's default batches are so large that each is allocated from fresh pages."""
@@ -164,11 +164,6 @@ class _Tables:
                     "column out of the query, or use laminar.map_partitions"
                 )
                 raise self.error from error
-
-
-def empty_batch(schema: pa.Schema) -> pa.RecordBatch:
-    """A batch without rows."""
-    return pa.RecordBatch.from_arrays(list(map(no_rows, schema.types)), schema=schema)
 
 
 def _drained(batches: list[pa.RecordBatch]) -> Iterator[pa.RecordBatch]:

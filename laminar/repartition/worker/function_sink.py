@@ -17,13 +17,13 @@ from laminar.io.memory_budget import Budget
 from laminar.io.target import File
 from laminar.io.write.part_files import PartFiles
 from laminar.io.write.temporary_folder import temporary_folder, temporary_place
-from laminar.partition.gather import no_rows
 from laminar.repartition.function import PackedFunction, Query, user_code
 from laminar.repartition.placement import owned
 from laminar.repartition.protocol import Assignment, Computed, ComputePlan, Computing, FromWorker
 from laminar.repartition.worker.function_input import FunctionInput
 from laminar.repartition.worker.function_reader import InputReader
 from laminar.repartition.worker.result_writer import ResultWriter
+from laminar.shuffle.arrow.codec import empty_batch
 from laminar.shuffle.buffer.partition_buffer import BufferPool
 
 T = TypeVar("T")
@@ -153,8 +153,7 @@ def result_batches(
         for part in [result] if is_single else result:
             if part is not None:
                 reader = _as_reader(part, partition)
-                columns = [no_rows(kind) for kind in reader.schema.types]
-                empty = [pa.RecordBatch.from_arrays(columns, schema=reader.schema)]
+                empty = [empty_batch(reader.schema)]
                 yield from filter(len, reader)
         yield from empty
 

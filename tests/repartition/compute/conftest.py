@@ -47,7 +47,7 @@ def compute(tmp_path, monkeypatch):
         results.plan = planned.compute
         results.warnings = list(planned.compute.query.warnings if planned.compute.query else ())
 
-        def say(message):
+        def report(message):
             results.add(0, message)
             results.warnings += getattr(message, "warnings", ())
 
@@ -59,7 +59,7 @@ def compute(tmp_path, monkeypatch):
             planned.compute,
             divide(held, 1),
             part_files(out),
-            say,
+            report,
         )
         for source, splits in planned.packs(1):
             keys = HashPartitioner(named[source].by, ["a"], partitions, hash=planned.compute.hash)
