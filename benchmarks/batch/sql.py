@@ -60,7 +60,7 @@ def contests(settings: Settings) -> Iterator[Contest]:
         remark="Spark and Sail run in local mode.",
     )
     yield contest(
-        title=f"{title}: a memory limit that a tenth of the rows fills",
+        title=f"{title}: a small memory limit",
         groups=[[contestant(f"{SMALL}, a tenth of the rows", SMALL, 1)], [contestant(SMALL)]],
         ceilings={MEMORY: (SMALL_MEMORY_BYTES + FIXED_PART_BYTES) >> 20},
         repeats=1,
