@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import os
 import re
+from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
@@ -62,9 +63,15 @@ class Table:
 
     @classmethod
     def of(cls, number: int, name: str, spec: JobSpec, plan: Plan) -> Table:
-        """Inspect the files."""
+        """Inspect the files. Raises :class:`~laminar.errors.InputError`."""
         plan = replace(plan, layout=replace(plan.layout, dictionary_columns=()))
         table = cls(number, name, spec, plan)
+        for column, count in Counter(table.schema.names).items():
+            if count > 1:
+                raise InputError(
+                    f"input {name!r} has {count} columns named {column!r}: --select other columns, "
+                    "or in CSV set the header with --csv-skip or --csv-names"
+                )
         return replace(table, is_plain=table._has_plain_files())
 
     @cached_property
@@ -182,7 +189,7 @@ class Table:
 
     def _has_plain_files(self) -> bool:
         files, names = self.files, self.schema.names
-        if not files or self.spec.reading.where is not None or len(set(names)) < len(names):
+        if not files or self.spec.reading.where is not None:
             return False
         folders = [name for name, _ in files[0].constants]
         stored = [field for field in self.schema if field.name not in folders]

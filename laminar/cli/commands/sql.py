@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import argparse
+import io
 import sys
 from collections.abc import Iterator
 from contextlib import ExitStack
@@ -85,6 +86,8 @@ def _print_result(job: SqlJob, as_json: bool, summary: Summary) -> int:
 
 
 def _print(lines: Iterator[str]) -> int:
+    if isinstance(sys.stdout, io.TextIOWrapper):  # the locale may lack a character of the result
+        sys.stdout.reconfigure(errors="backslashreplace")
     try:
         sys.stdout.writelines(f"{line}\n" for line in lines)
         sys.stdout.flush()

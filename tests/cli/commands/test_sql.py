@@ -53,6 +53,20 @@ def test_explain_and_an_invalid_query_start_no_worker(folder, capsys):
     assert "invalid query: line 1, column 8: No field named town" in capsys.readouterr().err
 
 
+def test_characters_that_the_output_cannot_encode_are_escaped(folder, monkeypatch):
+    monkeypatch.setenv("PYTHONIOENCODING", "ascii")
+    printed, _ = laminar(folder, "sql", "select chr(235) e", INPUT, "--workers=1")
+    assert printed.splitlines()[2] == r"\xeb"
+
+
+def test_repeated_input_columns_are_refused_unless_others_are_selected(folder, capsys):
+    (folder / "sales.csv").write_text("city,x,x\nOslo,1,2\n")
+    command = ["sql", "select city from sales", INPUT, "--explain"]
+    assert main(command) == 1
+    assert "'sales' has 2 columns named 'x': --select" in capsys.readouterr().err
+    assert main([*command, "--select=sales=city"]) == 0
+
+
 def test_values_are_printed_exactly_and_cannot_control_the_terminal():
     rows = pa.table(
         {
