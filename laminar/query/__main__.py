@@ -5,7 +5,7 @@ import os
 import sys
 from importlib import import_module
 
-from laminar.repartition.__main__ import KEEP_FREED_PAGES
+from laminar.repartition.__main__ import keep_freed_pages
 
 SMALL_LIMIT_BYTES = 512 << 20
 """DataFusion's allocator keeps up to 150 MiB of freed pages, for which a smaller limit has no room.
@@ -20,8 +20,7 @@ class _WithoutPandas:
 
 def start() -> None:
     """Configure the allocators, import the libraries, and run the worker."""
-    given = os.environ.get("JE_ARROW_MALLOC_CONF")
-    os.environ["JE_ARROW_MALLOC_CONF"] = ",".join(filter(None, [KEEP_FREED_PAGES, given]))
+    keep_freed_pages()
     if int(sys.argv[3]) < SMALL_LIMIT_BYTES:
         os.environ.setdefault("MIMALLOC_PURGE_DELAY", "0")
     gc.disable()  # imports leave no garbage worth collecting

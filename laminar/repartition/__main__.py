@@ -10,10 +10,15 @@ KEEP_FREED_PAGES = "dirty_decay_ms:-1"
 only to fault them in again. A worker near its limit releases them itself."""
 
 
-def load() -> Callable[[], None]:
-    """Import the worker and return its entry point. Imports leave no garbage worth collecting."""
+def keep_freed_pages() -> None:
+    """Configure jemalloc; call this before Arrow is imported."""
     given = os.environ.get("JE_ARROW_MALLOC_CONF")
     os.environ["JE_ARROW_MALLOC_CONF"] = ",".join(filter(None, [KEEP_FREED_PAGES, given]))
+
+
+def load() -> Callable[[], None]:
+    """Import the worker and return its entry point. Imports leave no garbage worth collecting."""
+    keep_freed_pages()
     gc.disable()
     try:
         import anyio
