@@ -9,7 +9,7 @@ from laminar.repartition.__main__ import keep_freed_pages
 
 SMALL_LIMIT_BYTES = 512 << 20
 """DataFusion's allocator keeps up to 150 MiB of freed pages, for which a smaller limit has no room.
-Returning them at once would slow a query that does not spill by a third."""
+Returning them at once would slow a query that does not spill by about 40%."""
 
 
 class _WithoutPandas:
