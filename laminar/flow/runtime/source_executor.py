@@ -10,16 +10,13 @@ from typing import Final
 
 import anyio
 import anyio.to_thread
-import numpy as np
-import pyarrow as pa
 
 from laminar.checkpoint.exchange import JobExchange, Source
 from laminar.flow.execution_plan import DEAD_LETTERS
 from laminar.flow.operators.times import END_OF_TIME
 from laminar.flow.runtime.read_ahead import ReadAhead
 from laminar.flow.runtime.source_reader import SourceReader, Turn
-from laminar.flow.runtime.watermarks import Report, Reports
-from laminar.partition.gather import array_of
+from laminar.flow.runtime.watermarks import Reports, decode_reports, encode_reports
 from laminar.wire.messages import Data
 
 PAUSE_S: Final = 0.01
@@ -77,7 +74,7 @@ class SourceRun:
 async def send_reports(
     exchange: JobExchange, reports: Reports, worker: int, readers: Sequence[SourceReader]
 ) -> None:
-    """Broadcast this worker's reports, a column for each link, until its sources have ended."""
+    """Broadcast this worker's reports until its sources have ended."""
     sent, ended = None, False
     async with exchange.source() as source:
         while not ended:
@@ -85,8 +82,7 @@ async def send_reports(
             ended = all(min(reader.sent.values(), default=0) == END_OF_TIME for reader in readers)
             if (own := [each[worker] for each in reports.values()]) != sent:
                 sent = own
-                columns = [array_of(np.array(report, np.int64)) for report in own]
-                await source.send(pa.record_batch(columns, list(reports)), {})
+                await source.send(encode_reports(reports, worker), {})
 
 
 async def receive_reports(
@@ -95,5 +91,5 @@ async def receive_reports(
     """Keep the reports of the other workers up to date."""
     async for peer, message in exchange:
         if isinstance(message, Data) and peer != nodes[worker]:
-            for name, fields in message.batch.to_pydict().items():
-                reports[name][nodes.index(peer)] = Report(*fields)
+            for name, report in decode_reports(message.batch).items():
+                reports[name][nodes.index(peer)] = report

@@ -23,6 +23,7 @@ from laminar.flow.operators.times import (
     times_of,
 )
 from laminar.flow.steps import EventTime
+from laminar.partition.gather import array_of
 
 HELD_WARNING_US: Final = 20 * 10**6
 FUTURE_WARNING_US: Final = 86_400 * 10**6
@@ -57,6 +58,18 @@ class Report(NamedTuple):
 
 Reports: TypeAlias = dict[str, list[Report]]
 """By link, then by worker index."""
+
+
+def encode_reports(reports: Reports, worker: int) -> pa.RecordBatch:
+    """The reports of one worker, as a column for each link."""
+    columns = [array_of(np.array(each[worker], np.int64)) for each in reports.values()]
+    return pa.record_batch(columns, list(reports))
+
+
+def decode_reports(batch: pa.RecordBatch) -> dict[str, Report]:
+    """The latest report of each link. The transport concatenates batches that queue up."""
+    size = len(Report._fields)
+    return {name: Report(*fields[-size:]) for name, fields in batch.to_pydict().items()}
 
 
 class Clock:
