@@ -26,6 +26,8 @@ def equal_values(one: pa.Array[Any], other: pa.Array[Any]) -> Flags:
     one, other = _plain(one), _plain(other)
     if pat.is_null(one.type):
         return np.ones(len(one), np.bool_)
+    if not (one.null_count or other.null_count):
+        return _equal(one, other, np.ones(len(one), np.bool_))
     valid, other_valid = valid_rows(one), valid_rows(other)
     both = valid & other_valid
     equal: Flags = valid == other_valid

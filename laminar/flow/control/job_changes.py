@@ -15,8 +15,8 @@ from laminar.checkpoint.records import Checkpoint
 from laminar.flow.control.step_graph import Graph, Key, Node, descendants
 from laminar.flow.control.step_matching import Matches, Refusal
 from laminar.flow.execution_plan import Plan, Stage
+from laminar.flow.operators.time_order import HELD
 from laminar.flow.runtime.source_positions import SavedPositions
-from laminar.flow.runtime.stage_states import HELD
 from laminar.flow.steps import Join, Whole
 
 REVERT: Final = "Revert the change"

@@ -121,7 +121,7 @@ class Aggregates:
 
     def _reduce(self, batch: pa.RecordBatch, *, partials: bool) -> pa.RecordBatch:
         groups = group(batch, self.by)
-        result = {name: gather(batch[name], groups.first) for name in self.by}
+        result = dict(zip(self.by, groups.keys(batch.select(self.by)).columns, strict=True))
         for name, source, function in self._accumulators():
             used = name if partials else source
             values: Any = None if used is None else kept_values(column(batch, used))

@@ -34,7 +34,7 @@ class States(Protocol):
     def buffer(self, name: str, time: str | None, *, searched: bool = False) -> RowBuffer:
         """Input rows with the event time ``time``; ``searched`` if they are looked up by key."""
 
-    def held(self, time: str) -> HeldRows:
+    def held(self, name: str, time: str) -> HeldRows:
         """Input rows that wait for the time in their column ``time``."""
 
 

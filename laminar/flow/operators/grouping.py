@@ -32,7 +32,7 @@ JOINED_ROWS_MAX: Final = 1 << 14
 _SPARSITY_MAX: Final = 4
 """Codes index a table directly while it has at most this many entries per row."""
 
-_RUN_LENGTH_MIN: Final = 16
+_RUN_LENGTH_MIN: Final = 2
 _SAMPLE_ROWS: Final = 1024
 
 _SORTABLE: Final = 1 << 62
@@ -47,6 +47,10 @@ class Groups(NamedTuple):
     first: Ints
     """The first row of each group."""
 
+    def keys(self, batch: pa.RecordBatch) -> pa.RecordBatch:
+        """The first row of each group of ``batch``."""
+        return batch if self.ids is self.first else gather_rows(batch, self.first)
+
 
 def group(batch: pa.RecordBatch, by: Sequence[str]) -> Groups:
     """Group the rows of ``batch`` by the columns ``by``."""
@@ -56,27 +60,61 @@ def group(batch: pa.RecordBatch, by: Sequence[str]) -> Groups:
     if not batch.num_rows:
         return Groups(np.zeros(0, np.int64), np.zeros(0, np.int64))
     # Integers are the cheapest to group, and often leave little for the other columns to separate.
+    # The last one leads: it is the window, if there is one, and results are emitted in its order.
+    columns.reverse()
     columns.sort(key=lambda values: not is_integral(values))
     codes, size = _codes(columns[0])
+    groups = None
     for values in columns[1:]:
         if not is_integral(values):
-            codes, size = _dense(codes, size)
-            if 2 * size > len(codes) and _is_determined(values, _groups(codes, size)):
+            groups = groups or _groups(codes, size)
+            codes, size = groups.ids, len(groups.first)
+            if size == len(codes) or (2 * size > len(codes) and _is_determined(values, groups)):
                 continue
         more, more_size = _codes(values)
         if size * more_size > _SORTABLE // len(codes):
-            more, more_size = _dense(more, more_size)
-        if size * more_size > _SORTABLE // len(codes):
             codes, size = _dense(codes, size)
-        codes, size = codes * more_size, size * more_size
+        if size * more_size > _SORTABLE // len(codes):
+            more, more_size = _dense(more, more_size)
+        codes, size, groups = codes * more_size, size * more_size, None
         codes += more
-    return _groups(*_dense(codes, size))
+    return groups or _groups(codes, size)
 
 
 def _groups(codes: Ints, size: int) -> Groups:
+    """The groups of integers below ``size``, by the cheapest method for their distribution."""
+    count = len(codes)
+    if size >= count and (codes[1:] > codes[:-1]).all():  # such as sequence numbers
+        rows = np.arange(count)
+        return Groups(rows, rows)
+    if size > _SPARSITY_MAX * count:
+        starts = run_starts(codes)
+        if np.count_nonzero(starts) * _RUN_LENGTH_MIN <= count:  # a hot key, or ordered windows
+            heads = np.flatnonzero(starts)
+            ids, first = _groups(codes.take(heads), size)
+            return Groups(np.repeat(ids, np.diff(heads, append=count)), heads.take(first))
+        if size <= _SORTABLE // count and (count < _SAMPLE_ROWS or _is_varied(codes)):
+            return _sorted_groups(codes)
+        codes, size = _encode(array_of(codes))
     first = _first_rows(codes, size)
     used = first >= 0
     return Groups(codes if used.all() else (np.cumsum(used) - 1).take(codes), first[used])
+
+
+def _sorted_groups(codes: Ints) -> Groups:
+    """A hash table of many values misses the cache; sorting them with their rows does not."""
+    bits = len(codes).bit_length()
+    packed = codes << bits
+    packed |= np.arange(len(codes))
+    packed.sort()
+    rows = packed & (1 << bits) - 1
+    packed >>= bits
+    heads = np.flatnonzero(run_starts(packed))
+    numbers = np.arange(len(heads))
+    if len(heads) < len(rows):
+        numbers = np.repeat(numbers, np.diff(heads, append=len(rows)))
+    packed[rows] = numbers
+    return Groups(packed, rows.take(heads))
 
 
 def _is_determined(values: Any, groups: Groups) -> bool:
@@ -107,27 +145,14 @@ def _dense(codes: Ints, size: int) -> tuple[Ints, int]:
     """Equivalent codes whose bound is small enough to index a table."""
     if size <= _SPARSITY_MAX * len(codes):
         return codes, size
-    starts = run_starts(codes)
-    if np.count_nonzero(starts) * _RUN_LENGTH_MIN <= len(codes):
-        heads = np.flatnonzero(starts)  # long runs, such as the windows of an ordered stream
-        dense, size = _encode(array_of(codes[heads]))
-        return np.repeat(dense, np.diff(heads, append=len(codes))), size
-    if size > _SORTABLE // len(codes) or not _is_varied(codes):
-        return _encode(array_of(codes))
-    # A hash table of many values misses the cache; sorting them with their row numbers does not.
-    bits = len(codes).bit_length()
-    packed = codes << bits
-    packed |= np.arange(len(codes))
-    packed.sort()
-    numbers, dense = np.cumsum(run_starts(packed >> bits)), np.empty_like(codes)
-    dense[packed & (1 << bits) - 1] = numbers - 1
-    return dense, int(numbers[-1])
+    ids, first = _groups(codes, size)
+    return ids, len(first)
 
 
 def _is_varied(codes: Ints) -> bool:
     sample = np.sort(codes[:: max(1, len(codes) // _SAMPLE_ROWS)])
     distinct = int(np.count_nonzero(run_starts(sample)))
-    return len(codes) >= _SAMPLE_ROWS and 4 * distinct > len(sample)
+    return 4 * distinct > len(sample)
 
 
 def _encode(values: Any) -> tuple[Ints, int]:
@@ -192,7 +217,9 @@ def is_integral(values: Any) -> bool:
 
 def integers(values: Any, null: int = 0) -> Ints:
     """An Arrow column as ``int64``, with ``null`` in place of nulls."""
-    if values.type != pa.int64():
+    if pat.is_timestamp(values.type) and isinstance(values, pa.Array):
+        values = values.view(pa.int64())
+    elif values.type != pa.int64():
         values = values.cast(pa.int64())
     numbers: Ints = (values.fill_null(null) if values.null_count else values).to_numpy()
     return numbers
@@ -201,6 +228,14 @@ def integers(values: Any, null: int = 0) -> Ints:
 def where(batch: pa.RecordBatch, keep: Flags) -> pa.RecordBatch:
     """The rows for which ``keep`` is true."""
     return batch if keep.all() else gather_rows(batch, np.flatnonzero(keep))
+
+
+def parted(batch: pa.RecordBatch, flags: Flags) -> tuple[pa.RecordBatch, pa.RecordBatch]:
+    """The flagged rows and the others. If the flagged ones come first, both are slices."""
+    count = int(np.count_nonzero(flags))
+    if flags[:count].all():
+        return batch.slice(0, count), batch.slice(count)
+    return where(batch, flags), where(batch, ~flags)
 
 
 def with_column(batch: pa.RecordBatch, name: str, values: Any) -> pa.RecordBatch:

@@ -83,7 +83,11 @@ class _Join(Operator):
 class IntervalJoin(_Join):
     """Emits a pair when its second row arrives, and an unmatched left row when it expires."""
 
-    _evicted_to = BEGIN_OF_TIME
+    def __init__(self, join: Join, watermark: int, states: States) -> None:
+        super().__init__(join, watermark, states)
+        self._evicted_to = BEGIN_OF_TIME
+        if join.within_us is not None:
+            self._left.reach_us = self._right.reach_us = join.within_us
 
     def output_at(self, watermark: int) -> int:
         """See :class:`Operator`."""

@@ -128,14 +128,23 @@ class AggregateReducer(Reducer):
             pairs = batch.select(self.state.by).append_column(VALUE, values)
             new = _insert_new(seen, pairs) & valid_rows(values)
             batch = with_column(batch, f"{name}#new", pa.array(new, mask=~new))
-        partials = plain(self._reduce(batch))
+        merged = self._merge(self._aggregates, self._reduce(batch))
+        return None if merged is None else self._results(merged)
+
+    def load(self, partials: pa.RecordBatch) -> None:
+        """Add restored partial aggregates, which may be of a job with other aggregates."""
+        aggregates = self._aggregates.having(partials.schema)
+        self._merge(aggregates, aggregates.combine(partials))
+
+    def _merge(self, aggregates: Aggregates, partials: pa.RecordBatch) -> pa.RecordBatch | None:
+        partials = plain(partials)
         self.state.widen(partials.schema)
         if not partials.num_rows:
             return None
         partials = conformed(partials, self.state.schema)
-        merged = self._aggregates.merge(plain(self.state.get(partials)), partials)
+        merged = aggregates.merge(plain(self.state.get(partials)), partials)
         self.state.put(merged)
-        return self._results(merged)
+        return merged
 
     def used(self, batch: pa.RecordBatch, time: str) -> pa.RecordBatch:
         """See :class:`Reducer`."""

@@ -2,7 +2,8 @@
 
 Rows are kept in a few runs that are merged as in a log-structured merge tree. A run builds its
 index when it is first searched. A lookup costs a binary search per run plus its matches, however
-many rows a key has.
+many rows a key has. Runs that a lookup can tell apart by time are not merged, so a stream in
+event-time order neither copies nor searches its rows more than once.
 """
 
 from __future__ import annotations
@@ -13,15 +14,28 @@ from typing import Final, Literal, NamedTuple
 
 import numpy as np
 import pyarrow as pa
+import pyarrow.types as pat
 
 from laminar.errors import SchemaError
 from laminar.flow.operators.evolution import Layout
-from laminar.flow.operators.grouping import Flags, Ints, column, expand, plain, where, with_column
-from laminar.flow.operators.times import BEGIN_OF_TIME, Instants, times_of
+from laminar.flow.operators.grouping import (
+    Flags,
+    Ints,
+    column,
+    expand,
+    integers,
+    parted,
+    plain,
+    run_starts,
+    where,
+    with_column,
+)
+from laminar.flow.operators.times import BEGIN_OF_TIME, END_OF_TIME, Instants, times_of
 from laminar.partition.equality import equal_values
-from laminar.partition.gather import gather, gather_rows
-from laminar.partition.hashing import check_key_type, hash_columns
+from laminar.partition.gather import gather_rows
+from laminar.partition.hashing import check_key_type, hash_array
 from laminar.shuffle.arrow.codec import concat, has_dictionaries
+from laminar.shuffle.arrow.compaction import unpin
 from laminar.state.index import Hashes
 from laminar.state.keyed_state import is_interchangeable
 from laminar.state.row_log import RowLog, Segment
@@ -31,6 +45,11 @@ SEARCHED_RUN_BYTES_MAX: Final = 256 << 20
 
 QUEUED_RUN_BYTES_MAX: Final = 1 << 19
 """For rows that only wait for the watermark, which copies the run that it cuts."""
+
+SEPARATE_RUN_ROWS_MIN: Final = 8192
+"""A smaller run is cheaper to merge than to search on its own."""
+
+_GOLDEN: Final = np.uint64(0x9E3779B97F4A7C15)
 
 
 class _Index(NamedTuple):
@@ -61,11 +80,8 @@ class _Run(Segment):
 class _Probes(NamedTuple):
     """The keys of a lookup, sorted by hash so that the searches hit the cache."""
 
-    keys: pa.RecordBatch
     rows: Ints
     hashes: Hashes
-    low: Instants | None
-    high: Instants
 
 
 class RowBuffer(RowLog[_Run]):
@@ -74,6 +90,8 @@ class RowBuffer(RowLog[_Run]):
     def __init__(self, by: Sequence[str], time: str | None, *, searched: bool = False) -> None:
         super().__init__(by)
         self.layout = Layout()
+        self.reach_us = END_OF_TIME
+        """How far a lookup extends from its time."""
         self._time = time
         self._run_bytes_max = SEARCHED_RUN_BYTES_MAX if searched else QUEUED_RUN_BYTES_MAX
 
@@ -121,8 +139,14 @@ class RowBuffer(RowLog[_Run]):
         return concat([*map(self.layout.arrange, popped)]) if popped else pa.record_batch({})
 
     def evict_before(self, limit: int) -> None:
-        """Evict the rows earlier than ``limit``."""
-        self._cut(limit)
+        """Evict the rows earlier than ``limit``. A large run is kept until half of it is."""
+        runs, self.segments = self.segments, []
+        for run in runs:
+            keep = None if run.earliest >= limit else run.times >= limit
+            if keep is None or np.count_nonzero(keep) > max(len(keep) // 2, SEPARATE_RUN_ROWS_MIN):
+                self.segments.append(run)
+            else:
+                self._keep(run, keep)
 
     def retain(self, keep: Flags) -> None:
         """Evict rows, given a flag for each of :meth:`batches`."""
@@ -135,11 +159,12 @@ class RowBuffer(RowLog[_Run]):
         self, keys: pa.RecordBatch, low: Instants, high: Instants
     ) -> Iterator[tuple[Ints, pa.RecordBatch]]:
         """The rows of each key in ``[low, high]``, with the index of that key."""
-        for run, index, probes, start, stop in self._search(keys, low, high):
+        keys = self._as_stored(keys)
+        for run, index, probed, start, stop in self._search(keys, low, high):
             for owners, places in expand(start, stop - start):
-                rows, found = probes.rows[owners], _rows_at(index, places)
-                if (equal := self._equal(run, found, probes.keys, rows)).any():
-                    yield rows[equal], self.layout.arrange(gather_rows(run.rows, found[equal]))
+                rows, found = probed[owners], gather_rows(run.rows, _rows_at(index, places))
+                if (equal := self._equal(found, gather_rows(keys, rows))).any():
+                    yield rows[equal], self.layout.arrange(where(found, equal))
 
     def latest(
         self, keys: pa.RecordBatch, low: Instants | None, high: Instants
@@ -148,12 +173,14 @@ class RowBuffer(RowLog[_Run]):
         runs: list[_Run] = []
         numbers, found = np.full((2, keys.num_rows), -1)
         ticks = np.full(keys.num_rows, BEGIN_OF_TIME)
-        for run, index, probes, start, stop in self._search(keys, low, high):
+        keys = self._as_stored(keys)
+        for run, index, probed, start, stop in self._search(keys, low, high):
             pending = np.flatnonzero(stop > start)
             while len(pending):  # more than once only if hashes collide
                 stop[pending] -= 1
-                rows, candidates = probes.rows[pending], _rows_at(index, stop[pending])
-                equal = self._equal(run, candidates, probes.keys, rows)
+                rows, candidates = probed[pending], _rows_at(index, stop[pending])
+                stored = gather_rows(run.rows.select(self.placed_by), candidates)
+                equal = self._equal(stored, gather_rows(keys, rows))
                 times = index.ticks[_ranks_at(index, stop[pending])]
                 better = equal & (times >= ticks[rows])
                 rows = rows[better]
@@ -170,7 +197,17 @@ class RowBuffer(RowLog[_Run]):
 
     def _pop(self, limit: int) -> list[pa.RecordBatch]:
         self.reserve(2 * sum(run.bytes for run in self.segments if run.latest < limit))
-        return [where(run.rows, run.times < limit) for run in self._cut(limit)]
+        runs, self.segments, popped = self.segments, [], []
+        for run in runs:
+            if run.earliest >= limit:
+                self.segments.append(run)
+            elif run.latest < limit:
+                popped.append(run.rows)
+            else:
+                due, rest = parted(run.rows, early := run.times < limit)
+                popped.append(due)
+                self.segments.append(_Run(unpin(rest), run.times[~early]))
+        return popped
 
     def _append(self, rows: pa.RecordBatch) -> None:
         if not rows.num_rows:
@@ -183,6 +220,8 @@ class RowBuffer(RowLog[_Run]):
             small = 3 * len(last.times) <= 2 * count and size <= self._run_bytes_max
             if not small or last.rows.schema != rows.schema or has_dictionaries(rows.schema):
                 break
+            if len(last.times) >= SEPARATE_RUN_ROWS_MIN and self._is_apart(last, merged):
+                break
             merged.insert(0, self.segments.pop())
         if len(merged) > 1:
             self.reserve(sum(run.bytes for run in merged))
@@ -190,15 +229,11 @@ class RowBuffer(RowLog[_Run]):
             merged = [_Run(concat([run.rows for run in merged]), times)]
         self.segments += merged
 
-    def _cut(self, limit: int) -> list[_Run]:
-        """Evict the rows earlier than ``limit``; returns the runs that had any."""
-        runs, self.segments = self.segments, []
-        for run in runs:
-            if run.earliest < limit:
-                self._keep(run, run.times >= limit)
-            else:
-                self.segments.append(run)
-        return [run for run in runs if run.earliest < limit]
+    def _is_apart(self, run: _Run, later: Sequence[_Run]) -> bool:
+        """Whether ``run`` outlasts a lookup, and has little time in common with ``later``."""
+        earliest, latest = min(it.earliest for it in later), max(it.latest for it in later)
+        common = min(run.latest, latest) - max(run.earliest, earliest)
+        return run.latest - run.earliest > max(self.reach_us, 2 * common)
 
     def _keep(self, run: _Run, keep: Flags) -> None:
         if keep.all():
@@ -208,30 +243,29 @@ class RowBuffer(RowLog[_Run]):
 
     def _search(
         self, keys: pa.RecordBatch, low: Instants | None, high: Instants
-    ) -> Iterator[tuple[_Run, _Index, _Probes, Ints, Ints]]:
-        """For each run, oldest first: the range of its index that each probe may match."""
+    ) -> Iterator[tuple[_Run, _Index, Ints, Ints, Ints]]:
+        """For each run, oldest first: rows of ``keys``, and the range of its index for each."""
         if not self.segments or not keys.num_rows:
             return
-        keys = self._as_stored(keys.select(self.placed_by))
-        first = BEGIN_OF_TIME if low is None else int(low.micros.min())
-        last, probes = int(high.micros.max()), None
-        for run in self.segments:
-            if run.earliest > last or run.latest < first:
-                continue
-            probes = probes or _probes(keys, low, high)
+        lows = np.full(keys.num_rows, BEGIN_OF_TIME) if low is None else low.micros
+        first, last = int(lows.min()), int(high.micros.max())
+        runs = [it for it in self.segments if it.earliest <= last and it.latest >= first]
+        if not runs:
+            return
+        probes = _probes(keys)
+        for run in runs:
+            rows, hashes = probes
+            if not (near := (high.micros >= run.earliest) & (lows <= run.latest)).all():
+                if not len(places := np.flatnonzero(near.take(rows))):
+                    continue
+                rows, hashes = rows.take(places), hashes.take(places)
             index = run.index = run.index or self._index(run.rows)
-            nanos = self.instants(run.rows.slice(0, 0)).nanos is not None
-            start = stop = probes.hashes & ~((np.uint64(1) << index.bits) - np.uint64(1))
-            if probes.low is not None:
-                start = start | _ranks(index, probes.low.ceil(nanos=nanos), "left")[probes.rows]
-            stop = stop | _ranks(index, probes.high.floor(nanos=nanos), "right")[probes.rows]
-            yield (
-                run,
-                index,
-                probes,
-                index.codes.searchsorted(start),
-                index.codes.searchsorted(stop),
-            )
+            nanos = self._time is not None and column(run.rows, self._time).type.unit == "ns"
+            start = stop = hashes >> index.bits << index.bits
+            if low is not None:
+                start = start | _ranks(index, low.ceil(nanos=nanos), "left").take(rows)
+            stop = stop | _ranks(index, high.floor(nanos=nanos), "right").take(rows)
+            yield run, index, rows, *_ranges(index.codes, start, stop)
 
     def _index(self, rows: pa.RecordBatch) -> _Index:
         instants = self.instants(rows)
@@ -243,15 +277,17 @@ class RowBuffer(RowLog[_Run]):
         codes.sort()
         return _Index(order, ticks[order], codes, bits)
 
-    def _equal(self, run: _Run, found: Ints, keys: pa.RecordBatch, rows: Ints) -> Flags:
-        equal = np.ones(len(rows), np.bool_)
+    def _equal(self, stored: pa.RecordBatch, keys: pa.RecordBatch) -> Flags:
+        equal = np.ones(len(keys), np.bool_)
         for name in self.placed_by:
-            stored = gather(run.rows[name], found).cast(keys[name].type)
-            equal &= equal_values(stored, gather(keys[name], rows))
+            equal &= equal_values(stored[name].cast(keys[name].type), keys[name])
         return equal
 
     def _as_stored(self, keys: pa.RecordBatch) -> pa.RecordBatch:
         """``keys`` in the stored string layout: pyarrow, polars and pandas each have their own."""
+        if not self.segments or not keys.num_rows:
+            return keys
+        keys = keys.select(self.placed_by)
         for name in self.placed_by:
             given, stored = keys[name].type, self.layout.schema.field(name).type
             if given == stored:
@@ -266,22 +302,38 @@ class RowBuffer(RowLog[_Run]):
 
 
 def _hashes(keys: pa.RecordBatch) -> Hashes:
-    """With the halves swapped: the upper one selects the worker, so it varies less here."""
-    hashes, half = hash_columns(keys.columns), np.uint64(32)
-    swapped: Hashes = hashes << half | hashes >> half
-    return swapped
+    """Hashes whose upper bits vary. They are never stored, so integers skip the costly mixing."""
+    hashes = np.zeros(keys.num_rows, np.uint64)
+    for values in keys.columns:
+        is_number = pat.is_signed_integer(values.type) or pat.is_timestamp(values.type)
+        hashes += integers(values).view(np.uint64) if is_number else hash_array(values)
+        hashes *= _GOLDEN
+    return hashes
 
 
-def _probes(keys: pa.RecordBatch, low: Instants | None, high: Instants) -> _Probes:
+def _probes(keys: pa.RecordBatch) -> _Probes:
     hashes, bits = _hashes(keys), np.uint64(keys.num_rows.bit_length())
     packed = hashes >> bits << bits | np.arange(keys.num_rows, dtype=np.uint64)
     packed.sort()  # several times faster than argsort
     rows = (packed & (np.uint64(1) << bits) - np.uint64(1)).view(np.int64)
-    return _Probes(keys, rows, hashes[rows], low, high)
+    return _Probes(rows, hashes.take(rows))
 
 
 def _ranks(index: _Index, ticks: Ints, side: Literal["left", "right"]) -> Hashes:
-    return index.ticks.searchsorted(ticks, side).view(np.uint64)
+    heads = np.flatnonzero(run_starts(ticks))
+    ranks = index.ticks.searchsorted(ticks.take(heads), side).view(np.uint64)
+    return (
+        ranks if len(heads) == len(ticks) else np.repeat(ranks, np.diff(heads, append=len(ticks)))
+    )
+
+
+def _ranges(codes: Hashes, low: Hashes, high: Hashes) -> tuple[Ints, Ints]:
+    """The places of the codes in each ``[low, high)``. Most ranges have one code or none."""
+    start = codes.searchsorted(low)
+    stop = start + ((codes.take(start, mode="clip") < high) & (start < len(codes)))
+    more = np.flatnonzero(codes.take(stop, mode="clip") < high)
+    stop[more] = codes.searchsorted(high[more])
+    return start, stop
 
 
 def _ranks_at(index: _Index, places: Ints) -> Ints:

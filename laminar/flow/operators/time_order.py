@@ -30,6 +30,9 @@ from laminar.flow.operators.times import (
 )
 from laminar.partition.gather import array_of
 
+HELD: Final = "held-log"
+"""The name of the state with the rows that wait."""
+
 POSITION: Final = "#position"
 DUE: Final = "#due"
 """The frontier at which a held row is released."""
@@ -85,7 +88,7 @@ class InTimeOrder(Operator):
         """Whether a split without rows holds the frontier back, so that no row waits for it."""
         self._operator = operator
         self._order = order
-        self._held = states.held(DUE)
+        self._held = states.held(HELD, DUE)
         self._released_early_to: int | None = None
         self._warned = False
 

@@ -40,6 +40,7 @@ ROWS: Final = "#rows"
 
 PENDING_ROWS_MAX: Final = 1 << 19
 PENDING_BATCHES_MAX: Final = 256
+STORED_PARTIALS_MIN: Final = 8192
 TOP_PENDING_ROWS_MAX: Final = 1024
 _REFERENCE_US: Final = 1_735_689_600 * 10**6  # 2025-01-01; changing it moves stored windows
 _compute: Any = pc  # pyarrow's stubs lack most of its functions
@@ -142,6 +143,11 @@ class Windows(Operator):
         self._combined = fold.combined
         self._time = WINDOW if fold.combined else window.column
         self._fired_to = BEGIN_OF_TIME
+        if isinstance(self._reducer, AggregateReducer) and self._grid.panes == 1:
+            # Before a change of the job, this step may have been an AggregateWindows.
+            self._partials = states.held("partials-log", WINDOW)
+            for partials in self._partials.pop():
+                self._reducer.load(partials)
 
     def output_at(self, watermark: int) -> int:
         """See :class:`Operator`. A result's event time is the start of its window."""
@@ -177,9 +183,9 @@ class Windows(Operator):
 
 
 class AggregateWindows(Windows):
-    """Aggregates in tumbling windows. Partial ones are buffered until a checkpoint needs them.
+    """Aggregates in tumbling windows. Partial ones are buffered before they are merged into state.
 
-    In a backlog most windows close sooner, and never enter the state.
+    In a backlog most windows close sooner, and never enter it. A checkpoint then stores the buffer.
     """
 
     _reducer: AggregateReducer
@@ -189,37 +195,37 @@ class AggregateWindows(Windows):
     ) -> None:
         super().__init__(fold, window, watermark, states)
         self._aggregates = aggregates
-        self._pending: list[pa.RecordBatch] = []
+        self._schema: pa.Schema | None = None
+        self._has_emitted = False
+        """Whether a window has closed since the last checkpoint."""
 
     def flush(self) -> None:
         """See :class:`Operator`."""
-        if self._pending:
-            self._reducer.update(concat(self._pending))
-        self._pending = []
+        if not self._has_emitted or len(self._partials) < STORED_PARTIALS_MIN:
+            self._merge()
+        self._has_emitted = False
 
     def _add(self, batch: pa.RecordBatch) -> None:
         batch = plain(batch)
-        if not self._pending or self._pending[0].schema != batch.schema:
-            self.flush()
+        if batch.schema != self._schema:
+            self._merge()
             self._reducer.update(batch.slice(0, 0))  # validates the columns at once
-        if batch.num_rows:
-            self._pending.append(batch)
-        rows = sum(map(len, self._pending))
-        if rows > PENDING_ROWS_MAX or len(self._pending) > PENDING_BATCHES_MAX:
-            self.flush()
+            self._schema = batch.schema
+        self._partials.add(batch)
+        if len(self._partials) > PENDING_ROWS_MAX:
+            self._merge()
+
+    def _merge(self) -> None:
+        if parts := self._partials.pop():
+            self._reducer.update(concat(parts))
 
     def _close(self, limit: int) -> Batches:
         stored = self._reducer.state
         parts = [remove(stored, rows_before(stored, WINDOW, limit))] if len(stored) else []
-        pending, self._pending = self._pending, []
-        for batch in pending:
-            due = integers(batch[WINDOW]) < limit
-            if due.any():
-                parts.append(conformed(where(batch, due), stored.schema))
-            if not due.all():
-                self._pending.append(where(batch, ~due))
+        parts += [conformed(it, stored.schema) for it in self._partials.pop(limit)]
         if not (parts := [it for it in parts if it.num_rows]):
             return ()
+        self._has_emitted = True
         totals = self._aggregates.having(stored.schema).combine(concat(parts))
         return [by_window(self._aggregates.final(totals))]
 

@@ -17,7 +17,6 @@ from laminar.partition.gather import gather_rows
 State: TypeAlias = EvolvingState | RowBuffer
 AnyState = TypeVar("AnyState", bound=State)
 
-HELD: Final = "held-log"
 _NUMBER: Final = "#"
 
 
@@ -52,9 +51,9 @@ class StageStates:
             buffer.load(rows.drop_columns([_NUMBER]))
         return buffer
 
-    def held(self, time: str) -> HeldRows:
+    def held(self, name: str, time: str) -> HeldRows:
         """See :class:`.States`."""
-        return self._keep(HELD, HeldRows(self._key, time))
+        return self._keep(name, HeldRows(self._key, time))
 
     def _keep(self, name: str, empty: AnyState) -> AnyState:
         state = self._restore(self._prefix + name, empty)

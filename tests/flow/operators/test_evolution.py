@@ -2,12 +2,14 @@
 
 import random
 from collections import Counter
+from dataclasses import replace
 
 import pyarrow as pa
 import pytest
 
 from laminar.errors import SchemaError
 from laminar.flow.execution_plan import make_plan
+from laminar.flow.operators import windows
 from tests.flow.operators.harness import LEFT, OTHER, OUT, RIGHT, TIMED, at, rows, start, tuples
 
 LAYOUTS = [pa.string(), pa.large_string(), pa.string_view()]
@@ -65,3 +67,37 @@ def test_a_ttl_that_is_added_starts_now_for_the_stored_keys():
     test.advance_watermark(at(110))
     test.send(rows(("a", 110), ("b", 110)))
     assert tuples(test) == [("a", 0), ("b", 0), ("b", 110)]
+
+
+@pytest.mark.parametrize("workers", [1, 3])
+@pytest.mark.parametrize(
+    ("after", "expected"),
+    [
+        ({"n": "count", "total": ("v", "sum")}, [(3, 15), (1, 2)]),
+        ({"n": "count"}, [(3,), (1,)]),
+        ({"n": "count", "total": ("v", "sum"), "most": ("v", "max")}, [(3, 15, 8), (1, 2, None)]),
+        (
+            {"n": "count", "total": ("v", "sum"), "kinds": ("v", "count_distinct")},
+            [(3, 15, 1), (1, 2, 0)],
+        ),
+    ],
+)
+def test_buffered_partial_aggregates_resume_in_a_changed_job(after, expected, workers, monkeypatch):
+    monkeypatch.setattr(windows, "STORED_PARTIALS_MIN", 1)
+    test = start(TIMED.window(10).aggregate(n="count", total=("v", "sum")), workers=2)
+    test.send(rows(("a", 1), ("b", 1), ("a", 11), ("b", 12), v=[0, 0, 3, 2]))
+    test.send(rows(("a", 13), v=[4]))
+    test.advance_watermark(at(10))
+    emitted = len(tuples(test))
+    changed = make_plan(TIMED.window(10).aggregate(**after).write(OUT))
+    test._plan.stages[0].operator = changed.stages[0].operator
+    (branch,) = test._plan.sources[0].outputs
+    combiner = changed.sources[0].outputs[0].operations[1:]
+    test._plan.sources[0].outputs = [replace(branch, operations=(branch.operations[0], *combiner))]
+    assert all(not len(core.states["0-state"]) for (core,) in test._cores)
+    test.restart(workers)
+    test.send(rows(("a", 14), v=[8]))
+    test.finish()
+    results = [row for _, batch in test._written for row in batch.to_pylist()][emitted:]
+    results.sort(key=lambda row: row["key"])
+    assert [tuple(map(row.get, after)) for row in results] == expected

@@ -86,7 +86,7 @@ def test_a_reserved_column_is_refused():
 
 @pytest.mark.parametrize("join", [TIMED.join, TIMED.join_asof])
 def test_keys_whose_hashes_collide_do_not_match(join, monkeypatch):
-    monkeypatch.setattr(row_buffer, "hash_columns", lambda keys: np.zeros(len(keys[0]), np.uint64))
+    monkeypatch.setattr(row_buffer, "_hashes", lambda keys: np.zeros(len(keys), np.uint64))
     test = start(join(OTHER))
     test.send(rows(("a", 1), ("b", 2), ("c", 3)), RIGHT)
     test.send(rows(("b", 4), ("a", 4), ("d", 4)), LEFT)
@@ -120,3 +120,16 @@ def test_chained_joins_give_distinct_column_names():
     test.send(rows(("a", 2)), RIGHT)
     assert test.output().column_names == ["key", "at", "at_right", "at_right_right"]
     assert tuples(test) == [("a", 1, 2, 1)]
+
+
+@pytest.mark.parametrize("within", [0, 3, 40, 10**4])
+def test_a_lookup_searches_few_runs_for_any_interval(within, monkeypatch):
+    monkeypatch.setattr(row_buffer, "SEPARATE_RUN_ROWS_MIN", 1)
+    searched, ranges = [], row_buffer._ranges
+    monkeypatch.setattr(row_buffer, "_ranges", lambda *it: searched.append(1) or ranges(*it))
+    test = start(TIMED.join(OTHER, within=within))
+    for second in range(0, 600, 2):
+        test.send(rows(("a", second), ("a", second + 1)), RIGHT)
+    test.send(rows(("a", 300)), LEFT)
+    assert len(tuples(test)) == min(2 * within + 1, 600)
+    assert 1 <= len(searched) <= 8
