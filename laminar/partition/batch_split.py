@@ -14,10 +14,12 @@ import numpy as np
 import numpy.typing as npt
 import pyarrow as pa
 
-from laminar.partition.gather import gather_parts, gather_rows, is_plain
+from laminar.partition.gather import Positions, gather_parts, gather_rows, is_plain
 from laminar.partition.partitioner import Parts
 
 _SLACK_BYTES: Final = 64 * 1024
+_SCANNED_RANKS_MAX: Final = 4
+"""For so few ranks, a scan for each is faster than counting and sorting."""
 
 
 def split_by_node(
@@ -36,21 +38,27 @@ def split_by_rank(
     Node ``i`` gets ranks ``node_starts[i]`` to ``node_starts[i + 1]``. Ranks of at most 16
     bits are sorted fastest: numpy uses a radix sort.
     """
-    counts = np.bincount(ranks, minlength=int(node_starts[-1]))
+    size, rows = int(node_starts[-1]), None
+    if size <= _SCANNED_RANKS_MAX:
+        rows = [np.flatnonzero(ranks == rank) for rank in range(size)]
+    counts = np.bincount(ranks, minlength=size) if rows is None else list(map(len, rows))
     cuts = np.append(0, np.cumsum(counts))[node_starts]
     filled = np.flatnonzero(np.diff(cuts))
-    parts = _parts(batch, ranks, [*cuts[filled].tolist(), batch.num_rows])
+    parts = _parts(batch, ranks, [*cuts[filled].tolist(), batch.num_rows], rows)
     return list(zip(filled.tolist(), parts, strict=True))
 
 
 def _parts(
-    batch: pa.RecordBatch, ranks: npt.NDArray[Any], cuts: Sequence[int]
+    batch: pa.RecordBatch,
+    ranks: npt.NDArray[Any],
+    cuts: Sequence[int],
+    rows: Sequence[Positions] | None,
 ) -> list[pa.RecordBatch]:
-    """``batch`` in order of ``ranks``, cut at ``cuts``."""
+    """``batch`` in order of ``ranks``, cut at ``cuts``; ``rows`` are those of each rank."""
     in_order = bool((ranks[1:] >= ranks[:-1]).all())
     if in_order and _may_be_shared(batch):
         return _slices(batch, cuts)
-    order = np.argsort(ranks, kind="stable")
+    order = np.argsort(ranks, kind="stable") if rows is None else np.concatenate(rows)
     if batch.num_columns == 0 or all(is_plain(field.type) for field in batch.schema):
         return _slices(gather_rows(batch, order) if batch.num_columns else batch, cuts)
     columns = [gather_parts(column, order, cuts) for column in batch.columns]

@@ -48,7 +48,7 @@ class HashIndex:
 
     def _probe(self, hashes: Hashes, same: Same | None) -> Slots:
         """Find each key's first slot that matches the upper half of its hash and ``same``."""
-        slots = np.full(len(hashes), -1, np.int64)
+        slots = np.empty(len(hashes), np.int64)
         rows, heads, places = np.arange(len(hashes)), hashes & _HEAD, self._places(hashes)
         for step in count(1):
             entries = self._table.take(places)
@@ -57,12 +57,12 @@ class HashIndex:
             if same is not None:
                 hit = np.flatnonzero(hits)
                 hits[hit] = same(rows[hit], candidates[hit].view(np.int64))
-            slots[rows[hits]] = candidates[hits].view(np.int64)
+            slots[rows if step > 1 else ...] = np.where(hits, candidates.view(np.int64), -1)
             pending = np.flatnonzero(~hits & (entries != 0))
             if not len(pending):
                 break
-            rows, heads = rows[pending], heads[pending]
-            places = (places[pending] + step) & (len(self._table) - 1)
+            rows, heads = rows.take(pending), heads.take(pending)
+            places = (places.take(pending) + step) & (len(self._table) - 1)
         return slots
 
     def insert(self, hashes: Hashes, slots: Slots, same: Same) -> Slots:

@@ -22,6 +22,8 @@ STATE_BYTES_MIN: Final = 16 << 20
 """A smaller state is not the reason for a lack of memory."""
 
 CHECK_INTERVAL_S: Final = 0.02
+BYTES_PER_S_MAX: Final = 16 << 30
+"""Memory is not taken faster, so with much of it free, the kernel's files are read less often."""
 
 REMEDY: Final = (
     "bound the state with ttl(), a window or within=, or run the job with more memory or on more "
@@ -44,19 +46,21 @@ class MemoryGuard:
         """``sizes`` yields a description and the bytes of each step's state."""
         self._workers = workers
         self._sizes = sizes
-        self._checked_at = -math.inf
+        self._next_check_at = -math.inf
         self._warn_at_bytes = STATE_BYTES_MIN
 
     def check(self, needed_bytes: int = 0) -> None:
         """Raise :class:`~laminar.errors.StateTooLargeError` unless ``needed_bytes`` more fit."""
         now = time.monotonic()
-        if needed_bytes < STATE_BYTES_MIN and now - self._checked_at < CHECK_INTERVAL_S:
+        if needed_bytes < STATE_BYTES_MIN and now < self._next_check_at:
             return
-        self._checked_at, sizes = now, sorted(self._sizes(), key=lambda it: -it[1])
+        self._next_check_at = now + CHECK_INTERVAL_S
+        sizes = sorted(self._sizes(), key=lambda it: -it[1])
         state_bytes = sum(size for _, size in sizes)
         if state_bytes + needed_bytes < STATE_BYTES_MIN or (free := free_bytes()) is None:
             return
         free //= self._workers
+        self._next_check_at += min(1.0, max(0, free - needed_bytes) / BYTES_PER_S_MAX)
         largest = f", most of it for {sizes[0][0]}" if state_bytes else ""
         text = f"this worker has {_mib(state_bytes)} of state{largest}, and {_mib(free)} free"
         if needed_bytes + RESERVE_BYTES > free:

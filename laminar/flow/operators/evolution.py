@@ -10,11 +10,13 @@ import logging
 from collections.abc import Collection, Iterator
 from typing import Any, Final
 
+import numpy as np
 import pyarrow as pa
 
 from laminar.errors import SchemaError
-from laminar.flow.operators.grouping import plain
+from laminar.flow.operators.grouping import Ints, plain
 from laminar.io.schema import arranged, without
+from laminar.partition.gather import gather
 from laminar.state.keyed_state import KeyedState, is_interchangeable
 
 RANKED: Final = "#ranked"
@@ -77,6 +79,17 @@ class EvolvingState(KeyedState):
     def batches(self) -> Iterator[pa.RecordBatch]:
         """All rows, in small batches."""
         return (plain(self._rows(slots)) for _, slots in self._table.live_blocks() if len(slots))
+
+    def add(self, keys: pa.RecordBatch) -> Ints:
+        """Add the missing ones of these distinct keys to a set; returns their rows."""
+        if not keys.num_rows:
+            return np.zeros(0, np.int64)
+        self.expect(keys.schema)
+        columns = self._columns(keys, len(self.by))
+        hashes, slots = self._find(columns)
+        if len(absent := np.flatnonzero(slots < 0)):
+            self._table.set(self._add(hashes[absent], [gather(it, absent) for it in columns]), [])
+        return absent
 
     def clear(self) -> None:
         """Delete all rows."""

@@ -12,12 +12,11 @@ import numpy as np
 import pyarrow as pa
 
 from laminar.flow.operators.base import remove, rows_before
+from laminar.flow.operators.evolution import EvolvingState
 from laminar.flow.operators.grouping import Flags, Groups, Ints, integers, run_starts
 from laminar.flow.operators.reducers import Reducer, matching
 from laminar.flow.operators.times import BEGIN_OF_TIME, END_OF_TIME, shifted, times_of, timestamps
 from laminar.flow.steps import Ttl
-from laminar.partition.gather import gather_rows
-from laminar.state.keyed_state import KeyedState
 
 LATEST: Final = "#latest"
 SCANS_PER_TTL: Final = 8
@@ -34,7 +33,7 @@ class Lifetimes(NamedTuple):
 class Expiry:
     """Tracks the latest timestamp of each key of ``reducer``."""
 
-    def __init__(self, ttl: Ttl, latest: KeyedState, reducer: Reducer) -> None:
+    def __init__(self, ttl: Ttl, latest: EvolvingState, reducer: Reducer) -> None:
         self._ttl = ttl
         self._latest = latest
         self._reducer = reducer
@@ -53,7 +52,7 @@ class Expiry:
     ) -> Lifetimes | None:
         """Note new rows. Unless ``exact``, returns None if their keys cannot have expired."""
         ids, first = groups
-        keys = gather_rows(batch.select(self._latest.by), first)
+        keys = groups.keys(batch.select(self._latest.by))
         times = np.maximum(times_of(batch, self._ttl.column), watermarks)
         self._adopt_keys(int(times.min(initial=END_OF_TIME, where=times > BEGIN_OF_TIME)))
         stored = np.full(len(first), BEGIN_OF_TIME)
@@ -78,6 +77,9 @@ class Expiry:
 
     def evict(self, watermark: int) -> None:
         """Free the state of expired keys."""
+        if watermark == END_OF_TIME:
+            self._latest.clear()
+            self._reducer.clear()
         self._adopt_keys(watermark)
         step = max(1, self._ttl.length_us // SCANS_PER_TTL)
         limit = (watermark - self._ttl.length_us) // step * step

@@ -48,14 +48,16 @@ class Running(Operator):
         return ()
 
     def _process_between_expiries(self, batch: pa.RecordBatch, watermarks: Ints) -> Batches:
-        lifetimes = None
-        if self._expiry is not None and batch.num_rows:
-            groups = group(batch, self._reducer.state.by)
-            lifetimes = self._expiry.refresh(batch, groups, watermarks, exact=False)
-        if self._expiry is None or lifetimes is None or not lifetimes.expired.any():
+        if self._expiry is None or not batch.num_rows:
             yield from self._update(batch)
-        elif isinstance(self._reducer, DeduplicateReducer):
-            yield where(batch, self._reducer.first_rows(batch) | lifetimes.expired)
+            return
+        groups = group(batch, self._reducer.state.by)
+        lifetimes = self._expiry.refresh(batch, groups, watermarks, exact=False)
+        if isinstance(self._reducer, DeduplicateReducer):
+            new = self._reducer.first_rows(batch, groups)
+            yield where(batch, new if lifetimes is None else new | lifetimes.expired)
+        elif lifetimes is None or not lifetimes.expired.any():
+            yield from self._update(batch)
         else:
             counts = _running_counts(groups.ids, lifetimes.expired)
             order = np.argsort(counts, kind="stable")

@@ -25,6 +25,7 @@ from laminar.flow.operators.evolution import (
 )
 from laminar.flow.operators.grouping import (
     Flags,
+    Groups,
     Ints,
     column,
     group,
@@ -73,6 +74,10 @@ class Reducer(ABC):
     def drain(self) -> Batches:
         """Evict all keys and yield their results, without a copy of the whole state."""
         yield from map(self._results, self.state.batches())
+        self.clear()
+
+    def clear(self) -> None:
+        """Evict all keys."""
         for state in (self.state, *self._auxiliary):
             state.clear()
 
@@ -222,9 +227,9 @@ class DeduplicateReducer(Reducer):
         """See :class:`Reducer`."""
         return where(batch, self.first_rows(batch))
 
-    def first_rows(self, batch: pa.RecordBatch) -> Flags:
-        """Add rows; returns which of them have a new key."""
-        return _insert_new(self.state, batch.select(self.state.by))
+    def first_rows(self, batch: pa.RecordBatch, groups: Groups | None = None) -> Flags:
+        """Add rows, of which ``groups`` may be known; returns which of them have a new key."""
+        return _insert_new(self.state, batch.select(self.state.by), groups)
 
 
 def reducer_of(fold: Fold, states: States) -> Reducer:
@@ -254,12 +259,10 @@ def matching(keys: pa.RecordBatch) -> Selection:
     return select
 
 
-def _insert_new(seen: KeyedState, keys: pa.RecordBatch) -> Flags:
+def _insert_new(seen: EvolvingState, keys: pa.RecordBatch, groups: Groups | None = None) -> Flags:
     """Add ``keys`` to a set; returns which rows are the first occurrence of their key."""
-    first = group(keys, seen.by).first
-    first = first[~seen.contains(gather_rows(keys, first))]
-    if len(first):
-        seen.put(gather_rows(keys, first))
+    groups = groups or group(keys, seen.by)
+    first = groups.first[seen.add(groups.keys(keys))]
     new = np.zeros(keys.num_rows, np.bool_)
     new[first] = True
     return new

@@ -18,7 +18,16 @@ from laminar.errors import ConfigError
 from laminar.flow.operators.base import Batches, States, remove, rows_before
 from laminar.flow.operators.expiry import Lifetimes
 from laminar.flow.operators.fold_operators import Running
-from laminar.flow.operators.grouping import Ints, group, integers, joined, plain, where, with_column
+from laminar.flow.operators.grouping import (
+    Groups,
+    Ints,
+    group,
+    integers,
+    joined,
+    plain,
+    where,
+    with_column,
+)
 from laminar.flow.operators.times import END_OF_TIME, shifted, times_of
 from laminar.flow.steps import Fold, Timer
 from laminar.partition.gather import gather_rows, ranges, valid_rows
@@ -66,10 +75,36 @@ class TimerFold(Running):
 
     def _interleave(self, batch: pa.RecordBatch, times: Ints) -> Batches:
         """Each round takes, of every key, the next rows that no timer can fall between."""
-        groups, count, calls = group(batch, self._state.by), batch.num_rows, 0
+        groups, count = group(batch, self._state.by), batch.num_rows
         lifetimes = Lifetimes(np.full(count, END_OF_TIME), np.zeros(count, np.bool_))
         if self._expiry is not None:
             lifetimes = self._expiry.refresh(batch, groups, times, exact=True) or lifetimes
+        if self._timer.min_delay_us and not lifetimes.expired.any():
+            rest = yield from self._first_round(batch, groups, times, lifetimes.ends)
+            if not len(rest):
+                return
+            batch, times = gather_rows(batch, rest), times[rest]
+            groups = group(batch, self._state.by)
+            lifetimes = Lifetimes(lifetimes.ends[rest], lifetimes.expired[rest])
+        yield from self._rounds(batch, groups, times, lifetimes)
+
+    def _first_round(
+        self, batch: pa.RecordBatch, groups: Groups, times: Ints, ends: Ints
+    ) -> Generator[pa.RecordBatch, None, Ints]:
+        """A round without a sort, since it is often the only one. Returns the rows left."""
+        keys, now = groups.keys(batch.select(self._state.by)), times.take(groups.first)
+        timers = yield from self._fire_until(keys, np.minimum(now, ends.take(groups.first)))
+        earliest = shifted(now, self._timer.min_delay_us)
+        taken = times < np.minimum(timers, earliest).take(groups.ids)
+        taken[groups.first] = True
+        yield from self._update(where(batch, taken))
+        self._check_delay(keys, timers, earliest)
+        return np.flatnonzero(~taken)
+
+    def _rounds(
+        self, batch: pa.RecordBatch, groups: Groups, times: Ints, lifetimes: Lifetimes
+    ) -> Batches:
+        count, calls = batch.num_rows, 0
         order = np.argsort(groups.ids, kind="stable")
         codes = groups.ids[order] * (count + 1) + order
         expiries = np.append(np.flatnonzero(lifetimes.expired[order]), count)

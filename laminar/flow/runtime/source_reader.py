@@ -83,6 +83,7 @@ class SourceReader:
         self._clocks: dict[str, Clock] = {}
         self._highest = saved.highest
         self._announced: set[str] = set()
+        self._ordered = {branch.name for branch in stage.outputs if branch.order is not None}
         for branch in stage.outputs:
             if branch.event_time is not None:
                 times = {s: it.get(time_field(branch), BEGIN_OF_TIME) for s, it in entries.items()}
@@ -119,7 +120,7 @@ class SourceReader:
             if clock.time.processing:
                 clock.advance_to(now_us)
                 continue
-            same = [it for n, it in enumerate(self._reports.get(name, ())) if n != self._worker]
+            same = self._peer_reports(name)
             others = self._reports_of(self._groups[name] - {name})
             clock.advance(same, others)
             if self._groups[name]:
@@ -138,16 +139,23 @@ class SourceReader:
         return self._complete(Turn(), list(self.positions) if self.ended else [])
 
     def should_pause(self) -> bool:
-        """Whether to wait for a source that is behind in event time."""
-        ahead = [
-            clock.is_ahead(self._reports_of(self._groups[name] - self._clocks.keys()))
-            for name, clock in self._clocks.items()
-        ]
+        """Whether to wait for a source or a worker that is behind in event time."""
+        ahead = [clock.is_ahead(self._awaited(name)) for name, clock in self._clocks.items()]
         if any(ahead):  # nobody waits for a paused source, which rules out a deadlock
             for name in self._clocks.keys() & self._reports.keys():
                 reports = self._reports[name]
                 reports[self._worker] = reports[self._worker]._replace(advancing=False)
         return any(ahead)
+
+    def _awaited(self, link: str) -> list[Report]:
+        """The reports of those for whom the rows of ``link`` wait in the receiver's state."""
+        reports = self._reports_of(self._groups[link] - self._clocks.keys())
+        if link in self._ordered:
+            reports += self._peer_reports(link)
+        return reports
+
+    def _peer_reports(self, link: str) -> list[Report]:
+        return [it for n, it in enumerate(self._reports.get(link, ())) if n != self._worker]
 
     def _share(self, checkpointed: Iterable[str]) -> list[str]:
         source = self.stage.source

@@ -27,6 +27,7 @@ class Worker:
         plan.submitted_us = NOW * S
         self.positions = dict(positions)
         saved, reports = SavedPositions(plan, dict(positions)), initial_reports(plan, workers)
+        self.reports = reports
         self.restored = saved.watermarks
         self.readers = [
             SourceReader(plan, s, saved, reports, worker, workers) for s in plan.sources
@@ -243,3 +244,18 @@ def test_a_source_that_runs_ahead_is_paused_while_the_other_advances(monkeypatch
     assert fast.should_pause()
     slow.take(None, NOW * S, watermarks.STALLED_US)
     assert not fast.should_pause()
+
+
+@pytest.mark.parametrize("ordered", [False, True])
+def test_a_worker_that_runs_ahead_is_paused_if_its_rows_wait_for_the_others(ordered, monkeypatch):
+    monkeypatch.setattr(watermarks, "AHEAD_ROWS_MAX", 3)
+    stream = timed(2).key_by("key").deduplicate() if ordered else counts(timed(2))
+    worker = Worker(stream, workers=2)
+    worker.reports["0"][1] = watermarks.Report(5 * S)
+    worker.read(10, 20, 30, 40)
+    assert worker.readers[0].should_pause() == ordered
+    worker.reports["0"][1] = watermarks.Report(40 * S)
+    assert not worker.readers[0].should_pause()
+    worker.read(50, 60, 70)
+    worker.reports["0"][1] = watermarks.Report(40 * S, advancing=False)
+    assert not worker.readers[0].should_pause()
