@@ -244,12 +244,14 @@ def with_column(batch: pa.RecordBatch, name: str, values: Any) -> pa.RecordBatch
     return batch.append_column(name, values) if index < 0 else batch.set_column(index, name, values)
 
 
-def joined(batches: Iterable[pa.RecordBatch]) -> Iterator[pa.RecordBatch]:
-    """``batches``, with consecutive small ones of one schema concatenated."""
+def joined(
+    batches: Iterable[pa.RecordBatch], rows_max: int = JOINED_ROWS_MAX
+) -> Iterator[pa.RecordBatch]:
+    """``batches``, with consecutive ones of one schema concatenated up to ``rows_max``."""
     waiting: list[pa.RecordBatch] = []
     rows = 0
     for batch in filter(len, batches):
-        if waiting and (rows + len(batch) > JOINED_ROWS_MAX or batch.schema != waiting[0].schema):
+        if waiting and (rows + len(batch) > rows_max or batch.schema != waiting[0].schema):
             yield from concatenated(waiting)
             waiting, rows = [], 0
         waiting.append(batch)

@@ -19,7 +19,7 @@ import numpy as np
 import pyarrow as pa
 
 from laminar.flow.operators.base import Batches, Operator, States
-from laminar.flow.operators.grouping import Ints, integers
+from laminar.flow.operators.grouping import Ints, integers, joined
 from laminar.flow.operators.times import (
     BEGIN_OF_TIME,
     END_OF_TIME,
@@ -36,6 +36,9 @@ HELD: Final = "held-log"
 POSITION: Final = "#position"
 DUE: Final = "#due"
 """The frontier at which a held row is released."""
+
+RELEASED_ROWS_MAX: Final = 1 << 18
+"""A copy is cheaper than the lookups and function calls for several smaller batches."""
 
 _log = logging.getLogger(__name__)
 
@@ -122,7 +125,7 @@ class InTimeOrder(Operator):
     def release(self) -> Batches:
         """Process the rows that the frontier has reached, or all if it is stalled."""
         limit = END_OF_TIME if self.stalled else self._frontier
-        for rows in self._held.pop_sorted(limit + 1, POSITION):
+        for rows in joined(self._held.pop_sorted(limit + 1, POSITION), RELEASED_ROWS_MAX):
             positions = integers(rows[POSITION])
             if self.stalled and positions[-1] > self._frontier:
                 self._released_early_to = int(positions[-1])

@@ -84,6 +84,8 @@ class SourceReader:
         self._highest = saved.highest
         self._announced: set[str] = set()
         self._ordered = {branch.name for branch in stage.outputs if branch.order is not None}
+        # Rows that are only merged would wait for a deferred watermark, and be checkpointed.
+        self._may_defer = all(it.order is None or it.order.sorts for it in stage.outputs)
         for branch in stage.outputs:
             if branch.event_time is not None:
                 times = {s: it.get(time_field(branch), BEGIN_OF_TIME) for s, it in entries.items()}
@@ -127,7 +129,7 @@ class SourceReader:
                 clock.warn_if_held([*same, *others])
         self._deferred_us += elapsed_us
         defer = turn.rows >= BACKLOG_ROWS and self._deferred_us < BACKLOG_WATERMARK_INTERVAL_US
-        if not defer:
+        if not (defer := defer and self._may_defer):
             self._deferred_us = 0
         return self._complete(turn, changed, defer=defer)
 

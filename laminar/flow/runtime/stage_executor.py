@@ -46,7 +46,7 @@ class StageRun:
         self._ended = 0
         self._all_ended = anyio.Event()
         self._sent_watermark: int | None = None
-        self._turn = anyio.Lock()
+        self._turn = anyio.Lock(fast_acquire=True)
         self._gate = Gate(len(stage.inputs))
         self._outputs = [links[branch.name] for branch in stage.outputs if branch.sink is None]
         self.sinks = {
