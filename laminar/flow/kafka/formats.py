@@ -8,6 +8,8 @@ from typing import Protocol, TypeAlias, runtime_checkable
 import pyarrow as pa
 
 from laminar.errors import ConfigError
+from laminar.io.dialects.categories import widened
+from laminar.io.nested import map_fields
 
 Decoder: TypeAlias = Callable[[Sequence[bytes | None]], pa.RecordBatch]
 """One row per value. Raises ``ValueError`` if any value is undecodable; the caller finds which."""
@@ -47,10 +49,10 @@ def as_schema(given: SchemaLike | None) -> pa.Schema | None:
 
 
 def required(schema: pa.Schema | None) -> pa.Schema:
-    """The schema of a format that a source uses."""
+    """The schema of a format that a source uses. Any batch's values fit its dictionaries."""
     if schema is None:
         raise ConfigError("the format of a Kafka source requires a schema")
-    return schema
+    return map_fields(schema, lambda _, leaf: widened(leaf))
 
 
 def check_format(given: object) -> None:

@@ -1,8 +1,9 @@
-"""Arrow to JSON, a column at a time: polars formats the values, and Arrow joins them."""
+"""Arrow to JSON. Polars formats the values, and Arrow joins the columns that need corrections."""
 
 from __future__ import annotations
 
 import json
+from contextlib import suppress
 from typing import Any
 
 import numpy as np
@@ -43,11 +44,31 @@ def _concat(*parts: Any) -> Any:
 def _objects(names: list[str], columns: list[Any], rows: int) -> Any:
     if len(set(names)) < len(names):
         raise ValueError(f"the names of a JSON object must be distinct, got {names}")
+    if names and all(map(str.isidentifier, names)):  # polars gives other names a meaning
+        with suppress(ValueError):  # raised again below, with the name of its column
+            direct = list(map(_for_polars, columns))
+            if all(it is not None for it in direct):
+                return _polars_objects(pa.record_batch(direct, names)).view(_TEXT)
     parts: list[Any] = []
     for name, column in zip(names, columns, strict=True):
         with in_field(name):
             parts += ["," * bool(parts) + json.dumps(name, ensure_ascii=False) + ":", _text(column)]
     return _concat("{", *parts, "}") if parts else pa.array(["{}"] * rows, _TEXT)
+
+
+def _for_polars(array: Any) -> Any:
+    """``array`` in a type that polars prints as :func:`_text` does; None if it needs more."""
+    kind, types = array.type, pa.types
+    if types.is_integer(kind) or types.is_boolean(kind):
+        return array
+    if kind == pa.float64() and not _arrow.is_finite(array).false_count:
+        return array
+    if types.is_timestamp(kind) and kind.tz in (None, "UTC") and kind.unit != "s":
+        return array.cast(pa.timestamp(kind.unit, "UTC"))
+    if types.is_string(kind) or types.is_large_string(kind):
+        array.validate(full=True)
+        return array
+    return None
 
 
 def _text(array: Any) -> Any:
@@ -132,11 +153,15 @@ def _timestamps(array: Any) -> Any:
 
 
 def _with_polars(array: Any) -> Any:
+    objects = _polars_objects(pa.record_batch({"v": array}))
+    return _arrow.binary_slice(objects, len('{"v":'), -len("}")).view(_TEXT)
+
+
+def _polars_objects(batch: pa.RecordBatch) -> Any:
     import polars as pl  # slow to import
 
     try:
-        objects = pl.DataFrame(pa.record_batch({"v": array})).to_struct().struct.json_encode()
+        objects = pl.DataFrame(batch).to_struct().struct.json_encode()
     except (pl.exceptions.PolarsError, pl.exceptions.PanicException) as error:
         raise ValueError(str(error)) from error
-    values = _arrow.binary_slice(objects.cast(pl.Binary).to_arrow(), len('{"v":'), -len("}"))
-    return values.view(_TEXT)
+    return objects.cast(pl.Binary).to_arrow()

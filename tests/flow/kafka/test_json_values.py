@@ -122,6 +122,24 @@ def test_the_schema_of_a_sink_converts_unchanged_or_refuses(tmp_path, seed):
             assert from_json(json.loads(value.as_py()), field.type) == row
 
 
+@pytest.mark.parametrize("seed", model.seeds(20, 300))
+def test_the_text_of_a_field_does_not_depend_on_the_other_fields(seed):
+    rng, encode = random.Random(seed), kafka.json().encoder("t")
+    _, batch = model.random_batch(rng, model.random_shape(rng, FAMILIES))
+    for column in batch.columns:
+        alone = encode(pa.record_batch({"v": column})).to_pylist()
+        beside = encode(pa.record_batch({"v": column, "n": [math.nan] * len(column)})).to_pylist()
+        assert beside == [it[:-1] + b',"n":"NaN"}' for it in alone]
+
+
+@pytest.mark.parametrize("count", [1, 127, 300])
+def test_a_dictionary_with_narrow_indices_takes_any_number_of_values(count):
+    decode = kafka.json({"v": pa.dictionary(pa.int8(), pa.string())}).decoder()
+    values = decode([b'{"v":"%d"}' % number for number in range(count)])["v"]
+    assert values.type == pa.dictionary(pa.int32(), pa.string())
+    assert values.to_pylist() == list(map(str, range(count)))
+
+
 def test_nan_and_infinity_round_trip():
     batch = pa.record_batch({"x": [[math.nan, math.inf, -math.inf, None, 0.1]]})
     form = kafka.json(batch.schema)
