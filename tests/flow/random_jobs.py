@@ -52,6 +52,8 @@ class RandomJob:
         self.splits = rng.randint(1, 3)
         self.sinks = {name: sink(name) for name in ("out", "late_a", "late_b")}
         self._late_sinks = []
+        self.arrived_at = {}
+        """By id, the watermark when a row was sent. A late version applies from there on."""
         self._by = rng.choice([["k"], ["k"], ["k", "j"]])
         self._key = ", ".join(self._by)
         self._unit = rng.choice(["s", "ms", "us", "ns"])
@@ -78,6 +80,12 @@ class RandomJob:
         with duckdb.connect(config={"threads": 1}) as database:
             for name, table in self.tables.items():
                 database.from_arrow(table).create(name)
+                if (name, self.shape) == ("b", "asof"):
+                    database.execute("alter table b add since bigint")
+                    for number in late:
+                        since = self.arrived_at.get(number, 2**63 - 1)
+                        database.execute("update b set since = ? where id = ?", [since, number])
+                    continue
                 database.execute(f"delete from {name} where list_contains(?::int[], id)", [late])
             expected = database.execute(self.query).fetchall()
             found = output("out")
@@ -177,7 +185,8 @@ class RandomJob:
             right_columns={"id": pa.int64()} if how == "left" else None,
             late=(self._late("late_a"), self._late("late_b")),
         )
-        on = [f"a.{name} = b.{name}" for name in self._by] + ["b.ts <= a.ts"] * asof
+        on = [f"a.{name} = b.{name}" for name in self._by]
+        on += ["b.ts <= a.ts", "coalesce(b.since <= epoch_us(a.ts), true)"] * asof
         if within is not None:
             on.append(f"abs(epoch(a.ts) - epoch(b.ts)) <= {within}")
         query = f"select a.k, a.ts, a.id, b.id from a {how} join b on {' and '.join(on)}"

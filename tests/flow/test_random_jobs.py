@@ -20,7 +20,11 @@ def run_in_process(case):
     queues = {(n, s): list(it) for n, each in case.batches.items() for s, it in enumerate(each)}
     while pending := [key for key, queue in queues.items() if queue]:
         name, split = rng.choice(pending)
-        test.send(queues[name, split].pop(0), case.sources[name], split=split)
+        batch = queues[name, split].pop(0)
+        if isinstance(case, RandomJob):
+            watermark = test._cores[0][0].operator.watermark
+            case.arrived_at |= dict.fromkeys(batch["id"].to_pylist(), watermark)
+        test.send(batch, case.sources[name], split=split)
         if not any(queues[name, split] for split in range(case.splits)):
             test.finish(case.sources[name])
         if rng.random() < 0.15:
