@@ -48,7 +48,7 @@ _DURATION: Final = np.uint64(0x3EE5789041C98AC3)
 _STRUCT: Final = np.uint64(0xF3B8488C368CB0A6)
 _LIST: Final = np.uint64(0x657EECDD3CB13D09)
 
-_GOLDEN: Final = np.uint64(0x9E3779B97F4A7C15)
+GOLDEN: Final = np.uint64(0x9E3779B97F4A7C15)
 _MULTIPLIER_1: Final = np.uint64(0xBF58476D1CE4E5B9)
 _MULTIPLIER_2: Final = np.uint64(0x94D049BB133111EB)
 _NAN_BITS: Final = np.uint64(0x7FF8000000000000)
@@ -140,7 +140,7 @@ def mix64(values: Hashes) -> Hashes:
 
 def _combine(hashes: Hashes, more: Hashes) -> None:
     """Mix ``more`` into ``hashes`` in place; not symmetric."""
-    hashes *= _GOLDEN
+    hashes *= GOLDEN
     hashes += more
     mix64(hashes)
 
@@ -369,11 +369,11 @@ def _reduce_items(hashes: Hashes, lengths: npt.NDArray[np.int64]) -> Hashes:
     stops = np.cumsum(lengths)
     places = np.arange(1, len(hashes) + 1) - np.repeat(stops - lengths, lengths)
     terms = places.astype(np.uint64)
-    terms *= _GOLDEN
+    terms *= GOLDEN
     terms += hashes
     sums = np.append(np.uint64(0), np.cumsum(mix64(terms), dtype=np.uint64))
     rows: Hashes = sums[stops] - sums[stops - lengths]
-    rows += lengths.astype(np.uint64) * _GOLDEN
+    rows += lengths.astype(np.uint64) * GOLDEN
     rows ^= _LIST
     return mix64(rows)
 

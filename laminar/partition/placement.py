@@ -16,7 +16,7 @@ import numpy.typing as npt
 
 from laminar.errors import ConfigError
 from laminar.model import NodeId
-from laminar.partition.hashing import VNODES_MAX, mix64
+from laminar.partition.hashing import GOLDEN, VNODES_MAX, mix64
 
 PLACEMENT_VERSION: Final = 1
 """Version of the rule. Nodes with different versions must not share an exchange."""
@@ -25,8 +25,6 @@ NODES_MAX: Final = VNODES_MAX
 
 Placement: TypeAlias = npt.NDArray[np.intp]
 """``placement[vnode]`` is the index of the node that owns it."""
-
-_GOLDEN: Final = np.uint64(0x9E3779B97F4A7C15)
 
 
 def place(vnodes: int, nodes: Sequence[NodeId]) -> Placement:
@@ -39,7 +37,7 @@ def place(vnodes: int, nodes: Sequence[NodeId]) -> Placement:
     check_counts(vnodes, nodes)
     placement = np.zeros(vnodes, np.intp)
     best = np.zeros(vnodes, np.uint64)
-    spread = mix64(np.arange(1, vnodes + 1, dtype=np.uint64) * _GOLDEN)
+    spread = mix64(np.arange(1, vnodes + 1, dtype=np.uint64) * GOLDEN)
     # In ascending order of id, so that the smaller id wins a tie.
     for index in sorted(range(len(nodes)), key=nodes.__getitem__):
         scores = mix64(spread ^ _seed(nodes[index]))

@@ -92,7 +92,7 @@ def _groups(codes: Ints, size: int) -> Groups:
         if np.count_nonzero(starts) * _RUN_LENGTH_MIN <= count:  # a hot key, or ordered windows
             heads = np.flatnonzero(starts)
             ids, first = _groups(codes.take(heads), size)
-            return Groups(np.repeat(ids, np.diff(heads, append=count)), heads.take(first))
+            return Groups(repeat_runs(ids, heads, count), heads.take(first))
         if size <= _SORTABLE // count and (count < _SAMPLE_ROWS or _is_varied(codes)):
             return _sorted_groups(codes)
         codes, size = _encode(array_of(codes))
@@ -110,10 +110,7 @@ def _sorted_groups(codes: Ints) -> Groups:
     rows = packed & (1 << bits) - 1
     packed >>= bits
     heads = np.flatnonzero(run_starts(packed))
-    numbers = np.arange(len(heads))
-    if len(heads) < len(rows):
-        numbers = np.repeat(numbers, np.diff(heads, append=len(rows)))
-    packed[rows] = numbers
+    packed[rows] = repeat_runs(np.arange(len(heads)), heads, len(rows))
     return Groups(packed, rows.take(heads))
 
 
@@ -194,6 +191,11 @@ def run_heads(starts: Flags) -> Ints:
     """For each row, the index of the row that starts its run."""
     heads: Ints = np.maximum.accumulate(np.where(starts, np.arange(len(starts)), 0))
     return heads
+
+
+def repeat_runs(values: Ints, heads: Ints, count: int) -> Ints:
+    """For each of ``count`` rows, the value of its run. The runs start at ``heads``."""
+    return values if len(heads) == count else np.repeat(values, np.diff(heads, append=count))
 
 
 def expand(starts: Ints, counts: Ints) -> Iterator[tuple[Ints, Ints]]:

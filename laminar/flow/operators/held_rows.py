@@ -9,7 +9,6 @@ import pyarrow as pa
 
 from laminar.flow.operators.grouping import Ints, concatenated, integers, run_starts
 from laminar.flow.operators.row_buffer import RowBuffer
-from laminar.flow.operators.times import END_OF_TIME
 from laminar.io.schema import arranged
 from laminar.partition.gather import gather_rows
 
@@ -35,13 +34,9 @@ class HeldRows(RowBuffer):
         """All rows, in arrival order."""
         return (run.rows for run in self.segments)
 
-    def pop(self, limit: int = END_OF_TIME) -> list[pa.RecordBatch]:
-        """Evict and return the rows earlier than ``limit``, in arrival order."""
-        return self._pop(limit)
-
     def pop_sorted(self, limit: int, by: str) -> Iterator[pa.RecordBatch]:
         """Evict the rows earlier than ``limit``, and yield them by the integers ``by``, stably."""
-        for parts in _overlapping(self._pop(limit), by):
+        for parts in _overlapping(self.pop(limit), by):
             yield from _merged(concatenated(parts), by)
 
 

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from typing import Final
+
 import numpy as np
 import pyarrow as pa
 
@@ -21,10 +23,12 @@ from laminar.flow.operators.grouping import (
 from laminar.flow.operators.ranking import Ranking
 from laminar.flow.operators.reducers import AggregateReducer
 from laminar.flow.operators.times import BEGIN_OF_TIME, END_OF_TIME, timestamps
-from laminar.flow.operators.windows import PENDING_BATCHES_MAX, PENDING_ROWS_MAX, ROWS, Windows
+from laminar.flow.operators.windows import PENDING_ROWS_MAX, ROWS, Windows
 from laminar.flow.steps import WINDOW, Fold, Window
 from laminar.partition.gather import array_of, gather_rows
 from laminar.shuffle.arrow.codec import concat
+
+PENDING_BATCHES_MAX: Final = 256
 
 
 class PaneWindows(Windows):

@@ -177,7 +177,7 @@ class TopReducer(Reducer):
         if not batch.num_rows:
             return None
         if len(self.state):
-            keys = gather_rows(batch.select(self.state.by), group(batch, self.state.by).first)
+            keys = group(batch, self.state.by).keys(batch.select(self.state.by))
             batch = concat([_flatten(plain(self.state.get(keys))), batch])
         rows, ids, ranks = self._ranking.best(batch)
         starts = np.flatnonzero(run_starts(ids))

@@ -26,6 +26,7 @@ from laminar.flow.operators.grouping import (
     integers,
     parted,
     plain,
+    repeat_runs,
     run_starts,
     where,
     with_column,
@@ -33,7 +34,7 @@ from laminar.flow.operators.grouping import (
 from laminar.flow.operators.times import BEGIN_OF_TIME, END_OF_TIME, Instants, times_of
 from laminar.partition.equality import equal_values
 from laminar.partition.gather import gather_rows
-from laminar.partition.hashing import check_key_type, hash_array
+from laminar.partition.hashing import GOLDEN, check_key_type, hash_array
 from laminar.shuffle.arrow.codec import concat, has_dictionaries
 from laminar.shuffle.arrow.compaction import unpin
 from laminar.state.index import Hashes
@@ -48,8 +49,6 @@ QUEUED_RUN_BYTES_MAX: Final = 1 << 19
 
 SEPARATE_RUN_ROWS_MIN: Final = 8192
 """A smaller run is cheaper to merge than to search on its own."""
-
-_GOLDEN: Final = np.uint64(0x9E3779B97F4A7C15)
 
 
 class _Index(NamedTuple):
@@ -135,7 +134,7 @@ class RowBuffer(RowLog[_Run]):
 
     def pop_before(self, limit: int) -> pa.RecordBatch:
         """Evict and return the rows earlier than ``limit``, in arrival order."""
-        popped = self._pop(limit)
+        popped = self.pop(limit)
         return concat([*map(self.layout.arrange, popped)]) if popped else pa.record_batch({})
 
     def evict_before(self, limit: int) -> None:
@@ -195,7 +194,8 @@ class RowBuffer(RowLog[_Run]):
             if len(rows := np.flatnonzero(numbers == number)):
                 yield rows, self.layout.arrange(gather_rows(run.rows, found[rows]))
 
-    def _pop(self, limit: int) -> list[pa.RecordBatch]:
+    def pop(self, limit: int = END_OF_TIME) -> list[pa.RecordBatch]:
+        """Like :meth:`pop_before`, in batches that have the columns with which they were added."""
         self.reserve(2 * sum(run.bytes for run in self.segments if run.latest < limit))
         runs, self.segments, popped = self.segments, [], []
         for run in runs:
@@ -307,7 +307,7 @@ def _hashes(keys: pa.RecordBatch) -> Hashes:
     for values in keys.columns:
         is_number = pat.is_signed_integer(values.type) or pat.is_timestamp(values.type)
         hashes += integers(values).view(np.uint64) if is_number else hash_array(values)
-        hashes *= _GOLDEN
+        hashes *= GOLDEN
     return hashes
 
 
@@ -321,10 +321,8 @@ def _probes(keys: pa.RecordBatch) -> _Probes:
 
 def _ranks(index: _Index, ticks: Ints, side: Literal["left", "right"]) -> Hashes:
     heads = np.flatnonzero(run_starts(ticks))
-    ranks = index.ticks.searchsorted(ticks.take(heads), side).view(np.uint64)
-    return (
-        ranks if len(heads) == len(ticks) else np.repeat(ranks, np.diff(heads, append=len(ticks)))
-    )
+    ranks = index.ticks.searchsorted(ticks.take(heads), side)
+    return repeat_runs(ranks, heads, len(ticks)).view(np.uint64)
 
 
 def _ranges(codes: Hashes, low: Hashes, high: Hashes) -> tuple[Ints, Ints]:

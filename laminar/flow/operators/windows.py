@@ -39,7 +39,6 @@ ROWS: Final = "#rows"
 """The number of input rows in a partial aggregate, needed to count it if it is late."""
 
 PENDING_ROWS_MAX: Final = 1 << 19
-PENDING_BATCHES_MAX: Final = 256
 STORED_PARTIALS_MIN: Final = 8192
 TOP_PENDING_ROWS_MAX: Final = 1024
 _REFERENCE_US: Final = 1_735_689_600 * 10**6  # 2025-01-01; changing it moves stored windows
