@@ -269,6 +269,18 @@ def test_a_failure_shows_no_secret(secret, search):
 
 
 @moto_server.missing
+def test_an_iceberg_table_is_read_with_the_credentials_of_its_uri(service, search, catalog):
+    catalog.properties |= {"s3.endpoint": service.url, "s3.region": "us-east-1"}
+    table = catalog.create_table("shop.remote", ROWS.schema, location="s3://lake/remote")
+    table.append(ROWS)
+    service.authorizations.clear()
+    source = table.metadata_location.replace("s3://lake", LAKE)
+    assert_no_secret("the plan", repr(shuffle(source, out="out", dry_run=True)))
+    assert {it.partition("=")[2].partition("/")[0] for it in service.authorizations} == {"key"}
+    search()
+
+
+@moto_server.missing
 def test_a_secret_is_no_partition_folder(service):
     pq.write_table(ROWS, "s3://lake/top.parquet")
     found = shuffle(f"{LAKE}/top.parquet", out="out", dry_run=True)

@@ -28,7 +28,7 @@ from laminar.storage.cloud.azure_account import arrow_options, azure_place, azur
 if TYPE_CHECKING:
     import pyarrow.fs as pafs
 
-_ALIASES: Final = {"s3a": "s3", "gcs": "gs"}
+ALIASES: Final = {"s3a": "s3", "gcs": "gs"}
 
 _S3_VARIABLE: Final = "AWS_ENDPOINT_URL_S3"
 
@@ -201,7 +201,7 @@ def _is_azure(uri: str) -> bool:
 
 def _canonical(uri: str) -> str:
     scheme, separator, rest = with_escaped_password(uri).partition("://")
-    return f"{_ALIASES.get(scheme.lower(), scheme.lower())}://{rest}" if separator else uri
+    return f"{ALIASES.get(scheme.lower(), scheme.lower())}://{rest}" if separator else uri
 
 
 def _plain(uri: str) -> str:

@@ -13,7 +13,7 @@ import pyarrow as pa
 
 from laminar.errors import InputError
 from laminar.io.dialects.delta import arrow_schema
-from laminar.io.location import below, is_uri
+from laminar.io.location import below, is_uri, with_access_of
 from laminar.io.read.sources import FieldIdentity, SourceFile, plain_name
 from laminar.io.read.tables.scan import pack_deleted
 from laminar.storage.cloud.clients import delta_options
@@ -38,7 +38,7 @@ def delta_files(table: str) -> Iterator[SourceFile]:
         path = unquote(row["path"])
         absolute = is_uri(path) or path.startswith(("file:", "/"))  # as in a shallow clone
         yield SourceFile(
-            plain_name(path) if absolute else below(table, path),
+            with_access_of(table, plain_name(path)) if absolute else below(table, path),
             "parquet",
             row["size_bytes"],
             keys=tuple((name, it.as_py()) for name, it in zip(partitions, values, strict=True)),

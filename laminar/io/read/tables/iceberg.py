@@ -23,7 +23,7 @@ from pyiceberg.transforms import IdentityTransform
 from pyiceberg.types import ListType, MapType
 
 from laminar.errors import InputError
-from laminar.io.location import is_uri
+from laminar.io.location import with_access_of
 from laminar.io.read.file_facts import READ_ERRORS, unreadable
 from laminar.io.read.sources import FieldIdentity, SourceFile, local_path, plain_name
 from laminar.io.read.tables.scan import pack_deleted
@@ -47,7 +47,6 @@ def iceberg_files(name: str) -> Iterator[SourceFile]:
     names = {field.field_id: field.name for field in columns.fields}
     defaults = {field.name: field.initial_default for field in columns.fields}
     read_deletes = lru_cache(DELETE_FILES_CACHED)(partial(_deleted_positions, table.io))
-    query = "".join(name.partition("?")[1:]) if is_uri(name) else ""
     for task in table.scan().plan_files():
         file = task.file
         if file.file_format.name != "PARQUET":
@@ -62,7 +61,7 @@ def iceberg_files(name: str) -> Iterator[SourceFile]:
             if isinstance(part.transform, IdentityTransform) and part.source_id in names
         }
         yield SourceFile(
-            plain_name(file.file_path) + query,
+            with_access_of(name, plain_name(file.file_path)),
             "parquet",
             file.file_size_in_bytes,
             keys=(),
