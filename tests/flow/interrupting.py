@@ -9,11 +9,6 @@ import pytest
 from laminar import flow
 
 
-def seeds(default, nightly):
-    long = [pytest.param(seed, marks=pytest.mark.nightly) for seed in range(default, nightly)]
-    return [*range(default), *long]
-
-
 class FirstHalf:
     """A source that stalls after half of the batches of each split."""
 

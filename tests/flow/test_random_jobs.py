@@ -3,14 +3,13 @@
 The oracle is DuckDB for rows in any order, and a row-at-a-time model for rows in event-time order.
 """
 
-import pytest
-
 from laminar import flow
 from laminar.flow.operators import grouping, row_buffer, windows
 from tests.flow import model_jobs
-from tests.flow.interrupting import FirstHalf, output, run_first_half, seeds
+from tests.flow.interrupting import FirstHalf, output, run_first_half
 from tests.flow.model_jobs import ModelJob
 from tests.flow.random_jobs import SHAPES, RandomJob
+from tests.seeds import seeds
 
 
 def run_in_process(case):
@@ -34,7 +33,7 @@ def run_in_process(case):
     return test
 
 
-@pytest.mark.parametrize("seed", seeds(18, 450))
+@seeds(18, 450)
 def test_in_one_process(seed, monkeypatch):
     case = RandomJob(seed)
     monkeypatch.setattr(grouping, "EXPANDED_ROWS_MAX", case.rng.choice([50, 10**6]))
@@ -43,12 +42,12 @@ def test_in_one_process(seed, monkeypatch):
     assert run_in_process(case).state_rows == 0 or case.shape in ("running", "unique", "asof")
 
 
-@pytest.mark.parametrize("seed", seeds(39, 1300))
+@seeds(39, 1300)
 def test_rows_in_order_give_the_output_of_the_row_model(seed):
     run_in_process(ModelJob(seed))
 
 
-@pytest.mark.parametrize("seed", seeds(1, 6))
+@seeds(1, 6)
 def test_on_real_workers_that_are_killed_and_rescaled(seed, tmp_path):
     def build(**options):
         # The order of a running top's updates is not kept across files.

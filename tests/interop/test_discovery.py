@@ -10,8 +10,8 @@ import pytest
 from laminar.errors import InputError
 from laminar.io.read import checksums
 from tests.io.read import layouts
-from tests.io.read.generated import seeds
 from tests.io.test_input_options import csv, read
+from tests.seeds import seeds
 
 pytestmark = pytest.mark.interop
 

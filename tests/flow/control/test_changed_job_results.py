@@ -4,11 +4,11 @@ import random
 from dataclasses import replace
 
 import pyarrow as pa
-import pytest
 
 from laminar import flow
 from tests.flow.control.changing_jobs import SHAPES, Branch, job_of
-from tests.flow.interrupting import FirstHalf, output, run_first_half, seeds
+from tests.flow.interrupting import FirstHalf, output, run_first_half
+from tests.seeds import seeds
 
 BATCHES, ROWS = 8, 12
 
@@ -46,7 +46,7 @@ def rows(table):
     return sorted(str(sorted(it for it in row.items() if it[1])) for row in table.to_pylist())
 
 
-@pytest.mark.parametrize("seed", seeds(1, 8))
+@seeds(1, 8)
 def test_reordered_and_extended_branches_keep_their_state(seed, tmp_path):
     def sink(name):
         return flow.parquet(tmp_path / name)

@@ -18,7 +18,7 @@ from laminar.flow.runtime.source_positions import SavedPositions
 from laminar.state.snapshot import ChunkRef
 from laminar.storage.opening import open_store
 from tests.flow.control.changing_jobs import SHAPES, Branch, job_of
-from tests.flow.interrupting import seeds
+from tests.seeds import seeds
 
 ROWS = flow.read(flow.batches(iter)).event_time("at")
 OTHER = flow.read(flow.batches(reversed)).event_time("at")
@@ -75,7 +75,7 @@ def lineages(plan):
     return {name: lineage for name, lineage in above.items() if "/" in name}
 
 
-@pytest.mark.parametrize("seed", seeds(15, 300))
+@seeds(15, 300)
 def test_steps_keep_their_names_through_generated_changes(seed, run):
     rng, numbers = random.Random(seed), iter(range(100))
     sources = [flow.batches(lambda start, number=number: (start, number)) for number in range(3)]
@@ -218,7 +218,7 @@ def test_steps_that_nothing_tells_apart_resume_in_order_with_a_note(run):
     assert "only their order tells the steps like the batches source apart" in run.notes[0]
 
 
-@pytest.mark.parametrize("seed", seeds(5, 50))
+@seeds(5, 50)
 def test_a_plan_of_format_3_resumes_and_may_gain_a_branch(seed, run):
     rng = random.Random(seed)
     sources = [flow.batches(iter) for _ in range(3)]

@@ -10,7 +10,6 @@ from fractions import Fraction
 
 import pyarrow as pa
 import pyarrow.parquet as pq
-import pytest
 from confluent_kafka import Message
 
 from laminar.flow.connectors.sources import dead_letter_rows, decoded_rows
@@ -44,11 +43,6 @@ ARROW_TYPES = {
     "bytes": [pa.binary(), pa.large_binary(), pa.binary(2)],
     "boolean": [pa.bool_()],
 }
-
-
-def seeds(default, nightly):
-    later = (pytest.param(it, marks=pytest.mark.nightly) for it in range(default, nightly))
-    return [*range(default), *later]
 
 
 def random_shape(rng, families, depth=0):

@@ -13,6 +13,7 @@ import pytest
 from laminar.flow import kafka
 from tests.flow.kafka import avro_model, model
 from tests.flow.kafka.avro_model import logical, long, random_schema, record, register, sized
+from tests.seeds import seeds
 
 MILLIS, LOCAL = logical("long", "timestamp-millis"), logical("long", "local-timestamp-millis")
 ID = UUID(int=2**127 + 10)
@@ -28,7 +29,7 @@ UNREAD = [
 """Values that Python's types cannot represent."""
 
 
-@pytest.mark.parametrize("seed", model.seeds(20, 400))
+@seeds(20, 400)
 def test_generated_messages_of_several_writers_are_read_unchanged_or_refused(registry, seed):
     rng, messages = random.Random(seed), []
     shape = model.random_shape(rng, model.VALUES)
@@ -46,7 +47,7 @@ def test_generated_messages_of_several_writers_are_read_unchanged_or_refused(reg
     model.check_decoding(form, *zip(*messages, strict=True))
 
 
-@pytest.mark.parametrize("seed", model.seeds(20, 400))
+@seeds(20, 400)
 def test_generated_rows_are_written_unchanged_or_refused(registry, seed):
     rng = random.Random(seed)
     shape = model.random_shape(rng, model.VALUES)

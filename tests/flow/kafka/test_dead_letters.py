@@ -14,8 +14,8 @@ from laminar.flow import kafka
 from laminar.flow.connectors.sources import dead_letter_rows
 from laminar.flow.kafka import decoding
 from laminar.flow.kafka.encoding import TopicLimits
-from tests.flow.kafka import model
 from tests.flow.kafka.topics import pending_messages, produce
+from tests.seeds import seeds
 
 FORMAT = kafka.json({"at": pa.timestamp("us")})
 SINKS = [
@@ -34,7 +34,7 @@ def dead_letters(decoder, values, keys=None):
     return dead_letter_rows(decoder.batch(messages))
 
 
-@pytest.mark.parametrize("seed", model.seeds(12, 400))
+@seeds(12, 400)
 def test_a_dead_letter_fits_the_topic_and_has_its_message_or_the_location(tmp_path, seed):
     rng, options = random.Random(seed), SINKS[seed % len(SINKS)]
     limit = rng.choice([600, 2000, 50_000])

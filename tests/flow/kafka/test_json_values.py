@@ -14,6 +14,7 @@ from laminar.errors import OutputError
 from laminar.flow import kafka
 from tests.flow.kafka import model
 from tests.flow.kafka.topics import pending_messages
+from tests.seeds import seeds
 
 FAMILIES = [it for it in model.VALUES if it != "bytes"]
 EPOCH = datetime.fromisoformat("1970-01-01")
@@ -80,7 +81,7 @@ def seconds(text):
     return elapsed // timedelta(seconds=1) + Fraction(fraction or 0)
 
 
-@pytest.mark.parametrize("seed", model.seeds(30, 500))
+@seeds(30, 500)
 def test_generated_messages_are_read_unchanged_or_refused(seed):
     rng = random.Random(seed)
     shape = model.random_shape(rng, FAMILIES)
@@ -92,7 +93,7 @@ def test_generated_messages_are_read_unchanged_or_refused(seed):
     model.check_decoding(kafka.json(pa.schema(kind)), rows, values)
 
 
-@pytest.mark.parametrize("seed", model.seeds(30, 500))
+@seeds(30, 500)
 def test_generated_rows_are_written_unchanged(seed):
     rng = random.Random(seed)
     rows, batch = model.random_batch(rng, model.random_shape(rng, FAMILIES))
@@ -103,7 +104,7 @@ def test_generated_rows_are_written_unchanged(seed):
         model.check_decoding(kafka.json(batch.schema), rows, values)
 
 
-@pytest.mark.parametrize("seed", model.seeds(20, 300))
+@seeds(20, 300)
 def test_the_schema_of_a_sink_converts_unchanged_or_refuses(tmp_path, seed):
     rng = random.Random(seed)
     shape = model.random_shape(rng, FAMILIES)
@@ -122,7 +123,7 @@ def test_the_schema_of_a_sink_converts_unchanged_or_refuses(tmp_path, seed):
             assert from_json(json.loads(value.as_py()), field.type) == row
 
 
-@pytest.mark.parametrize("seed", model.seeds(20, 300))
+@seeds(20, 300)
 def test_the_text_of_a_field_does_not_depend_on_the_other_fields(seed):
     rng, encode = random.Random(seed), kafka.json().encoder("t")
     _, batch = model.random_batch(rng, model.random_shape(rng, FAMILIES))

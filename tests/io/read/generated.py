@@ -8,11 +8,6 @@ from laminar.io.read.text import json_blocks, text_samples
 from tests.io.test_input_options import read
 
 
-def seeds(default, nightly):
-    later = (pytest.param(seed, marks=pytest.mark.nightly) for seed in range(default, nightly))
-    return pytest.mark.parametrize("seed", [*range(default), *later])
-
-
 def read_as_job(*inputs, **options):
     """The rows sorted by ``id``, and the notes. Like a job, it restarts once if a sample misled."""
     try:

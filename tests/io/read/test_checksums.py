@@ -9,8 +9,9 @@ from deltalake import convert_to_deltalake
 
 from laminar import flow
 from laminar.errors import LaminarError
-from tests.io.read.generated import query, seeds
+from tests.io.read.generated import query
 from tests.io.test_input_options import read
+from tests.seeds import seeds
 
 
 def as_flow(folder):

@@ -13,7 +13,8 @@ import pytest
 from laminar import flow
 from laminar.errors import InputError
 from laminar.io.read import footers
-from tests.io.read.generated import in_files, read_as_job, seeds, with_block_sizes
+from tests.io.read.generated import in_files, read_as_job, with_block_sizes
+from tests.seeds import seeds
 
 DAY = date(2026, 1, 2)
 NOON = datetime(2026, 1, 2, 12)  # noqa: DTZ001

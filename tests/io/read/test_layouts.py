@@ -10,8 +10,9 @@ import pytest
 from deltalake import DeltaTable, write_deltalake
 
 from tests.io.read import layouts
-from tests.io.read.generated import read_as_job, seeds
+from tests.io.read.generated import read_as_job
 from tests.io.test_input_options import read
+from tests.seeds import seeds
 
 
 @seeds(10, 400)

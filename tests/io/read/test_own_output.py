@@ -10,8 +10,9 @@ import pytest
 
 from laminar import flow
 from tests.io.copying import copy
-from tests.io.read.generated import query, read_as_job, seeds
+from tests.io.read.generated import query, read_as_job
 from tests.io.test_hive import NASTY
+from tests.seeds import seeds
 
 MOMENT = datetime(2026, 3, 29, 1, 30, 0, 123000, UTC)
 TEXTS = [["01", "06"], ["7", "-3"], ["2026-01-31"], ["true"], ["NULL", "1.5"], NASTY]

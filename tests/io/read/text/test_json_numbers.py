@@ -9,8 +9,9 @@ import pyarrow.parquet as pq
 import pytest
 
 from laminar import flow
-from tests.io.read.generated import in_files, read_as_job, seeds, with_block_sizes
+from tests.io.read.generated import in_files, read_as_job, with_block_sizes
 from tests.io.test_input_options import read
+from tests.seeds import seeds
 
 
 def digits(random, count):
