@@ -29,7 +29,8 @@ The input is one million generated events, repeated with later times and new ids
   It uses mini-batches, two-phase aggregation, object reuse, heap state and the parallel garbage
   collector, and gets the row groups as one file per worker.
 - Bytewax has Arrow batches as its items, with operators written for each query on polars.
-  The sum keeps its state in a dict or, as a second variant, in sorted numpy arrays.
+  The sum and query 3 key their state by ranges of ids, so that a snapshot has only recent ids.
+  The sum keeps each range in a dict or, as a second variant, in sorted numpy arrays.
   Its sink is not transactional and does not sync; Laminar's and Flink's are exactly-once.
 - Laminar has default settings."""
 

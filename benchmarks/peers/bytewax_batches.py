@@ -24,8 +24,8 @@ SHARDS = ("4", "0")
 """Bytewax 0.21 routes these keys to different workers; "0" and "1" would share one."""
 PEOPLE_SHARE = 1 / 3
 """People per auction. Inputs are polled in turn, and the faster one would fill the state."""
-SELLERS_PER_KEY = 1 << 29
-"""Ids grow with time, so a join by ranges of them probes and snapshots only its recent state."""
+IDS_PER_KEY = 1 << 26
+"""Ids grow with time, so an operator keyed by ranges of them snapshots only its recent state."""
 FOREVER = 1 << 62
 PANE, TIME = pl.col("pane"), pl.col("date_time").cast(pl.Int64)
 
@@ -33,6 +33,12 @@ PANE, TIME = pl.col("pane"), pl.col("date_time").cast(pl.Int64)
 def _sharded(rows: pl.DataFrame, by: str, *header: Any) -> list[Any]:
     shard = rows[by] % len(SHARDS)
     return [(key, (*header, rows.filter(shard == n))) for n, key in enumerate(SHARDS)]
+
+
+def _by_range(rows: pl.DataFrame, by: str, *header: Any) -> list[Any]:
+    parts = rows.with_columns(range=pl.col(by) // IDS_PER_KEY)
+    parts_by_range = parts.partition_by("range", as_dict=True, include_key=False)
+    return [(str(key), (*header, part)) for (key,), part in parts_by_range.items()]
 
 
 class _Totals(op.StatefulLogic[Any, Any, Any]):
@@ -75,7 +81,7 @@ class _SortedTotals(op.StatefulLogic[Any, Any, Any]):
 
 def running_sum(logic: Any, read: Read) -> Any:
     def combine(item: Any) -> list[Any]:
-        return _sharded(item[1].group_by("auction").sum(), "auction")
+        return _by_range(item[1].group_by("auction").sum(), "auction")
 
     sums = op.flat_map("combine", read("bid", "auction", "price"), combine)
     return op.stateful("sum", sums, logic)
@@ -91,19 +97,13 @@ def q2(read: Read) -> Any:
     return op.map_value("some", bids, lambda rows: rows.filter(pl.col("auction") % 123 == 0))
 
 
-def _by_range(rows: pl.DataFrame, side: int) -> list[Any]:
-    parts = rows.with_columns(range=pl.col("seller") // SELLERS_PER_KEY)
-    parts_by_range = parts.partition_by("range", as_dict=True, include_key=False)
-    return [(str(key), (side, part)) for (key,), part in parts_by_range.items()]
-
-
 def q3(read: Read) -> Any:
     def local(item: Any) -> list[Any]:
         rows = item[1].filter(pl.col("state").is_in(["or", "id", "ca"]))
-        return _by_range(rows.rename({"id": "seller"}), 0)
+        return _by_range(rows.rename({"id": "seller"}), "seller", 0)
 
     def wanted(item: Any) -> list[Any]:
-        return _by_range(item[1].filter(category=10).drop("category"), 1)
+        return _by_range(item[1].filter(category=10).drop("category"), "seller", 1)
 
     def pairs(state: Any, item: Any) -> Any:
         state, (side, rows) = state or ([], []), item

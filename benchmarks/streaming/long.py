@@ -11,7 +11,7 @@ from benchmarks.settings import Settings
 from benchmarks.streaming.engines import ARRAYS, BATCHES, OURS, Engines, Task
 
 EVENTS = {
-    "sum": 120_000_000,
+    "sum": 360_000_000,
     "q5": 120_000_000,
     "q1": 120_000_000,
     "q2": 360_000_000,
