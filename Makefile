@@ -105,6 +105,13 @@ $(VENV)/wheel/.installed: $(VENV)/dev/.installed
 	$(DEV)/python -c "$$packages" > "$$($(WHEEL)/python -c "$$packages")/dev.pth"
 	@touch $@
 
+# pip needs minutes for these large ones, and uv seconds.
+$(patsubst %,$(VENV)/%/.installed,tpc clusters interop): $(VENV)/%/.installed: requirements/%.txt \
+    | $(VENV)/dev/.installed
+	@$(DEV)/python -m venv --clear $(VENV)/$*
+	@$(DEV)/uv pip install --quiet --python $(VENV)/$*/bin/python --require-hashes -r $<
+	@touch $@
+
 $(VENV)/%/.installed: requirements/%.txt
 	$(call make_venv,$*)
 	@touch $@
