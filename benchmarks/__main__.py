@@ -21,7 +21,7 @@ from tests import no_metadata
 
 ISOLATED = ("repartition", "objects")
 """These start Ray or cloud SDKs, which probe instance metadata addresses."""
-DOCS = Path("docs/benchmarks.md")
+DOCS = Path("docs")
 
 
 def arguments() -> argparse.Namespace:
@@ -34,8 +34,8 @@ def arguments() -> argparse.Namespace:
     add("--match", action="append", metavar="TEXT", help="run contests with TEXT in their title")
     add("--repeats", type=int, help="trials per contestant (default 3, or 1 with --quick)")
     add("--quick", action="store_true", help="smoke test on small inputs; saves nothing")
-    add("--write-docs", action="store_true", help=f"rebuild {DOCS} after the run")
-    add("--docs-only", action="store_true", help=f"rebuild {DOCS} without running anything")
+    add("--write-docs", action="store_true", help="rebuild the pages after the run")
+    add("--docs-only", action="store_true", help="rebuild the pages without running anything")
     add("--results", type=Path, default=Path("benchmarks/results"), help="saved results and notes")
     add("--cache", type=Path, default=Path("build/bench-data"), help="generated inputs")
     add("--scratch", type=Path, default=Path("build/bench-scratch"), help="outputs and logs")
@@ -87,7 +87,8 @@ def main() -> int:
         # An interrupt may come between the start of a child and the line that registers it.
         end_all(descendants(os.getpid())[1:])
     if chosen.docs_only or (chosen.write_docs and not chosen.isolated):
-        DOCS.write_text(document.build(chosen.results))
+        for path, page in document.build(chosen.results).items():
+            (DOCS / path).write_text(page)
     return 0 if all(passed) else 1
 
 

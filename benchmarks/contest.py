@@ -72,6 +72,8 @@ class Contest:
     repeats: int | None = None
     """How many trials of each, when it is not what the command line says."""
     warm_ups: int = 1
+    has_peers: bool = True
+    """False if all contestants are variants of Laminar, although their names do not say so."""
 
 
 @dataclass(frozen=True, slots=True)

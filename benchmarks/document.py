@@ -1,4 +1,4 @@
-"""Saved results, and the page ``docs/benchmarks.md`` that is built from them."""
+"""Saved results, and the pages in ``docs/`` that are built from them."""
 
 from __future__ import annotations
 
@@ -14,54 +14,75 @@ from dataclasses import dataclass
 from functools import cache
 from importlib import metadata
 from pathlib import Path
+from typing import NamedTuple
 
 import msgspec
 import psutil
 
 from benchmarks import data
 from benchmarks.contest import Comparison, Outcome, Sample
-from benchmarks.report import to_markdown
+from benchmarks.report import summary_row, to_markdown
 from benchmarks.settings import Settings
 
-SECTIONS = {
-    "parquet": "File shuffle",
-    "batch.parquet_sf10": "File shuffle at scale factor 10",
-    "batch.network": "File shuffle on a slow network",
-    "batch.cores": "File shuffle on many cores",
-    "batch.join": "Partitioned join",
-    "batch.join_sf10": "Partitioned join at scale factor 10",
-    "batch.sql": "SQL",
-    "batch.engines": "Distributed engines",
-    "batch.startup": "Fixed costs",
-    "batch.split": "Splitting rows",
-    "buckets": "Bucketed tables",
-    "objects": "Object storage",
-    "memory": "Memory limits",
-    "recovery": "Batch recovery",
-    "repartition": "In-memory shuffle",
-    "nexmark": "Stream processing",
-    "streaming.long": "Stream processing on long inputs",
-    "streaming.windows": "Hopping windows",
-    "streaming.rows": "Row-at-a-time Bytewax",
-    "kafka": "Kafka",
-    "outage": "Stream recovery",
-    "state": "Keyed state",
-    "checkpoint": "Checkpoints",
-    "stream": "Transport throughput",
-    "small": "Small messages",
-    "bus": "Control bus",
-    "barrier": "Barriers",
-    "stalled": "Head-of-line blocking",
-    "cuts": "Connection loss",
-    "shards": "Shards",
-    "consensus": "Consensus",
-    "gossip": "Gossip",
+
+class Topic(NamedTuple):
+    """A page in ``docs/benchmarks/``."""
+
+    name: str
+    title: str
+
+
+TOPICS = {
+    Topic("files", "Shuffling files"): {
+        "parquet": "File shuffle",
+        "batch.parquet_sf10": "File shuffle at scale factor 10",
+        "batch.network": "File shuffle on a slow network",
+        "batch.cores": "File shuffle on many cores",
+        "batch.startup": "Fixed costs",
+        "buckets": "Bucketed tables",
+        "objects": "Object storage",
+        "memory": "Memory limits",
+        "recovery": "Batch recovery",
+    },
+    Topic("compute", "Joins and SQL"): {
+        "batch.join": "Partitioned join",
+        "batch.join_sf10": "Partitioned join at scale factor 10",
+        "batch.sql": "SQL",
+        "batch.engines": "Distributed engines",
+    },
+    Topic("streams", "Streams"): {
+        "nexmark": "Stream processing",
+        "streaming.long": "Stream processing on long inputs",
+        "streaming.windows": "Hopping windows",
+        "streaming.rows": "Row-at-a-time Bytewax",
+        "kafka": "Kafka",
+        "outage": "Stream recovery",
+        "state": "Keyed state",
+        "checkpoint": "Checkpoints",
+    },
+    Topic("transport", "Transport"): {
+        "repartition": "In-memory shuffle",
+        "batch.split": "Splitting rows",
+        "stream": "Transport throughput",
+        "small": "Small messages",
+        "bus": "Control bus",
+        "barrier": "Barriers",
+        "stalled": "Head-of-line blocking",
+        "cuts": "Connection loss",
+        "shards": "Shards",
+    },
+    Topic("cluster", "Cluster"): {
+        "consensus": "Consensus",
+        "gossip": "Gossip",
+    },
 }
-"""The heading of each benchmark module, in the order of the page."""
+"""The benchmark modules of each page, with their headings."""
+SECTIONS = {name: heading for sections in TOPICS.values() for name, heading in sections.items()}
 PACKAGES = (
     "pyarrow polars duckdb datafusion dask ray pyspark bytewax quixstreams pyzmq rocksdict uvloop "
     "trio"
 )
+INTRODUCTION = "[Benchmarks](../benchmarks.md) has the summary, and explains the tables."
 TEMPLATE = Path(__file__).with_name("docs_template.md")
 
 
@@ -91,17 +112,38 @@ def load(folder: Path, name: str) -> dict[str, Result]:
     return msgspec.json.decode(file.read_bytes(), type=dict[str, Result]) if file.exists() else {}
 
 
-def build(folder: Path) -> str:
-    """The page, with the methods from the code and the results and notes from ``folder``."""
-    environments = [it.environment for name in SECTIONS for it in load(folder, name).values()]
-    usual = max(environments, key=environments.count, default="")
+def build(folder: Path) -> dict[str, str]:
+    """The pages by their paths in ``docs/``: methods from the code, results from ``folder``."""
+    pages, rows = {}, []
     with tempfile.TemporaryDirectory() as scratch, data.not_generated():
         settings = Settings(Path(scratch), Path(scratch), repeats=1, quick=False)
-        sections = "\n\n".join(_section(folder, name, settings, usual) for name in SECTIONS)
-    return TEMPLATE.read_text().format(environment=usual, sections=sections)
+        for topic, names in TOPICS.items():
+            path = f"benchmarks/{topic.name}.md"
+            environments = [it.environment for name in names for it in load(folder, name).values()]
+            usual = max(environments, key=environments.count, default="")
+            parts = [f"# {topic.title}", INTRODUCTION, usual]
+            rows.append(f"| **[{topic.title}]({path})** | | | | |")
+            for name, heading in names.items():
+                outcomes = _outcomes(folder, name, settings)
+                parts.append(_section(folder, name, outcomes, usual))
+                link = f"{path}#{heading.lower().replace(' ', '-')}"
+                rows += filter(None, (summary_row(it, link) for it in outcomes))
+            pages[path] = "\n\n".join(filter(None, parts)) + "\n"
+    contents = "\n".join(path.removesuffix(".md") for path in pages)
+    summary = TEMPLATE.read_text().format(summary="\n".join(rows), contents=contents)
+    return {"benchmarks.md": summary} | pages
 
 
-def _section(folder: Path, name: str, settings: Settings, usual: str) -> str:
+def _outcomes(folder: Path, name: str, settings: Settings) -> list[Outcome]:
+    results, unmeasured = load(folder, name), Result("", {}, [])
+    outcomes = []
+    for contest in importlib.import_module(f"benchmarks.{name}").contests(settings):
+        result = results.get(contest.title, unmeasured)
+        outcomes.append(Outcome(contest, result.samples, result.comparisons))
+    return outcomes
+
+
+def _section(folder: Path, name: str, outcomes: list[Outcome], usual: str) -> str:
     module, results = importlib.import_module(f"benchmarks.{name}"), load(folder, name)
     parts = [f"## {SECTIONS[name]}", f'```sh\nmake bench BENCH_ARGS="--only {name}"\n```']
     parts.append(getattr(module, "METHOD", ""))
@@ -109,11 +151,12 @@ def _section(folder: Path, name: str, settings: Settings, usual: str) -> str:
     if len(environments) == 1 and environments != {usual}:
         parts.append(usual := environments.pop())
     previous = None
-    for contest in module.contests(settings):
+    for outcome in outcomes:
+        contest = outcome.contest
         repeated, previous = contest.remark == previous, contest.remark
         parts += [f"### {contest.title}", "As above." if repeated else contest.remark]
         if result := results.get(contest.title):
-            parts.append(to_markdown(Outcome(contest, result.samples, result.comparisons)))
+            parts.append(to_markdown(outcome))
             parts.append(result.environment if result.environment != usual else "")
     if (notes := folder / f"{name}.md").exists():
         parts.append(notes.read_text().strip())

@@ -52,6 +52,18 @@ def to_markdown(outcome: Outcome) -> str:
     return "\n\n".join(parts)
 
 
+def summary_row(outcome: Outcome, link: str) -> str:
+    """A Markdown row for Laminar's first contestant against the fastest peer; empty without one."""
+    peers = [it for it in outcome.comparisons if "laminar" not in it.theirs.lower()]
+    if not (peers and outcome.contest.has_peers):
+        return ""
+    rivals = [it for it in peers if it.ours == peers[0].ours and it.measure is None]
+    fastest = min(rivals, key=lambda it: it.verdict.ratio.median)
+    _, median, spread, _ = _row(fastest, "**")
+    title, result = f"[{outcome.contest.title}]({link})", fastest.verdict.result
+    return f"| {title} | {fastest.theirs} | {median} | {spread} | {result} |"
+
+
 Table = tuple[list[str], list[list[str]]]
 
 
@@ -119,7 +131,7 @@ def _cells(summary: Summary) -> list[str]:
 def _row(comparison: Comparison, loss: str) -> list[str]:
     verdict = comparison.verdict
     spread = f"{verdict.ratio.minimum:.2f}-{verdict.ratio.maximum:.2f}"
-    mark = loss if round(verdict.ratio.median, 2) < 1 else ""
+    mark = loss if verdict.result == "loss" else ""
     target = ""
     if verdict.target is not None:
         target = f">= {verdict.target:g}: {'met' if verdict.met else 'MISSED'}"

@@ -34,6 +34,7 @@ def contests(settings: Settings) -> Iterator[Contest]:
         title=f"{count} shards behind one address, or {count} nodes with a port each",
         unit="MiB/s exchanged",
         higher_is_better=True,
+        has_peers=False,
         groups=[
             [
                 Contestant.afresh("shards", partial(_trial, settings, count, True), ours=True),

@@ -96,6 +96,7 @@ def _contest(
         title=title,
         unit="MiB/s",
         higher_is_better=True,
+        has_peers=False,
         groups=[
             [
                 Contestant.afresh(

@@ -6,6 +6,7 @@ import math
 from collections.abc import Sequence
 from dataclasses import dataclass
 from statistics import median
+from typing import Literal
 
 
 @dataclass(frozen=True, slots=True)
@@ -64,6 +65,13 @@ class Verdict:
     def met(self) -> bool | None:
         """True when the median ratio is at least the target; None without a target."""
         return None if self.target is None else self.ratio.median >= self.target
+
+    @property
+    def result(self) -> Literal["win", "tie", "loss"]:
+        """A tie if the range of the ratios, as it is printed, includes 1."""
+        if round(self.ratio.minimum, 2) > 1:
+            return "win"
+        return "loss" if round(self.ratio.maximum, 2) < 1 else "tie"
 
 
 def judge(

@@ -45,6 +45,7 @@ def contests(settings: Settings) -> Iterator[Contest]:
         title="Split cost by destinations: lineitem",
         unit="MB per CPU second",
         higher_is_better=True,
+        has_peers=False,
         groups=[group],
         remark=(
             "One thread collects, splits, frames, encodes and decodes the rows as a worker holds "

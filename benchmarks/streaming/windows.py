@@ -29,6 +29,7 @@ def contests(settings: Settings) -> Iterator[Contest]:
             title="Nexmark query 5 by window length",
             unit="M rows/s",
             higher_is_better=True,
+            has_peers=False,
             groups=[group],
             targets={(group[-1].name, group[0].name): 1.0},
             remark=(

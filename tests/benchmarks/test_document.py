@@ -1,4 +1,4 @@
-"""Saving results, rebuilding the page, and isolating the contests that need it."""
+"""Saving results, rebuilding the pages, and isolating the contests that need it."""
 
 import subprocess
 import sys
@@ -9,9 +9,11 @@ import pytest
 
 from benchmarks import __main__ as command
 from benchmarks import consensus, document, namespace
-from benchmarks.contest import Outcome, Sample, hold
+from benchmarks.contest import Comparison, Contest, Outcome, Sample, hold
 from benchmarks.process import child_environment
+from benchmarks.report import summary_row
 from benchmarks.settings import Settings
+from benchmarks.stats import Verdict, summarise
 from tests import no_metadata
 
 
@@ -29,12 +31,42 @@ def test_page_has_latest_results_notes_and_all_commands(tmp_path):
     for outcome in (failover(tmp_path, 1.0, 7.0), loss, Outcome(loss.contest)):
         document.save(tmp_path, "consensus", outcome)
     (tmp_path / "consensus.md").write_text("Profile: {fsync}.\n")
-    page = document.build(tmp_path)
+    pages = document.build(tmp_path)
+    page = pages["benchmarks/cluster.md"]
     assert "| Laminar's log / etcd | **0.25** | 0.25-0.25 |\n\nProfile: {fsync}." in page
     assert page.count("median ratio") == page.count("Measured on") == 1
     assert "MISSED" not in page
     assert "### Replicated log: writes to three nodes\n\nValues of 100 bytes" in page
-    assert all(f'"--only {name}"' in page for name in document.SECTIONS)
+    assert all(f'"--only {name}"' in "".join(pages.values()) for name in document.SECTIONS)
+    row = "(benchmarks/cluster.md#consensus) | etcd | **0.25** | 0.25-0.25 | loss |"
+    assert row in pages["benchmarks.md"]
+
+
+def compared(ratios, **options):
+    comparisons = [
+        Comparison("Laminar", name, Verdict(summarise(values), None))
+        for name, values in ratios.items()
+    ]
+    return Outcome(Contest("Sort", "s", False, [], **options), comparisons=comparisons)
+
+
+@pytest.mark.parametrize(
+    ("ratios", "cells"),
+    [
+        ([1.1, 1.2, 1.3], "1.20 | 1.10-1.30 | win"),
+        ([0.9, 1.2, 1.3], "1.20 | 0.90-1.30 | tie"),
+        ([0.8, 0.9, 0.998], "0.90 | 0.80-1.00 | tie"),
+        ([0.7, 0.8, 0.9], "**0.80** | 0.70-0.90 | loss"),
+    ],
+)
+def test_summary_compares_with_the_fastest_peer(ratios, cells):
+    outcome = compared({"slow": [5.0], "Laminar, idle": [0.1], "fast": ratios})
+    assert summary_row(outcome, "link") == f"| [Sort](link) | fast | {cells} |"
+
+
+def test_summary_omits_contests_without_a_peer():
+    assert not summary_row(compared({"Laminar, idle": [0.1]}), "link")
+    assert not summary_row(compared({"2 workers": [0.1]}, has_peers=False), "link")
 
 
 def test_result_is_saved_before_the_next_contest(tmp_path, monkeypatch):
