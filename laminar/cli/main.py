@@ -32,22 +32,13 @@ from laminar.redaction import without_secrets
 EXIT_USAGE: Final = 2
 EXIT_INTERRUPTED: Final = 130
 
-_OPTIONS: Final = (
-    shuffle,
-    map_options,
-    sql,
-    run,
-    manifest,
-    checkpoints,
-    node,
-    members,
-    top,
-    kv,
-    doctor,
-    keys,
-    control_plane,
-)
-
+_GROUPS: Final = {
+    "batch jobs": (shuffle, map_options, sql),
+    "streaming jobs": (run, checkpoints),
+    "deployment and monitoring": (manifest, top, doctor),
+    "cluster nodes": (node, members, kv, keys),
+    "replicated metadata": (control_plane,),
+}
 
 EXAMPLES: Final = """\
 examples:
@@ -79,13 +70,24 @@ def build_parser() -> argparse.ArgumentParser:
     parser = _Parser(
         prog="laminar",
         description="A shuffle fabric for Arrow record batches.",
-        epilog=EXAMPLES,
         formatter_class=argparse.RawDescriptionHelpFormatter,
     )
     parser.add_argument("--version", action="version", version=f"laminar {laminar.__version__}")
-    commands = parser.add_subparsers(dest="command", metavar="COMMAND", required=True)
-    for options in _OPTIONS:
-        options.register(commands.add_parser)
+    commands = parser.add_subparsers(
+        dest="command", metavar="COMMAND", required=True, help="one of the commands below"
+    )
+    lines = []  # argparse cannot group commands, so the epilog lists them
+
+    def add(name: str, **options: Any) -> argparse.ArgumentParser:
+        lines.append(f"  {name:<13}{options.pop('help')}")
+        return commands.add_parser(name, **options)
+
+    for title, modules in _GROUPS.items():
+        lines.append(f"{title}:")
+        for module in modules:
+            module.register(add)
+        lines.append("")
+    parser.epilog = "\n".join([*lines, EXAMPLES])
     return parser
 
 

@@ -1,5 +1,6 @@
 import argparse
 import os
+import re
 import shlex
 import subprocess
 import sys
@@ -125,12 +126,38 @@ def test_help_has_an_example(line, example, capsys):
     assert f"  {example}\n" in capsys.readouterr().out
 
 
-def test_every_command_is_listed(capsys):
+def help_sections(capsys, *command):
+    """The first word of each entry, by heading."""
     with pytest.raises(SystemExit):
-        main(["--help"])
-    listed = capsys.readouterr().out
-    for command in ("shuffle", "node", "members", "top", "kv", "doctor", "keys"):
-        assert f"\n    {command} " in listed
+        main([*command, "--help"])
+    parts = re.split(r"^(\w[\w ]*):$", capsys.readouterr().out, flags=re.MULTILINE)[1:]
+    entries = (re.findall(r"^  ([\w-]+)", text, re.MULTILINE) for text in parts[1::2])
+    return dict(zip(parts[::2], entries, strict=True))
+
+
+def test_help_lists_each_command_in_one_group(capsys):
+    sections = help_sections(capsys)
+    assert sections["batch jobs"] == ["shuffle", "map", "sql"]
+    for other in ("positional arguments", "options", "examples"):
+        del sections[other]
+    (commands,) = (it.choices for it in build_parser()._actions if it.dest == "command")
+    assert [name for names in sections.values() for name in names] == list(commands)
+
+
+@pytest.mark.parametrize(
+    ("command", "first"),
+    [
+        ("shuffle", "--by --partitions --out"),
+        ("map", "--sql --input --by"),
+        ("sql", "--input"),
+        ("run", "--workers --store"),
+        ("node", "--id --listen --config --seed"),
+    ],
+)
+def test_help_lists_the_main_options_first(command, first, capsys):
+    options = help_sections(capsys, command)["options"]
+    assert " ".join(options).startswith(f"-h {first}")
+    assert not {"--on", "--ports", "--dashboard"} & set(options)
 
 
 def test_flags_of_a_node_are_settings():

@@ -21,7 +21,7 @@ TOKEN_VARIABLE: Final = "LAMINAR_ADMIN_SERVER_TOKEN_FILE"
 
 def add_hosting(parser: argparse.ArgumentParser) -> None:
     """Add the options that select where workers run, and how they use the network."""
-    add = parser.add_argument
+    add = parser.add_argument_group("cluster and network").add_argument
     add(
         "--on",
         choices=["ray", "dask", "kubernetes"],

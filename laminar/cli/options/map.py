@@ -8,7 +8,7 @@ from typing import Final
 from laminar.cli.options.common import Adder, size
 from laminar.cli.options.inputs import add_input_options
 from laminar.cli.options.outputs import add_output_options
-from laminar.cli.options.shuffle import add_job_options
+from laminar.cli.options.shuffle import add_execution_options, add_job_options
 
 DESCRIPTION: Final = """\
 Partition the inputs by key, run a DuckDB query ONCE PER PARTITION, and concatenate the results.
@@ -36,20 +36,22 @@ def register(add_parser: Adder) -> None:
         "map",
         help="run a SQL query on each partition of one or more inputs",
         description=DESCRIPTION,
+        usage="%(prog)s --sql QUERY --input NAME=PATH --by NAME=COL --out DIR [options]",
         epilog=EXAMPLES,
         formatter_class=argparse.RawDescriptionHelpFormatter,
         conflict_handler="resolve",  # some input options are per input here
     )
     add = parser.add_argument
     add("--sql", required=True, metavar="QUERY", help="the query; each input is a table")
+    add_named_inputs(parser, with_keys=True)
+    add_job_options(parser)
     add(
         "--per-partition",
         action="store_true",
         help="do not warn about clauses that apply to each partition separately",
     )
-    add_named_inputs(parser, with_keys=True)
-    add_job_options(parser)
     add_output_options(parser, size)
+    add_execution_options(parser)
 
 
 def add_named_inputs(parser: argparse.ArgumentParser, *, with_keys: bool) -> None:

@@ -35,10 +35,10 @@ def register(add: Adder) -> None:
         EXAMPLES,
     )
     node.add_argument("--id", metavar="ID", help="the node's id, unique in its cluster")
-    add_settings(node)
     node.add_argument(
         "--listen", metavar="HOST:PORT", help="bind address for data (TCP) and gossip (UDP)"
     )
+    add_settings(node)
     node.add_argument(
         "--advertise", metavar="HOST:PORT", help="address that peers connect to (default: --listen)"
     )

@@ -16,6 +16,7 @@ from laminar.cli.options.outputs import add_output_options
 from laminar.partition.hash_names import HASH_NAMES
 
 DASHBOARD_ADDR: Final = "127.0.0.1:0"
+JSON_HELP: Final = "print one JSON object instead of a summary"
 
 
 EXAMPLES: Final = """\
@@ -44,6 +45,7 @@ def register(add_parser: Adder) -> None:
         "day=3 each add a column. The output is committed when the run succeeds; a "
         "failed\n"
         "run publishes nothing.",
+        usage="%(prog)s INPUT [INPUT ...] --by COL[,COL] --out DIR [options]",
         epilog=EXAMPLES,
         formatter_class=argparse.RawDescriptionHelpFormatter,
     )
@@ -64,8 +66,8 @@ def register(add_parser: Adder) -> None:
         "CSV: --by '\"a, b\",c'. With only --partition-by, the rows of a folder are in one "
         "partition",
     )
-    add_job_options(shuffle)
     add("--partitions", type=int, default=16, metavar="N", help="number of partitions (default 16)")
+    add_job_options(shuffle)
     add(
         "--hash",
         default="laminar",
@@ -73,6 +75,18 @@ def register(add_parser: Adder) -> None:
         help="hash function (default laminar); with spark or iceberg, the partitions are that "
         "engine's buckets, and spark also prints the CREATE TABLE statement",
     )
+    add(
+        "--dry-run",
+        action="store_true",
+        help="show the inputs, outputs and memory needs without writing anything",
+    )
+    add(
+        "--split-hot-keys",
+        action="store_true",
+        help="spread skewed partitions over all workers; each such partition is written as "
+        "several files, part-00007-…",
+    )
+    add = shuffle.add_argument_group("resuming").add_argument
     add(
         "--resume",
         action="store_true",
@@ -86,23 +100,13 @@ def register(add_parser: Adder) -> None:
         help="minimum interval between resume checkpoints; a shorter run writes one file per "
         "partition (default 120)",
     )
-    add(
-        "--split-hot-keys",
-        action="store_true",
-        help="spread skewed partitions over all workers; each such partition is written as "
-        "several files, part-00007-…",
-    )
-    add(
-        "--dry-run",
-        action="store_true",
-        help="show the inputs, outputs and memory needs without writing anything",
-    )
     add_input_options(shuffle)
     add_output_options(shuffle, size)
+    add_execution_options(shuffle)
 
 
 def add_job_options(parser: argparse.ArgumentParser, *, requires_out: bool = True) -> None:
-    """Add the options that all batch jobs share."""
+    """Add the main options that all batch jobs share."""
     add = parser.add_argument
     add(
         "--out",
@@ -112,6 +116,19 @@ def add_job_options(parser: argparse.ArgumentParser, *, requires_out: bool = Tru
         help="output folder or object storage URI (s3://, gs://, az://); must be empty or not "
         "exist",
     )
+    add("--overwrite", action="store_true", help="replace an earlier output of this command")
+    add("--format", default="parquet", choices=["parquet", "arrow"], help="output format")
+    add(
+        "--compression",
+        metavar="CODEC",
+        help="parquet: snappy (default), zstd, lz4, gzip, brotli, none; "
+        "arrow: none (default), lz4, zstd",
+    )
+
+
+def add_execution_options(parser: argparse.ArgumentParser, *, json_help: str = JSON_HELP) -> None:
+    """Add the options for the workers and the reports of a batch job."""
+    add = parser.add_argument_group("workers").add_argument
     add(
         "--workers",
         type=int,
@@ -132,15 +149,8 @@ def add_job_options(parser: argparse.ArgumentParser, *, requires_out: bool = Tru
         help="memory limit for row data, per worker (default: 1GiB per thread, or 1GiB with "
         "--workers alone)",
     )
-    add(
-        "--compression",
-        metavar="CODEC",
-        help="parquet: snappy (default), zstd, lz4, gzip, brotli, none; "
-        "arrow: none (default), lz4, zstd",
-    )
-    add("--format", default="parquet", choices=["parquet", "arrow"], help="output format")
-    add("--overwrite", action="store_true", help="replace an earlier output of this command")
     add_hosting(parser)
+    add = parser.add_argument_group("reporting").add_argument
     add(
         "--dashboard",
         action="store_const",
@@ -153,5 +163,5 @@ def add_job_options(parser: argparse.ArgumentParser, *, requires_out: bool = Tru
         metavar="HOST:PORT",
         help="serve the dashboard at this address, without authentication",
     )
-    add("--json", action="store_true", help="print one JSON object instead of a summary")
+    add("--json", action="store_true", help=json_help)
     add("--quiet", action="store_true", help="suppress progress and the summary")

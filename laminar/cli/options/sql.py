@@ -8,7 +8,7 @@ from typing import Final
 from laminar.cli.options.common import Adder, size
 from laminar.cli.options.map import add_named_inputs
 from laminar.cli.options.outputs import add_output_options
-from laminar.cli.options.shuffle import add_job_options
+from laminar.cli.options.shuffle import add_execution_options, add_job_options
 
 DESCRIPTION: Final = """\
 Run a query over all rows of the inputs. DataFusion plans and executes it, and Laminar moves its
@@ -31,15 +31,14 @@ def register(add_parser: Adder) -> None:
         "sql",
         help="run a SQL query across workers",
         description=DESCRIPTION,
+        usage="%(prog)s QUERY --input NAME=PATH [--out DIR] [options]",
         epilog=EXAMPLES,
         formatter_class=argparse.RawDescriptionHelpFormatter,
         conflict_handler="resolve",  # some input options are per input here
     )
     parser.add_argument("query", metavar="QUERY", help="the query; each input is a table")
-    parser.add_argument("--explain", action="store_true", help="print the stages; run nothing")
     add_named_inputs(parser, with_keys=False)
     add_job_options(parser, requires_out=False)
+    parser.add_argument("--explain", action="store_true", help="print the stages; run nothing")
     add_output_options(parser, size)
-    parser.add_argument(
-        "--json", action="store_true", help="print JSON: the summary, or without --out each row"
-    )
+    add_execution_options(parser, json_help="print JSON: the summary, or without --out each row")
