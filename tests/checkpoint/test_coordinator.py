@@ -241,8 +241,9 @@ def test_nothing_breaks_the_log_and_what_can_progress_does():
 
 
 @pytest.mark.nightly
-def test_nothing_breaks_it_in_thousands_of_runs():
-    run_seeds(range(200, 5200))
+@pytest.mark.parametrize("first", range(200, 5200, 250))
+def test_nothing_breaks_it_in_thousands_of_runs(first):
+    run_seeds(range(first, first + 250))
 
 
 def test_barriers_overtake_in_time_though_nobody_says_anything():

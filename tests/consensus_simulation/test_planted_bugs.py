@@ -89,7 +89,7 @@ BUGS = {
         ],
     ),
     "a removed voter gives up before others have what it has": (
-        85,
+        401,
         [
             (MemoryLog.is_electable, "index <= commit", "True"),
         ],
