@@ -173,7 +173,7 @@ def a_hint_is_believed(monkeypatch):
 
     def bury(suspicion, slot, hint, listened):
         if hinted(suspicion, slot, hint, listened):
-            suspicion._bury(slot, listened)
+            suspicion._declare_dead(slot, listened)
         return False
 
     monkeypatch.setattr(FailureDetector, "hinted", bury)

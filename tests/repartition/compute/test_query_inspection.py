@@ -145,7 +145,14 @@ def rows_of(connection, sql):
 
 @pytest.mark.parametrize("keys", [KEYS, WIDE_KEYS], ids=["one key column", "two key columns"])
 @pytest.mark.parametrize(
-    "seeds", [range(120), pytest.param(range(120, 3000), marks=pytest.mark.nightly)]
+    "seeds",
+    [
+        range(120),
+        *(
+            pytest.param(range(n, n + 480), marks=pytest.mark.nightly)
+            for n in range(120, 3000, 480)
+        ),
+    ],
 )
 def test_generated_queries(parser, keys, seeds):
     pruned, outcomes = {}, Counter()
