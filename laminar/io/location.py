@@ -5,11 +5,10 @@ from __future__ import annotations
 import os
 import re
 from pathlib import Path
-from urllib.parse import SplitResult, quote, urlsplit
+from urllib.parse import quote
 
-from laminar.redaction import with_escaped_password, without_secrets
+from laminar.redaction import without_secrets
 from laminar.storage.cloud.azure_account import SCHEMES as AZURE_SCHEMES
-from laminar.storage.cloud.clients import ALIASES
 
 _URI = re.compile(r"^[A-Za-z][A-Za-z0-9+.-]*://")
 
@@ -35,28 +34,6 @@ def below(folder: str, path: str) -> str:
         return os.path.join(folder, path)
     place, question, query = folder.partition("?")
     return f"{place.removesuffix('/')}/{quote(path, safe='/=')}{question}{query}"
-
-
-def with_access_of(table: str, name: str) -> str:
-    """``name``, a location in the metadata of ``table``, with the table's credentials and options.
-
-    They are passed on only within one service, and on Azure only within one account.
-    """
-    if not (is_uri(table) and is_uri(name)):
-        return name
-    given, file = urlsplit(with_escaped_password(table)), urlsplit(name)
-    if _service(given) != _service(file):
-        return name
-    if given.password is not None:
-        user = file.username or given.username  # on Azure, the container
-        file = file._replace(netloc=f"{user}:{given.password}@{file.netloc.rpartition('@')[2]}")
-    return file._replace(query=given.query).geturl()
-
-
-def _service(uri: SplitResult) -> tuple[str, str]:
-    if uri.scheme in AZURE_SCHEMES:
-        return "az", (uri.hostname or "").partition(".")[0] if uri.username else ""
-    return ALIASES.get(uri.scheme, uri.scheme), ""
 
 
 def location(name: str) -> Path | str:

@@ -8,7 +8,7 @@ from collections import Counter
 from dataclasses import dataclass
 from pathlib import PurePosixPath
 from typing import Any, Final
-from urllib.parse import quote
+from urllib.parse import SplitResult, quote, urlsplit
 
 import pyarrow as pa
 import pyarrow.fs as pafs
@@ -17,7 +17,9 @@ from laminar.errors import InputError
 from laminar.io.hive import Keys
 from laminar.io.location import is_uri
 from laminar.io.read.plan import Rules, SourceFormat
-from laminar.storage.cloud.clients import arrow_filesystem
+from laminar.redaction import with_escaped_password
+from laminar.storage.cloud.azure_account import SCHEMES as AZURE_SCHEMES
+from laminar.storage.cloud.clients import ALIASES, arrow_filesystem
 
 EXTENSIONS: Final[dict[str, SourceFormat]] = {
     ".parquet": "parquet",
@@ -112,6 +114,28 @@ def plain_name(location: str) -> str:
     if location.startswith("file:"):
         return "/" + location.removeprefix("file:").lstrip("/")
     return quote(location, safe="/:@=") if is_uri(location) else location
+
+
+def with_access_of(table: str, name: str) -> str:
+    """``name``, a location in the metadata of ``table``, with the table's credentials and options.
+
+    They apply only within one service, and on Azure only within one account.
+    """
+    if not (is_uri(table) and is_uri(name)):
+        return name
+    given, file = urlsplit(with_escaped_password(table)), urlsplit(name)
+    if _service(given) != _service(file):
+        return name
+    if given.password is not None:
+        user = file.username or given.username  # on Azure, the container
+        file = file._replace(netloc=f"{user}:{given.password}@{file.netloc.rpartition('@')[2]}")
+    return file._replace(query=given.query).geturl()
+
+
+def _service(uri: SplitResult) -> tuple[str, str]:
+    if uri.scheme in AZURE_SCHEMES:
+        return "az", (uri.hostname or "").partition(".")[0] if uri.username else ""
+    return ALIASES.get(uri.scheme, uri.scheme), ""
 
 
 def local_path(name: str) -> str | None:

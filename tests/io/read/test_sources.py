@@ -6,7 +6,7 @@ import pytest
 from laminar.errors import InputError
 from laminar.io.read import listing
 from laminar.io.read.discovery import find_sources
-from laminar.io.read.sources import Kinds, is_uri, locate, reason
+from laminar.io.read.sources import Kinds, is_uri, locate, reason, with_access_of
 
 
 @pytest.fixture
@@ -180,3 +180,22 @@ def test_reasons_are_one_line():
     assert reason(OSError(28, "No space left on device")) == "No space left on device"
     assert reason(ValueError("first\nsecond")) == "first"
     assert reason(ValueError()) == "ValueError"
+
+
+ACCOUNT = "shop.dfs.core.windows.net"
+
+
+@pytest.mark.parametrize(
+    ("table", "name", "opened"),
+    [
+        ("s3://k:se/c?t@lake/t?region=r", "s3a://data/f", "s3a://k:se%2Fc%3Ft@data/f?region=r"),
+        ("s3://lake/t?region=r", "s3://lake/a%3Fb", "s3://lake/a%3Fb?region=r"),
+        ("s3://k:s@lake/t?region=r", "gs://lake/f", None),
+        ("s3://k:s@lake/t?region=r", "/data/f", None),
+        ("iceberg:lake.shop.t", "s3://lake/f", None),
+        (f"abfss://a:s@{ACCOUNT}/t", f"abfs://b@{ACCOUNT}/f", f"abfs://b:s@{ACCOUNT}/f"),
+        (f"abfss://a:s@{ACCOUNT}/t", f"abfss://a@other{ACCOUNT}/f", None),
+    ],
+)
+def test_a_file_gets_the_credentials_of_its_table_within_one_service(table, name, opened):
+    assert with_access_of(table, name) == (opened or name)

@@ -13,8 +13,8 @@ import pyarrow as pa
 
 from laminar.errors import InputError
 from laminar.io.dialects.delta import arrow_schema
-from laminar.io.location import below, is_uri, with_access_of
-from laminar.io.read.sources import FieldIdentity, SourceFile, plain_name
+from laminar.io.location import below, is_uri
+from laminar.io.read.sources import FieldIdentity, SourceFile, plain_name, with_access_of
 from laminar.io.read.tables.scan import pack_deleted
 from laminar.storage.cloud.clients import delta_options
 

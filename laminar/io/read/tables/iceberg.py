@@ -23,9 +23,14 @@ from pyiceberg.transforms import IdentityTransform
 from pyiceberg.types import ListType, MapType
 
 from laminar.errors import InputError
-from laminar.io.location import with_access_of
 from laminar.io.read.file_facts import READ_ERRORS, unreadable
-from laminar.io.read.sources import FieldIdentity, SourceFile, local_path, plain_name
+from laminar.io.read.sources import (
+    FieldIdentity,
+    SourceFile,
+    local_path,
+    plain_name,
+    with_access_of,
+)
 from laminar.io.read.tables.scan import pack_deleted
 from laminar.redaction import without_secrets
 from laminar.storage.cloud.clients import iceberg_properties, with_profile_endpoint
