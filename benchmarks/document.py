@@ -119,13 +119,14 @@ def build(folder: Path) -> dict[str, str]:
         settings = Settings(Path(scratch), Path(scratch), repeats=1, quick=False)
         for topic, names in TOPICS.items():
             path = f"benchmarks/{topic.name}.md"
-            environments = [it.environment for name in names for it in load(folder, name).values()]
+            saved = {name: load(folder, name) for name in names}
+            environments = [it.environment for results in saved.values() for it in results.values()]
             usual = max(environments, key=environments.count, default="")
             parts = [f"# {topic.title}", INTRODUCTION, usual]
             rows.append(f"| **[{topic.title}]({path})** | | | | |")
             for name, heading in names.items():
-                outcomes = _outcomes(folder, name, settings)
-                parts.append(_section(folder, name, outcomes, usual))
+                outcomes = _outcomes(name, saved[name], settings)
+                parts.append(_section(folder, name, saved[name], outcomes, usual))
                 link = f"{path}#{heading.lower().replace(' ', '-')}"
                 rows += filter(None, (summary_row(it, link) for it in outcomes))
             pages[path] = "\n\n".join(filter(None, parts)) + "\n"
@@ -134,8 +135,8 @@ def build(folder: Path) -> dict[str, str]:
     return {"benchmarks.md": summary} | pages
 
 
-def _outcomes(folder: Path, name: str, settings: Settings) -> list[Outcome]:
-    results, unmeasured = load(folder, name), Result("", {}, [])
+def _outcomes(name: str, results: dict[str, Result], settings: Settings) -> list[Outcome]:
+    unmeasured = Result("", {}, [])
     outcomes = []
     for contest in importlib.import_module(f"benchmarks.{name}").contests(settings):
         result = results.get(contest.title, unmeasured)
@@ -143,8 +144,10 @@ def _outcomes(folder: Path, name: str, settings: Settings) -> list[Outcome]:
     return outcomes
 
 
-def _section(folder: Path, name: str, outcomes: list[Outcome], usual: str) -> str:
-    module, results = importlib.import_module(f"benchmarks.{name}"), load(folder, name)
+def _section(
+    folder: Path, name: str, results: dict[str, Result], outcomes: list[Outcome], usual: str
+) -> str:
+    module = importlib.import_module(f"benchmarks.{name}")
     parts = [f"## {SECTIONS[name]}", f'```sh\nmake bench BENCH_ARGS="--only {name}"\n```']
     parts.append(getattr(module, "METHOD", ""))
     environments = {result.environment for result in results.values()}
