@@ -16,6 +16,7 @@ from laminar.security.keyring import key_id
 from laminar.testing.datagram_network import SimulatedDatagrams
 from laminar.testing.datagrams import DatagramFaults, DatagramWeather
 from laminar.testing.simulation import simulate
+from tests.seeds import seeds
 
 pytestmark = pytest.mark.filterwarnings("ignore:GossipAgent.* is deprecated")
 
@@ -128,9 +129,7 @@ async def competing_rotations(cluster, a, b, c):
     assert cluster.keys == {(finished[-1] if finished else OLD,)}
 
 
-@pytest.mark.parametrize(
-    "seed", [0, 1, *(pytest.param(n, marks=pytest.mark.nightly) for n in range(2, 50))]
-)
+@seeds(2, 50)
 def test_members_always_share_a_key_despite_loss_partitions_and_two_coordinators(seed):
     play(competing_rotations, seed)
 

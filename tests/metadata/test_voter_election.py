@@ -9,6 +9,7 @@ from laminar.errors import LeaseLostError
 from laminar.flow.control.job_claim import JobClaim
 from laminar.metadata.lease_holder import holding
 from tests.metadata.election_simulation import NODES, node_on, run, run_seed
+from tests.seeds import seeds
 
 
 def on_cluster(check):
@@ -118,9 +119,7 @@ def test_a_lease_that_waited_for_a_leader_is_kept(wait_s):
     on_cluster(check)
 
 
-@pytest.mark.parametrize(
-    "seed", [0, 1, *(pytest.param(seed, marks=pytest.mark.nightly) for seed in range(2, 60))]
-)
+@seeds(2, 60)
 def test_mutual_exclusion_and_token_order_under_faults(seed):
     assert run_seed(seed).violations == []
 

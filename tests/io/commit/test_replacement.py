@@ -22,6 +22,7 @@ from laminar.io.commit.replacement import Removal
 from laminar.io.naming import part_name
 from tests.iceberg_catalog import catalog
 from tests.io.copying import copy
+from tests.seeds import seeds
 
 __all__ = ["catalog"]
 
@@ -42,9 +43,7 @@ def ids_of(table):
 
 
 @pytest.mark.parametrize("kind", ["delta", "iceberg"])
-@pytest.mark.parametrize(
-    "seed", [0, *(pytest.param(seed, marks=pytest.mark.nightly) for seed in range(1, 14))]
-)
+@seeds(1, 14)
 def test_only_the_written_partitions_are_replaced(kind, seed, tmp_path, catalog):
     rng, types = random.Random(seed), list(VALUES)
     schema = pa.schema({"id": pa.int64(), "a": types[(seed + 1) % 7], "b": rng.choice(types)})
