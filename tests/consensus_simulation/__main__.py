@@ -8,6 +8,7 @@ import argparse
 import sys
 from collections import Counter
 from concurrent.futures import ProcessPoolExecutor
+from multiprocessing import get_context
 
 from tests.consensus_simulation.plan import FAULTS, run_seed
 
@@ -30,7 +31,7 @@ def main() -> int:
             print(f"{now:9.4f} {' '.join(map(str, what))}")
         return 0
     seeds, failed, struck = range(args.first, args.end), 0, Counter[str]()
-    with ProcessPoolExecutor(args.jobs) as pool:
+    with ProcessPoolExecutor(args.jobs, get_context("fork")) as pool:
         for seed, (why, faults) in zip(seeds, pool.map(run, seeds, chunksize=50), strict=True):
             struck.update(faults)
             if why:

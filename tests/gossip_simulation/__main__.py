@@ -4,6 +4,7 @@ import argparse
 import sys
 from collections import Counter
 from concurrent.futures import ProcessPoolExecutor
+from multiprocessing import get_context
 
 from tests.gossip_simulation.plan import STRIKES, Plan
 
@@ -29,7 +30,7 @@ def main():
     arguments = parser.parse_args()
     last = arguments.last or arguments.first + 1
     failed, struck = 0, Counter()
-    with ProcessPoolExecutor(arguments.jobs) as pool:
+    with ProcessPoolExecutor(arguments.jobs, get_context("fork")) as pool:
         for seed, error, faults in pool.map(run, range(arguments.first, last), chunksize=8):
             struck.update(faults)
             if error is not None:

@@ -73,6 +73,7 @@ def old_lives_are_not_outbid(monkeypatch):
     """A node that restarts with an older clock stays in the shadow of its last life."""
     monkeypatch.setattr(DuplicateIdDetector, "hear", lambda *args: Verdict.NOTHING)
     monkeypatch.setattr(DuplicateIdDetector, "tick", lambda *args: Verdict.NOTHING)
+    monkeypatch.setattr(OwnIncarnation, "outlive", lambda *args: None)
     monkeypatch.setattr(Plan, "_double", lambda plan: None)  # they would show it as well
 
 

@@ -9,6 +9,7 @@ import logging
 import sys
 import traceback
 from concurrent.futures import ProcessPoolExecutor
+from multiprocessing import get_context
 
 from tests.job_simulation.plan import plan_of
 from tests.job_simulation.world import run_seed
@@ -31,7 +32,7 @@ def main() -> int:
         return 0
     seeds = range(args.first, args.end)
     failed = 0
-    with ProcessPoolExecutor(args.jobs) as pool:
+    with ProcessPoolExecutor(args.jobs, get_context("fork")) as pool:
         for seed, why in zip(seeds, pool.map(failure, seeds, chunksize=20), strict=True):
             if why:
                 failed += 1

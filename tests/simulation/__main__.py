@@ -11,6 +11,7 @@ import sys
 import traceback
 from collections import Counter
 from concurrent.futures import ProcessPoolExecutor, as_completed
+from multiprocessing import get_context
 
 from tests.simulation.ledger import Violation
 from tests.simulation.plan import plan_of
@@ -76,7 +77,7 @@ def run(first: int, end: int, jobs: int) -> int:
     fired: Counter[str] = Counter()
     failures = done = 0
     starts = range(first, end, CHUNK)
-    with ProcessPoolExecutor(jobs) as pool:
+    with ProcessPoolExecutor(jobs, get_context("fork")) as pool:
         chunks = [pool.submit(chunk, start, min(start + CHUNK, end)) for start in starts]
         for finished in as_completed(chunks):
             bitten, broken = finished.result()
