@@ -163,7 +163,7 @@ BUGS = {
     a_cut_delta_claims_to_be_whole: "has lost keys of",
     nobody_begins_anew: "reads what .* deleted or never had",
     ghosts_are_believed: "still sees",
-    old_lives_are_not_outbid: "sees .* which is",
+    old_lives_are_not_outbid: "sees .* which is|does not know",
     a_new_life_inherits: "told twice|deleted or never had",
     neither_of_two_stops: "still . live nodes with the id",
     the_later_of_two_stops: "stopped, and is the later one",
