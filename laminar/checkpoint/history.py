@@ -12,7 +12,7 @@ from dataclasses import dataclass
 from laminar.checkpoint.log import JobLog
 from laminar.checkpoint.records import Checkpoint, Finished, Generation, Record
 from laminar.config import CHECKPOINTS_AHEAD_MAX
-from laminar.errors import CorruptObjectError, NotFoundError
+from laminar.errors import CorruptObjectError, LaminarError, NotFoundError
 from laminar.model import Epoch, NodeId
 
 _log = logging.getLogger(__name__)
@@ -73,6 +73,19 @@ def is_finished(log: JobLog) -> bool:
     with suppress(CorruptObjectError, NotFoundError):  # the coordinator handles these
         return bool(numbers) and isinstance(log.read(numbers[-1]), Finished)
     return False
+
+
+def is_superseded(log: JobLog, epoch: Epoch) -> bool:
+    """Whether an epoch after ``epoch`` has begun; False if the log cannot tell.
+
+    A node that was paused or cut off learns this late. Meanwhile the next epoch deletes its
+    uncommitted files and fences its transactions, so its errors say nothing about the job.
+    """
+    try:
+        return bool(log.numbers()) and owner_of(log)[1] > epoch
+    except LaminarError as error:
+        _log.warning("cannot tell whether epoch %d has ended: %s", epoch, error)
+        return False
 
 
 def owner_of(log: JobLog) -> tuple[NodeId, Epoch]:

@@ -19,7 +19,7 @@ from laminar.checkpoint.control_channel import ControlChannel
 from laminar.checkpoint.coordinator_driver import SHUTDOWN_TIMEOUT_S
 from laminar.checkpoint.epoch import JobEpoch
 from laminar.checkpoint.failure_classification import cause_of, failure_of
-from laminar.checkpoint.history import is_finished
+from laminar.checkpoint.history import is_finished, is_superseded
 from laminar.checkpoint.log import JobLog, StoreLog
 from laminar.checkpoint.messages import Failure, Report
 from laminar.checkpoint.participant_driver import ParticipantDriver
@@ -138,8 +138,8 @@ class Job:
         """Run until the job finishes; without ``work``, only coordinate.
 
         ``work`` is called at startup and after each recovery, and cancelled when its epoch ends. An
-        error caused by a lost peer ends the epoch. Any other exception fails the job and is
-        re-raised.
+        error caused by a lost peer ends the epoch, and one raised after the next epoch has begun is
+        only logged. Any other exception fails the job and is re-raised.
 
         Raises :class:`~laminar.errors.WorkerError` if the job failed on another node,
         :class:`~laminar.errors.JobTakenError` if another coordinator took over, and
@@ -274,10 +274,14 @@ class Job:
         except Exception as error:  # noqa: BLE001 - any failure must be reported to the others
             cause = cause_of(error)
             restoring = self._participant is None or not self._participant.ready
-            self._failure = failure_of(cause, restoring=restoring)
-            level, where = logging.ERROR if self._failure.fatal else logging.INFO, self._node.id
+            self._participant = self._scope = None
+            failure = failure_of(cause, restoring=restoring)
+            if failure.fatal and await anyio.to_thread.run_sync(is_superseded, self._log, epoch):
+                failure = Failure(f"{failure.reason}, after the epoch had ended", fatal=False)
+            self._failure = failure
+            level, where = logging.ERROR if failure.fatal else logging.INFO, self._node.id
             _log.log(level, "job %s: epoch %d failed on %s: %r", self.name, epoch, where, cause)
-            if self._failure.fatal:
+            if failure.fatal:
                 return cause
         finally:
             self._participant = self._scope = None

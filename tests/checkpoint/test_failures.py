@@ -6,7 +6,7 @@ from functools import partial
 import anyio
 import pytest
 
-from laminar.checkpoint.history import read_history
+from laminar.checkpoint.history import owner_of, read_history
 from laminar.checkpoint.log import StoreLog
 from laminar.checkpoint.messages import Orders
 from laminar.checkpoint.records import Finished
@@ -85,6 +85,42 @@ async def test_the_functions_own_exception_is_raised_there_and_named_elsewhere(c
     for name in ("a", "c"):
         assert isinstance(cluster.raised[name], WorkerError)
         assert "b: SchemaError: column total has changed" in str(cluster.raised[name])
+
+
+@pytest.mark.parametrize("seed", range(6))
+def test_an_error_in_a_superseded_epoch_does_not_fail_the_job(seed):
+    """A node that was cut off finds its files deleted or its transaction fenced."""
+    rng = random.Random(seed)
+    isolated, saves = rng.choice(NAMES), rng.randint(1, 12)
+    error = rng.choice([FileNotFoundError, StoreError, NotDurableError, SchemaError])("stale")
+
+    @scenario
+    async def run(cluster):
+        log, raised = StoreLog(cluster.store, "sums"), anyio.Event()
+
+        async def fail_late(epoch):
+            if raised.is_set():
+                return await cluster.work(isolated)(epoch)
+            with anyio.CancelScope(shield=True):  # a paused process sees no cancellation
+                async with anyio.create_task_group() as tasks:
+                    tasks.start_soon(cluster.work(isolated), epoch)
+                    await cluster.outcome.further_saves(saves)
+                    tasks.cancel_scope.cancel()
+                for name in NAMES:
+                    cluster.jobs[name].set_nodes(set(NAMES) - {isolated})
+                while owner_of(log)[1] == epoch.number:  # noqa: ASYNC110
+                    await anyio.sleep(0.01)
+            raised.set()
+            raise error
+
+        async with anyio.create_task_group() as tasks:
+            tasks.start_soon(cluster.run_all, {isolated: fail_late})
+            await raised.wait()
+            cluster.outcome.may_end.set()
+        assert cluster.raised == dict.fromkeys(NAMES)
+        assert cluster.outcome.sum() == expected(100)
+
+    run()
 
 
 @scenario
