@@ -20,13 +20,13 @@ PIECE_BYTES: Final = 64 * 1024
 """The maximum size of a chunk of a process's input or output in one message."""
 
 
-class LinkCheck(msgspec.Struct, frozen=True, tag=True):
+class LinkCheck(msgspec.Struct, frozen=True, tag="LinkCheck"):
     """Echoed by the driver, to prove that full-size packets pass in both directions."""
 
     padding: bytes = bytes(16 * 1024)
 
 
-class Greeting(msgspec.Struct, frozen=True, tag=True):
+class Greeting(msgspec.Struct, frozen=True, tag="Greeting"):
     """Registers an agent that is ready to start a process."""
 
     host: str
@@ -40,7 +40,7 @@ class Greeting(msgspec.Struct, frozen=True, tag=True):
     """The IP address at which its workers listen."""
 
 
-class Start(msgspec.Struct, frozen=True, tag=True):
+class Start(msgspec.Struct, frozen=True, tag="Start"):
     """Run ``python -m module``."""
 
     module: str
@@ -49,39 +49,39 @@ class Start(msgspec.Struct, frozen=True, tag=True):
     """The working directory, if it exists on the agent's machine."""
 
 
-class Input(msgspec.Struct, frozen=True, tag=True):
+class Input(msgspec.Struct, frozen=True, tag="Input"):
     """Data for the process's standard input."""
 
     data: bytes
 
 
-class EndOfInput(msgspec.Struct, frozen=True, tag=True):
+class EndOfInput(msgspec.Struct, frozen=True, tag="EndOfInput"):
     """Close the process's standard input."""
 
 
-class Kill(msgspec.Struct, frozen=True, tag=True):
+class Kill(msgspec.Struct, frozen=True, tag="Kill"):
     """Kill the process."""
 
 
-class Started(msgspec.Struct, frozen=True, tag=True):
+class Started(msgspec.Struct, frozen=True, tag="Started"):
     """The process has started."""
 
     pid: int
 
 
-class Output(msgspec.Struct, frozen=True, tag=True):
+class Output(msgspec.Struct, frozen=True, tag="Output"):
     """Data from the process's standard output."""
 
     data: bytes
 
 
-class Complaint(msgspec.Struct, frozen=True, tag=True):
+class Complaint(msgspec.Struct, frozen=True, tag="Complaint"):
     """Data from the process's standard error."""
 
     data: bytes
 
 
-class Exit(msgspec.Struct, frozen=True, tag=True):
+class Exit(msgspec.Struct, frozen=True, tag="Exit"):
     """The process has exited; all its output precedes this message."""
 
     code: int

@@ -14,7 +14,7 @@ import json
 import pickle
 from dataclasses import dataclass
 from pathlib import Path
-from typing import BinaryIO, Final, TypeAlias, get_args
+from typing import BinaryIO, Final, TypeAlias
 
 import msgspec
 
@@ -99,12 +99,21 @@ ToWorker: TypeAlias = Assignment | Stage
 PEER_FAILURE: Final = "RemoteError"
 """The kind of a failure that a lost worker or link has caused."""
 
-_KINDS: Final = {kind.__name__: kind for kind in get_args(FromWorker)}
+_KINDS: Final[dict[str, type[FromWorker]]] = {
+    "Ready": Ready,
+    "Report": Report,
+    "LinkFailure": LinkFailure,
+    "Rows": Rows,
+    "StageDone": StageDone,
+    "Failure": Failure,
+}
+"""By wire tag, which does not change with the name of a class."""
+_TAGS: Final = {kind: tag for tag, kind in _KINDS.items()}
 
 
 def encode_report(message: FromWorker) -> bytes:
     """One line. Not ``msgspec.json``, which refuses the surrogates of undecodable file names."""
-    return json.dumps([type(message).__name__, msgspec.to_builtins(message)]).encode() + b"\n"
+    return json.dumps([_TAGS[type(message)], msgspec.to_builtins(message)]).encode() + b"\n"
 
 
 def decode_report(line: bytes) -> FromWorker:

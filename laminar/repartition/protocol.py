@@ -367,7 +367,34 @@ FromWorker: TypeAlias = (
 )
 AnyMessage: TypeAlias = ToWorker | FromWorker
 
-_KINDS: Final[dict[str, type[Any]]] = {kind.__name__: kind for kind in get_args(AnyMessage)}
+_KINDS: Final[dict[str, type[Any]]] = {
+    "Membership": Membership,
+    "PlanRequest": PlanRequest,
+    "Assignment": Assignment,
+    "Work": Work,
+    "Forget": Forget,
+    "Recall": Recall,
+    "Readmit": Readmit,
+    "Save": Save,
+    "Finish": Finish,
+    "Ready": Ready,
+    "Planned": Planned,
+    "Progress": Progress,
+    "Failure": Failure,
+    "Done": Done,
+    "Received": Received,
+    "Forgot": Forgot,
+    "Readmitted": Readmitted,
+    "Unreachable": Unreachable,
+    "LinkFailing": LinkFailing,
+    "Saving": Saving,
+    "Saved": Saved,
+    "Computing": Computing,
+    "Computed": Computed,
+    "Finished": Finished,
+}
+"""By wire tag, which does not change with the name of a class."""
+_TAGS: Final = {kind: tag for tag, kind in _KINDS.items()}
 
 _FAILURES: Final[list[tuple[type[LaminarError], FailureKind]]] = [
     (ColumnTypeError, "column type"),  # before its base class
@@ -385,7 +412,7 @@ _FAILURES: Final[list[tuple[type[LaminarError], FailureKind]]] = [
 
 def encode(message: AnyMessage) -> bytes:
     """Encode a message as one line, including the newline."""
-    body = {"is": type(message).__name__, **msgspec.to_builtins(message, enc_hook=_path_text)}
+    body = {"is": _TAGS[type(message)], **msgspec.to_builtins(message, enc_hook=_path_text)}
     # Not msgspec.json, which rejects the surrogates that stand for non-UTF-8 bytes in file names.
     return json.dumps(body, separators=(",", ":")).encode() + b"\n"
 

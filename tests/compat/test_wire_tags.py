@@ -1,0 +1,53 @@
+"""Messages between a driver and its workers keep their tags when their classes are renamed."""
+
+from typing import get_args
+
+import pytest
+
+from laminar.hosting import messages as hosting
+from laminar.query import protocol as query
+from laminar.repartition import protocol as repartition
+from laminar.repartition.scheduler import Readmit
+
+
+def test_agent_messages_keep_their_tags():
+    tags = {kind.__struct_config__.tag for kind in get_args(hosting.Order | hosting.Event)}
+    assert tags == set(
+        [
+            "LinkCheck",
+            "Greeting",
+            "Start",
+            "Input",
+            "EndOfInput",
+            "Kill",
+            "Started",
+            "Output",
+            "Complaint",
+            "Exit",
+        ]
+    )
+
+
+@pytest.mark.parametrize(
+    ("protocol", "union"), [(repartition, repartition.AnyMessage), (query, query.FromWorker)]
+)
+def test_every_worker_message_has_one_tag(protocol, union):
+    assert sorted(protocol._KINDS.values(), key=repr) == sorted(get_args(union), key=repr)
+
+
+@pytest.mark.parametrize(
+    ("message", "line"),
+    [
+        (repartition.Membership(2), b'{"is":"Membership","life":2}'),
+        (repartition.Save(), b'{"is":"Save"}'),
+        (repartition.Saved(()), b'{"is":"Saved","files":[]}'),
+        (Readmit(1, 2, "a:1"), b'{"is":"Readmit","back":1,"life":2,"address":"a:1"}'),
+        (
+            repartition.Unreachable(1, 2, ""),
+            b'{"is":"Unreachable","worker":1,"life":2,"reason":""}',
+        ),
+    ],
+)
+def test_worker_messages_keep_their_encoding(message, line):
+    assert repartition.encode(message) == line + b"\n"
+    assert repartition.decode(line) == message
