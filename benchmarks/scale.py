@@ -118,7 +118,7 @@ class Fleet:
             lost, reads = order.lost, order.reads
             self._say(Forgot(lost, reads, ()), lambda: scheduler.forgot(worker, lost, reads, ()))
         elif isinstance(order, Readmit):
-            back, life = order.back, order.life
+            back, life = order.back, order.incarnation
             self._say(Readmitted(back, life), lambda: scheduler.readmitted(worker, back, life))
         elif isinstance(order, Replace):
             self._at(self.now + START, lambda: self._join(worker))

@@ -22,7 +22,7 @@ from laminar.cluster.gossip.core import GossipCore
 from laminar.cluster.gossip.message_builder import Outgoing
 from laminar.cluster.gossip.messages import Message
 from laminar.cluster.gossip.slot import LEFT_KEY, RESERVED_PREFIX, Slot
-from laminar.cluster.gossip.statistics import DOUBTED, REFUSED
+from laminar.cluster.gossip.statistics import REFUSED, SUSPECT_DROPS
 from laminar.cluster.kv import KvEvent
 from laminar.config import DatagramConfig, GossipConfig
 from laminar.errors import ConfigError, ProtocolError
@@ -52,7 +52,7 @@ ADDRS = ("10.0.0.1:1", "10.0.0.2:1", "10.0.0.3:1", "10.0.0.4:1")
 """The first is the node's own, the second that of the honest one."""
 
 WHOLE = REASONS.keys() | REFUSED.keys()
-PARTS = DOUBTED.keys()
+PARTS = SUSPECT_DROPS.keys()
 
 
 class Glass:
@@ -194,7 +194,7 @@ class Witness:
         expect(len(view.forgotten) <= CONFIG.forgotten_max, "too many forgotten nodes")
         expect(len(view.rotation) == len(view.slots) - 1, "the rotation is not of all others")
         expect(view._expiring <= view.slots.keys(), "keys of nobody may expire")
-        expect(view.news.keys() <= view.slots.keys(), "news of nobody")
+        expect(view.updates.keys() <= view.slots.keys(), "news of nobody")
         for slot in view.slots.values():
             self._check_slot(slot)
 

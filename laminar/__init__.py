@@ -49,15 +49,15 @@ from importlib import import_module
 __version__ = "0.3.0"
 
 
-def _homes() -> dict[str, str]:
+def _modules_by_name() -> dict[str, str]:
     """The module of each public name."""
     stub = __loader__.get_data(f"{__file__}i").decode()
     imports = (line.split() for line in stub.splitlines() if line.startswith("from "))
     return {name: module for _, module, _, name, *_ in imports}
 
 
-_HOMES = _homes()
-__all__ = list(_HOMES)
+_MODULES = _modules_by_name()
+__all__ = list(_MODULES)
 _DEPRECATED = {
     "NoCreditError": "use Backpressure",
     "SchemaChanged": "compare batch.schema; it is delivered only with schema_change='announce'",
@@ -66,12 +66,12 @@ _DEPRECATED = {
 
 
 def __getattr__(name: str) -> object:
-    if name not in _HOMES:
+    if name not in _MODULES:
         raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
     # importlib resolves the names of `import *` itself, whether or not the program uses them.
     if name in _DEPRECATED and not sys._getframe(1).f_locals.get("recursive"):
         import_module("laminar.deprecation").deprecated(f"laminar.{name}", _DEPRECATED[name])
-    value: object = getattr(import_module(_HOMES[name]), name)
+    value: object = getattr(import_module(_MODULES[name]), name)
     globals()[name] = value
     return value
 

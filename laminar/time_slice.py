@@ -18,7 +18,7 @@ SLICE_S: Final = 0.001
 """Maximum time a task runs without yielding: a hundred times the cost of a yield."""
 
 
-NAPS: Final = 16
+SLEEP_STEPS: Final = 16
 """An event loop stall counts for at most ``1 / NAPS`` of a :func:`sleep_awake`."""
 
 
@@ -65,8 +65,8 @@ async def sleep_awake(seconds: float) -> None:
     Messages that peers sent during a stall are still unprocessed, so the stall must not count
     toward their timeouts.
     """
-    for _ in range(NAPS):
-        await anyio.sleep(seconds / NAPS)
+    for _ in range(SLEEP_STEPS):
+        await anyio.sleep(seconds / SLEEP_STEPS)
 
 
 def thread_clock() -> Callable[[], float]:

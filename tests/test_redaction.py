@@ -25,7 +25,7 @@ from laminar.cluster.etcd.kv import EtcdKv
 from laminar.config import EtcdConfig
 from laminar.errors import ConfigError, InputError, KvUnavailableError, LaminarError
 from laminar.flow.control.preparation import prepared
-from laminar.io.location import shown
+from laminar.io.location import display_name
 from laminar.io.naming import MANIFEST
 from laminar.repartition.coordinator.job import run_job
 from laminar.repartition.manifest import Manifest
@@ -91,7 +91,7 @@ def test_errors_name_the_location_and_no_secret():
             "'{0}' is not {0}, or delta:{0}.",
         ):
             assert str(InputError(form.format(uri))) == form.format(location)
-        assert shown(uri) == location.partition("?")[0]
+        assert display_name(uri) == location.partition("?")[0]
 
 
 @pytest.mark.parametrize(
@@ -112,7 +112,7 @@ def test_a_uri_with_one_slash_shows_no_secret():
 def test_a_secret_with_an_at_sign_and_a_space_is_removed(secret):
     uri = f"s3://key:{secret}@lake/in"
     assert str(InputError(f"{uri}: ask ada@example.org")) == "s3://lake/in: ask ada@example.org"
-    assert shown(uri) == "s3://lake/in"
+    assert display_name(uri) == "s3://lake/in"
 
 
 @pytest.mark.parametrize(

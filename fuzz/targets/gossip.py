@@ -177,7 +177,7 @@ class _Story:
         """Heartbeats of the very view that the node has, or nearly."""
         digest, choice = self.me.core._view.heartbeats, self.source.u8()
         start, count = choice & 3, choice >> 2 & 7
-        slots = digest._look()[start : start + count]
+        slots = digest._current_slots()[start : start + count]
         beats = [max(0, slot.heartbeat + self.source.u8() - 8) for slot in slots]
         tag = digest._tag(start, beats) if choice < 0xC0 else bytes(TAG_BYTES)
         low = [beat % 16 for beat in beats] + [0]

@@ -186,7 +186,7 @@ def _look_at_replies(session: InboundSession) -> None:
         if kind == Kind.CREDIT:
             window = session._by_number[number].window
             expect(sequence == window.consumed, f"credit of {sequence}")
-    expect(not session.owing, "something is still owed")
+    expect(not session.credit_due, "something is still owed")
 
 
 def _look_at(session: InboundSession, consumer: _Consumer) -> None:

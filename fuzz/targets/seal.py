@@ -21,13 +21,13 @@ from fuzz.state import state_of
 from laminar.config import DatagramConfig
 from laminar.errors import ConfigError, ProtocolError
 from laminar.model import NodeId, node_id
-from laminar.security.datagram_seal import LIFE_BYTES, REASONS, DatagramSealer, Opened
+from laminar.security.datagram_seal import REASONS, SALT_BYTES, DatagramSealer, Opened
 from laminar.security.keyring import KEY_ID_BYTES, Keyring, key_id
 
 CLUSTER, SOURCE = "fuzzed", "192.0.2.1:7000"
 KEYS = (b"k" * 32, b"o" * 32, b"never" * 7)
 """Of the keyring at first, one that it may get, and one that it never has."""
-LIVES = tuple(bytes([number]) * LIFE_BYTES for number in range(4))
+LIVES = tuple(bytes([number]) * SALT_BYTES for number in range(4))
 """The first is that of the opener under test."""
 HEADER = struct.Struct("<B4s8s12sQ")
 TAG_BYTES = 16

@@ -72,17 +72,17 @@ class AdminClient:
 
     async def get(self, path: str, **parameters: str) -> Any:
         """Return the decoded JSON response to a GET of ``path``."""
-        async with self._asking(path, parameters) as response:
+        async with self._request(path, parameters) as response:
             return _decode(await self._body(response))
 
     async def download(self, path: str, **parameters: str) -> bytes:
         """Return the raw body of a GET of ``path``."""
-        async with self._asking(path, parameters) as response:
+        async with self._request(path, parameters) as response:
             return await self._body(response)
 
     async def change(self, method: str, path: str, body: bytes = b"", **parameters: str) -> Any:
         """Send a ``PUT`` or ``DELETE`` request, and return the decoded JSON response."""
-        async with self._asking(path, parameters, method, body) as response:
+        async with self._request(path, parameters, method, body) as response:
             return _decode(await self._body(response))
 
     @asynccontextmanager
@@ -90,20 +90,20 @@ class AdminClient:
         self, path: str, method: str = "GET", /, **parameters: str
     ) -> AsyncIterator[AsyncIterator[Any]]:
         """Stream the response's lines or server-sent events, each decoded from JSON."""
-        async with self._asking(path, parameters, method) as response:
+        async with self._request(path, parameters, method) as response:
             yield self._lines(response)
 
     @asynccontextmanager
-    async def _asking(
+    async def _request(
         self, path: str, parameters: dict[str, str], method: str = "GET", body: bytes = b""
     ) -> AsyncIterator[aiohttp.ClientResponse]:
         if self._session is None:
             raise ClosedError("an AdminClient must be used inside its `async with` block")
         try:
-            asking = self._session.request(
+            pending = self._session.request(
                 method, path, params=parameters, data=body or None, allow_redirects=False
             )
-            async with asking as response:
+            async with pending as response:
                 if response.status != 200:
                     raise self._refusal(response.status, await self._body(response))
                 yield response
@@ -120,7 +120,9 @@ class AdminClient:
         except (aiohttp.ClientConnectionError, aiohttp.ClientPayloadError) as error:
             raise PeerLostError(f"the node at {self._addr} closed the connection") from error
         except aiohttp.ClientError as error:
-            raise _stranger("is --admin the address of the node's admin server?") from error
+            raise _unexpected_response(
+                "is --admin the address of the node's admin server?"
+            ) from error
 
     async def _body(self, response: aiohttp.ClientResponse) -> bytes:
         body = bytearray()
@@ -140,7 +142,7 @@ class AdminClient:
                 if line.strip(b":"):  # otherwise a heartbeat
                     yield _decode(line.removeprefix(b"data: "))
             if len(rest) > LINE_BYTES_MAX:
-                raise _stranger("an unterminated line")
+                raise _unexpected_response("an unterminated line")
 
     def _refusal(self, status: int, body: bytes) -> AdminRefusedError | ProtocolError:
         try:
@@ -149,7 +151,7 @@ class AdminClient:
             return error
         reason = answer.get("error") if isinstance(answer, dict) else None
         if not isinstance(reason, str):
-            return _stranger(f"status {status}")
+            return _unexpected_response(f"status {status}")
         return AdminRefusedError(status, reason, answer)
 
 
@@ -157,8 +159,8 @@ def _decode(body: bytes | bytearray) -> Any:
     try:
         return msgspec.json.decode(body)
     except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
-        raise _stranger(f"{error}") from error
+        raise _unexpected_response(f"{error}") from error
 
 
-def _stranger(detail: str) -> ProtocolError:
+def _unexpected_response(detail: str) -> ProtocolError:
     return ProtocolError("admin", f"the response is not from a Laminar admin server: {detail}")

@@ -23,21 +23,21 @@ from laminar.watching import Watcher
 INTERVAL_S: Final = 1.0
 """Interval between the overviews sent to each watcher."""
 
-GOODBYE_S: Final = 1.0
+CLOSE_TIMEOUT_S: Final = 1.0
 """Maximum wait at shutdown for watchers to receive the final overview."""
 
 PAGE: Final = "dashboard.html"
 
 
 class Dashboard:
-    """Serves the activity that ``look`` samples.
+    """Serves the activity that ``sample`` samples.
 
-    ``look`` raises a :class:`~laminar.errors.LaminarError` if there is none. Without watchers, only
-    :meth:`record` takes a sample.
+    ``sample`` raises a :class:`~laminar.errors.LaminarError` if there is none. Without watchers,
+    only :meth:`record` takes a sample.
     """
 
-    def __init__(self, look: Callable[[], Activity]) -> None:
-        self._look = look
+    def __init__(self, sample: Callable[[], Activity]) -> None:
+        self._sample = sample
         self._recorder = Recorder()
         self._latest: Overview | None = None
         """The overview shared by all watchers until the next refresh."""
@@ -47,13 +47,13 @@ class Dashboard:
 
     def record(self) -> Overview:
         """Take a sample now, and add it to the history."""
-        self._latest = self._recorder.add(self._look())
+        self._latest = self._recorder.add(self._sample())
         return self._latest
 
     async def end(self) -> None:
         """Send the final overview to all watchers."""
         self._refresh()
-        with anyio.move_on_after(GOODBYE_S):
+        with anyio.move_on_after(CLOSE_TIMEOUT_S):
             while self._watchers:
                 self._left = anyio.Event()
                 await self._left.wait()
@@ -91,14 +91,14 @@ class Dashboard:
     @asynccontextmanager
     async def _watch(self) -> AsyncIterator[AsyncIterator[Overview]]:
         self.record()  # if sampling fails, the error becomes the response
-        told: Overview | None = None
+        published: Overview | None = None
 
         def take() -> Overview | None:
-            nonlocal told
-            if told is not None and told.headline.ended:
+            nonlocal published
+            if published is not None and published.headline.ended:
                 raise ClosedError("the run has ended")
-            before, told = told, self._latest or self.record()
-            return None if told is before else told
+            before, published = published, self._latest or self.record()
+            return None if published is before else published
 
         watcher = Watcher(take)
         self._watchers.add(watcher)

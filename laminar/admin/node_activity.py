@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Final
 
-from laminar.admin.overview import Activity, Figure, Headline, Wait, Worker
+from laminar.admin.overview import Activity, Figure, Headline, Wait, WorkerRow
 from laminar.admin.statistics import NodeStatistics
 from laminar.cluster.gossip.member import MemberState
 from laminar.errors import NAMED_MAX
@@ -45,7 +45,7 @@ def node_activity(node: NodeStatistics) -> Activity:
             Figure("received", received[node.node], "bytes"),
         ),
         workers=tuple(
-            Worker(
+            WorkerRow(
                 name,
                 _state(node, name),
                 (

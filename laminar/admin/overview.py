@@ -26,7 +26,7 @@ WORKERS_MAX: Final = 64
 WAITS_MAX: Final = 128
 BARS_MAX: Final = 128
 
-WAIT_SHOWN: Final = 0.02
+WAIT_SHARE_MIN: Final = 0.02
 WAIT_NOTABLE: Final = 0.2
 """Fraction of time spent waiting that is reported as backpressure."""
 
@@ -47,7 +47,7 @@ class Figure:
 
 
 @dataclass(frozen=True, slots=True)
-class Worker:
+class WorkerRow:
     """A worker of a run, or a node."""
 
     name: str
@@ -89,7 +89,7 @@ class Activity:
 
     headline: Headline
     totals: tuple[Figure, ...]
-    workers: tuple[Worker, ...]
+    workers: tuple[WorkerRow, ...]
     waited_s: Mapping[tuple[str, str], float] = field(default_factory=dict)
     """Cumulative wait time, by sender and receiver."""
     waits: tuple[Wait, ...] = ()
@@ -97,7 +97,7 @@ class Activity:
     partition_rows: Sequence[int] = ()
     notes: tuple[str, ...] = ()
     """Notable events, one line each."""
-    stages: tuple[Worker, ...] = ()
+    stages: tuple[WorkerRow, ...] = ()
     """The stages of a SQL query, whose state is their time."""
 
 
@@ -135,13 +135,13 @@ class Overview:
     times: tuple[float, ...]
     """Seconds since the beginning."""
     series: tuple[Series, ...]
-    workers: tuple[Worker, ...]
+    workers: tuple[WorkerRow, ...]
     workers_hidden: int
     """The number of workers omitted; those that others wait for most are kept."""
     waits: tuple[Wait, ...]
     """Longest first."""
     partitions: Partitions | None
-    stages: tuple[Worker, ...] = ()
+    stages: tuple[WorkerRow, ...] = ()
 
 
 class Recorder:
@@ -206,7 +206,7 @@ class Recorder:
             for pair, waited_s in activity.waited_s.items()
         }
         found = [*activity.waits, *(Wait(*pair, share) for pair, share in shares.items())]
-        notable = [wait for wait in found if wait.share >= WAIT_SHOWN]
+        notable = [wait for wait in found if wait.share >= WAIT_SHARE_MIN]
         return tuple(sorted(notable, key=lambda wait: -wait.share))
 
 
@@ -215,7 +215,7 @@ def _rate(growth: float, seconds: float) -> float:
     return max(0.0, growth / seconds) if seconds > 0 else 0.0
 
 
-def _most_notable(workers: Sequence[Worker], waits: Sequence[Wait]) -> tuple[Worker, ...]:
+def _most_notable(workers: Sequence[WorkerRow], waits: Sequence[Wait]) -> tuple[WorkerRow, ...]:
     if len(workers) <= WORKERS_MAX:
         return tuple(workers)
     held_up = _sums(waits)
@@ -248,7 +248,7 @@ def _partitions(rows: Sequence[int]) -> Partitions | None:
     )
 
 
-def _delays(waits: Sequence[Wait], workers: Sequence[Worker]) -> Iterator[str]:
+def _delays(waits: Sequence[Wait], workers: Sequence[WorkerRow]) -> Iterator[str]:
     """Report the bottleneck: the worker at the end of the wait chain."""
     held_up = _sums(waits)
     waiting = {wait.who: wait.share for wait in reversed(waits)}

@@ -47,10 +47,10 @@ class HttpServer:
     It runs on asyncio, with or without uvloop.
     """
 
-    def __init__(self, listen: str, table: Table, shown: str, config: AdminConfig) -> None:
+    def __init__(self, listen: str, table: Table, label: str, config: AdminConfig) -> None:
         """Prepare to serve at ``listen`` (``host:port``; port 0 lets the system choose).
 
-        ``shown`` describes the exposed data in error messages. Raises
+        ``label`` describes the exposed data in error messages. Raises
         :class:`~laminar.errors.ConfigError` for an invalid address.
         """
         parse_addr(listen)
@@ -58,7 +58,7 @@ class HttpServer:
             read_secret(config.token_file, "admin token")  # fail now, not at the first write
         self._listen = listen
         self._table = table
-        self._shown = shown
+        self._label = label
         self._config = config
         self._watchers = Watchers(config)
         self._runner: web.AppRunner | None = None
@@ -84,7 +84,7 @@ class HttpServer:
             local = not reaches_beyond_loopback(self._local_addr)
             if not local and not self._config.allow_remote:
                 raise ConfigError(
-                    f"{self._listen} allows other machines to read {self._shown}: listen at "
+                    f"{self._listen} allows other machines to read {self._label}: listen at "
                     "127.0.0.1, or set AdminConfig.allow_remote=True"
                 )
             self._runner = runner = self._make_runner(local)
@@ -129,7 +129,7 @@ class HttpServer:
         """The protocol of a new connection."""
         server = self._runner.server if self._runner is not None else None
         if server is None or len(server.connections) >= self._config.connections_max:
-            return _TurnedAway()
+            return _RejectedConnection()
         return server()
 
 
@@ -158,7 +158,7 @@ class Admin(HttpServer):
         super().__init__(listen, table, f"the full state of {node.id}", config or AdminConfig())
 
 
-class _TurnedAway(asyncio.Protocol):
+class _RejectedConnection(asyncio.Protocol):
     """Rejects a connection beyond ``connections_max`` with a 503 response."""
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:

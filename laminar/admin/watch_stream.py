@@ -64,7 +64,7 @@ class Watchers:
             with scope:
                 async with watch as changes:
                     await response.prepare(request)
-                    await self._tell(request, response, changes, framing)
+                    await self._write_events(request, response, changes, framing)
         except ConnectionResetError:
             return response  # the watcher has gone
         finally:
@@ -76,7 +76,7 @@ class Watchers:
         for scope in self._scopes:
             scope.cancel()
 
-    async def _tell(
+    async def _write_events(
         self,
         request: web.Request,
         response: web.StreamResponse,
@@ -91,9 +91,9 @@ class Watchers:
                     line = framing.before + change + framing.after
                 except (ClosedError, StopAsyncIteration):
                     return  # the node was closed, or the stream has ended
-            with anyio.move_on_after(self._config.watch_stall_s) as patience:
+            with anyio.move_on_after(self._config.watch_stall_s) as timeout:
                 await response.write(line)
-            if patience.cancelled_caught:
+            if timeout.cancelled_caught:
                 if request.transport is not None:
                     request.transport.abort()
                 return

@@ -89,7 +89,7 @@ class Bus:
         self._shuffle = shuffle
         self._config = config or BusConfig()
         self._connections: dict[str, BusConnection] = {}
-        self._asked: dict[NodeId, BusConnection] = {}
+        self._probed: dict[NodeId, BusConnection] = {}
         """Connections probed by the last call of :meth:`ask`."""
         self._addrs: dict[NodeId, str] = {}
         """Addresses of the other members."""
@@ -196,10 +196,12 @@ class Bus:
 
         The operating system responds even if the process is busy.
         """
-        now, before = anyio.current_time(), self._asked
-        self._asked = {peer: self._connections[peer] for peer in peers if peer in self._connections}
-        answered = [peer for peer, connection in self._asked.items() if connection.ask(now)]
-        return [peer for peer in answered if before.get(peer) is self._asked[peer]]
+        now, before = anyio.current_time(), self._probed
+        self._probed = {
+            peer: self._connections[peer] for peer in peers if peer in self._connections
+        }
+        answered = [peer for peer, connection in self._probed.items() if connection.probe_host(now)]
+        return [peer for peer in answered if before.get(peer) is self._probed[peer]]
 
     def busy(self) -> list[NodeId]:
         """Disconnected members whose host accepts connections but whose process is silent."""
@@ -275,12 +277,12 @@ class Bus:
 
     async def _keep_connected(self, peer: NodeId) -> None:
         """Dial ``peer`` whenever there is no connection, for as long as it is a member."""
-        config, vain = self._shuffle, 0
+        config, failures = self._shuffle, 0
         while peer in self._addrs and not self._closed:
             with anyio.CancelScope() as self._attempts[peer]:
-                vain = 0 if await self._connect(peer) else vain + 1
+                failures = 0 if await self._connect(peer) else failures + 1
                 initial_s, max_s = config.backoff_initial_s, config.backoff_max_s
-                await anyio.sleep(backoff_s(vain, initial_s, max_s, self._rng))
+                await anyio.sleep(backoff_s(failures, initial_s, max_s, self._rng))
         del self._attempts[peer]
 
     async def _expect(self, peer: NodeId) -> None:

@@ -67,7 +67,7 @@ class BusConnection:
         self._stream = stream
         self._deliver = deliver
         self._watchdog = Watchdog(stream, shuffle, self._ping)
-        self._asked_at = inf
+        self._probed_at = inf
         """When the peer's host was last probed."""
         self._signs: set[int] = set()
         """Pending PING and PONG frames, sent ahead of the queue."""
@@ -82,14 +82,14 @@ class BusConnection:
         self._wake_writer()
         return True
 
-    def ask(self, now: float) -> bool:
+    def probe_host(self, now: float) -> bool:
         """Probe the peer's host; return whether it responded since the previous probe.
 
         A probe that is still unsent, because the peer is not reading, counts as answered: only the
         keepalive can detect a failure then.
         """
-        answered = Kind.PING in self._signs or self._watchdog.alive_at(now) > self._asked_at
-        self._asked_at = now
+        answered = Kind.PING in self._signs or self._watchdog.alive_at(now) > self._probed_at
+        self._probed_at = now
         self._ping()
         return answered
 
@@ -140,7 +140,7 @@ class BusConnection:
             count = await self._stream.receive_into(decoder.buffer())
             if count == 0:
                 raise StreamBrokenError(f"peer {self.peer} closed the connection")
-            self._watchdog.heard()
+            self._watchdog.record_receive()
             frames = decoder.received(count)
 
     def _on_sign(self, frame: Frame) -> None:

@@ -65,9 +65,9 @@ class ControlChannel:
         self._removed: set[NodeId] = set()
         """Nodes that :meth:`set_nodes` has taken out: only it can add them again."""
         self._topic = f"job {name}"
-        self._life = secrets.token_hex(8)
+        self._incarnation = secrets.token_hex(8)
         self._status: Report | None = None
-        self._told = Report(life=self._life)
+        self._last_report = Report(incarnation=self._incarnation)
         self._election = Election(node.id, coordinator, config)
         self._reports: dict[NodeId, Report] = {}
         """The latest report of each node, including this one."""
@@ -75,7 +75,7 @@ class ControlChannel:
         """The cancel scope of this node's term as coordinator."""
         self._released = anyio.Event()
         """Set when the local coordinator has announced the job's end or stepped down."""
-        self._news = anyio.Event()
+        self._updated = anyio.Event()
         self._repeat_at = -inf
         """The time of the next retransmission."""
 
@@ -92,7 +92,7 @@ class ControlChannel:
         for function in (
             partial(self._listen, subscription),
             self._watch,
-            self._talk,
+            self._send_reports,
             partial(self._lead, tasks),
         ):
             tasks.start_soon(run, function)
@@ -100,12 +100,12 @@ class ControlChannel:
     async def wait(self, seconds: float = inf) -> None:
         """Wait for a state change, for at most ``seconds``."""
         with anyio.move_on_after(seconds):
-            await self._news.wait()
+            await self._updated.wait()
 
     def changed(self) -> None:
         """Wake the tasks that wait for a state change."""
-        self._news.set()
-        self._news = anyio.Event()
+        self._updated.set()
+        self._updated = anyio.Event()
 
     def set_nodes(self, nodes: Iterable[NodeId]) -> None:
         """Set the participants to ``nodes``."""
@@ -134,16 +134,18 @@ class ControlChannel:
     def leave(self) -> None:
         """Leave the job, for any reason, and notify the peers."""
         self._status = None
-        farewell = msgspec.structs.replace(self._told, number=self._told.number + 1, follows=None)
+        final = msgspec.structs.replace(
+            self._last_report, number=self._last_report.number + 1, follows=None
+        )
         for peer in {self._election.leader(anyio.current_time()), *self._reports}:
-            self._send(peer, farewell)
+            self._send(peer, final)
 
     async def wait_released(self) -> None:
         """If this node coordinates a job that has ended, wait until it has notified the others."""
         if self.coordinator_driver is not None and self.coordinator_driver.core.over is not None:
             await self._released.wait()
 
-    async def _talk(self) -> None:
+    async def _send_reports(self) -> None:
         """Send the report on each change, and retransmit it periodically."""
         while True:
             now = anyio.current_time()
@@ -151,10 +153,10 @@ class ControlChannel:
             if leader != self._node.id:
                 self._term.cancel()
             if self._status is not None:
-                before, again = self._told, now >= self._repeat_at
+                before, again = self._last_report, now >= self._repeat_at
                 report = msgspec.structs.replace(
                     self._status,
-                    life=self._life,
+                    incarnation=self._incarnation,
                     number=before.number,
                     follows=leader,
                     joins=self._node.id in self._nodes,
@@ -162,14 +164,14 @@ class ControlChannel:
                     owner=self._election.owner,
                 )
                 if report != before:
-                    self._told = msgspec.structs.replace(report, number=before.number + 1)
+                    self._last_report = msgspec.structs.replace(report, number=before.number + 1)
                 if again or report != before:
-                    self._send(leader, self._told)
+                    self._send(leader, self._last_report)
                 if self._fixed is None and (again or report.follows != before.follows):
-                    brief = msgspec.structs.replace(self._told, saved={})
+                    summary = msgspec.structs.replace(self._last_report, saved={})
                     for peer in dict.fromkeys((*self._nodes, *self._reports)):
                         if peer != leader:
-                            self._send(peer, brief)
+                            self._send(peer, summary)
                 if again:
                     self._repeat_at = now + self._config.repeat_s
             until = min(
@@ -214,7 +216,7 @@ class ControlChannel:
             self._election.lost(peer, "it left", anyio.current_time())
         else:
             self._reports[peer] = report
-            self._election.heard(peer)
+            self._election.record_message(peer)
             if report.joins and peer not in self._nodes and peer not in self._removed:
                 self._nodes += (peer,)
                 self._nodes_changed()
@@ -260,7 +262,7 @@ class ControlChannel:
                     self._released.set()
                     return  # keep the driver, which holds the job's outcome
                 except AlreadyExistsError as error:
-                    await self._give_way(error)
+                    await self._step_down(error)
             self.coordinator_driver = None
             self._released.set()
 
@@ -274,7 +276,7 @@ class ControlChannel:
         core = Coordinator(
             self._name,
             self._node.id,
-            self._life,
+            self._incarnation,
             history,
             self._nodes,
             self._nodes_min,
@@ -288,7 +290,7 @@ class ControlChannel:
         )
         for peer, report in self._reports.items():
             core.reported(peer, report, now)
-        for peer in self._election.gone(self._nodes):
+        for peer in self._election.record_loss(self._nodes):
             core.lost(peer, "it was lost before this coordinator started", now)
         await self.coordinator_driver.run()
         if error is not None:
@@ -304,7 +306,7 @@ class ControlChannel:
             )
         return history
 
-    async def _give_way(self, error: AlreadyExistsError) -> None:
+    async def _step_down(self, error: AlreadyExistsError) -> None:
         """Step down after being fenced, and look up the new coordinator."""
         if self._fixed is not None:
             raise JobTakenError(

@@ -31,7 +31,7 @@ class _Running:
     """The epoch of the newest ``Generation``."""
 
     number: Epoch
-    lives: dict[NodeId, str]
+    incarnations: dict[NodeId, str]
     """The incarnation of each participant."""
     next_id: CheckpointId
     begun: dict[CheckpointId, float] = field(default_factory=dict)
@@ -58,7 +58,7 @@ class Coordinator:
         self,
         job: str,
         node: NodeId,
-        life: str,
+        incarnation: str,
         history: History,
         nodes: Iterable[NodeId],
         nodes_min: int,
@@ -79,7 +79,7 @@ class Coordinator:
         self.damaged: tuple[int, str] | None = None
         """The record number of an unrestorable checkpoint, and the reason; see :meth:`go_back`."""
         self.node = node
-        self._job, self._life = job, life
+        self._job, self._incarnation = job, incarnation
         self._config = config
         self._nodes_min = nodes_min
         self._ids_after = history.ids_after
@@ -90,7 +90,7 @@ class Coordinator:
         self._awaited = set(self._nodes)
         """The expected participants that are not known to be down."""
         self._awaited_until = now + config.start_timeout_s
-        self._here: dict[NodeId, Report] = {}
+        self._reports: dict[NodeId, Report] = {}
         """The latest report of each node that follows this coordinator."""
         self._absent: dict[NodeId, float] = {}
         """The disconnected nodes and their reconnect deadlines."""
@@ -98,7 +98,7 @@ class Coordinator:
         self._next_trigger = now
         self._new_bytes = 0 if self.checkpoint is None else self.checkpoint.bytes
         """Bytes written by the last checkpoint; after a restart, the next one is a full one."""
-        self._in_vain = 0
+        self._failed_epochs = 0
         """Epochs that have ended since the last checkpoint."""
         self._not_before = now
         if history.finished:
@@ -113,7 +113,7 @@ class Coordinator:
         epoch = self._epoch or _Running(none_yet, {}, _NONE)
         return Orders(
             epoch=epoch.number,
-            nodes=tuple(epoch.lives),
+            nodes=tuple(epoch.incarnations),
             begun=tuple(epoch.begun),
             last=epoch.last,
             overtakes=epoch.overtakes,
@@ -123,9 +123,9 @@ class Coordinator:
         )
 
     @property
-    def here(self) -> Collection[NodeId]:
+    def connected(self) -> Collection[NodeId]:
         """The nodes that follow this coordinator, including non-participants."""
-        return self._here.keys()
+        return self._reports.keys()
 
     @property
     def waits(self) -> bool:
@@ -141,11 +141,11 @@ class Coordinator:
             return f"record {self.append[0]}", "the job's log: its store is slow or has no quorum"
         epoch = self._running
         if epoch is None:
-            missing = ", ".join(sorted(self._nodes - self._here.keys())) or "more nodes"
+            missing = ", ".join(sorted(self._nodes - self._reports.keys())) or "more nodes"
             return f"epoch {self.newest + 1}", (
                 f"{missing} (nodes_min is {self._nodes_min}): not running the job, or unreachable"
             )
-        reports = {node: self._here[node] for node in epoch.lives}
+        reports = {node: self._reports[node] for node in epoch.incarnations}
         if late := [n for n, r in reports.items() if not r.ready or r.epoch != epoch.number]:
             return f"the first checkpoint of epoch {epoch.number}", (
                 f"{', '.join(late)}: still restoring state, or source() was not opened on every "
@@ -177,7 +177,7 @@ class Coordinator:
 
     def disconnected(self, peer: NodeId, now: float) -> None:
         """The connection to ``peer`` broke, for whatever reason."""
-        if peer in self._here:
+        if peer in self._reports:
             self._absent.setdefault(peer, now + self._config.absence_s)
         self._decide(now)
 
@@ -196,14 +196,18 @@ class Coordinator:
         """Handle a status report from ``peer``."""
         self._absent.pop(peer, None)
         if report.follows != self.node:
-            if peer in self._here:
+            if peer in self._reports:
                 self._lose(peer, f"it follows {report.follows}" if report.follows else "it left")
             self._decide(now)
             return
-        before = self._here.get(peer)
-        if before is not None and before.life == report.life and before.number >= report.number:
+        before = self._reports.get(peer)
+        if (
+            before is not None
+            and before.incarnation == report.incarnation
+            and before.number >= report.number
+        ):
             return
-        self._here[peer] = report
+        self._reports[peer] = report
         if peer in self._nodes:
             self._awaited.add(peer)
             self._examine(peer, report)
@@ -214,8 +218,8 @@ class Coordinator:
         epoch, failure = self._epoch, report.failure
         if failure is not None and failure.fatal:
             self.fail(f"{peer}: {failure.reason}")
-        elif epoch is not None and peer in epoch.lives:
-            if epoch.lives[peer] != report.life:
+        elif epoch is not None and peer in epoch.incarnations:
+            if epoch.incarnations[peer] != report.incarnation:
                 self._break(f"{peer} has restarted")
             elif failure is not None and report.epoch == epoch.number:
                 if failure.damaged and not epoch.committed and self.restores and not epoch.broken:
@@ -252,13 +256,13 @@ class Coordinator:
         self._decide(now)
 
     def _lose(self, peer: NodeId, reason: str) -> None:
-        self._here.pop(peer, None)
+        self._reports.pop(peer, None)
         self._absent.pop(peer, None)
         self._leave(peer, reason)
 
     def _leave(self, peer: NodeId, reason: str) -> None:
         self._awaited.discard(peer)
-        if self._epoch is not None and peer in self._epoch.lives:
+        if self._epoch is not None and peer in self._epoch.incarnations:
             self._break(f"{peer} was lost: {reason}")
 
     def _break(self, reason: str) -> None:
@@ -278,7 +282,7 @@ class Coordinator:
         if epoch is None:
             self._begin_epoch(now)
             return
-        reports = [self._here[node] for node in epoch.lives]
+        reports = [self._reports[node] for node in epoch.incarnations]
         if not all(report.ready and report.epoch == epoch.number for report in reports):
             return
         saved = [id_ for id_ in epoch.begun if all(id_ in report.saved for report in reports)]
@@ -290,19 +294,21 @@ class Coordinator:
                     job=self._job,
                     epoch=epoch.number,
                     coordinator=self.node,
-                    life=self._life,
+                    incarnation=self._incarnation,
                     restores=self.restores,
                     ids_after=self._used(),
                     oldest=self._oldest,
                 )
             )
         else:
-            self._go_on(epoch, reports, now)
+            self._advance(epoch, reports, now)
 
-    def _go_on(self, epoch: _Running, reports: Sequence[Report], now: float) -> None:
+    def _advance(self, epoch: _Running, reports: Sequence[Report], now: float) -> None:
         """Trigger a checkpoint if one is due, or start a new epoch if nodes have joined."""
-        self._hurry(epoch, now)
-        joined = self._nodes & self._here.keys() - self._absent.keys() - epoch.lives.keys()
+        self._unalign_if_due(epoch, now)
+        joined = (
+            self._nodes & self._reports.keys() - self._absent.keys() - epoch.incarnations.keys()
+        )
         if joined and epoch.switch_after is None and not epoch.last:
             epoch.switch_after = self._trigger(epoch, now)
         elif epoch.switch_after is not None and epoch.committed >= epoch.switch_after:
@@ -314,19 +320,19 @@ class Coordinator:
         if all(report.drained for report in reports):
             epoch.last = True
             self._trigger(epoch, now)
-        elif self._has_room(len(epoch.begun)):
+        elif self._may_trigger(len(epoch.begun)):
             if now >= self._next_trigger:
                 self._trigger(epoch, now)
             self._wake(self._next_trigger)
 
-    def _has_room(self, in_flight: int) -> bool:
+    def _may_trigger(self, in_flight: int) -> bool:
         """Whether another checkpoint may begin: captured state is in memory until it is stored."""
         return not in_flight or (
             in_flight < self._config.checkpoints_in_flight_max
             and (in_flight + 1) * self._new_bytes <= self._config.checkpoints_in_flight_bytes_max
         )
 
-    def _hurry(self, epoch: _Running, now: float) -> None:
+    def _unalign_if_due(self, epoch: _Running, now: float) -> None:
         """Switch the oldest pending checkpoint to unaligned after ``unaligned_after_s``."""
         oldest = min(epoch.begun, default=None)
         if oldest is None or (epoch.last and oldest == max(epoch.begun)):
@@ -343,24 +349,24 @@ class Coordinator:
         epoch.next_id = CheckpointId(id_ + 1)
         epoch.begun[id_] = now
         self._next_trigger = now + self._config.checkpoint_every_s
-        self._hurry(epoch, now)
+        self._unalign_if_due(epoch, now)
         return id_
 
     def _begin_epoch(self, now: float) -> None:
         """Start the next epoch once all expected nodes are present."""
-        here = self._nodes & self._here.keys() - self._absent.keys()
+        connected = self._nodes & self._reports.keys() - self._absent.keys()
         reason = self._epoch.broken if self._epoch is not None else ""
-        if self._in_vain >= self._config.epochs_in_vain_max:
+        if self._failed_epochs >= self._config.epochs_in_vain_max:
             self.fail(
-                f"{self._in_vain} epochs in a row ended without a checkpoint, the last one "
+                f"{self._failed_epochs} epochs in a row ended without a checkpoint, the last one "
                 f"because {reason}"
             )
             return
         if now >= self._awaited_until:
-            self._awaited &= here
+            self._awaited &= connected
         if now < self._not_before:
             self._wake(self._not_before)
-        elif len(here) < max(1, self._nodes_min) or not here >= self._awaited:
+        elif len(connected) < max(1, self._nodes_min) or not connected >= self._awaited:
             if now < self._awaited_until:
                 self._wake(self._awaited_until)
         else:
@@ -368,8 +374,8 @@ class Coordinator:
                 Generation(
                     job=self._job,
                     coordinator=self.node,
-                    life=self._life,
-                    nodes=tuple(sorted(here)),
+                    incarnation=self._incarnation,
+                    nodes=tuple(sorted(connected)),
                     vnodes=self._config.vnodes_max,
                     restores=self.restores,
                     ids_after=self._used(),
@@ -394,21 +400,25 @@ class Coordinator:
     def _begin(self, record: Generation, now: float) -> None:
         """The epoch of ``record`` has begun."""
         self.epochs += 1
-        self._in_vain += 1
+        self._failed_epochs += 1
         # No delay after the first attempt, then exponential backoff.
-        self._not_before = now + min(5.0, 0.05 * 2.0**self._in_vain) * (self._in_vain > 1)
-        lives = {node: self._here[node].life for node in record.nodes if node in self._here}
+        self._not_before = now + min(5.0, 0.05 * 2.0**self._failed_epochs) * (
+            self._failed_epochs > 1
+        )
+        incarnations = {
+            node: self._reports[node].incarnation for node in record.nodes if node in self._reports
+        }
         first = CheckpointId(record.ids_after + 1)
-        self._epoch = _Running(Epoch(self.newest), lives, first)
+        self._epoch = _Running(Epoch(self.newest), incarnations, first)
         # Output becomes visible only at a checkpoint, so trigger one early after a recovery.
         self._next_trigger = now + self._config.checkpoint_every_s / 4
         for node in record.nodes:
-            if node not in lives or node not in self._nodes:  # lost during the write
+            if node not in incarnations or node not in self._nodes:  # lost during the write
                 self._break(f"{node} was lost")
 
     def _decision(self, epoch: _Running, id_: CheckpointId, now: float) -> Checkpoint:
         """The record of checkpoint ``id_``, which every node has saved."""
-        parts = {node: self._here[node].saved[id_] for node in epoch.lives}
+        parts = {node: self._reports[node].saved[id_] for node in epoch.incarnations}
         positions = dict(self.checkpoint.positions) if self.checkpoint is not None else {}
         for part in parts.values():
             positions |= part.positions
@@ -419,13 +429,13 @@ class Coordinator:
             id=id_,
             epoch=epoch.number,
             coordinator=self.node,
-            life=self._life,
-            nodes=tuple(epoch.lives),
+            incarnation=self._incarnation,
+            nodes=tuple(epoch.incarnations),
             vnodes=self._config.vnodes_max,
             positions={split: at for split, at in positions.items() if at is not None},
             state=_by_name({node: part.state for node, part in parts.items()}),
             transactions=_all_transactions(parts.values()),
-            transactional=any(self._here[node].sinks for node in epoch.lives),
+            transactional=any(self._reports[node].sinks for node in epoch.incarnations),
             last=epoch.last and id_ == max(epoch.begun),
             oldest=kept[0] if full else self._oldest,
             duration_s=now - epoch.begun[id_],
@@ -439,7 +449,7 @@ class Coordinator:
         self._kept = [*self._kept, self.newest][-self._config.checkpoints_kept_max :]
         self._oldest = record.oldest
         self._ids_after = record.id
-        self._in_vain = 0
+        self._failed_epochs = 0
         epoch = self._epoch
         if epoch is not None:
             epoch.committed = record.id

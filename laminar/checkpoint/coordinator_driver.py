@@ -27,7 +27,7 @@ SHUTDOWN_TIMEOUT_S = 5.0
 
 RECORDS_PER_CLEANING = 10
 
-LOOK_INTERVAL_S = 5.0
+POLL_INTERVAL_S = 5.0
 """How often a waiting coordinator checks whether the job continued or finished without it."""
 
 
@@ -69,11 +69,11 @@ class CoordinatorDriver:
         core, until = self.core, inf
         # Nodes may still await a job end that an earlier coordinator incarnation recorded.
         since = anyio.current_time() + 2 * self._config.repeat_s * (core.over is not None)
-        look_at = anyio.current_time() + LOOK_INTERVAL_S
+        poll_at = anyio.current_time() + POLL_INTERVAL_S
         while (
             core.over is None
             or anyio.current_time() < since
-            or (core.here and anyio.current_time() < until)
+            or (core.connected and anyio.current_time() < until)
         ):
             if core.append is not None:
                 await self._append(*core.append)
@@ -84,9 +84,9 @@ class CoordinatorDriver:
             self._announce(now)
             if core.append is not None:
                 continue
-            if core.waits and now >= look_at:
-                await self._look()
-                look_at = now + LOOK_INTERVAL_S
+            if core.waits and now >= poll_at:
+                await self._check_ownership()
+                poll_at = now + POLL_INTERVAL_S
                 continue
             if core.over is not None:
                 until = min(until, now + SHUTDOWN_TIMEOUT_S)
@@ -94,7 +94,7 @@ class CoordinatorDriver:
             with anyio.move_on_after(min(core.wake_at, self._repeat_at, until) - now):
                 await self._woken.wait()
 
-    async def _look(self) -> None:
+    async def _check_ownership(self) -> None:
         """Raise if another coordinator has appended: no node may be left to report that."""
         try:
             numbers = await anyio.to_thread.run_sync(self._log.numbers)
@@ -133,7 +133,7 @@ class CoordinatorDriver:
         self._number += orders != self._orders
         self._orders = orders
         self._repeat_at = now + self._config.repeat_s
-        for node in {self.core.node, *self.core.here}:
+        for node in {self.core.node, *self.core.connected}:
             self._send(node, msgspec.structs.replace(orders, number=self._number))
 
     async def _clean_up(self) -> None:

@@ -28,7 +28,7 @@ class Election:
         self._peers: dict[NodeId, float] = {}
         """The peers that run the job, each with its reconnect deadline (``inf`` if connected)."""
 
-    def heard(self, peer: NodeId) -> None:
+    def record_message(self, peer: NodeId) -> None:
         """Record a message from ``peer`` about the job."""
         self._peers[peer] = inf
 
@@ -51,7 +51,7 @@ class Election:
         """Record that ``peer`` is confirmed lost."""
         self._peers.pop(peer, None)
 
-    def gone(self, nodes: Iterable[NodeId]) -> set[NodeId]:
+    def record_loss(self, nodes: Iterable[NodeId]) -> set[NodeId]:
         """The subset of ``nodes`` known to be down; empty before the first epoch."""
         return {node for node in nodes if self.epoch and node not in self._peers} - {self._node}
 

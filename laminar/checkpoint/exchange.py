@@ -135,8 +135,8 @@ class JobExchange:
         if self._in_flight and not self._next_barrier:
             await checkpoint()  # yield to other tasks
             return self._participant.node, Data(self._in_flight.popleft(), self._exchange.channel)
-        came, self._next = self._next, None
-        peer, message = await anext(self._exchange) if came is None else came
+        received, self._next = self._next, None
+        peer, message = await anext(self._exchange) if received is None else received
         if isinstance(message, Barrier):
             self._passing = message.barrier.checkpoint_id
             if self._passing >= self._next_barrier:

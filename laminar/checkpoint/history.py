@@ -56,7 +56,7 @@ def read_history(log: JobLog, before: int | None = None, reason: str = "") -> Hi
             reader.damage = reason
         restores, checkpoint = reader.checkpoint(restores, record.oldest)
     elif reader.damage:
-        raise reader.hopeless()
+        raise reader.unrecoverable()
     return History(
         newest=newest,
         restores=restores,
@@ -112,7 +112,7 @@ class _Reader:
             except (CorruptObjectError, NotFoundError) as error:
                 _log.warning("%s; looking for an older record", error)
                 self.damage = self.damage or str(error)
-        raise self.hopeless()
+        raise self.unrecoverable()
 
     def checkpoint(self, number: int, oldest: int) -> tuple[int, Checkpoint]:
         """The newest checkpoint up to record ``number``."""
@@ -127,9 +127,9 @@ class _Reader:
                     )
                 return number, record
             number -= 1
-        raise self.hopeless()
+        raise self.unrecoverable()
 
-    def hopeless(self) -> CorruptObjectError:
+    def unrecoverable(self) -> CorruptObjectError:
         """The error for a log with no checkpoint left to restore."""
         return CorruptObjectError(
             f"{self.damage or 'no checkpoint'}: there is no earlier checkpoint"

@@ -33,16 +33,16 @@ def damages(store: Store, log: StoreLog) -> list[str]:
 
 
 def _damages(store: Store, log: StoreLog) -> Iterator[tuple[int, str]]:
-    looked_at: dict[ChunkRef, str] = {}
+    verified: dict[ChunkRef, str] = {}
     for number, record in records(log):
         if isinstance(record, str):
             yield number, record
         elif isinstance(record, Checkpoint):
             for chunk in record.chunks():
-                if chunk not in looked_at:
-                    looked_at[chunk] = _damage(store, chunk)
-                if looked_at[chunk]:
-                    yield number, f"checkpoint {record.id}: {looked_at[chunk]}"
+                if chunk not in verified:
+                    verified[chunk] = _damage(store, chunk)
+                if verified[chunk]:
+                    yield number, f"checkpoint {record.id}: {verified[chunk]}"
 
 
 def _damage(store: Store, chunk: ChunkRef) -> str:

@@ -45,7 +45,7 @@ from laminar.storage.store import Store
 _log = logging.getLogger(__name__)
 _stalls = _log.getChild("stalls")
 
-_LOOKS = 30
+_STALL_CHECKS = 30
 """The number of stall checks per ``stall_warning_s``."""
 
 Work = Callable[[JobEpoch], Awaitable[None]]
@@ -157,10 +157,10 @@ class Job:
                     block.cancel()
 
                 self._channel.start(tasks, fail)
-                tasks.start_soon(self._obey)
+                tasks.start_soon(self._apply_orders)
                 tasks.start_soon(self._log_stalls)
                 try:
-                    await self._go_through_epochs(work)
+                    await self._run_epochs(work)
                 except Exception as error:  # noqa: BLE001 - raised below, not within a group
                     errors.append(error)
                 finally:
@@ -172,7 +172,7 @@ class Job:
 
     # -- epochs --------------------------------------------------------------------------------
 
-    async def _go_through_epochs(self, work: Work | None) -> None:
+    async def _run_epochs(self, work: Work | None) -> None:
         """Call ``work`` in each epoch until the job is over."""
         channel = self._channel
         if work is not None:
@@ -186,7 +186,7 @@ class Job:
                     self._release()
                 await channel.wait()
                 continue
-            error = await self._take_part(epoch, work)
+            error = await self._participate(epoch, work)
             if error is not None:
                 with anyio.move_on_after(SHUTDOWN_TIMEOUT_S):
                     while not channel.orders.over:
@@ -228,12 +228,12 @@ class Job:
     async def _log_stalls(self) -> None:
         """Log each step that is pending for ``stall_warning_s``, once."""
         after_s = self._node.sender.config.stall_warning_s
-        pending, looks = "", 0
+        pending, checks = "", 0
         while True:
-            await anyio.sleep(after_s / _LOOKS)
+            await anyio.sleep(after_s / _STALL_CHECKS)
             step, cause = self._waiting_for() or ("", "")
-            pending, looks = step, looks + 1 if step == pending else 0
-            if step and looks == _LOOKS:
+            pending, checks = step, checks + 1 if step == pending else 0
+            if step and checks == _STALL_CHECKS:
                 _stalls.warning(
                     "job %s: %s has waited %g s for %s", self.name, step, after_s, cause
                 )
@@ -248,7 +248,7 @@ class Job:
             "one; add it with set_nodes()"
         )
 
-    async def _take_part(self, epoch: Epoch, work: Work) -> Exception | None:
+    async def _participate(self, epoch: Epoch, work: Work) -> Exception | None:
         """Call ``work`` in ``epoch``; return the exception that fails the job, if any."""
         self._epoch, self._failure = epoch, None
         self._report()
@@ -322,7 +322,7 @@ class Job:
 
     # -- orders and reports --------------------------------------------------------------------
 
-    async def _obey(self) -> None:
+    async def _apply_orders(self) -> None:
         """Pass new orders to the running epoch, and cancel it when it has ended."""
         stuck_at = inf
         while True:

@@ -69,10 +69,10 @@ class StoreLog:
         """The numbers of all records; see :class:`JobLog`."""
         names = self._store.names(self._prefix)
         numbers = [name.removeprefix(self._prefix) for name in names]
-        strange = [number for number in numbers if not number.isdecimal()]
-        if strange:
+        invalid = [number for number in numbers if not number.isdecimal()]
+        if invalid:
             raise ConfigError(
-                f"{self._prefix}{strange[0]} is not a log record: move it out of the store"
+                f"{self._prefix}{invalid[0]} is not a log record: move it out of the store"
             )
         return sorted(map(int, numbers))
 

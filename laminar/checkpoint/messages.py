@@ -30,7 +30,7 @@ class Failure(msgspec.Struct, frozen=True):
 class Report(msgspec.Struct, frozen=True, tag="report", kw_only=True):
     """A node's status. It is sent to the coordinator, and abridged to all other nodes."""
 
-    life: str = ""
+    incarnation: str = msgspec.field(default="", name="life")
     """The incarnation of the job on this node."""
     number: int = 0
     """A sequence number, incremented on each change."""

@@ -46,7 +46,7 @@ class MetadataLog:
         """Create record ``number``; see :class:`~laminar.checkpoint.log.JobLog`."""
         value = encode_record(record)
         if len(value) > RECORD_BYTES_MAX:
-            name = f"{self._job}/records/{number:012}-{record.life}"
+            name = f"{self._job}/records/{number:012}-{record.incarnation}"
             self._store.create(name, value)
             value = name.encode()
         self._wait_for(partial(self._append, number, value))

@@ -48,7 +48,7 @@ class ParticipantDriver:
         self._store = store
         self._tasks = tasks
         self._part = Participant(transactions)
-        self._tell = changed
+        self._notify = changed
         self._used = False
         """Whether processing has started."""
         self._unopened: set[str] = set()
@@ -56,13 +56,13 @@ class ParticipantDriver:
         self._unread: set[str] = set()
         """Exchanges whose source has not been read to its end."""
         self._orders = Orders(epoch=epoch)
-        self._news = anyio.Event()
+        self._updated = anyio.Event()
         self._turns: dict[str, anyio.Lock] = {}
 
     def _changed(self) -> None:
-        self._news.set()
-        self._news = anyio.Event()
-        self._tell()
+        self._updated.set()
+        self._updated = anyio.Event()
+        self._notify()
 
     # -- what to report ------------------------------------------------------------------------
 
@@ -134,7 +134,7 @@ class ParticipantDriver:
             for checkpoint in begun:
                 if checkpoint > after:
                     return checkpoint, self._orders.last and checkpoint == begun[-1]
-            await self._news.wait()
+            await self._updated.wait()
 
     def read(self, checkpoint: CheckpointId, positions: Mapping[str, Json]) -> None:
         """Record the source ``positions`` at the barrier of ``checkpoint``."""
@@ -200,7 +200,7 @@ class ParticipantDriver:
                 )
             due = self._part.due(committed) if self._used else []
             if not due:
-                await self._news.wait()
+                await self._updated.wait()
                 continue
             sink = due[0].sink
             if sink not in self.sinks:
@@ -218,6 +218,6 @@ class ParticipantDriver:
         """Wait for all pending writes and commits, then mark this node as done."""
         self._used = True
         while not self._part.settled:
-            await self._news.wait()
+            await self._updated.wait()
         self.done = True
         self._changed()

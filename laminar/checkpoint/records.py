@@ -12,6 +12,7 @@ from typing import Final, TypeAlias
 
 import msgspec
 
+from laminar.deprecation import deprecated
 from laminar.errors import ConfigError, CorruptObjectError
 from laminar.formats import check_header, check_version
 from laminar.model import CheckpointId, Epoch, NodeId
@@ -27,7 +28,7 @@ class Generation(msgspec.Struct, frozen=True, tag="generation", kw_only=True):
 
     job: str
     coordinator: NodeId
-    life: str
+    incarnation: str = msgspec.field(name="life")
     """The coordinator's incarnation, so that no two coordinators write identical records."""
     nodes: tuple[NodeId, ...]
     """The participants: they send barriers, acknowledge checkpoints and own the vnodes."""
@@ -56,7 +57,7 @@ class Checkpoint(msgspec.Struct, frozen=True, tag="checkpoint", kw_only=True):
     id: CheckpointId
     epoch: Epoch
     coordinator: NodeId
-    life: str
+    incarnation: str = msgspec.field(name="life")
     nodes: tuple[NodeId, ...]
     """The participants, which determine the vnodes that each chunk list covers."""
     vnodes: int
@@ -92,6 +93,12 @@ class Checkpoint(msgspec.Struct, frozen=True, tag="checkpoint", kw_only=True):
                 yield from chunks
 
     @property
+    def life(self) -> str:
+        """Deprecated name of :attr:`incarnation`."""
+        deprecated("Checkpoint.life", "use incarnation")
+        return self.incarnation
+
+    @property
     def bytes(self) -> int:
         """The total size of the referenced chunks."""
         return sum(chunk.bytes for chunk in set(self.chunks()))
@@ -103,7 +110,7 @@ class Finished(msgspec.Struct, frozen=True, tag="finished", kw_only=True):
     job: str
     epoch: Epoch
     coordinator: NodeId
-    life: str
+    incarnation: str = msgspec.field(name="life")
     restores: int | None = None
     """The record number of the final checkpoint."""
     ids_after: CheckpointId = CheckpointId(0)

@@ -11,7 +11,7 @@ import anyio
 
 from laminar.admin.client import AdminClient
 from laminar.cli.signals import EXIT_SIGNAL, until_signal
-from laminar.cli.streams import complain, give_up
+from laminar.cli.streams import give_up, print_error
 from laminar.cli.text import one_line
 from laminar.config.secret_file import read_secret
 from laminar.errors import ConfigError, LaminarError
@@ -20,7 +20,7 @@ EXIT_OK: Final = 0
 EXIT_FAILURE: Final = 1
 
 
-def ask(
+def admin_request(
     addr: str, question: Callable[[AdminClient], Awaitable[None]], token_file: str | None = None
 ) -> int:
     """Run ``question`` against the admin server at ``addr``; returns the exit code.
@@ -46,10 +46,10 @@ async def exit_code(work: Callable[[], Awaitable[None]]) -> int:
         give_up(sys.stdout)
         return EXIT_OK
     except OSError as error:
-        complain(f"laminar: cannot write the response: {error.strerror}")
+        print_error(f"laminar: cannot write the response: {error.strerror}")
         give_up(sys.stdout)
         return EXIT_FAILURE
     except LaminarError as error:
-        complain(f"laminar: {one_line(error)}")
+        print_error(f"laminar: {one_line(error)}")
         return EXIT_FAILURE
     return EXIT_OK if stopped_by is None else EXIT_SIGNAL + stopped_by

@@ -6,13 +6,13 @@ from typing import Final, TextIO
 
 from laminar.cli.text import count, duration, plural, rate, size, stage_line
 from laminar.hosting.progress_writer import ProgressWriter
-from laminar.repartition.protocol import Progress
+from laminar.repartition.protocol import WorkerProgress
 from laminar.repartition.summary import Snapshot
 
 LINE_INTERVAL_S: Final = 2.0
 BAR_WIDTH: Final = 24
-WORKERS_SHOWN: Final = 16
-STAGES_SHOWN: Final = 8
+WORKER_LINES_MAX: Final = 16
+STAGE_LINES_MAX: Final = 8
 
 
 class Display:
@@ -94,7 +94,7 @@ def _computed(snapshot: Snapshot) -> str:
 def render(snapshot: Snapshot) -> list[str]:
     """The lines of the bar and of the workers, or of the latest stages of a SQL query."""
     if snapshot.stages:
-        earlier = snapshot.stages[-STAGES_SHOWN:-1]
+        earlier = snapshot.stages[-STAGE_LINES_MAX:-1]
         return [*(f"  {stage_line(stage)}" for stage in earlier), line(snapshot)]
     done = share(snapshot)
     percent = "   –" if done is None else f"{done:4.0%}"
@@ -106,11 +106,11 @@ def render(snapshot: Snapshot) -> list[str]:
     if snapshot.phase != "shuffling":
         head += f"  {snapshot.phase}"
     lines = [head]
-    shown = zip(snapshot.workers[:WORKERS_SHOWN], snapshot.silent_s, strict=False)
-    for number, (worker, silent_s) in enumerate(shown):
+    listed = zip(snapshot.workers[:WORKER_LINES_MAX], snapshot.silent_s, strict=False)
+    for number, (worker, silent_s) in enumerate(listed):
         state = f"unresponsive for {duration(silent_s)}" if silent_s else worker_state(worker)
         lines.append(f"  worker {number}  {state}")
-    hidden = len(snapshot.workers) - WORKERS_SHOWN
+    hidden = len(snapshot.workers) - WORKER_LINES_MAX
     if hidden > 0:
         lines.append(f"  and {plural(hidden, 'more worker')}")
     return lines
@@ -122,7 +122,7 @@ def bar(done: float | None) -> str:
     return "█" * filled + "░" * (BAR_WIDTH - filled)
 
 
-def worker_state(worker: Progress | None) -> str:
+def worker_state(worker: WorkerProgress | None) -> str:
     """A description of one worker's state."""
     if worker is None:
         return "starting"

@@ -25,7 +25,7 @@ from laminar.cli.options import (
     top,
 )
 from laminar.cli.options import map as map_options
-from laminar.cli.streams import complain, open_closed, settle
+from laminar.cli.streams import open_closed, print_error, settle
 from laminar.errors import ConfigError
 from laminar.redaction import without_secrets
 
@@ -102,7 +102,7 @@ def main(argv: Sequence[str] | None = None) -> int:
         code: int = command.run(arguments)
         return code
     except ConfigError as error:
-        complain(f"laminar: {error}")
+        print_error(f"laminar: {error}")
         return EXIT_USAGE
     except KeyboardInterrupt:
         return EXIT_INTERRUPTED

@@ -10,7 +10,7 @@ from laminar.admin.overview import Activity
 from laminar.admin.server import HttpServer
 from laminar.cli.display import Display
 from laminar.cli.signals import EXIT_SIGNAL
-from laminar.cli.streams import complain
+from laminar.cli.streams import print_error
 from laminar.config import AdminConfig
 from laminar.errors import ConfigError, StreamBrokenError
 from laminar.repartition.coordinator.activity import run_activity
@@ -26,25 +26,25 @@ async def with_dashboard(
     Returns the exit code of ``run``. Raises :class:`~laminar.errors.ConfigError` if the address is
     invalid or cannot be bound.
     """
-    shown = Shown(spec, display)
+    dashboard_display = DashboardDisplay(spec, display)
     config = AdminConfig(allow_remote=True)  # a non-loopback address is an explicit choice
-    server = HttpServer(listen, shown.dashboard.table, "the run's progress", config)
+    server = HttpServer(listen, dashboard_display.dashboard.table, "the run's progress", config)
     async with AsyncExitStack() as stack:
         try:
             await stack.enter_async_context(server)
         except StreamBrokenError as error:
             raise ConfigError(f"the dashboard {error}: change --dashboard-listen") from error
-        complain(f"dashboard: http://{server.local_addr}/")
-        code = await run(shown)
-        await shown.end("interrupted" if code > EXIT_SIGNAL else "finished")
+        print_error(f"dashboard: http://{server.local_addr}/")
+        code = await run(dashboard_display)
+        await dashboard_display.end("interrupted" if code > EXIT_SIGNAL else "finished")
     return code
 
 
-class Shown(Display):
+class DashboardDisplay(Display):
     """Shows snapshots on a dashboard, and on another display."""
 
     def __init__(self, spec: JobSpec, display: Display) -> None:
-        self.dashboard = Dashboard(self._look)
+        self.dashboard = Dashboard(self._activity)
         self._spec = spec
         self._display = display
         self._snapshot = Snapshot("starting", 0.0, None, 0, 0, (), (), ())
@@ -73,5 +73,5 @@ class Shown(Display):
         self._outcome = self._outcome or outcome
         await self.dashboard.end()
 
-    def _look(self) -> Activity:
+    def _activity(self) -> Activity:
         return run_activity(self._spec, self._snapshot, self._outcome)

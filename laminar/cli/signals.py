@@ -29,11 +29,11 @@ async def until_signal(
     stopped_by: int | None = None
     stopped_at = 0.0
     # Signals that were ignored at startup, as by nohup or a shell, stay ignored.
-    heeded = [it for it in STOPPING if signal.getsignal(it) != signal.SIG_IGN]
+    handled = [it for it in STOPPING if signal.getsignal(it) != signal.SIG_IGN]
 
     async def watch(scope: anyio.CancelScope) -> None:
         nonlocal stopped_by, stopped_at
-        with anyio.open_signal_receiver(*heeded) as signals:
+        with anyio.open_signal_receiver(*handled) as signals:
             async for number in signals:
                 now = anyio.current_time()
                 if stopped_by is None:

@@ -23,7 +23,7 @@ def open_closed() -> None:
             setattr(sys, name, os.fdopen(descriptor, "w" if descriptor else "r"))
 
 
-def complain(text: str) -> None:
+def print_error(text: str) -> None:
     """Print to standard error without secrets, ignoring write errors."""
     try:
         print(without_secrets(text), file=sys.stderr, flush=True)
@@ -42,6 +42,6 @@ def settle() -> None:
 
 def give_up(stream: TextIO) -> None:
     """Redirect an unwritable stream, and its buffered output, to the null device."""
-    nowhere = os.open(os.devnull, os.O_WRONLY)
-    os.dup2(nowhere, stream.fileno())
-    os.close(nowhere)
+    devnull = os.open(os.devnull, os.O_WRONLY)
+    os.dup2(devnull, stream.fileno())
+    os.close(devnull)

@@ -19,7 +19,7 @@ from typing import Final
 import anyio
 
 STEPS: Final = 8
-"""Steps per ``patience_s`` while the loop is blocked."""
+"""Steps per ``lag_s_max`` while the loop is blocked."""
 
 IDLE_S_MAX: Final = 60.0
 
@@ -33,10 +33,10 @@ class BackupThread:
         step: Callable[[], None],
         clock: Callable[[], float],
         *,
-        patience_s: float,
+        lag_s_max: float,
         busy_timeout_s: float,
     ) -> None:
-        """The loop counts as blocked once it is over ``patience_s`` late; some lag is normal.
+        """The loop counts as blocked once it is over ``lag_s_max`` late; some lag is normal.
 
         ``clock`` must be consistent across threads. Stepping stops after ``busy_timeout_s``.
         """
@@ -44,7 +44,7 @@ class BackupThread:
         """The loop's next wake-up time, set by the loop itself or by :meth:`beat`."""
         self._step = step
         self._clock = clock
-        self._patience_s = patience_s
+        self._lag_s_max = lag_s_max
         self._busy_timeout_s = busy_timeout_s
         self._stop = threading.Event()
         self._thread = threading.Thread(target=self._run, name=name, daemon=True)
@@ -61,15 +61,15 @@ class BackupThread:
     async def beat(self) -> None:
         """Keep advancing :attr:`loop_due` while the loop is responsive."""
         while True:
-            self.loop_due = self._clock() + self._patience_s
-            await anyio.sleep(self._patience_s)
+            self.loop_due = self._clock() + self._lag_s_max
+            await anyio.sleep(self._lag_s_max)
 
     def _run(self) -> None:
-        pause = self._patience_s
+        pause = self._lag_s_max
         while not self._stop.wait(min(pause, IDLE_S_MAX)):
             late = self._clock() - self.loop_due
-            if self._patience_s < late < self._busy_timeout_s:
+            if self._lag_s_max < late < self._busy_timeout_s:
                 self._step()
-                pause = self._patience_s / STEPS
+                pause = self._lag_s_max / STEPS
             else:
-                pause = max(self._patience_s - late, self._patience_s / STEPS)
+                pause = max(self._lag_s_max - late, self._lag_s_max / STEPS)

@@ -23,7 +23,7 @@ class KvWatcher(Watcher[KvEvent]):
 
     def __init__(self, prefix: str) -> None:
         self._prefix = prefix
-        self._told: dict[tuple[NodeId, str], str] = {}
+        self._delivered: dict[tuple[NodeId, str], str] = {}
         self._pending: dict[tuple[NodeId, str], str | None] = {}
         super().__init__(self.take)
 
@@ -31,7 +31,7 @@ class KvWatcher(Watcher[KvEvent]):
         """Note that ``key`` of ``node`` now holds ``value``, or is gone when that is ``None``."""
         if not key.startswith(self._prefix):
             return
-        if self._told.get((node, key)) == value:
+        if self._delivered.get((node, key)) == value:
             self._pending.pop((node, key), None)
         else:
             self._pending[node, key] = value
@@ -44,9 +44,9 @@ class KvWatcher(Watcher[KvEvent]):
         cell = next(iter(self._pending))
         value = self._pending.pop(cell)
         if value is None:
-            del self._told[cell]
+            del self._delivered[cell]
         else:
-            self._told[cell] = value
+            self._delivered[cell] = value
         return KvEvent(*cell, value)
 
 

@@ -18,7 +18,7 @@ from laminar.errors import ConfigError
 from laminar.model import NodeId
 from laminar.security.keyring import Keyring, key_id
 
-TROUBLE_LENGTH_MAX: Final = 200
+ERROR_LENGTH_MAX: Final = 200
 """Keeps a report within one datagram."""
 
 
@@ -32,13 +32,13 @@ class KeyRotation:
         self._node = node
         self._keyring = keyring
         self._reports: dict[NodeId, KeyReport] = {}
-        self._claim, self._stage, self._trouble = Claim(0, 0), Stage.NONE, ""
+        self._claim, self._stage, self._error = Claim(0, 0), Stage.NONE, ""
 
     @property
     def report(self) -> KeyReport:
         """This node's report."""
         ids = self._keyring.ids
-        return KeyReport(self._claim, self._stage, ids[0], ids, self._trouble)
+        return KeyReport(self._claim, self._stage, ids[0], ids, self._error)
 
     @property
     def reports(self) -> dict[NodeId, KeyReport]:
@@ -78,7 +78,7 @@ class KeyRotation:
         if order is None:
             return None
         if order.claim != self._claim:
-            self._claim, self._stage, self._trouble = order.claim, Stage.NONE, ""
+            self._claim, self._stage, self._error = order.claim, Stage.NONE, ""
         if self._stage >= order.stage:
             return None
         if self._stage and (not settled or self.lacking(order, self._stage, members)):
@@ -88,20 +88,20 @@ class KeyRotation:
     def applied(self, saved: Keyring) -> None:
         """Complete the stage whose keys are now durable."""
         self._keyring.replace(saved.keys)
-        self._stage, self._trouble = Stage(self._stage + 1), ""
+        self._stage, self._error = Stage(self._stage + 1), ""
 
     def failed(self, error: ConfigError) -> None:
         """Report why the next stage could not be applied."""
-        self._trouble = ascii(str(error))[1:-1][:TROUBLE_LENGTH_MAX]
+        self._error = ascii(str(error))[1:-1][:ERROR_LENGTH_MAX]
 
     def lacking(
         self, order: KeyOrder, stage: Stage, members: Mapping[NodeId, Member]
     ) -> dict[NodeId, str]:
         """The members that have not reported ``stage``, each with the reason."""
-        excused = {MemberState.LEFT, MemberState.DEAD} if order.skip_dead else {MemberState.LEFT}
+        exempt = {MemberState.LEFT, MemberState.DEAD} if order.skip_dead else {MemberState.LEFT}
         reports, lacking = self.reports, {}
         for node, member in members.items():
-            if member.state in excused:
+            if member.state in exempt:
                 continue
             report = reports.get(node)
             if report is None:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import msgspec
 
-from laminar.consensus.membership import Membership, ReplicaId
+from laminar.consensus.membership import ReplicaId, ReplicaSet
 
 
 class Entry(msgspec.Struct, frozen=True, array_like=True, gc=False):
@@ -13,7 +13,7 @@ class Entry(msgspec.Struct, frozen=True, array_like=True, gc=False):
     index: int
     term: int
     command: bytes = b""
-    membership: Membership | None = None
+    membership: ReplicaSet | None = None
     """The membership in effect from this entry on."""
 
 
@@ -23,11 +23,11 @@ class Snapshot(msgspec.Struct, frozen=True, array_like=True):
     index: int
     term: int
     """The term of entry ``index``."""
-    membership: Membership
+    membership: ReplicaSet
     state: bytes = b""
 
 
-class Saved(msgspec.Struct, frozen=True):
+class PersistentState(msgspec.Struct, frozen=True):
     """The persistent state of a replica."""
 
     snapshot: Snapshot

@@ -23,7 +23,7 @@ from laminar.consensus.messages import (
     SnapshotReply,
     SnapshotRequest,
 )
-from laminar.consensus.progress import Progress, SnapshotTransfer, follow
+from laminar.consensus.progress import ReplicaProgress, SnapshotTransfer, follow
 from laminar.consensus.quorum import majority_reached
 
 
@@ -39,10 +39,10 @@ class Leadership:
         """Start time of the newest round that a majority has acknowledged."""
         self.heartbeat_at = now
         """When the next round is due."""
-        self.progress: dict[ReplicaId, Progress] = {}
+        self.progress: dict[ReplicaId, ReplicaProgress] = {}
         """Replication progress of all replicas, including the leader."""
         self.resigning = False
-        """Whether the leader steps down as soon as there is an :meth:`heir`."""
+        """Whether the leader steps down as soon as there is an :meth:`successor`."""
         self._replica, self._term, self._log, self._config = replica, term, log, config
         self._round = self._last_round = 0
         self._rounds: deque[tuple[int, float]] = deque()
@@ -63,7 +63,7 @@ class Leadership:
         self.resigning, self._last_round = True, self._round + 1
         self.heartbeat_at = -inf
 
-    def heir(self) -> ReplicaId | None:
+    def successor(self) -> ReplicaId | None:
         """Another voter that has the whole log and has replied since :meth:`resign`."""
         for replica in self._log.membership.voters:
             progress = self.progress[replica]
@@ -141,7 +141,7 @@ class Leadership:
                 for message in self._requests_to(progress, commit, now):
                     yield replica, message
 
-    def _requests_to(self, progress: Progress, commit: int, now: float) -> Iterator[Message]:
+    def _requests_to(self, progress: ReplicaProgress, commit: int, now: float) -> Iterator[Message]:
         log, config = self._log, self._config
         if progress.transfer is None and log.term_at(progress.next - 1) is None:
             progress.transfer = SnapshotTransfer(log.snapshot)
@@ -155,15 +155,15 @@ class Leadership:
                     break
                 entries = log.page(first, config.message_bytes_max)
                 progress.sent(entries[-1].index)
-                progress.told = self._round, commit
+                progress.last_sent = self._round, commit
                 term = log.term_at(first - 1) or 0
                 yield AppendRequest(self._term, first - 1, term, commit, self._round, entries)
-        if progress.told != (self._round, commit):
-            asks = progress.told is None or progress.told[0] != self._round
-            progress.told = self._round, commit
+        if progress.last_sent != (self._round, commit):
+            needs_reply = progress.last_sent is None or progress.last_sent[0] != self._round
+            progress.last_sent = self._round, commit
             index = 0 if progress.transfer is not None else progress.next - 1
             term = log.term_at(index) or 0
-            yield AppendRequest(self._term, index, term, commit, self._round if asks else 0)
+            yield AppendRequest(self._term, index, term, commit, self._round if needs_reply else 0)
 
     def _next_part(self, transfer: SnapshotTransfer, now: float) -> SnapshotRequest:
         snapshot = transfer.snapshot

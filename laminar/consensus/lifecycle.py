@@ -15,8 +15,8 @@ from random import Random
 from typing import Final
 
 from laminar.config import ConsensusConfig
-from laminar.consensus.entries import Saved
-from laminar.consensus.membership import CLUSTER_VERSION, Membership, ReplicaId, node_of
+from laminar.consensus.entries import PersistentState
+from laminar.consensus.membership import CLUSTER_VERSION, ReplicaId, ReplicaSet, node_of
 from laminar.consensus.messages import (
     Envelope,
     JoinReply,
@@ -30,7 +30,7 @@ from laminar.consensus.replica import Replica
 from laminar.errors import Backpressure, ConfigError, NotLeaderError, ProtocolError
 from laminar.model import NodeId
 
-ASK_S: Final = 1.0
+JOIN_INTERVAL_S: Final = 1.0
 """Interval between the join requests of a replica that is not a voter."""
 
 
@@ -55,45 +55,49 @@ class Lifecycle:
         """The cluster id; empty until the replica joins one."""
         self.replica: Replica | None = None
         """``None`` until :meth:`start` is called."""
-        self.invitation: JoinReply | None = None
+        self.join_reply: JoinReply | None = None
         """The cluster to join, once known. It must be persisted before :meth:`start`."""
         self.voters = sorted(voters)
         """The nodes that bootstrap a cluster, or can be asked to join it."""
         self._new_cluster = new_cluster
         self._config, self._rng = config, rng
-        self._founders = {node_of(replica): replica}
+        self._bootstrap_peers = {node_of(replica): replica}
         """The replicas known to be waiting for bootstrap, including this one."""
-        self._newcomers: dict[NodeId, ReplicaId] = {}
+        self._applicants: dict[NodeId, ReplicaId] = {}
         """Replicas that have requested to become voters of this cluster."""
         self._supported = {replica: CLUSTER_VERSION}
         """The newest cluster version that each replica supports, as of its last message."""
         self._reported_version = 1
         """The newest cluster version in a peer's log; 0.1.0 omits it from the logs it writes."""
-        self._ask_at = now
+        self._request_at = now
         self._outbox: list[tuple[NodeId, bytes]] = []
 
-    def start(self, cluster: str, saved: Saved, now: float) -> Replica:
+    def start(self, cluster: str, saved: PersistentState, now: float) -> Replica:
         """Start as a replica of ``cluster``, from the persistent state ``saved``."""
-        self.cluster, self.invitation = cluster, None
-        self._ask_at = now + ASK_S
+        self.cluster, self.join_reply = cluster, None
+        self._request_at = now + JOIN_INTERVAL_S
         self.replica = Replica(self.id, saved, self._config, self._rng, now)
         return self.replica
 
     @property
     def wake_at(self) -> float:
         """The deadline for the next :meth:`tick`."""
-        return self._ask_at if self.replica is None else min(self._ask_at, self.replica.wake_at)
+        return (
+            self._request_at
+            if self.replica is None
+            else min(self._request_at, self.replica.wake_at)
+        )
 
     def tick(self, now: float) -> None:
         """Advance the clock to ``now``."""
         if self.replica is not None:
             self.replica.tick(now)
             self._upgrade(self.replica)
-        if now >= self._ask_at:
-            self._ask_at = now + ASK_S
+        if now >= self._request_at:
+            self._request_at = now + JOIN_INTERVAL_S
             if self.replica is None or self.id not in self.replica.log.membership.voters:
                 for node in self._hosts():
-                    self._say(node, None, JoinRequest())
+                    self._send(node, None, JoinRequest())
             self._found()
 
     def receive(self, peer: NodeId, data: bytes, now: float) -> None:
@@ -118,10 +122,10 @@ class Lifecycle:
             raise ProtocolError("recipient", detail, peer=peer)
         self._supported[sender] = envelope.supported_version
         if isinstance(message, JoinRequest):
-            self._asked(sender)
+            self._handle_join_request(sender)
         elif isinstance(message, JoinReply):
             if self.replica is None:
-                self.invitation = message
+                self.join_reply = message
         elif self.replica is None:
             raise ProtocolError("recipient", f"{self.id} has not joined yet", peer=peer)
         elif not envelope.cluster:
@@ -140,14 +144,14 @@ class Lifecycle:
         membership = replica.log.membership
         members = [each for each in membership.replicas if node_of(each) == node]
         if votes and not {*members} & {*membership.voters}:
-            if node not in self._newcomers:
+            if node not in self._applicants:
                 raise ConfigError(
                     f"{node} has not requested to join the voters: run it with a "
                     "`replica_folder`, and `voters` that name a voter of this cluster"
                 )
-            if reason := self._too_old(self._newcomers[node]):
+            if reason := self._too_old(self._applicants[node]):
                 raise ConfigError(reason)
-            replica.admit(self._newcomers[node])
+            replica.admit(self._applicants[node])
         elif votes or not members:
             return replica.commit >= replica.log.membership_index
         elif members == [replica.id] and len(membership.voters) > 1:
@@ -159,7 +163,7 @@ class Lifecycle:
     def send(self, messages: Iterable[tuple[ReplicaId, Message]]) -> None:
         """Encode and queue the replica's ``messages``."""
         for to, message in messages:
-            self._say(node_of(to), to, message)
+            self._send(node_of(to), to, message)
 
     def take_messages(self) -> list[tuple[NodeId, bytes]]:
         """Remove and return the queued messages, with their destination nodes."""
@@ -183,7 +187,7 @@ class Lifecycle:
         version = max(self._common_version(members.replicas), self._reported_version)
         if members.version < version <= self._supported[self.id]:
             with suppress(NotLeaderError, Backpressure):  # retried at the next tick
-                replica.change_membership(Membership(members.voters, members.learners, version))
+                replica.change_membership(ReplicaSet(members.voters, members.learners, version))
 
     def _too_old(self, replica: ReplicaId) -> str:
         """Why ``replica`` must not be elected or promoted; empty if it may be."""
@@ -196,23 +200,23 @@ class Lifecycle:
 
     def _check_candidate(self, replica: Replica, candidate: ReplicaId) -> None:
         if candidate not in replica.log.membership.replicas:
-            self._newcomers[node_of(candidate)] = candidate  # it is unaware of its removal
+            self._applicants[node_of(candidate)] = candidate  # it is unaware of its removal
         if reason := self._too_old(candidate):  # as the leader it would ignore leases
             raise ProtocolError("version", reason, peer=node_of(candidate))
 
-    def _asked(self, sender: ReplicaId) -> None:
+    def _handle_join_request(self, sender: ReplicaId) -> None:
         """Handle a join request from ``sender``."""
         if self.replica is not None:
             reply = JoinReply(self.cluster, self.replica.log.snapshot.membership)
-            self._say(node_of(sender), sender, reply)
-            self._newcomers[node_of(sender)] = sender
+            self._send(node_of(sender), sender, reply)
+            self._applicants[node_of(sender)] = sender
             if node_of(sender) in map(node_of, self.replica.log.membership.replicas):
                 if reason := self._too_old(sender):
                     raise ProtocolError("version", reason, peer=node_of(sender))
                 with suppress(NotLeaderError, Backpressure):  # the sender retries
                     self.replica.admit(sender)
         else:
-            self._founders[node_of(sender)] = sender
+            self._bootstrap_peers[node_of(sender)] = sender
             self._found()
 
     def _hosts(self) -> list[NodeId]:
@@ -222,14 +226,14 @@ class Lifecycle:
 
     def _found(self) -> None:
         """Bootstrap a cluster if this node is the first voter and all voters are waiting."""
-        if self.replica is not None or self.invitation is not None:
+        if self.replica is not None or self.join_reply is not None:
             return
-        if self.voters[:1] == [node_of(self.id)] and self._founders.keys() >= {*self.voters}:
-            voters = tuple(sorted(self._founders[voter] for voter in self.voters))
-            membership = Membership(voters, version=self._common_version(voters))
-            self.invitation = JoinReply(self._new_cluster, membership)
+        if self.voters[:1] == [node_of(self.id)] and self._bootstrap_peers.keys() >= {*self.voters}:
+            voters = tuple(sorted(self._bootstrap_peers[voter] for voter in self.voters))
+            membership = ReplicaSet(voters, version=self._common_version(voters))
+            self.join_reply = JoinReply(self._new_cluster, membership)
 
-    def _say(
+    def _send(
         self, node: NodeId, to: ReplicaId | None, message: Message | JoinRequest | JoinReply
     ) -> None:
         versions = self._supported[self.id], self._version

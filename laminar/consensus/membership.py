@@ -35,7 +35,7 @@ def node_of(replica: ReplicaId) -> NodeId:
     return NodeId(replica.rpartition("@")[0])
 
 
-class Membership(msgspec.Struct, frozen=True, array_like=True):
+class ReplicaSet(msgspec.Struct, frozen=True, array_like=True):
     """The replicas of a log, sorted. Learners receive the log but count towards no quorum."""
 
     voters: tuple[ReplicaId, ...]
@@ -48,19 +48,19 @@ class Membership(msgspec.Struct, frozen=True, array_like=True):
         """Voters and learners."""
         return self.voters + self.learners
 
-    def with_voter(self, replica: ReplicaId) -> Membership:
+    def with_voter(self, replica: ReplicaId) -> ReplicaSet:
         """A copy with ``replica`` as a voter."""
         others = self.without(replica)
-        return Membership(_sorted({*others.voters, replica}), others.learners, self.version)
+        return ReplicaSet(_sorted({*others.voters, replica}), others.learners, self.version)
 
-    def with_learner(self, replica: ReplicaId) -> Membership:
+    def with_learner(self, replica: ReplicaId) -> ReplicaSet:
         """A copy with ``replica`` as a learner."""
         others = self.without(replica)
-        return Membership(others.voters, _sorted({*others.learners, replica}), self.version)
+        return ReplicaSet(others.voters, _sorted({*others.learners, replica}), self.version)
 
-    def without(self, replica: ReplicaId) -> Membership:
+    def without(self, replica: ReplicaId) -> ReplicaSet:
         """A copy without ``replica``."""
-        return Membership(
+        return ReplicaSet(
             tuple(voter for voter in self.voters if voter != replica),
             tuple(learner for learner in self.learners if learner != replica),
             self.version,
@@ -71,7 +71,7 @@ def _sorted(replicas: Iterable[ReplicaId]) -> tuple[ReplicaId, ...]:
     return tuple(sorted(replicas))
 
 
-def check_change(before: Membership, after: Membership) -> None:
+def check_change(before: ReplicaSet, after: ReplicaSet) -> None:
     """Raise :class:`~laminar.errors.ConfigError` unless this is a valid single-server change.
 
     The old and new majorities overlap when at most one voter is added or removed.

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 from laminar.consensus.entries import Entry, Snapshot
-from laminar.consensus.membership import Membership, ReplicaId
+from laminar.consensus.membership import ReplicaId, ReplicaSet
 
 _ENTRY_BYTES = 32
 """Overhead counted per entry, in addition to its command."""
@@ -40,7 +40,7 @@ class MemoryLog:
         return self._entries[-1].term if self._entries else self._before_term
 
     @property
-    def membership(self) -> Membership:
+    def membership(self) -> ReplicaSet:
         """The latest membership, which takes effect as soon as it is appended."""
         return self._memberships[-1][1]
 
@@ -49,7 +49,7 @@ class MemoryLog:
         """The index at which the latest membership took effect."""
         return self._memberships[-1][0]
 
-    def membership_at(self, index: int) -> Membership:
+    def membership_at(self, index: int) -> ReplicaSet:
         """The membership in effect at entry ``index``, which is not before the snapshot."""
         return next(each for since, each in reversed(self._memberships) if since <= index)
 

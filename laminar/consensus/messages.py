@@ -11,7 +11,7 @@ import msgspec
 from msgspec import Meta
 
 from laminar.consensus.entries import Entry
-from laminar.consensus.membership import Membership, ReplicaId
+from laminar.consensus.membership import ReplicaId, ReplicaSet
 from laminar.errors import ProtocolError
 
 Number = Annotated[int, Meta(ge=0)]
@@ -77,7 +77,7 @@ class SnapshotRequest(msgspec.Struct, frozen=True, tag="s", array_like=True, gc=
     term: Number
     index: Number
     index_term: Number
-    membership: Membership
+    membership: ReplicaSet
     size: Number
     """The size of the whole state."""
     offset: Number
@@ -107,7 +107,7 @@ class JoinReply(msgspec.Struct, frozen=True, tag="J", array_like=True, gc=False)
     """The cluster to join, existing or just bootstrapped."""
 
     cluster: str
-    membership: Membership
+    membership: ReplicaSet
     """The initial membership of the joining replica."""
 
 

@@ -1,4 +1,4 @@
-"""``Output``: the actions that a replica asks its driver to perform."""
+"""``ReplicaActions``: the actions that a replica asks its driver to perform."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from laminar.consensus.messages import Message
 
 
 @dataclass(slots=True)
-class Output:
+class ReplicaActions:
     """A batch of actions. They may run concurrently, except where a field says otherwise."""
 
     messages: list[tuple[ReplicaId, Message]]

@@ -1,4 +1,4 @@
-"""``Progress``: the leader's view of a replica's replication progress."""
+"""``ReplicaProgress``: the leader's view of a replica's replication progress."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from dataclasses import dataclass, field
 from math import inf
 
 from laminar.consensus.entries import Snapshot
-from laminar.consensus.membership import Membership, ReplicaId
+from laminar.consensus.membership import ReplicaId, ReplicaSet
 
 
 @dataclass(slots=True)
@@ -29,7 +29,7 @@ class SnapshotTransfer:
 
 
 @dataclass(slots=True)
-class Progress:
+class ReplicaProgress:
     """The replication state of one replica, as tracked by the leader."""
 
     next: int
@@ -38,7 +38,7 @@ class Progress:
     """The highest index known to be durably replicated on it."""
     round: int = 0
     """The newest round that it has acknowledged."""
-    told: tuple[int, int] | None = None
+    last_sent: tuple[int, int] | None = None
     """The newest round and commit index sent to it."""
     probing: bool = False
     """Whether the leader is probing for the match index, and sends no entries until a reply."""
@@ -65,12 +65,14 @@ class Progress:
         """Record a rejected append; its log may still match up to ``index``."""
         start = max(self.match, index) + 1
         if start < self.next:  # otherwise the rejection is stale
-            self.next, self.probing, self.told = start, True, None
+            self.next, self.probing, self.last_sent = start, True, None
             self.in_flight.clear()
 
 
 def follow(
-    progress: Mapping[ReplicaId, Progress], membership: Membership, first: int
-) -> dict[ReplicaId, Progress]:
+    progress: Mapping[ReplicaId, ReplicaProgress], membership: ReplicaSet, first: int
+) -> dict[ReplicaId, ReplicaProgress]:
     """The progress of each replica in ``membership``; new replicas start at index ``first``."""
-    return {replica: progress.get(replica) or Progress(first) for replica in membership.replicas}
+    return {
+        replica: progress.get(replica) or ReplicaProgress(first) for replica in membership.replicas
+    }

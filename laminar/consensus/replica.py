@@ -16,9 +16,9 @@ from math import inf
 from random import Random
 
 from laminar.config import ConsensusConfig
-from laminar.consensus.entries import Entry, Saved, Snapshot, Write
+from laminar.consensus.entries import Entry, PersistentState, Snapshot, Write
 from laminar.consensus.leadership import Leadership
-from laminar.consensus.membership import Membership, ReplicaId, check_change, node_of
+from laminar.consensus.membership import ReplicaId, ReplicaSet, check_change, node_of
 from laminar.consensus.memory_log import MemoryLog
 from laminar.consensus.messages import (
     AppendReply,
@@ -30,7 +30,7 @@ from laminar.consensus.messages import (
     VoteReply,
     VoteRequest,
 )
-from laminar.consensus.output import Output
+from laminar.consensus.output import ReplicaActions
 from laminar.consensus.quorum import count_votes
 from laminar.errors import Backpressure, ConfigError, NotLeaderError, ProtocolError
 
@@ -47,7 +47,12 @@ class Replica:
     """The Raft state machine of ``replica``, started from the persistent state ``saved``."""
 
     def __init__(
-        self, replica: ReplicaId, saved: Saved, config: ConsensusConfig, rng: Random, now: float
+        self,
+        replica: ReplicaId,
+        saved: PersistentState,
+        config: ConsensusConfig,
+        rng: Random,
+        now: float,
     ) -> None:
         self.id = replica
         self.term = saved.term
@@ -78,12 +83,12 @@ class Replica:
         self._held: deque[tuple[int, ReplicaId, Message]] = deque()
         """Promises, and the write that each waits for."""
         self._restore = saved.snapshot if saved.snapshot.index else None
-        self._handed_out = saved.snapshot.index
+        self._emitted = saved.snapshot.index
         self._reads = 0
         self._lost_reads: list[int] = []
 
         # Before the restart it may have followed a leader whose lease is still valid.
-        self._heard_at = now
+        self._leader_contact_at = now
         self._campaign_at = now
         if self.log.membership.voters != (replica,):
             self._restart_timer(now)
@@ -127,8 +132,8 @@ class Replica:
         Raises :class:`~laminar.errors.ProtocolError` if no correct replica could have sent it.
         """
         if message.term > self.term and not _is_trial(message):
-            deposes = isinstance(message, VoteRequest) and not message.handed_over
-            if deposes and self._has_leader(now):
+            is_disruptive = isinstance(message, VoteRequest) and not message.handed_over
+            if is_disruptive and self._has_leader(now):
                 return  # a partitioned or removed replica must not depose an active leader
             self._enter(message.term, now)
         if message.term < self.term:
@@ -138,7 +143,7 @@ class Replica:
         elif isinstance(message, VoteReply):
             self._count(sender, message, now)
         elif isinstance(message, AppendRequest | SnapshotRequest | HandOver):
-            self._obey(sender, message, now)
+            self._follow_leader(sender, message, now)
         elif self.leadership is not None:
             if isinstance(message, AppendReply):
                 self.leadership.answered(sender, message)
@@ -146,7 +151,7 @@ class Replica:
             else:
                 self.leadership.received_part(sender, message)
 
-    def _obey(
+    def _follow_leader(
         self, leader: ReplicaId, message: AppendRequest | SnapshotRequest | HandOver, now: float
     ) -> None:
         if self.leadership is not None or self.leader not in (None, leader):
@@ -189,7 +194,7 @@ class Replica:
             )
         return self._add(command)
 
-    def change_membership(self, membership: Membership) -> Entry:
+    def change_membership(self, membership: ReplicaSet) -> Entry:
         """Append a membership change; see :meth:`propose`.
 
         Raises :class:`~laminar.errors.ConfigError` unless it is a valid single-server change, and
@@ -206,8 +211,8 @@ class Replica:
         leadership.follow_membership()
         return entry
 
-    def admit(self, newcomer: ReplicaId) -> None:
-        """Take the next step towards making ``newcomer`` the voter of its node.
+    def admit(self, applicant: ReplicaId) -> None:
+        """Take the next step towards making ``applicant`` the voter of its node.
 
         It is added as a learner, and then replaces the replica of the node's previous disk. Raises
         what :meth:`change_membership` does.
@@ -216,17 +221,17 @@ class Replica:
         former = [
             replica
             for replica in membership.replicas
-            if replica != newcomer and node_of(replica) == node_of(newcomer)
+            if replica != applicant and node_of(replica) == node_of(applicant)
         ]
-        if newcomer in membership.voters:
+        if applicant in membership.voters:
             return
-        if newcomer not in membership.learners:
-            self.change_membership(membership.with_learner(newcomer))
+        if applicant not in membership.learners:
+            self.change_membership(membership.with_learner(applicant))
         elif former:
-            self._require_caught_up(self._require_leadership(), newcomer)
+            self._require_caught_up(self._require_leadership(), applicant)
             self.change_membership(membership.without(former[0]))
         else:
-            self.change_membership(membership.with_voter(newcomer))
+            self.change_membership(membership.with_voter(applicant))
 
     def hand_over(self) -> None:
         """Transfer leadership to another voter, as soon as one has the whole log.
@@ -270,7 +275,7 @@ class Replica:
 
     # -- outputs --------------------------------------------------------------------------------
 
-    def take(self, now: float) -> Output:
+    def take(self, now: float) -> ReplicaActions:
         """Return the actions accumulated since the last call."""
         if self.leadership is not None:
             self._outbox += self.leadership.requests(self.commit, now)
@@ -279,9 +284,11 @@ class Replica:
         self._promises = []
         self._release(now)
         restore, self._restore = self._restore, None
-        committed = self.log.between(self._handed_out + 1, self.commit)
-        self._handed_out = self.commit
-        output = Output(self._outbox, write, restore, committed, lost_reads=self._lost_reads)
+        committed = self.log.between(self._emitted + 1, self.commit)
+        self._emitted = self.commit
+        output = ReplicaActions(
+            self._outbox, write, restore, committed, lost_reads=self._lost_reads
+        )
         if self.leadership is not None:
             output.reads = self.leadership.take_reads()
         self._outbox, self._lost_reads = [], []
@@ -326,7 +333,7 @@ class Replica:
             self._restart_timer(now)
         self.role, self.leader = Role.FOLLOWER, leader
         if leader is not None:
-            self._heard_at = now
+            self._leader_contact_at = now
             self._restart_timer(now)
 
     def _restart_timer(self, now: float) -> None:
@@ -334,8 +341,10 @@ class Replica:
 
     def _has_leader(self, now: float) -> bool:
         """Whether a leader's lease may still depend on this replica."""
-        heard_at = self._heard_at if self.leadership is None else self.leadership.confirmed_at
-        return now < heard_at + self._config.election_timeout_s
+        contact_at = (
+            self._leader_contact_at if self.leadership is None else self.leadership.confirmed_at
+        )
+        return now < contact_at + self._config.election_timeout_s
 
     def _campaign(self, now: float, *, trial: bool, handed_over: bool = False) -> None:
         """Request votes for the next term; a ``trial`` (pre-vote) does not increment the term."""
@@ -389,7 +398,7 @@ class Replica:
         self.leadership = Leadership(self.id, self.term, self.log, self._config, now)
         self._add()
 
-    def _add(self, command: bytes = b"", membership: Membership | None = None) -> Entry:
+    def _add(self, command: bytes = b"", membership: ReplicaSet | None = None) -> Entry:
         entry = Entry(self.log.last_index + 1, self.term, command, membership)
         self._store(entry)
         self._promise(self.id, AppendReply(self.term, accepted=True, index=entry.index))
@@ -404,8 +413,8 @@ class Replica:
             self.commit = index
         if self.id not in self.log.membership.voters and self.commit >= self.log.membership_index:
             self._follow(None, now)
-        elif self.leadership.resigning and (heir := self.leadership.heir()) is not None:
-            self._outbox.append((heir, HandOver(self.term)))
+        elif self.leadership.resigning and (successor := self.leadership.successor()) is not None:
+            self._outbox.append((successor, HandOver(self.term)))
             self._follow(None, now)
 
     # -- following ------------------------------------------------------------------------------
@@ -454,7 +463,7 @@ class Replica:
         self._incoming = None
         self._restore = Snapshot(index, snapshot.term, snapshot.membership, bytes(state))
         self.log.restore(self._restore)
-        self.commit = self._handed_out = index
+        self.commit = self._emitted = index
         self._unsaved_snapshot = True
         self._promise(leader, AppendReply(self.term, True, index))
 

@@ -12,8 +12,8 @@ from typing import Final, TypeVar
 
 import msgspec
 
-from laminar.consensus.entries import Entry, Saved, Snapshot, Write
-from laminar.consensus.membership import CLUSTER_VERSION, Membership, ReplicaId, node_of, replica_id
+from laminar.consensus.entries import Entry, PersistentState, Snapshot, Write
+from laminar.consensus.membership import CLUSTER_VERSION, ReplicaId, ReplicaSet, node_of, replica_id
 from laminar.consensus.record_format import RecordFormat
 from laminar.errors import ConfigError, CorruptObjectError
 from laminar.formats import check_version
@@ -62,14 +62,14 @@ class ReplicaStorage:
         disk: Disk,
         node: NodeId,
         new_disk: str,
-        check: Callable[[Saved, object], None] | None = None,
+        check: Callable[[PersistentState, object], None] | None = None,
     ) -> None:
-        self.saved: Saved | None = None
+        self.saved: PersistentState | None = None
         """The state loaded at startup; ``None`` until the replica joins a cluster."""
         self._disk, self._check = disk, check
         self._superblock = Superblock(disk)
         self._log = AppendLog(disk, _LOG)
-        with _saying_what_to_do(disk):
+        with _with_remedy(disk):
             content = self._superblock.open(lambda content: FORMAT.check(content, disk))
             if content is not None:
                 self._identity = _decode_identity(content, disk, node)
@@ -95,9 +95,9 @@ class ReplicaStorage:
         """The size of the log on disk."""
         return self._log.bytes
 
-    def join(self, cluster: str, membership: Membership) -> Saved:
+    def join(self, cluster: str, membership: ReplicaSet) -> PersistentState:
         """Persist that the replica has joined ``cluster``, with the initial ``membership``."""
-        self.saved = Saved(Snapshot(0, 0, membership))
+        self.saved = PersistentState(Snapshot(0, 0, membership))
         self._log.create([FORMAT.encode(self.saved.snapshot)])
         self._write_identity(_Identity(self.replica, cluster))
         return self.saved
@@ -132,7 +132,7 @@ class ReplicaStorage:
             self._check(self.saved, self._disk)
 
 
-def read_replica(disk: Disk, node: NodeId) -> Saved | None:
+def read_replica(disk: Disk, node: NodeId) -> PersistentState | None:
     """Read the replica of ``node``, or a copy of it, without modifying it."""
     content = Superblock(disk).read()
     if content is None:
@@ -160,7 +160,7 @@ def _decode_identity(content: bytes, disk: Disk, node: NodeId) -> _Identity:
     return identity
 
 
-def _decode_log(records: list[bytes], disk: Disk, identity: _Identity) -> Saved:
+def _decode_log(records: list[bytes], disk: Disk, identity: _Identity) -> PersistentState:
     first, *others = records
     snapshot = _decode(first, Snapshot, disk)
     commit, entries = snapshot.index, list[Entry]()
@@ -176,7 +176,7 @@ def _decode_log(records: list[bytes], disk: Disk, identity: _Identity) -> Saved:
         raise CorruptObjectError(f"the log in {disk} lacks entries that were committed")
     for membership in filter(None, (snapshot.membership, *(each.membership for each in entries))):
         check_version("cluster", disk, membership.version, CLUSTER_VERSION)
-    return Saved(snapshot, identity.term, identity.vote, commit, tuple(entries))
+    return PersistentState(snapshot, identity.term, identity.vote, commit, tuple(entries))
 
 
 def _decode(data: bytes, kind: type[_T], disk: Disk) -> _T:
@@ -188,7 +188,7 @@ def _decode(data: bytes, kind: type[_T], disk: Disk) -> _T:
 
 
 @contextmanager
-def _saying_what_to_do(disk: Disk) -> Iterator[None]:
+def _with_remedy(disk: Disk) -> Iterator[None]:
     try:
         yield
     except CorruptObjectError as error:

@@ -20,9 +20,9 @@ import anyio.from_thread
 import anyio.to_thread
 
 from laminar.config import ConsensusConfig
-from laminar.consensus.entries import Entry, Saved, Snapshot, Write
+from laminar.consensus.entries import Entry, PersistentState, Snapshot, Write
 from laminar.consensus.lifecycle import Lifecycle
-from laminar.consensus.membership import Membership, node_of
+from laminar.consensus.membership import ReplicaSet, node_of
 from laminar.consensus.replica import Replica
 from laminar.consensus.replica_storage import ReplicaStorage
 from laminar.consensus.state_machine import StateMachine
@@ -86,10 +86,10 @@ class ReplicatedLog:
         send: Callable[[NodeId, bytes], None],
         fail: Callable[[LaminarError], None],
         config: ConsensusConfig | None = None,
-        check: Callable[[Saved, object], None] | None = None,
+        check: Callable[[PersistentState, object], None] | None = None,
     ) -> None:
         self._check = check
-        self._membership: Membership | None = None
+        self._membership: ReplicaSet | None = None
         """The committed membership that was last logged."""
         self._node, self._folder, self._voters = node, folder, tuple(voters)
         self._machine, self._send, self._fail = machine, send, fail
@@ -99,7 +99,7 @@ class ReplicatedLog:
         self._closed = False
         self._gathered = Condition()
         """Notified of new writes and on close."""
-        self._news = anyio.Event()
+        self._updated = anyio.Event()
         self._proposals: dict[int, tuple[int, _Answer[object]]] = {}
         """Pending proposals by index: term and future."""
         self._reads: dict[int, _Answer[None]] = {}
@@ -300,7 +300,7 @@ class ReplicatedLog:
         self._wake()
 
     def _wake(self) -> None:
-        self._news.set()
+        self._updated.set()
 
     async def _run(self, task: Callable[[], object]) -> None:
         try:
@@ -320,10 +320,10 @@ class ReplicatedLog:
     async def _drive(self) -> None:
         lifecycle = self._lifecycle
         while True:
-            self._news = anyio.Event()
+            self._updated = anyio.Event()
             lifecycle.tick(anyio.current_time())
-            if lifecycle.invitation is not None:
-                cluster, membership = lifecycle.invitation.cluster, lifecycle.invitation.membership
+            if lifecycle.join_reply is not None:
+                cluster, membership = lifecycle.join_reply.cluster, lifecycle.join_reply.membership
                 join = self._storage.join
                 saved = await anyio.to_thread.run_sync(join, cluster, membership)
                 lifecycle.start(cluster, saved, anyio.current_time())
@@ -333,7 +333,7 @@ class ReplicatedLog:
             for node, data in lifecycle.take_messages():
                 self._send(node, data)
             with anyio.move_on_after(lifecycle.wake_at - anyio.current_time()):
-                await self._news.wait()
+                await self._updated.wait()
 
     def _take(self, replica: Replica) -> None:
         """Perform the replica's pending actions."""
@@ -384,7 +384,7 @@ class ReplicatedLog:
             lost = NotLeaderError("another leader was elected, and the command was not applied")
             answer.give(result if term == entry.term else lost)
 
-    def _log_membership(self, membership: Membership) -> None:
+    def _log_membership(self, membership: ReplicaSet) -> None:
         before, self._membership = self._membership, membership
         if before is None or before is membership:
             return
@@ -414,9 +414,9 @@ class ReplicatedLog:
     # -- writer thread -----------------------------------------------------------------------------
 
     async def _write(self) -> None:
-        await anyio.to_thread.run_sync(self._save_what_comes, limiter=anyio.CapacityLimiter(1))
+        await anyio.to_thread.run_sync(self._persist_writes, limiter=anyio.CapacityLimiter(1))
 
-    def _save_what_comes(self) -> None:
+    def _persist_writes(self) -> None:
         """Persist the queued writes in batches (group commit) until the log is closed.
 
         A dedicated thread does this because dispatching to a pool is slower than many disks.

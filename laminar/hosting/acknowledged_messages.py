@@ -31,7 +31,7 @@ class AcknowledgedMessages:
         self._kept_bytes = 0
 
     @property
-    def has_room(self) -> bool:
+    def has_capacity(self) -> bool:
         """Whether another message may be sent; a single one always may."""
         return self._kept_bytes < self._bytes_max
 
@@ -47,7 +47,7 @@ class AcknowledgedMessages:
         self._sent += 1
         return self._packet(self._sent - 1, message)
 
-    def again(self) -> list[bytes]:
+    def unacknowledged(self) -> list[bytes]:
         """The packets of all unacknowledged messages, for retransmission."""
         first = self._sent - len(self._kept)
         return [self._packet(first + at, message) for at, message in enumerate(self._kept)]

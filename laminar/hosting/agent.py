@@ -32,16 +32,16 @@ from laminar.hosting.conversation import (
 from laminar.hosting.local import Piecewise, follow, kill, start
 from laminar.hosting.messages import (
     PIECE_BYTES,
-    Complaint,
     EndOfInput,
     Exit,
     Greeting,
     Input,
     LinkCheck,
     Order,
-    Output,
     Start,
     Started,
+    StderrData,
+    StdoutData,
     decode_order,
 )
 from laminar.hosting.network import (
@@ -61,7 +61,7 @@ from laminar.wire.messages import Purpose
 REACH_S: Final = 10.0
 """Timeout for a new agent to connect to the driver, and again to check that link."""
 
-ALONE_MAX_S: Final = 4.0
+DISCONNECTED_MAX_S: Final = 4.0
 """An agent that is disconnected from the driver for this long kills its worker and exits."""
 
 
@@ -104,10 +104,10 @@ async def serve(ticket: Ticket) -> None:
         )
     local, options = NodeId(ticket.agent), NetworkOptions(**ticket.options)
     config = bus_config(ticket.key, options, local)
-    life = Incarnation(time.time_ns())
-    dial = _to_one_process(Dialler(local, life, config, Keyring(config.keys), None).dial)
+    incarnation = Incarnation(time.time_ns())
+    dial = _to_one_process(Dialler(local, incarnation, config, Keyring(config.keys), None).dial)
     reach_s = REACH_S * options.reconnect_timeout_s / RECONNECT_TIMEOUT_S
-    async with Bus(local, life, dial, secrets.SystemRandom(), config) as bus:
+    async with Bus(local, incarnation, dial, secrets.SystemRandom(), config) as bus:
         packets = bus.subscribe(TOPIC)
         bus.join(JOB, ticket.address)
         await _reach(bus, ticket.address, reach_s)
@@ -124,7 +124,7 @@ async def serve(ticket: Ticket) -> None:
                 await conversation.send(
                     Greeting(platform.node(), protocol=WORKER_PROTOCOL, address=host)
                 )
-                lost = await _stay(bus, conversation, config.reconnect_timeout_s)
+                lost = await _wait_for_driver_exit(bus, conversation, config.reconnect_timeout_s)
             tasks.cancel_scope.cancel()
         if not checked.is_set():
             ends = LinkEnds(local, JOB, ticket.address, "TCP", host)
@@ -172,20 +172,25 @@ def _unreachable(why: str) -> PeerUnreachableError:
     )
 
 
-async def _stay(bus: Bus, conversation: Conversation, reconnect_timeout_s: float) -> str | None:
+async def _wait_for_driver_exit(
+    bus: Bus, conversation: Conversation, reconnect_timeout_s: float
+) -> str | None:
     """Wait until the driver is gone; returns the reason, unless it sent a goodbye."""
-    alone_since, why = inf, ""
+    disconnected_since, why = inf, ""
     async with bus.watch_peers() as events:
         while True:
-            with anyio.move_on_at(alone_since + ALONE_MAX_S) as patience:
+            with anyio.move_on_at(disconnected_since + DISCONNECTED_MAX_S) as timeout:
                 event = await anext(events)
                 if event.goodbye:
                     return None
                 if event.connected:
-                    alone_since = inf
+                    disconnected_since = inf
                     continue
-                alone_since, why = min(alone_since, anyio.current_time()), event.reason
-            if patience.cancelled_caught or conversation.is_stuck(reconnect_timeout_s):
+                disconnected_since, why = (
+                    min(disconnected_since, anyio.current_time()),
+                    event.reason,
+                )
+            if timeout.cancelled_caught or conversation.is_stuck(reconnect_timeout_s):
                 return why
 
 
@@ -197,7 +202,7 @@ async def _listen(
     tasks: TaskGroup,
 ) -> None:
     """Execute the driver's orders, running one worker at a time."""
-    worker: _Worker | None = None
+    worker: _RelayedProcess | None = None
     async for _, packet in packets:
         if (message := conversation.receive(packet)) is None:
             continue
@@ -205,22 +210,22 @@ async def _listen(
         if isinstance(order, LinkCheck):
             checked.set()
         elif isinstance(order, Start):
-            worker = _Worker(conversation)
+            worker = _RelayedProcess(conversation)
             tasks.start_soon(worker.run, order, network)
         elif worker is not None:
-            worker.obey(order)
+            worker.apply(order)
 
 
-class _Worker:
+class _RelayedProcess:
     """A worker process whose standard streams are relayed to and from the driver."""
 
     def __init__(self, conversation: Conversation) -> None:
-        self._tell = conversation.send
+        self._send_event = conversation.send
         self._process: Process | None = None
         self._killed = False
         self._send, self._input = anyio.create_memory_object_stream[bytes](inf)
 
-    def obey(self, order: Order) -> None:
+    def apply(self, order: Order) -> None:
         """Apply an input, end-of-input or kill order to the process."""
         if isinstance(order, Input):
             with suppress(anyio.ClosedResourceError, anyio.BrokenResourceError):  # it has exited
@@ -244,10 +249,10 @@ class _Worker:
         if self._killed:
             kill(process)
         try:
-            await self._tell(Started(process.pid))
+            await self._send_event(Started(process.pid))
             async with anyio.create_task_group() as tasks:
                 tasks.start_soon(self._feed, process)
-                code = await follow(process, self._pass_on(Output), self._pass_on(Complaint))
+                code = await follow(process, self._pass_on(StdoutData), self._pass_on(StderrData))
                 tasks.cancel_scope.cancel()
         finally:
             kill(process)
@@ -259,7 +264,7 @@ class _Worker:
     async def _end(self, how: Exit) -> None:
         self._send.close()
         self._input.close()
-        await self._tell(how)
+        await self._send_event(how)
 
     async def _feed(self, process: Process) -> None:
         if process.stdin is not None:
@@ -268,9 +273,9 @@ class _Worker:
                     await process.stdin.send(data)
                 await process.stdin.aclose()
 
-    def _pass_on(self, kind: type[Output] | type[Complaint]) -> Piecewise:
-        async def tell(piece: bytes) -> None:
+    def _pass_on(self, kind: type[StdoutData] | type[StderrData]) -> Piecewise:
+        async def forward(piece: bytes) -> None:
             for begin in range(0, len(piece), PIECE_BYTES):
-                await self._tell(kind(piece[begin : begin + PIECE_BYTES]))
+                await self._send_event(kind(piece[begin : begin + PIECE_BYTES]))
 
-        return tell
+        return forward

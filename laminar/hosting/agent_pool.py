@@ -21,7 +21,7 @@ P = TypeVar("P")
 @dataclass(slots=True)
 class _Agent(Generic[P]):
     process: P | None = None
-    alone_since: float = inf
+    disconnected_since: float = inf
 
 
 class AgentPool(Generic[P]):
@@ -52,7 +52,7 @@ class AgentPool(Generic[P]):
         """Record that ``agent`` was launched and is expected to register."""
         self._launched.add(agent)
 
-    def ask(self, process: P) -> None:
+    def enqueue(self, process: P) -> None:
         """Queue a process until an agent is idle."""
         self._waiting.append(process)
 
@@ -67,12 +67,12 @@ class AgentPool(Generic[P]):
         """Assign queued processes to idle, connected agents."""
         assigned = []
         for name, agent in self._agents.items():
-            if self._waiting and agent.process is None and agent.alone_since == inf:
+            if self._waiting and agent.process is None and agent.disconnected_since == inf:
                 agent.process = self._waiting.popleft()
                 assigned.append((name, agent.process))
         return assigned
 
-    def came(self, name: str) -> None:
+    def register(self, name: str) -> None:
         """Register an agent, which may be one that the cluster started on its own."""
         self._launched.discard(name if name in self._launched else next(iter(self._launched), ""))
         self._agents[name] = _Agent()
@@ -97,16 +97,18 @@ class AgentPool(Generic[P]):
     def connected(self, name: str) -> None:
         """Record that an agent has connected or reconnected."""
         if name in self._agents:
-            self._agents[name].alone_since = inf
+            self._agents[name].disconnected_since = inf
 
     def disconnected(self, name: str, now: float) -> None:
         """Record that the connection to an agent was lost."""
         if name in self._agents:
-            self._agents[name].alone_since = min(now, self._agents[name].alone_since)
+            self._agents[name].disconnected_since = min(now, self._agents[name].disconnected_since)
 
     def lost(self, now: float) -> list[str]:
         """The agents that have been disconnected for at least ``LOST_S``."""
-        return [name for name, agent in self._agents.items() if now >= agent.alone_since + LOST_S]
+        return [
+            name for name, agent in self._agents.items() if now >= agent.disconnected_since + LOST_S
+        ]
 
     def remove(self, name: str) -> P | None:
         """Remove an agent; returns the process that it was running, if any."""

@@ -71,7 +71,7 @@ class Conversation:
 
     async def send(self, message: Order | Event) -> None:
         """Send a message, waiting for buffer space; the message is lost if the peer is gone."""
-        while not (self._messages.has_room or self._closed):
+        while not (self._messages.has_capacity or self._closed):
             await self._acknowledged.wait()
         self._post(self._messages.send(encode(message)))
 
@@ -95,7 +95,7 @@ class Conversation:
             stuck = oldest is not None and oldest == self._messages.oldest
             self._stuck_s = self._stuck_s + REPEAT_S if stuck else 0.0
             if stuck:
-                for packet in self._messages.again():
+                for packet in self._messages.unacknowledged():
                     self._post(packet)
 
     def _post(self, packet: bytes) -> None:

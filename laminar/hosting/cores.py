@@ -46,10 +46,10 @@ def one_per_core(workers: int | None) -> Sizer:
     return lambda cores: WorkerSize(workers or workers_for(cores, 1))
 
 
-def choose_threads(cores: Sequence[int], suits: Callable[[int], bool]) -> int:
-    """About four threads per worker: a number that ``suits`` the job and leaves few cores idle."""
+def choose_threads(cores: Sequence[int], fits: Callable[[int], bool]) -> int:
+    """About four threads per worker: a number that ``fits`` the job and leaves few cores idle."""
     for threads in THREADS_TRIED:
         used = sum(free - free % threads for free in cores)
-        if used and used >= USED_SHARE_MIN * sum(cores) and suits(threads):
+        if used and used >= USED_SHARE_MIN * sum(cores) and fits(threads):
             return threads
     return 1

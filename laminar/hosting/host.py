@@ -68,7 +68,7 @@ class WorkerProcess(ABC):
 
     @abstractmethod
     async def follow(
-        self, said: Callable[[bytes], None], complained: Callable[[str], None] | None = None
+        self, said: Callable[[bytes], None], on_stderr: Callable[[str], None] | None = None
     ) -> int:
         """Forward its lines of standard output and error until it exits; returns the exit code.
 
@@ -100,15 +100,15 @@ class WorkerProcess(ABC):
         last = next((line for line in said if line.startswith(FATAL)), said[-1] if said else "")
         return f"{self.name} {how}" + (f"; last output: {last}" if last else "")
 
-    def _stderr_splitter(self, complained: Callable[[str], None] | None) -> LineSplitter:
-        return LineSplitter(lambda line: self._keep(complained, line), STDERR_LINE_BYTES_MAX + 1)
+    def _stderr_splitter(self, on_stderr: Callable[[str], None] | None) -> LineSplitter:
+        return LineSplitter(lambda line: self._keep(on_stderr, line), STDERR_LINE_BYTES_MAX + 1)
 
-    def _keep(self, complained: Callable[[str], None] | None, line: bytes) -> None:
+    def _keep(self, on_stderr: Callable[[str], None] | None, line: bytes) -> None:
         text = without_secrets(line[:STDERR_LINE_BYTES_MAX].decode(errors="replace")).rstrip()
         text += "…" * (len(line) > STDERR_LINE_BYTES_MAX)
         self._stderr.append(text)
-        if complained is not None:
-            complained(text)
+        if on_stderr is not None:
+            on_stderr(text)
 
 
 class Host(Protocol):

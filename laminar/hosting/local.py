@@ -92,12 +92,12 @@ class ChildProcess(WorkerProcess):
             await self.process.stdin.aclose()
 
     async def follow(
-        self, said: Callable[[bytes], None], complained: Callable[[str], None] | None = None
+        self, on_stdout: Callable[[bytes], None], on_stderr: Callable[[str], None] | None = None
     ) -> int:
-        out, err = LineSplitter(said), self._stderr_splitter(complained)
+        out, err = LineSplitter(on_stdout), self._stderr_splitter(on_stderr)
         code = await follow(self.process, out.feed, err.feed)
         if err.held:
-            self._keep(complained, err.held)
+            self._keep(on_stderr, err.held)
         return code
 
     async def wait(self) -> None:
@@ -141,11 +141,11 @@ async def start(
     return process
 
 
-async def follow(process: Process, said: Piecewise, complained: Piecewise) -> int:
+async def follow(process: Process, on_stdout: Piecewise, on_stderr: Piecewise) -> int:
     """Forward a child's output until it exits; returns its exit code."""
     async with anyio.create_task_group() as tasks:
-        tasks.start_soon(_each_piece, process.stdout, said)
-        tasks.start_soon(_each_piece, process.stderr, complained)
+        tasks.start_soon(_each_piece, process.stdout, on_stdout)
+        tasks.start_soon(_each_piece, process.stderr, on_stderr)
         code = await process.wait()
         # Its own children may have inherited the pipes, and outlive it.
         tasks.cancel_scope.deadline = anyio.current_time() + LAST_WORDS_S

@@ -2,7 +2,7 @@
 
 ::
 
-    agent → job     LinkCheck; Greeting; Output and Complaint, as its process writes them; Exit
+    agent → job     LinkCheck; Greeting; StdoutData and StderrData, as they occur; Exit
     job   → agent   LinkCheck; Start; Input; EndOfInput; Kill
 """
 
@@ -69,13 +69,13 @@ class Started(msgspec.Struct, frozen=True, tag="Started"):
     pid: int
 
 
-class Output(msgspec.Struct, frozen=True, tag="Output"):
+class StdoutData(msgspec.Struct, frozen=True, tag="Output"):
     """Data from the process's standard output."""
 
     data: bytes
 
 
-class Complaint(msgspec.Struct, frozen=True, tag="Complaint"):
+class StderrData(msgspec.Struct, frozen=True, tag="Complaint"):
     """Data from the process's standard error."""
 
     data: bytes
@@ -90,7 +90,7 @@ class Exit(msgspec.Struct, frozen=True, tag="Exit"):
 
 
 Order: TypeAlias = LinkCheck | Start | Input | EndOfInput | Kill
-Event: TypeAlias = LinkCheck | Greeting | Started | Output | Complaint | Exit
+Event: TypeAlias = LinkCheck | Greeting | Started | StdoutData | StderrData | Exit
 
 _ORDERS: Final = msgspec.msgpack.Decoder(Order)
 _EVENTS: Final = msgspec.msgpack.Decoder(Event)

@@ -88,5 +88,5 @@ class ProgressWriter:
 def write_above_progress(text: str) -> None:
     """Write a line to standard error, above any progress that is displayed there."""
     if sys.stderr is not None:
-        showing = (it for it, to in _on_screen.items() if to is sys.stderr and it._screen.lines)
-        (next(showing, None) or ProgressWriter(sys.stderr, math.inf)).event(text)
+        visible = (it for it, to in _on_screen.items() if to is sys.stderr and it._screen.lines)
+        (next(visible, None) or ProgressWriter(sys.stderr, math.inf)).event(text)

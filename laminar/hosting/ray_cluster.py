@@ -22,7 +22,7 @@ from laminar.net.address import format_addr
 from laminar.net.tcp import check_answers
 
 CONNECT_S: Final = 5.0
-ROOM_S: Final = 10.0
+RESERVATION_TIMEOUT_S: Final = 10.0
 """Timeout for reserving resources for all workers."""
 
 
@@ -74,7 +74,7 @@ class RayCluster:
         self._group = placement_group([bundle] * workers, strategy="SPREAD")
         self._places = list(range(workers))
         """The indices of the unused placement group bundles."""
-        if not self._group.wait(ROOM_S):
+        if not self._group.wait(RESERVATION_TIMEOUT_S):
             free = ray.available_resources()
             self.close()
             raise WorkerError(

@@ -58,12 +58,12 @@ from laminar.wire.acceptor import Accepted, Acceptor
 from laminar.wire.dialler import Dialler
 from laminar.wire.messages import Purpose
 
-LOOK_INTERVAL_S: Final = 0.5
+POLL_INTERVAL_S: Final = 0.5
 
 KILL_MAX_S: Final = 10.0
 """An agent that has not killed its worker within this time is declared lost."""
 
-STILLBORN_MAX: Final = 3
+STARTUP_FAILURES_MAX: Final = 3
 """The job fails once this many consecutive agents exit before registering."""
 
 WARNING_EVERY: Final = 10
@@ -130,7 +130,7 @@ class RemoteHost:
         """Why the latest connection of each agent ended."""
         self._gone: set[str] = set()
         """Agents that were declared lost, and may not reconnect."""
-        self._stillborn = 0
+        self._startup_failures = 0
         self._closed = False
         self._one_at_a_time = anyio.CapacityLimiter(1)
 
@@ -162,8 +162,8 @@ class RemoteHost:
         """Serve until the block exits; shielded, so a cancelled block can still kill workers."""
         options = self.network.options
         config = bus_config(self.network.key, options, JOB)
-        ring, life = Keyring(config.keys), Incarnation(time.time_ns())
-        dial = Dialler(JOB, life, config, ring, None).dial
+        ring, incarnation = Keyring(config.keys), Incarnation(time.time_ns())
+        dial = Dialler(JOB, incarnation, config, ring, None).dial
         with anyio.CancelScope(shield=True):
             try:
                 host, listen = await driver_addresses(
@@ -172,7 +172,7 @@ class RemoteHost:
                 self.network = replace(self.network, listen=options.listen(host))
                 async with (
                     Acceptor(JOB, listen, config=config, keyring=ring) as self._acceptor,
-                    Bus(JOB, life, dial, secrets.SystemRandom(), config) as self._bus,
+                    Bus(JOB, incarnation, dial, secrets.SystemRandom(), config) as self._bus,
                     anyio.create_task_group() as self._tasks,
                 ):
                     if self._advertise is not None:
@@ -190,7 +190,7 @@ class RemoteHost:
             finally:
                 for process in self._pool.processes():
                     process.lost("was abandoned when the job ended")
-                await self._ask(self.close)
+                await self._call_cluster(self.close)
 
     def close(self) -> None:
         """Release the cluster's reservations; needed if the block is never entered. Idempotent."""
@@ -206,7 +206,7 @@ class RemoteHost:
             await anyio.sleep_forever()
         order = Start(module, tuple(arguments), os.getcwd())
         process = RemoteProcess(name, order, self._killed)
-        self._pool.ask(process)
+        self._pool.enqueue(process)
         self._assign()
         return process
 
@@ -221,11 +221,11 @@ class RemoteHost:
                 new_agent(), self._address, key, options, tuple(self._cluster.addresses)
             )
             self._pool.launched(ticket.agent)
-            self._tasks.start_soon(self._ask, partial(self._cluster.launch, ticket))
+            self._tasks.start_soon(self._call_cluster, partial(self._cluster.launch, ticket))
 
-    async def _ask(self, question: Callable[[], T]) -> T:
+    async def _call_cluster(self, call: Callable[[], T]) -> T:
         """Call the cluster in a thread, one call at a time."""
-        return await anyio.to_thread.run_sync(question, limiter=self._one_at_a_time)
+        return await anyio.to_thread.run_sync(call, limiter=self._one_at_a_time)
 
     async def _pass_on(self, process: RemoteProcess, conversation: Conversation) -> None:
         with suppress(anyio.ClosedResourceError):  # the process's owner has closed it
@@ -272,11 +272,11 @@ class RemoteHost:
         elif isinstance(event, Greeting):
             self._check_version(event)
             self._machines[agent] = event
-            self._stillborn = 0
-            self._pool.came(agent)
+            self._startup_failures = 0
+            self._pool.register(agent)
             self._assign()
         elif (process := self._pool.process_of(agent)) is not None:
-            process.happened(event, self._machines[agent].host)
+            process.handle_event(event, self._machines[agent].host)
             if isinstance(event, Exit):
                 self._pool.finished(agent)
                 self._assign()
@@ -318,7 +318,7 @@ class RemoteHost:
         timeout_s = self.network.options.reconnect_timeout_s
         warn_at = anyio.current_time() + timeout_s
         while True:
-            ended = await self._ask(self._cluster.ended)
+            ended = await self._call_cluster(self._cluster.ended)
             for agent, why in ended.items():
                 self._remove(agent, why)
             now = anyio.current_time()
@@ -338,7 +338,7 @@ class RemoteHost:
                     f"no worker connected to {self._address} within {self._cluster.start_max_s:g} s"
                     + self._tls_hint()
                 )
-            await anyio.sleep(LOOK_INTERVAL_S)
+            await anyio.sleep(POLL_INTERVAL_S)
 
     def _tls_hint(self) -> str:
         mismatches = self._acceptor.drops["tls" if self.network.options.encryption else "magic"]
@@ -355,8 +355,8 @@ class RemoteHost:
         if process is not None:
             process.lost(f"was lost: its agent on {self._machines[agent].host} {why}")
         elif agent not in self._machines:
-            self._stillborn += 1
-            if self._stillborn >= STILLBORN_MAX:
+            self._startup_failures += 1
+            if self._startup_failures >= STARTUP_FAILURES_MAX:
                 raise WorkerError(f"workers cannot start: {why}{self._tls_hint()}")
             self.on_warning(f"a worker did not start, and is retried: {why}{self._tls_hint()}")
         self._assign()

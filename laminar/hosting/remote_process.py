@@ -12,16 +12,16 @@ from laminar.errors import WorkerError
 from laminar.hosting.host import LineSplitter, WorkerProcess
 from laminar.hosting.messages import (
     PIECE_BYTES,
-    Complaint,
     EndOfInput,
     Event,
     Exit,
     Input,
     Kill,
     Order,
-    Output,
     Start,
     Started,
+    StderrData,
+    StdoutData,
 )
 
 
@@ -34,7 +34,7 @@ class RemoteProcess(WorkerProcess):
         self._on_kill = on_kill
         self._ended = anyio.Event()
         self._order, self.orders = anyio.create_memory_object_stream[Order](inf)
-        self._happened, self._events = anyio.create_memory_object_stream[Event](inf)
+        self._event_sender, self._events = anyio.create_memory_object_stream[Event](inf)
         self._send_order(start)
 
     async def write(self, data: bytes) -> None:
@@ -45,17 +45,17 @@ class RemoteProcess(WorkerProcess):
         self._send_order(EndOfInput())
 
     async def follow(
-        self, said: Callable[[bytes], None], complained: Callable[[str], None] | None = None
+        self, on_stdout: Callable[[bytes], None], on_stderr: Callable[[str], None] | None = None
     ) -> int:
-        out, err = LineSplitter(said), self._stderr_splitter(complained)
+        out, err = LineSplitter(on_stdout), self._stderr_splitter(on_stderr)
         async for event in self._events:
-            if isinstance(event, Output):
+            if isinstance(event, StdoutData):
                 await out.feed(event.data)
-            elif isinstance(event, Complaint):
+            elif isinstance(event, StderrData):
                 await err.feed(event.data)
             elif isinstance(event, Exit):
                 if last := err.held or event.why.encode():
-                    self._keep(complained, last)
+                    self._keep(on_stderr, last)
                 return event.code
         raise WorkerError(f"the output of {self.name} already has a reader")
 
@@ -72,7 +72,7 @@ class RemoteProcess(WorkerProcess):
         self.kill()
         with anyio.CancelScope(shield=True):
             await self._ended.wait()
-        for stream in (self._order, self.orders, self._happened, self._events):
+        for stream in (self._order, self.orders, self._event_sender, self._events):
             stream.close()
 
     def _send_order(self, order: Order) -> None:
@@ -86,7 +86,7 @@ class RemoteProcess(WorkerProcess):
         """Whether the process has exited or was lost."""
         return self._ended.is_set()
 
-    def happened(self, event: Event, host: str) -> None:
+    def handle_event(self, event: Event, host: str) -> None:
         """Handle an event from the process's agent."""
         if self._ended.is_set():
             return
@@ -95,9 +95,9 @@ class RemoteProcess(WorkerProcess):
         elif isinstance(event, Exit):
             self._ended.set()
             self._order.close()
-        self._happened.send_nowait(event)
+        self._event_sender.send_nowait(event)
 
     def lost(self, why: str) -> None:
         """Mark the process as lost; it is reported as killed."""
         self._why = self._why or why
-        self.happened(Exit(-signal.SIGKILL), "")
+        self.handle_event(Exit(-signal.SIGKILL), "")

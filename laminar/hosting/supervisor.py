@@ -69,7 +69,7 @@ class SupervisedWorker:
         self.attempt = attempt
         """The number of failed startup attempts before it was spawned."""
         self.ready_at = math.inf
-        self.heard_at = -math.inf
+        self.last_message_at = -math.inf
         """The times of its first and its latest message."""
         self.exited = False
         self.silent_s = 0.0
@@ -194,7 +194,7 @@ class WorkerSupervisor:
         if target.exited or (source is not None and source.exited and not lost):
             return
         now, near = anyio.current_time(), DRIVER if source is None else source.endpoint
-        if now - target.heard_at <= RESPONSIVE_S:
+        if now - target.last_message_at <= RESPONSIVE_S:
             verdict = self._links.report(near, target.endpoint, now, lost=lost)
         else:  # it is probably dead
             verdict = Verdict.REPLACE if lost else Verdict.WAIT
@@ -231,7 +231,7 @@ class WorkerSupervisor:
                 if not any(other.ready for other in self._running):
                     self._tasks.start_soon(self._wait_for_others, worker)
                 worker.ready_at, self._failed_attempts = anyio.current_time(), 0
-            worker.heard_at, worker.silent_s = anyio.current_time(), 0.0
+            worker.last_message_at, worker.silent_s = anyio.current_time(), 0.0
             self._emit.send_nowait(Message(worker, line))
 
         output = self._running[worker]

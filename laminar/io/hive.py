@@ -88,7 +88,7 @@ def columns_of(files: Sequence[tuple[str, Keys]], rules: Rules = Rules.CURRENT) 
         if [key for key, _ in keys] != wanted:
             raise InputError(
                 f"{first_name} and {name} have different partition columns: "
-                f"{_shown(first)} in the first, {_shown(keys)} in the second"
+                f"{_format_keys(first)} in the first, {_format_keys(keys)} in the second"
             )
     values = [[keys[i][1] for _, keys in files] for i in range(len(wanted))]
     fields = [
@@ -233,5 +233,5 @@ def _is_day(value: str) -> bool:
         return False
 
 
-def _shown(keys: Keys) -> str:
+def _format_keys(keys: Keys) -> str:
     return "/".join(f"{name}=…" for name, _ in keys) or "none"

@@ -18,7 +18,7 @@ def is_uri(name: str) -> bool:
     return _URI.match(name) is not None
 
 
-def shown(place: Path | str) -> str:
+def display_name(place: Path | str) -> str:
     """A location for messages: a URI loses its options and credentials."""
     if isinstance(place, Path):
         return str(place)

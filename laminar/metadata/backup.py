@@ -16,8 +16,8 @@ from hashlib import sha256
 from pathlib import Path
 from typing import Final
 
-from laminar.consensus.entries import Saved, Snapshot
-from laminar.consensus.membership import CLUSTER_VERSION, Membership, replica_id
+from laminar.consensus.entries import PersistentState, Snapshot
+from laminar.consensus.membership import CLUSTER_VERSION, ReplicaSet, replica_id
 from laminar.consensus.replica_storage import FILES, read_replica, replace_replica
 from laminar.errors import ConfigError, CorruptObjectError
 from laminar.formats import check_version
@@ -109,7 +109,7 @@ def recover(folder: Path, node: NodeId, voters: Sequence[NodeId]) -> Recovered:
         return _bootstrap(disk, state, node, voters, str(previous))
 
 
-def _replay(saved: Saved) -> MetadataState:
+def _replay(saved: PersistentState) -> MetadataState:
     """Apply the whole log: the stored commit index lags behind acknowledged writes."""
     state = MetadataState(0)
     if saved.snapshot.state:
@@ -134,6 +134,6 @@ def _bootstrap(
     replica, cluster = replica_id(node, secrets.token_hex(6)), secrets.token_hex(8)
     # The leader replaces these placeholders when their nodes join with empty folders.
     others = tuple(sorted(replica_id(voter, "0") for voter in voters if voter != node))
-    membership = Membership((replica,), others, CLUSTER_VERSION)
+    membership = ReplicaSet((replica,), others, CLUSTER_VERSION)
     replace_replica(disk, replica, cluster, Snapshot(1, 1, membership, state.save()))
     return Recovered(cluster, len(state), state.revision, previous)

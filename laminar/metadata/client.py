@@ -21,7 +21,7 @@ from laminar.errors import (
 )
 from laminar.metadata.commands import Begin, Conflict, Done, End, Grant, Refused, Transaction
 from laminar.metadata.lease_holder import acquire, holding
-from laminar.metadata.messages import Answer, Follow, Get, News, Page, Question, Renew, Scan
+from laminar.metadata.messages import Answer, Changes, Follow, Get, Page, Renew, Request, Scan
 from laminar.metadata.session import Session
 from laminar.metadata.store import (
     NO_CONDITION,
@@ -49,7 +49,7 @@ class Calls(AbstractAsyncContextManager["Calls", None], Protocol):
     def advice(self) -> str:
         """Troubleshooting advice for a request that times out."""
 
-    async def ask(self, question: Question) -> tuple[Answer, bool]:
+    async def call(self, request: Request) -> tuple[Answer, bool]:
         """Return the response, and whether the request was sent only once.
 
         Retries until there is a response, which reflects every write committed before the request.
@@ -83,7 +83,7 @@ class MetadataClient:
     async def get(self, key: str) -> Item | None:
         check_key(key, self._config)
         with answered_within(self._config.request_timeout_s, self._calls):
-            return (await self._ask(Get(key), Page)).items.get(key)
+            return (await self._call(Get(key), Page)).items.get(key)
 
     async def scan(self, prefix: str = "") -> dict[str, Item]:
         check_prefix(prefix, self._config)
@@ -98,8 +98,8 @@ class MetadataClient:
             if revision is None:
                 revision, items = await self._read_all(prefix)
                 return revision, [Update(revision, dict(items), complete=True)]
-            news = await self._ask(Follow(prefix, revision), News)
-            return (None, []) if news.updates is None else (news.revision, news.updates)
+            changes = await self._call(Follow(prefix, revision), Changes)
+            return (None, []) if changes.updates is None else (changes.revision, changes.updates)
 
         with self._watches.open(pull, self._calls.tasks) as watch:
             yield watch
@@ -107,10 +107,10 @@ class MetadataClient:
     async def _read_all(self, prefix: str) -> tuple[int, dict[str, Item]]:
         """Return a revision and a consistent snapshot of the keys at that revision."""
         while True:
-            page = await self._ask(Scan(prefix), Page)
+            page = await self._call(Scan(prefix), Page)
             items, revision = page.items, page.revision
             while page.more:
-                page = await self._ask(Scan(prefix, after=next(reversed(page.items))), Page)
+                page = await self._call(Scan(prefix, after=next(reversed(page.items))), Page)
                 items.update(page.items)
             # Pages may have different revisions; replaying later changes makes them consistent.
             while revision < page.revision:
@@ -123,13 +123,13 @@ class MetadataClient:
 
     async def _catch_up(self, prefix: str, after: int, items: dict[str, Item]) -> int | None:
         """Apply later changes to ``items``; return the new revision, or ``None`` if compacted."""
-        news = await self._ask(Follow(prefix, after, waits=False), News)
-        for update in news.updates or ():
+        changes = await self._call(Follow(prefix, after, waits=False), Changes)
+        for update in changes.updates or ():
             for key, item in update.items.items():
                 items.pop(key, None)
                 if item is not None:
                     items[key] = item
-        return None if news.updates is None else news.revision
+        return None if changes.updates is None else changes.revision
 
     # -- writing ----------------------------------------------------------------------------------
 
@@ -146,7 +146,7 @@ class MetadataClient:
                 with session.transaction() as (number, answered):
                     ids = session.number, number, answered
                     transaction = Transaction(*ids, dict(changes), dict(when), lease)
-                    result, once = await self._calls.ask(transaction)
+                    result, once = await self._calls.call(transaction)
                 if result != Refused("session"):
                     return self._revision(result, when)
                 self._session = None
@@ -160,7 +160,7 @@ class MetadataClient:
         """Return this node's session, opening one if needed."""
         async with self._beginning:
             if self._session is None:
-                began = await self._ask(Begin(time.time_ns() // 1_000), Done)
+                began = await self._call(Begin(time.time_ns() // 1_000), Done)
                 self._session = Session(began.number)
             return self._session
 
@@ -184,14 +184,14 @@ class MetadataClient:
         check_duration(duration_s)
 
         async def grant() -> LeaseId:
-            return LeaseId((await self._ask(Grant(duration_s), Done)).number)
+            return LeaseId((await self._call(Grant(duration_s), Done)).number)
 
         async def renew(lease: LeaseId) -> bool:
-            answer, _ = await self._calls.ask(Renew(lease))
+            answer, _ = await self._calls.call(Renew(lease))
             return answer != Refused("lease")
 
         async def end(lease: LeaseId) -> None:
-            await self._ask(End((lease,)), Done)
+            await self._call(End((lease,)), Done)
 
         with answered_within(self._config.request_timeout_s, self._calls):
             lease, since = await acquire(duration_s, grant, renew)
@@ -201,8 +201,8 @@ class MetadataClient:
 
     # -- requests ---------------------------------------------------------------------------------
 
-    async def _ask(self, question: Question, kind: type[_T]) -> _T:
-        answer, _ = await self._calls.ask(question)
+    async def _call(self, request: Request, kind: type[_T]) -> _T:
+        answer, _ = await self._calls.call(request)
         return checked(answer, kind)
 
 

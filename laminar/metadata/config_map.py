@@ -83,12 +83,12 @@ class ConfigMap:
     async def read(self) -> Held:
         """Read the ConfigMap, creating it if it does not exist."""
         path = f"{self._path}/{self._config.config_map}"
-        async with self._asking("GET", path, missing=True) as response:
+        async with self._request("GET", path, missing=True) as response:
             if response.status != 404:
                 return _held(await response.read())
         metadata = {"name": self._config.config_map, "namespace": self._namespace}
         new = {"apiVersion": "v1", "kind": "ConfigMap", "metadata": metadata}
-        async with self._asking("POST", self._path, new) as response:
+        async with self._request("POST", self._path, new) as response:
             if response.status == 409:  # another client created it concurrently
                 return await self.read()
             return _held(await response.read())
@@ -97,7 +97,7 @@ class ConfigMap:
         """Write ``data``; return ``None`` if the object has changed since ``held`` was read."""
         content = {**held.whole, "binaryData": {_KEY: b64encode(data).decode()}}
         path = f"{self._path}/{self._config.config_map}"
-        async with self._asking("PUT", path, content) as response:
+        async with self._request("PUT", path, content) as response:
             return None if response.status == 409 else _held(await response.read())
 
     async def watch(self, version: str) -> AsyncIterator[Held]:
@@ -111,14 +111,14 @@ class ConfigMap:
             "resourceVersion": version,
             "timeoutSeconds": str(_WATCH_S),
         }
-        async with self._asking("GET", self._path, parameters=parameters) as response:
+        async with self._request("GET", self._path, parameters=parameters) as response:
             while line := await response.content.readline():
                 if b'"ERROR"' in line[:20] or b'"DELETED"' in line[:20]:
                     return
                 yield _held(line)
 
     @asynccontextmanager
-    async def _asking(
+    async def _request(
         self,
         method: str,
         path: str,

@@ -154,13 +154,13 @@ class EtcdMetadata:
                 if position is None:
                     position, found = await self._read_all(prefix)
                     return position, [Update(position[1], dict(found), complete=True)]
-                told = await self._follow(prefix, position)
+                response = await self._follow(prefix, position)
                 failures = 0
             except KvUnavailableError:
                 await self._client.pause(failures)
                 failures += 1
                 return position, []
-            return told
+            return response
 
         with self._watches.open(pull, self._tasks) as watch:
             yield watch
@@ -174,10 +174,10 @@ class EtcdMetadata:
         idle_s = self._etcd.watch_idle_s
         async with self._client.stream("watch", {"create_request": request}, idle_s) as messages:
             async for message in messages:
-                told = result(message)
-                if told.get("canceled") or header(told)[0] != store:
+                response = result(message)
+                if response.get("canceled") or header(response)[0] != store:
                     return None, []
-                if told.get("created") and header(told)[1] < revision:
+                if response.get("created") and header(response)[1] < revision:
                     return None, []  # etcd has lost revisions that it had reported
                 if found := updates(self._layout, message):
                     return (store, found[-1].revision), found

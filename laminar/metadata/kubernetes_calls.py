@@ -29,7 +29,7 @@ from laminar.errors import ConfigError, LaminarError, MetadataUnavailableError
 from laminar.metadata.commands import Done, End, Refused, Result, Transaction, encode_command
 from laminar.metadata.config_map import FULL_ADVICE, ConfigMap, Held
 from laminar.metadata.lease_clock import TICK_S, LeaseClock
-from laminar.metadata.messages import Answer, Follow, Get, Question, Renew, Scan
+from laminar.metadata.messages import Answer, Follow, Get, Renew, Request, Scan
 from laminar.metadata.state import SNAPSHOT_FORMAT, MetadataState
 from laminar.metadata.state_reader import StateReader
 from laminar.net.tasks import leave
@@ -95,12 +95,12 @@ class KubernetesCalls:
         self.tasks.cancel_scope.cancel()
         await leave(self._stack, exc)
 
-    async def ask(self, question: Question) -> tuple[Answer, bool]:
+    async def call(self, request: Request) -> tuple[Answer, bool]:
         """See :class:`~laminar.metadata.client.Calls`."""
         once = True
         for attempt in count():
             try:
-                answer = await self._answer(question)
+                answer = await self._answer(request)
                 if answer is not None:
                     return answer, once
                 self.advice = "writes to its ConfigMap keep conflicting"
@@ -111,23 +111,23 @@ class KubernetesCalls:
             await anyio.sleep(backoff_s(attempt, *_PAUSE_S, self._rng))
         raise MetadataUnavailableError("unreachable")
 
-    async def _answer(self, question: Question) -> Answer | None:
+    async def _answer(self, request: Request) -> Answer | None:
         """Make one attempt; return ``None`` on a write conflict."""
-        if isinstance(question, Follow):
-            return await self._reader.answer(question)
+        if isinstance(request, Follow):
+            return await self._reader.answer(request)
         held, content = await self._read()
-        if isinstance(question, Get | Scan):
-            return await self._reader.answer(question)
+        if isinstance(request, Get | Scan):
+            return await self._reader.answer(request)
         state = _copy(content.state)
-        if isinstance(question, Renew):
-            if question.lease not in state.leases:
+        if isinstance(request, Renew):
+            if request.lease not in state.leases:
                 return Refused("lease")
-            signs = {**content.signs, question.lease: content.signs.get(question.lease, 0) + 1}
+            signs = {**content.signs, request.lease: content.signs.get(request.lease, 0) + 1}
             content = msgspec.structs.replace(content, signs=signs)
             return Done() if await self._write(held, content, state) else None
-        if isinstance(question, Transaction):
-            question = msgspec.structs.replace(question, bytes_max=self._bytes_max)
-        result: Result = state.apply(encode_command(question))
+        if isinstance(request, Transaction):
+            request = msgspec.structs.replace(request, bytes_max=self._bytes_max)
+        result: Result = state.apply(encode_command(request))
         if result == Refused("full") and self._bytes_max == BYTES_MAX:
             raise ConfigError(
                 f"the metadata store is full ({self._object} holds {state.bytes:,} of "

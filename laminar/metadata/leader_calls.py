@@ -18,13 +18,13 @@ from laminar.errors import Backpressure, ClosedError, PeerUnreachableError, Prot
 from laminar.metadata.messages import (
     Answer,
     Follow,
-    LeaderQuestion,
+    LeaderRequest,
     NotLeading,
     Renew,
     decode_answer,
     encode,
 )
-from laminar.metadata.server import ANSWERS, QUESTIONS
+from laminar.metadata.server import ANSWERS, REQUESTS
 from laminar.metadata.state_reader import FOLLOW_S
 from laminar.model import NodeId
 from laminar.net.tasks import leave
@@ -41,7 +41,7 @@ _PAUSE_S: Final = 0.01, 0.2
 _log = logging.getLogger(__name__)
 
 
-class _Asked:
+class _PendingRequest:
     """A pending request, last sent to ``peer``. A response to any of its attempts is accepted."""
 
     def __init__(self, peer: NodeId) -> None:
@@ -70,7 +70,7 @@ class LeaderCalls:
         """The leader, if known."""
         self._numbers = count(rng.getrandbits(32))
         """Request ids. They start at random, so that they differ between incarnations."""
-        self._asked: dict[int, _Asked] = {}
+        self._pending: dict[int, _PendingRequest] = {}
         self._stack = AsyncExitStack()
         self._closed = False
 
@@ -82,18 +82,18 @@ class LeaderCalls:
 
     async def __aexit__(self, _: object, exc: BaseException | None, __: object) -> None:
         self._closed = True
-        for asked in self._asked.values():
-            asked.give(asked.peer, None)
+        for pending in self._pending.values():
+            pending.give(pending.peer, None)
         self.tasks.cancel_scope.cancel()
         await leave(self._stack, exc)
 
-    async def ask(self, question: LeaderQuestion) -> tuple[Answer, bool]:
+    async def call(self, request: LeaderRequest) -> tuple[Answer, bool]:
         """See :class:`~laminar.metadata.client.Calls`. It waits while there is no leader."""
-        patience_s = _RENEWAL_ATTEMPT_S if isinstance(question, Renew) else _ATTEMPT_S
-        if isinstance(question, Follow) and question.waits:
-            patience_s += FOLLOW_S
+        timeout_s = _RENEWAL_ATTEMPT_S if isinstance(request, Renew) else _ATTEMPT_S
+        if isinstance(request, Follow) and request.waits:
+            timeout_s += FOLLOW_S
         number = next(self._numbers)
-        asked = self._asked[number] = _Asked(self._voters[0])
+        pending = self._pending[number] = _PendingRequest(self._voters[0])
         silent: NodeId | None = None
         try:
             for attempt in count():
@@ -101,16 +101,16 @@ class LeaderCalls:
                     raise ClosedError(
                         "the metadata store must be used inside its node's `async with` block"
                     )
-                if not asked.over.is_set():
+                if not pending.over.is_set():
                     # A second timeout on a frozen leader could cost the caller its lease.
                     voters = [each for each in self._voters if each != silent] or self._voters
-                    asked.peer = self._leader or voters[attempt % len(voters)]
-                    self._send(number, question, asked)
-                    with anyio.move_on_after(patience_s):
-                        await asked.over.wait()
-                peer, answer = asked.peer, asked.answer
+                    pending.peer = self._leader or voters[attempt % len(voters)]
+                    self._send(number, request, pending)
+                    with anyio.move_on_after(timeout_s):
+                        await pending.over.wait()
+                peer, answer = pending.peer, pending.answer
                 silent = peer if answer is None else None
-                asked.answer, asked.over = None, anyio.Event()
+                pending.answer, pending.over = None, anyio.Event()
                 if answer is not None and not isinstance(answer, NotLeading):
                     self._leader = peer
                     return answer, attempt == 0
@@ -118,14 +118,14 @@ class LeaderCalls:
                 if attempt or self._leader is None:
                     await anyio.sleep(backoff_s(attempt, *_PAUSE_S, self._rng))
         finally:
-            del self._asked[number]
+            del self._pending[number]
         raise ClosedError("unreachable")
 
-    def _send(self, number: int, question: LeaderQuestion, asked: _Asked) -> None:
+    def _send(self, number: int, request: LeaderRequest, pending: _PendingRequest) -> None:
         try:
-            self._bus.try_send(asked.peer, QUESTIONS, encode(number, question))
+            self._bus.try_send(pending.peer, REQUESTS, encode(number, request))
         except (Backpressure, PeerUnreachableError):
-            asked.give(asked.peer, None)
+            pending.give(pending.peer, None)
 
     async def _listen(self) -> None:
         async for peer, payload in self._bus.subscribe(ANSWERS):
@@ -134,14 +134,14 @@ class LeaderCalls:
             except ProtocolError as error:
                 _log.warning("rejected a metadata response: %s", error)
                 continue
-            if number in self._asked:
-                self._asked[number].give(peer, answer)
+            if number in self._pending:
+                self._pending[number].give(peer, answer)
 
     async def _follow_connections(self) -> None:
         """Fail an attempt as soon as its connection closes."""
         async with self._bus.watch_peers() as events:
             async for event in events:
                 if not event.connected:
-                    for asked in self._asked.values():
-                        if asked.peer == event.peer and not asked.over.is_set():
-                            asked.give(event.peer, None)
+                    for pending in self._pending.values():
+                        if pending.peer == event.peer and not pending.over.is_set():
+                            pending.give(event.peer, None)

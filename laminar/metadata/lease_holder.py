@@ -56,16 +56,16 @@ async def holding(
     """
     block, renewals = anyio.CancelScope(deadline=since + duration_s), anyio.CancelScope()
 
-    async def keep(asked_at: float) -> None:
+    async def keep(requested_at: float) -> None:
         with renewals:
             while not block.cancel_called:
-                await anyio.sleep_until(asked_at + duration_s / RENEWALS_PER_LEASE)
-                asked_at = anyio.current_time()
+                await anyio.sleep_until(requested_at + duration_s / RENEWALS_PER_LEASE)
+                requested_at = anyio.current_time()
                 try:
                     if not await renew(lease):
                         block.cancel()
                         return
-                    block.deadline = asked_at + duration_s
+                    block.deadline = requested_at + duration_s
                 except LaminarError as error:
                     _log.warning("cannot renew a lease: %s", error)
 

@@ -46,7 +46,7 @@ class Follow(msgspec.Struct, frozen=True, tag="F", array_like=True, gc=False):
     waits: bool = True
 
 
-class News(msgspec.Struct, frozen=True, tag="N", array_like=True, gc=False):
+class Changes(msgspec.Struct, frozen=True, tag="N", array_like=True, gc=False):
     """The changes up to ``revision``."""
 
     revision: int
@@ -60,7 +60,7 @@ class Renew(msgspec.Struct, frozen=True, tag="r", array_like=True, gc=False):
     lease: int
 
 
-class AskStatus(msgspec.Struct, frozen=True, tag="Q", array_like=True, gc=False):
+class GetStatus(msgspec.Struct, frozen=True, tag="Q", array_like=True, gc=False):
     """Asks for the leader's view of the voters."""
 
 
@@ -77,32 +77,32 @@ class NotLeading(msgspec.Struct, frozen=True, tag="L", array_like=True, gc=False
     leader: NodeId | None
 
 
-Question: TypeAlias = Get | Scan | Follow | Renew | Begin | Transaction | Grant | End
-LeaderQuestion: TypeAlias = Question | AskStatus | SetVoter
-Answer: TypeAlias = Page | News | Done | Conflict | Refused | NotLeading | ConsensusStatistics
+Request: TypeAlias = Get | Scan | Follow | Renew | Begin | Transaction | Grant | End
+LeaderRequest: TypeAlias = Request | GetStatus | SetVoter
+Answer: TypeAlias = Page | Changes | Done | Conflict | Refused | NotLeading | ConsensusStatistics
 
 _T = TypeVar("_T")
 
 _encoder = msgspec.msgpack.Encoder()
-_questions = msgspec.msgpack.Decoder(tuple[int, LeaderQuestion])
+_requests = msgspec.msgpack.Decoder(tuple[int, LeaderRequest])
 _answers = msgspec.msgpack.Decoder(tuple[int, Answer])
 
 
-def encode(number: int, message: LeaderQuestion | Answer) -> bytes:
+def encode(number: int, message: LeaderRequest | Answer) -> bytes:
     """Encode as MessagePack. A response carries the ``number`` of its request."""
     return _encoder.encode((number, message))
 
 
-def decode_question(peer: str, data: bytes) -> tuple[int, LeaderQuestion]:
+def decode_request(peer: str, data: bytes) -> tuple[int, LeaderRequest]:
     """The inverse of :func:`encode`.
 
     Raises :class:`~laminar.errors.ProtocolError` for anything else.
     """
-    return _decode(peer, data, _questions)
+    return _decode(peer, data, _requests)
 
 
 def decode_answer(peer: str, data: bytes) -> tuple[int, Answer]:
-    """Like :func:`decode_question`, for a response."""
+    """Like :func:`decode_request`, for a response."""
     return _decode(peer, data, _answers)
 
 

@@ -25,22 +25,22 @@ from laminar.metadata.commands import Done, End, Refused, Result, Transaction, e
 from laminar.metadata.lease_clock import TICK_S, LeaseClock
 from laminar.metadata.messages import (
     Answer,
-    AskStatus,
     Follow,
     Get,
-    LeaderQuestion,
+    GetStatus,
+    LeaderRequest,
     NotLeading,
     Renew,
     Scan,
     SetVoter,
-    decode_question,
+    decode_request,
     encode,
 )
 from laminar.metadata.state import MetadataState
 from laminar.metadata.state_reader import FOLLOW_S, StateReader
 from laminar.model import NodeId
 
-QUESTIONS: Final = "metadata"
+REQUESTS: Final = "metadata"
 ANSWERS: Final = "metadata.answers"
 """Topics of the bus."""
 
@@ -86,17 +86,17 @@ class MetadataServer:
         """Serve requests from ``bus`` until cancelled."""
         async with anyio.create_task_group() as tasks:
             tasks.start_soon(self._end_leases, log)
-            async for peer, payload in bus.subscribe(QUESTIONS):
+            async for peer, payload in bus.subscribe(REQUESTS):
                 if self._answering < self._config.requests_max:  # otherwise the client retries
                     self._answering += 1
                     tasks.start_soon(self._serve, log, bus, peer, payload)
 
     async def _serve(self, log: ReplicatedLog, bus: Bus, peer: NodeId, payload: bytes) -> None:
         try:
-            number, question = decode_question(peer, payload)
+            number, request = decode_request(peer, payload)
             with anyio.move_on_after(self._config.request_timeout_s + FOLLOW_S):
                 try:
-                    answer = await self._answer(log, question, bus.is_connected)
+                    answer = await self._answer(log, request, bus.is_connected)
                 except NotLeaderError as error:
                     answer = NotLeading(None if error.leader is None else NodeId(error.leader))
                 except ConfigError as error:  # the client has different limits
@@ -113,25 +113,25 @@ class MetadataServer:
             self._answering -= 1
 
     async def _answer(
-        self, log: ReplicatedLog, question: LeaderQuestion, is_connected: Callable[[NodeId], bool]
+        self, log: ReplicatedLog, request: LeaderRequest, is_connected: Callable[[NodeId], bool]
     ) -> Answer:
-        if isinstance(question, AskStatus):
+        if isinstance(request, GetStatus):
             await log.read()
             return log.statistics(is_connected)
-        if isinstance(question, SetVoter):
+        if isinstance(request, SetVoter):
             try:
-                await log.set_voter(question.node, votes=question.votes, is_connected=is_connected)
+                await log.set_voter(request.node, votes=request.votes, is_connected=is_connected)
             except ConfigError as error:
                 return Refused(str(error))
             return Done()
-        if isinstance(question, Get | Scan | Follow | Renew):
+        if isinstance(request, Get | Scan | Follow | Renew):
             await log.read()
-            if isinstance(question, Renew):
-                return self._renew(question.lease)
-            return await self._reader.answer(question)
-        if isinstance(question, Transaction):
-            question = msgspec.structs.replace(question, bytes_max=self._config.bytes_max)
-        result: Result = await log.propose(encode_command(question))  # type: ignore[assignment]
+            if isinstance(request, Renew):
+                return self._renew(request.lease)
+            return await self._reader.answer(request)
+        if isinstance(request, Transaction):
+            request = msgspec.structs.replace(request, bytes_max=self._config.bytes_max)
+        result: Result = await log.propose(encode_command(request))  # type: ignore[assignment]
         return result
 
     def _renew(self, lease: int) -> Answer:

@@ -13,7 +13,7 @@ from typing import Final
 
 import msgspec
 
-from laminar.consensus.entries import Saved
+from laminar.consensus.entries import PersistentState
 from laminar.consensus.record_format import RecordFormat
 from laminar.metadata.commands import (
     COMMAND_FORMAT,
@@ -43,7 +43,7 @@ class _Session(msgspec.Struct, array_like=True):
     """Results of the transactions after ``answered``."""
 
 
-class _Saved(msgspec.Struct, frozen=True, array_like=True):
+class _Snapshot(msgspec.Struct, frozen=True, array_like=True):
     """A snapshot. The first three are columns."""
 
     keys: list[str]
@@ -61,9 +61,9 @@ class MetadataState:
 
     def __init__(self, history_bytes_max: int, sessions_max: int = SESSIONS_MAX) -> None:
         self._history_bytes_max, self._sessions_max = history_bytes_max, sessions_max
-        self._restore(_Saved([], [], [], 0, 0, {}, {}, []))
+        self._restore(_Snapshot([], [], [], 0, 0, {}, {}, []))
 
-    def _restore(self, saved: _Saved) -> None:
+    def _restore(self, saved: _Snapshot) -> None:
         self.revision = saved.revision
         """The revision of the last transaction that changed a key."""
         self.leases = saved.leases
@@ -147,7 +147,7 @@ class MetadataState:
         """See :class:`~laminar.consensus.state_machine.StateMachine`."""
         items = [self._items[key] for key in self._keys]
         return SNAPSHOT_FORMAT.encode(
-            _Saved(
+            _Snapshot(
                 self._keys,
                 [item.value for item in items],
                 [item.revision for item in items],
@@ -162,7 +162,7 @@ class MetadataState:
     def load(self, state: bytes) -> None:
         """See :class:`~laminar.consensus.state_machine.StateMachine`."""
         SNAPSHOT_FORMAT.check(state, "the metadata store")
-        self._restore(msgspec.msgpack.decode(state, type=_Saved))
+        self._restore(msgspec.msgpack.decode(state, type=_Snapshot))
 
     # -- reading ----------------------------------------------------------------------------------
 
@@ -271,7 +271,7 @@ class MetadataState:
             self._forgotten = forgotten.revision
 
 
-def check_formats(saved: Saved, where: object) -> None:
+def check_formats(saved: PersistentState, where: object) -> None:
     """Raise :class:`~laminar.errors.NewerFormatError` unless this release can apply the log."""
     if saved.snapshot.state:
         SNAPSHOT_FORMAT.check(saved.snapshot.state, where)

@@ -9,7 +9,7 @@ from typing import Final
 
 import anyio
 
-from laminar.metadata.messages import Follow, Get, News, Page, Scan
+from laminar.metadata.messages import Changes, Follow, Get, Page, Scan
 from laminar.metadata.state import MetadataState
 from laminar.metadata.store import Item
 
@@ -28,48 +28,48 @@ class StateReader:
 
     def __init__(self, state: MetadataState) -> None:
         self._state = state
-        self._news: anyio.Event | None = None
+        self._updated: anyio.Event | None = None
 
     def changed(self) -> None:
         """Wake the pending long polls."""
-        if self._news is not None:
-            self._news.set()
-            self._news = None
+        if self._updated is not None:
+            self._updated.set()
+            self._updated = None
 
-    async def answer(self, question: Get | Scan | Follow) -> Page | News:
+    async def answer(self, request: Get | Scan | Follow) -> Page | Changes:
         """Serve a read, or wait for changes to serve a long poll."""
         state = self._state
-        if isinstance(question, Get):
-            item = state.get(question.key)
-            return Page(state.revision, {} if item is None else {question.key: item})
-        if isinstance(question, Scan):
-            return self._page(question)
-        with anyio.move_on_after(FOLLOW_S * question.waits):
-            while state.updates(question.prefix, question.after) == []:
-                self._news = self._news or anyio.Event()
-                await self._news.wait()
-        return self._recent(question)
+        if isinstance(request, Get):
+            item = state.get(request.key)
+            return Page(state.revision, {} if item is None else {request.key: item})
+        if isinstance(request, Scan):
+            return self._page(request)
+        with anyio.move_on_after(FOLLOW_S * request.waits):
+            while state.updates(request.prefix, request.after) == []:
+                self._updated = self._updated or anyio.Event()
+                await self._updated.wait()
+        return self._recent(request)
 
-    def _page(self, question: Scan) -> Page:
+    def _page(self, request: Scan) -> Page:
         items: dict[str, Item] = {}
         size = 0
-        for key, item in self._state.items(question.prefix, question.after):
+        for key, item in self._state.items(request.prefix, request.after):
             if size > _ANSWER_BYTES:
                 return Page(self._state.revision, items, more=True)
             items[key] = item
             size += _size(key, item)
         return Page(self._state.revision, items)
 
-    def _recent(self, question: Follow) -> News:
-        updates = self._state.updates(question.prefix, question.after)
+    def _recent(self, request: Follow) -> Changes:
+        updates = self._state.updates(request.prefix, request.after)
         if updates is None:
-            return News(self._state.revision, None)
+            return Changes(self._state.revision, None)
         size = 0
         for count, update in enumerate(updates):
             if size > _ANSWER_BYTES:
-                return News(updates[count - 1].revision, updates[:count])
+                return Changes(updates[count - 1].revision, updates[:count])
             size += sum(_size(key, item) for key, item in update.items.items())
-        return News(self._state.revision, updates)
+        return Changes(self._state.revision, updates)
 
 
 def _size(key: str, item: Item | None) -> int:

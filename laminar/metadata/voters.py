@@ -8,7 +8,7 @@ from laminar.metadata.backup import encode_backup
 from laminar.metadata.client import answered_within, checked
 from laminar.metadata.commands import Done, Refused
 from laminar.metadata.leader_calls import LeaderCalls
-from laminar.metadata.messages import AskStatus, Get, Page, SetVoter
+from laminar.metadata.messages import Get, GetStatus, Page, SetVoter
 from laminar.metadata.server import MetadataServer
 from laminar.model import NodeId
 
@@ -28,7 +28,7 @@ class Voters:
     async def status(self) -> ConsensusStatistics:
         """Return the leader's view of the log and of each replica."""
         with answered_within(self._timeout_s, self._calls):
-            answer, _ = await self._calls.ask(AskStatus())
+            answer, _ = await self._calls.call(GetStatus())
         return checked(answer, ConsensusStatistics)
 
     async def add(self, node: NodeId) -> None:
@@ -49,7 +49,7 @@ class Voters:
             raise ConfigError("this node has no replica: take the backup on a voter")
         if not local:
             with answered_within(self._timeout_s, self._calls):
-                answer, _ = await self._calls.ask(Get(""))
+                answer, _ = await self._calls.call(Get(""))
                 await self._server.wait_applied(checked(answer, Page).revision)
         elif not self._server.state.revision:
             raise ConfigError(
@@ -57,9 +57,9 @@ class Voters:
             )
         return encode_backup(self._server.state)
 
-    async def _set(self, question: SetVoter) -> None:
+    async def _set(self, request: SetVoter) -> None:
         with answered_within(self._timeout_s, self._calls):
-            answer, _ = await self._calls.ask(question)
+            answer, _ = await self._calls.call(request)
         if isinstance(answer, Refused):
             raise ConfigError(answer.reason)
         checked(answer, Done)

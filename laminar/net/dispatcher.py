@@ -88,7 +88,7 @@ class Dispatcher:
         reason: str | None = "timeout"
         try:
             with anyio.move_on_after(self._timeout_s):
-                shard = await _shard_meant(stream)
+                shard = await _target_shard(stream)
                 known = shard < len(self.inlets)
                 reason = self.inlets[shard].pass_connection(stream) if known else "shard"
         except ProtocolError as error:
@@ -110,7 +110,7 @@ class Dispatcher:
             _log.warning("%ss not delivered to any shard (%s): %d so far", what, reason, count)
 
 
-async def _shard_meant(stream: TcpStream) -> int:
+async def _target_shard(stream: TcpStream) -> int:
     if await stream.first_byte() != MAGIC:
         return 0
     return decode_selector(await receive_exactly(stream, SELECTOR.size))[0]

@@ -85,12 +85,14 @@ class TcpStream:
             pending = rest
             self._calls += 1
             if self._calls >= CALLS_BEFORE_YIELD:
-                await self._breathe()
+                await self._yield_periodically()
 
     async def receive_into(self, buffer: memoryview) -> int:
         self._calls += 1
         if self._calls >= CALLS_BEFORE_YIELD:
-            await self._breathe()  # yield first, so that cancellation cannot lose received data
+            await (
+                self._yield_periodically()
+            )  # yield first, so that cancellation cannot lose received data
         while True:
             try:
                 count = self._socket.recv_into(buffer)
@@ -163,7 +165,7 @@ class TcpStream:
         except (OSError, ValueError, anyio.ClosedResourceError) as error:
             raise self._translate(error) from error
 
-    async def _breathe(self) -> None:
+    async def _yield_periodically(self) -> None:
         """Yield to the event loop, so that a socket that never blocks does not starve tasks."""
         self._calls = 0
         await checkpoint()

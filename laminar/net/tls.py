@@ -71,12 +71,12 @@ class TlsStream:
             if self._closed:
                 raise StreamClosedError("the connection was closed on this side")
             try:
-                await self._shake_hands()
+                await self._handshake()
             except BaseException:
                 self.close()  # an interrupted handshake cannot be resumed
                 raise
 
-    async def _shake_hands(self) -> None:
+    async def _handshake(self) -> None:
         while True:
             try:
                 self._tls.do_handshake()
@@ -87,10 +87,10 @@ class TlsStream:
                 await self._flush()
                 await self._feed()
             except ssl.SSLError as error:
-                await self._tell_why()
+                await self._send_alert()
                 raise _untrusted(error) from error
 
-    async def _tell_why(self) -> None:
+    async def _send_alert(self) -> None:
         """Send the pending TLS alert, on a best-effort basis."""
         try:
             await self._flush()

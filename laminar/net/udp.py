@@ -71,7 +71,7 @@ class UdpSocket:
 
     async def send_to(self, addr: str, datagram: bytes) -> None:
         self.send_nowait(addr, datagram)
-        await self._breathe()
+        await self._yield_periodically()
 
     async def receive(self) -> tuple[str, bytes]:
         while (received := self.receive_nowait()) is None:
@@ -80,7 +80,7 @@ class UdpSocket:
                 await anyio.wait_readable(self._inbox)
             except (OSError, ValueError, anyio.ClosedResourceError) as error:
                 raise self._translate("waiting", error) from error
-        await self._breathe()
+        await self._yield_periodically()
         return received
 
     def send_nowait(self, addr: str, datagram: bytes) -> None:
@@ -108,9 +108,9 @@ class UdpSocket:
             return None
         except OSError as error:
             raise self._translate("receiving", error) from error
-        to, source, said = split_datagram(datagram)
+        to, source, payload = split_datagram(datagram)
         # A datagram for another shard keeps its selector, so the reader rejects and counts it.
-        return (shard_addr(source, addr), said) if to == self.shard else (addr, datagram)
+        return (shard_addr(source, addr), payload) if to == self.shard else (addr, datagram)
 
     def share(self) -> socket.socket:
         """Duplicate the socket, for another process to send from."""
@@ -130,7 +130,7 @@ class UdpSocket:
         host = source[0].removeprefix("::ffff:") if "." in source[0] else source[0]
         return format_addr(host, source[1]), datagram
 
-    async def _breathe(self) -> None:
+    async def _yield_periodically(self) -> None:
         """Yield to the event loop, so that a socket that never blocks does not starve tasks."""
         self._calls += 1
         if self._calls >= CALLS_BEFORE_YIELD:

@@ -48,8 +48,13 @@ async def request_callbacks(
     async with AsyncExitStack() as stack:
         if nodes:
             # A new id, because config.node may be that of a running node.
-            own, life = replace(config, node=guest, keys_file=None), Incarnation(time.time_ns())
-            network, agent = await join_gossip(own, ring, life, network, None, stack, guest=True)
+            own, incarnation = (
+                replace(config, node=guest, keys_file=None),
+                Incarnation(time.time_ns()),
+            )
+            network, agent = await join_gossip(
+                own, ring, incarnation, network, None, stack, guest=True
+            )
         acceptor = Acceptor(
             node_id(config.node),
             config.listen,

@@ -94,7 +94,7 @@ class ControlPlane:
                 folder,
                 voters,
                 server,
-                self._tell,
+                self._send,
                 self._fail,
                 config.consensus,
                 check_formats,
@@ -152,6 +152,6 @@ class ControlPlane:
         async for peer, data in messages:
             log.receive(peer, data)
 
-    def _tell(self, peer: NodeId, data: bytes) -> None:
+    def _send(self, peer: NodeId, data: bytes) -> None:
         with suppress(Backpressure, PeerUnreachableError):  # Raft retransmits
             self._bus.try_send(peer, REPLICA_TOPIC, data)

@@ -25,7 +25,7 @@ ABSENT: Final = (
     "unreachable nodes are listed above; a node that is not listed has not joined: start it with a "
     "member as its --seed"
 )
-STRANGE: Final = "add them to --expect, or stop them"
+UNEXPECTED_REMEDY: Final = "add them to --expect, or stop them"
 
 
 @dataclass(slots=True)
@@ -58,7 +58,7 @@ class Findings:
     """
     unprobed: int = 0
     """The number of addresses skipped because of the limit."""
-    trouble: str = ""
+    etcd_error: str = ""
     """The error from listing the nodes in etcd, if any."""
     voters: tuple[str, ...] = ()
     """The voters in the doctor's own configuration."""
@@ -132,17 +132,17 @@ def diagnose(findings: Findings, expected: int | Collection[str] | None) -> list
     ``expected`` is the ids of the expected nodes, or their number.
     """
     verdicts: list[Verdict] = []
-    if findings.trouble:
+    if findings.etcd_error:
         advice = (
             "start etcd, correct etcd.endpoints, or check the network between it and this machine"
         )
-        verdicts.append(Verdict(Level.WRONG, "etcd", findings.trouble, advice))
-    told, present = _told(findings), findings.nodes
+        verdicts.append(Verdict(Level.WRONG, "etcd", findings.etcd_error, advice))
+    expected_at, present = _expected_by_address(findings), findings.nodes
     found = {
         verdict
         for addr, answers in findings.answers.items()
         for answer in answers
-        for verdict in _answered(addr, answer, told.get(addr, set()) - present)
+        for verdict in _answered(addr, answer, expected_at.get(addr, set()) - present)
     }
     verdicts += sorted(found, key=lambda verdict: (verdict.about, verdict.text))
     verdicts += _views(findings.statuses)
@@ -154,14 +154,14 @@ def diagnose(findings: Findings, expected: int | Collection[str] | None) -> list
     return verdicts
 
 
-def _told(findings: Findings) -> dict[str, set[NodeId]]:
+def _expected_by_address(findings: Findings) -> dict[str, set[NodeId]]:
     """The nodes expected at each address, according to the configuration or any node."""
-    told = {addr: {node} for addr, node in findings.named.items() if node is not None}
+    expected_at = {addr: {node} for addr, node in findings.named.items() if node is not None}
     for status in findings.statuses.values():
         for member in not_left(status.members):
             if member.addr is not None:
-                told.setdefault(member.addr, set()).add(member.node)
-    return told
+                expected_at.setdefault(member.addr, set()).add(member.node)
+    return expected_at
 
 
 def not_left(members: Iterable[Member]) -> Iterator[Member]:
@@ -294,12 +294,12 @@ def _presence(findings: Findings, expected: int | Collection[str] | None) -> Ver
         return Verdict(Level.NOTE, "members", text, "pass node ids or a count with --expect")
     elif isinstance(expected, int) and len(found) != expected:
         text += f"; expected: {expected}"
-        advice = ABSENT if len(found) < expected else STRANGE
+        advice = ABSENT if len(found) < expected else UNEXPECTED_REMEDY
     elif isinstance(expected, Collection) and found != expected:
-        missing, strange = set(expected) - found, found - set(expected)
+        missing, unexpected = set(expected) - found, found - set(expected)
         text += f"; missing: {names(missing)}" if missing else ""
-        text += f"; not expected: {names(strange)}" if strange else ""
-        advice = ABSENT if missing else STRANGE
+        text += f"; not expected: {names(unexpected)}" if unexpected else ""
+        advice = ABSENT if missing else UNEXPECTED_REMEDY
     elif found:
         return Verdict(Level.OK, "members", f"{text}, as expected")
     return Verdict(Level.WRONG, "members", text, advice)
@@ -307,6 +307,6 @@ def _presence(findings: Findings, expected: int | Collection[str] | None) -> Ver
 
 def names(nodes: Collection[str | None]) -> str:
     """Format ``nodes`` as a sorted list, truncated to ``NAMED_MAX`` names."""
-    shown = sorted(map(str, nodes))
-    more = f" and {len(shown) - NAMED_MAX} more" if len(shown) > NAMED_MAX else ""
-    return ", ".join(shown[:NAMED_MAX]) + more
+    listed = sorted(map(str, nodes))
+    more = f" and {len(listed) - NAMED_MAX} more" if len(listed) > NAMED_MAX else ""
+    return ", ".join(listed[:NAMED_MAX]) + more

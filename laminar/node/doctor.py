@@ -79,7 +79,7 @@ class Doctor:
                 found = await published(config.etcd)
                 findings.named |= {addr: node for node, addr in found.items()}
             except (KvUnavailableError, KvRefusedError, ProtocolError) as error:
-                findings.trouble = str(error)
+                findings.etcd_error = str(error)
         async with anyio.create_task_group() as tasks:
             for addr in findings.named:
                 self._visit(addr, tasks)

@@ -20,7 +20,7 @@ from laminar.node.membership import Membership
 from laminar.shuffle.receiver import ShuffleReceiver
 from laminar.shuffle.sender import ShuffleSender
 
-LOOK_INTERVAL_S: Final = 1.0
+POLL_INTERVAL_S: Final = 1.0
 """Interval at which the refusal counters are polled."""
 
 T = TypeVar("T")
@@ -61,16 +61,16 @@ class EventLogger:
             tasks.start_soon(_follow, self._sender.watch_peers(), events.peer)
             tasks.start_soon(_follow, self._receiver.watch_peers(), events.peer)
             while True:
-                await anyio.sleep(LOOK_INTERVAL_S)
-                self._look(anyio.current_time())
+                await anyio.sleep(POLL_INTERVAL_S)
+                self._poll(anyio.current_time())
 
     def refusals(self) -> tuple[str, ...]:
         """Describe all refusals since the node started."""
         return tuple(event.text for event in self._refusals(EventLog(self._own, 0.0), 0.0))
 
-    def _look(self, now: float) -> None:
+    def _poll(self, now: float) -> None:
         """Log the refusals since the last poll, and warn if the node is isolated."""
-        log(self._events.look(self._membership.members(), now))
+        log(self._events.check_isolation(self._membership.members(), now))
         for event in self._refusals(self._events, now):
             log(event)
 

@@ -18,7 +18,7 @@ from laminar.shuffle.peer_events import PeerEvent, PeerState
 REPEAT_S: Final = 60.0
 """Minimum interval between reports of the same reason."""
 
-ALONE_S: Final = 5.0
+ISOLATED_S: Final = 5.0
 """Time without a live peer after which a node reports that it is isolated."""
 
 DATAGRAMS: Final[Mapping[str, str]] = {
@@ -64,7 +64,7 @@ REFUSALS: Final[Mapping[str, Mapping[str, str]]] = {
 }
 """The events that report counters, with the message for each reason."""
 
-FATES: Final[Mapping[MemberState, tuple[str, str]]] = {
+STATE_EVENTS: Final[Mapping[MemberState, tuple[str, str]]] = {
     MemberState.SUSPECT: ("suspected", "is suspected: it is not responding"),
     MemberState.DEAD: ("died", "is dead: it was suspected and did not respond"),
     MemberState.LEFT: ("left", "has left"),
@@ -119,8 +119,8 @@ class EventLog:
         self._incarnation: int | None = None
         self._members: dict[NodeId, Member] = {}
         """The last reported state of each other member."""
-        self._alone_at = now + ALONE_S
-        self._told: dict[tuple[str, str], tuple[int, float]] = {}
+        self._isolated_at = now + ISOLATED_S
+        self._reported: dict[tuple[str, str], tuple[int, float]] = {}
         """The count and time of the last report, by refusal kind and reason."""
 
     def member(self, member: Member) -> Event | None:
@@ -133,7 +133,7 @@ class EventLog:
             self._members[member.node] = replace(member, addr=event.addr)
         return event
 
-    def look(self, members: Mapping[NodeId, Member], now: float) -> Event | None:
+    def check_isolation(self, members: Mapping[NodeId, Member], now: float) -> Event | None:
         """Return an event if the node is isolated. Call it periodically with all members.
 
         Members missing from ``members`` are dropped once their death or departure has been
@@ -142,15 +142,15 @@ class EventLog:
         for node in self._members.keys() - members.keys():
             if self._members[node].state.gone:
                 del self._members[node]
-        if not self._is_alone(members):
-            self._alone_at = now + ALONE_S
-        if now < self._alone_at:
+        if not self._is_isolated(members):
+            self._isolated_at = now + ISOLATED_S
+        if now < self._isolated_at:
             return None
-        self._alone_at = now + REPEAT_S
+        self._isolated_at = now + REPEAT_S
         text = f"no other node responds to {self._own}; run `laminar doctor`"
         return Event("alone", text)
 
-    def _is_alone(self, members: Mapping[NodeId, Member]) -> bool:
+    def _is_isolated(self, members: Mapping[NodeId, Member]) -> bool:
         """Whether this node is still joining, or knows other members but none that is alive."""
         own = members.get(self._own)
         if own is not None and own.state is MemberState.JOINING:
@@ -200,7 +200,7 @@ class EventLog:
             return self._alive(before, member) if addr is not None else None
         if before is None or state is MemberState.JOINING or state is before.state:
             return None  # already reported, still joining, or gone before this node joined
-        word, text = FATES[state]
+        word, text = STATE_EVENTS[state]
         return _of(member, word, f"{node} {text} ({before.addr})", before.addr)
 
     def _alive(self, before: Member | None, member: Member) -> Event | None:
@@ -222,10 +222,10 @@ class EventLog:
     def _due(self, kind: str, counts: Mapping[str, int], now: float) -> Iterator[tuple[str, int]]:
         for reason in REFUSALS[kind]:
             count = counts.get(reason, 0)
-            told, at = self._told.get((kind, reason), (0, -REPEAT_S))
-            if count > told and now >= at + REPEAT_S:
-                self._told[kind, reason] = count, now
-                yield reason, count - told
+            reported, at = self._reported.get((kind, reason), (0, -REPEAT_S))
+            if count > reported and now >= at + REPEAT_S:
+                self._reported[kind, reason] = count, now
+                yield reason, count - reported
 
 
 def _refusal(kind: str, why: str, count: int, source: str | None) -> str:

@@ -8,27 +8,27 @@ from typing import Final
 from laminar.cluster.gossip.member import Member, MemberState
 from laminar.model import NodeId
 
-ASKED_S: Final = 60.0
+PROBE_S: Final = 60.0
 
 
 class Evidence:
     """Detects the peers that have shown activity since the last poll."""
 
     def __init__(self) -> None:
-        self._heard_at: dict[NodeId, float] = {}
+        self._received_at: dict[NodeId, float] = {}
 
-    def look(self, *heard_at: Mapping[NodeId, float]) -> list[NodeId]:
+    def active_peers(self, *received_at: Mapping[NodeId, float]) -> list[NodeId]:
         """Return the peers heard from since the last call.
 
-        ``heard_at`` has the time of each peer's last traffic, as seen by the sender and the
+        ``received_at`` has the time of each peer's last traffic, as seen by the sender and the
         receiver.
         """
         latest: dict[NodeId, float] = {}
-        for each in heard_at:
+        for each in received_at:
             for peer, at in each.items():
                 latest[peer] = max(at, latest.get(peer, at))
-        fresh = [peer for peer, at in latest.items() if at != self._heard_at.get(peer)]
-        self._heard_at = latest
+        fresh = [peer for peer, at in latest.items() if at != self._received_at.get(peer)]
+        self._received_at = latest
         return fresh
 
 
@@ -40,14 +40,14 @@ class Silent:
     """
 
     def __init__(self) -> None:
-        self._asked_until: dict[NodeId, float] = {}
+        self._probed_until: dict[NodeId, float] = {}
 
-    def look(self, members: Iterable[Member], now: float) -> list[NodeId]:
+    def peers_to_probe(self, members: Iterable[Member], now: float) -> list[NodeId]:
         """Return the peers to probe at ``now``."""
         for member in members:
             if member.state is MemberState.SUSPECT:
-                self._asked_until[member.node] = now + ASKED_S
+                self._probed_until[member.node] = now + PROBE_S
             elif member.state is not MemberState.ALIVE:
-                self._asked_until.pop(member.node, None)
-        self._asked_until = {node: at for node, at in self._asked_until.items() if at > now}
-        return list(self._asked_until)
+                self._probed_until.pop(member.node, None)
+        self._probed_until = {node: at for node, at in self._probed_until.items() if at > now}
+        return list(self._probed_until)

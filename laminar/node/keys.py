@@ -17,7 +17,7 @@ from laminar.security.keyring import Keyring
 KEYS_KEY: Final = "node:keys"
 """The KV key that holds a node's key ids, primary key first."""
 
-LOOK_INTERVAL_S: Final = 1.0
+POLL_INTERVAL_S: Final = 1.0
 
 logger: Final = logging.getLogger(__name__)
 
@@ -44,7 +44,7 @@ class NodeKeys:
         """Reload the file when it changes and publish the key ids in ``kv``, until cancelled."""
         if self.ring is None:
             return
-        published = trouble = ""
+        published = last_error = ""
         while True:
             if self._file is not None and self._file.refresh():
                 self.ring.replace(self._file.value.keys)
@@ -57,9 +57,9 @@ class NodeKeys:
                 except NodeIdTakenError:
                     return  # the node itself reports this
                 except LaminarError as error:  # retried at the next poll
-                    if str(error) != trouble:
-                        trouble = str(error)
-                        logger.warning("cannot publish this node's key ids: %s", trouble)
+                    if str(error) != last_error:
+                        last_error = str(error)
+                        logger.warning("cannot publish this node's key ids: %s", last_error)
             if self._file is None and published:
                 return
-            await anyio.sleep(LOOK_INTERVAL_S)
+            await anyio.sleep(POLL_INTERVAL_S)

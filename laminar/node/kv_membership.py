@@ -44,7 +44,7 @@ class KvMembership:
         self._tasks = await self._stack.enter_async_context(anyio.create_task_group())
         self._tasks.start_soon(self._follow_addresses)
         self._tasks.start_soon(self._follow_connections)
-        self._tasks.start_soon(self._look)
+        self._tasks.start_soon(self._check_timeouts)
         return self
 
     async def __aexit__(self, _: object, exc: BaseException | None, __: object) -> None:
@@ -85,7 +85,7 @@ class KvMembership:
                     self._table.connected(node, addr, self._incarnation, now)
                 else:
                     self._table.published(node, addr, now)
-                self._hand_out()
+                self._dispatch_events()
 
     async def _follow_connections(self) -> None:
         async with self._bus.watch_peers() as events:
@@ -97,17 +97,17 @@ class KvMembership:
                     self._table.left(event.peer, now)
                 else:
                     self._table.lost(event.peer, now)
-                self._hand_out()
+                self._dispatch_events()
 
-    async def _look(self) -> None:
+    async def _check_timeouts(self) -> None:
         while True:
             await anyio.sleep(self._config.interval_s)
             now = anyio.current_time()
             for node in self._bus.busy():
                 self._table.busy(node, now)
-            self._table.look(now)
-            self._hand_out()
+            self._table.check_timeouts(now)
+            self._dispatch_events()
 
-    def _hand_out(self) -> None:
+    def _dispatch_events(self) -> None:
         for member in self._table.take_changed():
             self._watchers.changed(member.node, member)

@@ -179,7 +179,7 @@ class LinkMonitor:
         settings = config.shuffle.cluster, self._keyring, config.datagrams, udp
         found: list[NodeId] = []
 
-        async def ask(target: str) -> None:
+        async def probe_target(target: str) -> None:
             with suppress(StreamError):  # a local firewall refuses the send: no answer
                 if peer := await ping(target, *settings, self._interval_s / 2, full_size=full_size):
                     found.append(peer)
@@ -190,7 +190,7 @@ class LinkMonitor:
             return None
         async with anyio.create_task_group() as tasks:
             for target in targets[:PROBES_MAX]:
-                tasks.start_soon(ask, target)
+                tasks.start_soon(probe_target, target)
         return min(found, default=None)
 
 

@@ -28,7 +28,7 @@ class MemberTable:
         self.members: dict[NodeId, Member] = {}
         self._since: dict[NodeId, float] = {}
         """When each member entered its current state."""
-        self._looked: float | None = None
+        self._checked_at: float | None = None
         self._interval_s = config.interval_s
         self._suspicion_s = config.suspicion_intervals_max * config.interval_s
         self._forget_s = config.forget_s
@@ -73,16 +73,16 @@ class MemberTable:
         if known is not None:
             self._become(replace(known, state=MemberState.LEFT), now)
 
-    def look(self, now: float) -> None:
+    def check_timeouts(self, now: float) -> None:
         """Apply the timeouts. Call it once per interval.
 
         The delay of a late call does not count as silence: messages that arrived while this process
         was busy are still unread.
         """
-        if self._looked is not None and now - self._looked > 2 * self._interval_s:
-            late_s = now - self._looked - self._interval_s
+        if self._checked_at is not None and now - self._checked_at > 2 * self._interval_s:
+            late_s = now - self._checked_at - self._interval_s
             self._since = {node: min(at + late_s, now) for node, at in self._since.items()}
-        self._looked = now
+        self._checked_at = now
         for node, member in list(self.members.items()):
             silent_s = now - self._since[node]
             if member.state.gone:

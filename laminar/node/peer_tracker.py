@@ -52,7 +52,7 @@ class PeerTracker:
             tasks.start_soon(self._follow_connections, self._receiver.watch_peers())
             tasks.start_soon(self._listen, interval_s)
             tasks.start_soon(self._follow_addresses, stop)
-            tasks.start_soon(self._follow_lives)
+            tasks.start_soon(self._follow_incarnations)
 
     async def _follow_connections(
         self, watch: AbstractAsyncContextManager[AsyncIterator[PeerEvent]]
@@ -78,13 +78,15 @@ class PeerTracker:
         while True:
             await anyio.sleep(interval_s)
             called = self._receiver.heard()
-            for peer in self._evidence.look(self._sender.heard(), called):
+            for peer in self._evidence.active_peers(self._sender.heard(), called):
                 membership.reachable(peer)
-            in_vain = [peer for peer in self._sender.dialled_in_vain() if peer not in called]
-            for peer in in_vain:
+            undialable = [peer for peer in self._sender.dialled_in_vain() if peer not in called]
+            for peer in undialable:
                 membership.unreachable(peer)
-            silent = self._silent.look(membership.members().values(), anyio.current_time())
-            for peer in self._bus.ask(peer for peer in silent if peer not in in_vain):
+            silent = self._silent.peers_to_probe(
+                membership.members().values(), anyio.current_time()
+            )
+            for peer in self._bus.ask(peer for peer in silent if peer not in undialable):
                 membership.reachable(peer)  # its host responds, even if all its threads are stalled
 
     async def _follow_addresses(self, stop: Callable[[NodeIdTakenError], None]) -> None:
@@ -105,23 +107,23 @@ class PeerTracker:
                     if published and event.value != self._addr:
                         stop(_taken(self._own, event.value))
 
-    async def _follow_lives(self) -> None:
+    async def _follow_incarnations(self) -> None:
         """Notify the sender and receiver when a peer's incarnation ends.
 
         Exchanges wait for inputs that never connected: only the membership knows that they died.
         """
-        lives: dict[NodeId, Incarnation] = {}
+        incarnations: dict[NodeId, Incarnation] = {}
         async with self._membership.watch_members() as members:
             async for member in members:
-                self._tell_of_life(member, lives)
+                self._report_incarnation(member, incarnations)
 
-    def _tell_of_life(self, member: Member, lives: dict[NodeId, Incarnation]) -> None:
-        """``lives`` has the incarnation of each member that was alive until now; 0 if unknown."""
-        before = lives.pop(member.node, None)
+    def _report_incarnation(self, member: Member, incarnations: dict[NodeId, Incarnation]) -> None:
+        """``incarnations`` has an entry for each member that was alive until now; 0 if unknown."""
+        before = incarnations.pop(member.node, None)
         if member.state.gone:
             self._receiver.peer_died(member.node, member.incarnation)
             return
-        lives[member.node] = member.incarnation
+        incarnations[member.node] = member.incarnation
         self._sender.peer_restarted(member.node, member.incarnation)
         if before and before < member.incarnation and member.node != self._own:
             self._receiver.peer_died(member.node, before, restarted=True)

@@ -159,7 +159,7 @@ def key_classes(number: int, kind: pa.DataType, function: str) -> Fingerprint:
     }
 
 
-def keys_meet(kinds: Iterable[pa.DataType]) -> bool:
+def keys_colocate(kinds: Iterable[pa.DataType]) -> bool:
     """Whether equal keys of these types get the same partition, as exchanges check it."""
     seen: dict[str, str] = {}
     return all(

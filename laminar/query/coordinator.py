@@ -29,7 +29,7 @@ from laminar.hosting.supervisor import (
 )
 from laminar.io.commit.output import open_output
 from laminar.io.commit.tables import add_output, open_table
-from laminar.io.location import shown
+from laminar.io.location import display_name
 from laminar.io.read.readers import check_unchanged
 from laminar.io.write.temporary_folder import delete_abandoned
 from laminar.query import protocol
@@ -81,7 +81,7 @@ class _Run:
         self._stages: list[StageProgress] = []
 
     async def until_published(self, plan: QueryPlan, host: Host) -> Summary:
-        attempts, misled = 0, False
+        attempts, sample_was_wrong = 0, False
         while True:
             try:
                 return await self._attempt(plan, host)
@@ -90,9 +90,9 @@ class _Run:
                     raise WorkerError(f"{error}; the query has failed {attempts} times") from error
                 self._events.append(f"{error}; the query starts again on new workers")
             except ColumnTypeError as error:  # a type was inferred from a sample
-                if misled:
+                if sample_was_wrong:
                     raise
-                misled, planning = True, partial(plan_query, self._job, whole_csv=True)
+                sample_was_wrong, planning = True, partial(plan_query, self._job, whole_csv=True)
                 plan = await anyio.to_thread.run_sync(planning)
                 self._events.append(f"read twice: {error}")
 
@@ -275,7 +275,7 @@ class _Run:
             threads=self._spec.threads,
             partitions=plan.partitions,
             peak_rss_bytes=max(one.peak_rss_bytes for one in progress),
-            output=shown(self._spec.out) if self._job.writes_files else "",
+            output=display_name(self._spec.out) if self._job.writes_files else "",
             notes=(*notes, *dict.fromkeys(self._events)),
             stages=tuple(self._stages),
         )

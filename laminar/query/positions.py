@@ -74,9 +74,9 @@ def with_position(query: str, reason: str, reason_for: Callable[[str], str]) -> 
         other = _OTHER_OPERATOR.get(subject.upper(), _UNKNOWN_NAME)
         for token in found[:_TRIED_MAX]:
             changed = reason_for(f"{query[: token.start()]} {other} {query[token.end() :]}")
-            if _subject(changed) == other.lower() and _gist(changed, other) == _gist(
-                reason, subject
-            ):
+            if _subject(changed) == other.lower() and _normalized_reason(
+                changed, other
+            ) == _normalized_reason(reason, subject):
                 found = [token]
                 break
     places = " or ".join(_place(query, token.start()) for token in found[:_LISTED_MAX])
@@ -100,7 +100,7 @@ def _subject(reason: str) -> str:
     return _unquoted(next(filter(None, match.groups()), "")) if match else ""
 
 
-def _gist(reason: str, subject: str) -> str:
+def _normalized_reason(reason: str, subject: str) -> str:
     """An error without its subject, and without the suggestions that depend on it."""
     text = re.sub(r"Did you mean .*?\?|Column names are case sensitive.*", "", reason).lower()
     return "".join(text.replace('"', "").replace(subject.lower(), "", 1).split())

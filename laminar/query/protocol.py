@@ -22,7 +22,7 @@ from laminar import errors
 from laminar.io.target import File
 from laminar.query.job import QueryPlan
 from laminar.query.plan.stages import Stage
-from laminar.repartition.protocol import Progress, Ready
+from laminar.repartition.protocol import Ready, WorkerProgress
 from laminar.repartition.spec import JobSpec
 
 
@@ -43,7 +43,7 @@ class Assignment:
 class Report:
     """The worker's totals, and its output so far in the stage that it runs or ran last."""
 
-    progress: Progress
+    progress: WorkerProgress
     stage: int
     rows: int
     size_bytes: int

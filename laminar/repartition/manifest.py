@@ -21,7 +21,7 @@ from laminar.errors import NewerFormatError, ResumeError
 from laminar.formats import check_version
 from laminar.io.naming import MANIFEST
 from laminar.io.read.plan import Division, Plan, Rules
-from laminar.io.target import ANEW, File
+from laminar.io.target import RESTART_REMEDY, File
 from laminar.redaction import without_secrets
 from laminar.repartition.protocol import PlanRequest
 from laminar.repartition.scheduler import Received
@@ -193,7 +193,7 @@ class Manifest:
         :class:`~laminar.errors.NewerFormatError` if a newer release wrote it.
         """
         path = f"{place}/{MANIFEST}"
-        damaged = ResumeError(f"cannot resume: {path} is damaged: {ANEW}")
+        damaged = ResumeError(f"cannot resume: {path} is damaged: {RESTART_REMEDY}")
         digest, _, body = text.partition(b"\n")
         if digest != _digest(body):
             raise damaged
@@ -225,15 +225,15 @@ class Manifest:
         for option, now in _public(_values(spec, OPTIONS)).items():
             if before[option] != now:
                 raise ResumeError(
-                    f"cannot resume: {option} was {_shown(before[option])} and is {_shown(now)}: "
-                    f"use the same value, or {ANEW}"
+                    f"cannot resume: {option} was {_format_value(before[option])} and is "
+                    f"{_format_value(now)}: use the same value, or {RESTART_REMEDY}"
                 )
 
     def check_plan(self, plan: Plan) -> None:
         """Raise :class:`~laminar.errors.ResumeError` if the inputs have changed."""
         changed = next(_changes(self._stored, plan), None)
         if changed is not None:
-            raise ResumeError(f"cannot resume: {changed}: {ANEW}")
+            raise ResumeError(f"cannot resume: {changed}: {RESTART_REMEDY}")
 
 
 def _values(of: object, attributes: Mapping[str, str]) -> dict[str, Any]:
@@ -271,7 +271,7 @@ def _changes(before: _Stored, now: Plan) -> Iterator[str]:
         yield "the input splits have changed"
 
 
-def _shown(value: object) -> str:
+def _format_value(value: object) -> str:
     if value in (None, [], {}):
         return "not given"
     return ",".join(map(str, value)) if isinstance(value, list) else str(value)

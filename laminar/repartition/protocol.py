@@ -2,10 +2,10 @@
 
 ::
 
-    coordinator → worker       Membership; PlanRequest, to the first that is Ready;
+    coordinator → worker       Identity; PlanRequest, to the first that is Ready;
                                Assignment, to all; Work, repeatedly; Finish
-    worker      → coordinator  Ready; Planned; Progress, periodically; Done and Received, for
-                               each Work; Finished; Failure, after which it exits
+    worker      → coordinator  Ready; Planned; WorkerProgress, periodically; Done and Received,
+                               for each Work; Finished; Failure, after which it exits
 
 with a function, between Finish and Finished::
 
@@ -13,8 +13,8 @@ with a function, between Finish and Finished::
 
 periodically in a long run::
 
-    coordinator → worker       Save
-    worker      → coordinator  Saving; Saved
+    coordinator → worker       TakeCheckpoint
+    worker      → coordinator  CheckpointStarted; CheckpointCompleted
 
 and when a worker was lost::
 
@@ -71,7 +71,7 @@ from laminar.repartition.scheduler import (
     Read,
     Readmit,
     Recall,
-    Save,
+    TakeCheckpoint,
 )
 from laminar.repartition.spec import JobSpec, Location
 
@@ -91,10 +91,10 @@ FailureKind: TypeAlias = Literal[
 
 
 @dataclass(frozen=True, slots=True)
-class Membership:
+class Identity:
     """The first message."""
 
-    life: int = 1
+    incarnation: int = 1
     """The incarnation of this process: 1 for the first in its slot, higher for each replacement."""
 
 
@@ -191,7 +191,7 @@ class Assignment:
     run_id: str
     addresses: tuple[str, ...]
     """Where each worker listens; empty if it is being replaced."""
-    lives: tuple[int, ...]
+    incarnations: tuple[int, ...]
     """The incarnation of each worker."""
     since: int = 0
     """Reads with lower numbers were addressed to the previous incarnation in this slot."""
@@ -218,7 +218,7 @@ class Ready:
 
 
 @dataclass(frozen=True, slots=True)
-class Progress:
+class WorkerProgress:
     """Cumulative counters of one worker; they refer to the input unless named otherwise."""
 
     state: str
@@ -276,7 +276,7 @@ class Readmitted:
     """The answer to ``Readmit``."""
 
     back: int
-    life: int
+    incarnation: int
 
 
 @dataclass(frozen=True, slots=True)
@@ -284,7 +284,7 @@ class Unreachable:
     """Rows to or from another worker were lost, although its process may still be alive."""
 
     worker: int
-    life: int
+    incarnation: int
     reason: str
 
 
@@ -297,15 +297,15 @@ class LinkFailing:
 
 
 @dataclass(frozen=True, slots=True)
-class Saving:
-    """The answer to ``Save``: the files are being finished, with these rows of reads in flight."""
+class CheckpointStarted:
+    """Answers ``TakeCheckpoint``: the files being finished have these rows of reads in flight."""
 
     partly: Partly
 
 
 @dataclass(frozen=True, slots=True)
-class Saved:
-    """The files of a save are finished and durable."""
+class CheckpointCompleted:
+    """The files of a checkpoint are finished and durable."""
 
     files: tuple[File, ...]
 
@@ -346,12 +346,12 @@ class Finished:
 
 
 ToWorker: TypeAlias = (
-    Membership | PlanRequest | Assignment | Work | Forget | Recall | Readmit | Save | Finish
+    Identity | PlanRequest | Assignment | Work | Forget | Recall | Readmit | TakeCheckpoint | Finish
 )
 FromWorker: TypeAlias = (
     Ready
     | Planned
-    | Progress
+    | WorkerProgress
     | Failure
     | Done
     | Received
@@ -359,8 +359,8 @@ FromWorker: TypeAlias = (
     | Readmitted
     | Unreachable
     | LinkFailing
-    | Saving
-    | Saved
+    | CheckpointStarted
+    | CheckpointCompleted
     | Computing
     | Computed
     | Finished
@@ -368,18 +368,18 @@ FromWorker: TypeAlias = (
 AnyMessage: TypeAlias = ToWorker | FromWorker
 
 _KINDS: Final[dict[str, type[Any]]] = {
-    "Membership": Membership,
+    "Membership": Identity,
     "PlanRequest": PlanRequest,
     "Assignment": Assignment,
     "Work": Work,
     "Forget": Forget,
     "Recall": Recall,
     "Readmit": Readmit,
-    "Save": Save,
+    "Save": TakeCheckpoint,
     "Finish": Finish,
     "Ready": Ready,
     "Planned": Planned,
-    "Progress": Progress,
+    "Progress": WorkerProgress,
     "Failure": Failure,
     "Done": Done,
     "Received": Received,
@@ -387,14 +387,17 @@ _KINDS: Final[dict[str, type[Any]]] = {
     "Readmitted": Readmitted,
     "Unreachable": Unreachable,
     "LinkFailing": LinkFailing,
-    "Saving": Saving,
-    "Saved": Saved,
+    "Saving": CheckpointStarted,
+    "Saved": CheckpointCompleted,
     "Computing": Computing,
     "Computed": Computed,
     "Finished": Finished,
 }
 """By wire tag, which does not change with the name of a class."""
 _TAGS: Final = {kind: tag for tag, kind in _KINDS.items()}
+_FIELDS: Final = {"life": "incarnation", "lives": "incarnations"}
+"""The fields whose key on the wire is not their name."""
+_KEYS: Final = {field: key for key, field in _FIELDS.items()}
 
 _FAILURES: Final[list[tuple[type[LaminarError], FailureKind]]] = [
     (ColumnTypeError, "column type"),  # before its base class
@@ -412,7 +415,8 @@ _FAILURES: Final[list[tuple[type[LaminarError], FailureKind]]] = [
 
 def encode(message: AnyMessage) -> bytes:
     """Encode a message as one line, including the newline."""
-    body = {"is": _TAGS[type(message)], **msgspec.to_builtins(message, enc_hook=_path_text)}
+    fields = msgspec.to_builtins(message, enc_hook=_path_text)
+    body = {"is": _TAGS[type(message)]} | {_KEYS.get(it, it): fields[it] for it in fields}
     # Not msgspec.json, which rejects the surrogates that stand for non-UTF-8 bytes in file names.
     return json.dumps(body, separators=(",", ":")).encode() + b"\n"
 
@@ -425,11 +429,11 @@ def _path_text(path: Path) -> str:
 def decode(line: bytes) -> AnyMessage:
     """Decode and validate a line. Raises :class:`~laminar.errors.WorkerError` if it is invalid."""
     try:
-        body = json.loads(line)
+        body = {_FIELDS.get(key, key): value for key, value in json.loads(line).items()}
         message: AnyMessage = msgspec.convert(
             body, _KINDS[body["is"]], strict=False, dec_hook=lambda _, text: location(text)
         )
-    except (ValueError, KeyError, TypeError) as error:
+    except (ValueError, KeyError, TypeError, AttributeError) as error:
         raise WorkerError(f"invalid worker protocol message ({error}): {line[:80]!r}") from error
     return message
 

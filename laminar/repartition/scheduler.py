@@ -1,9 +1,9 @@
 """Scheduler: assigns splits to readers until every row has reached the owner of its partition.
 
 Invariant: for every split, each worker either has all its rows, is receiving them from exactly one
-read, or is owed them. A lost worker is owed again everything that it had not saved, and the other
-workers are owed the rows of its reads that had not arrived. No rows are retained for recovery: the
-input is read again.
+read, or is owed them. A lost worker is owed again everything that it had not checkpointed, and the
+other workers are owed the rows of its reads that had not arrived. No rows are retained for
+recovery: the input is read again.
 
 A worker is a slot with a fixed set of partitions. A lost process is replaced in the same slot, so
 the other workers keep their rows. Pure: the caller reports events and executes the returned orders,
@@ -25,7 +25,7 @@ OUTSTANDING_READS: Final = 2
 
 LOSSES_MAX: Final = 3
 """The run fails after this many losses while reading the same split, or in the same slot without a
-save in between."""
+checkpoint in between."""
 
 Counts: TypeAlias = Mapping[int, int]
 """Rows by partition."""
@@ -77,13 +77,13 @@ class Readmit:
     """Connect to the new incarnation of ``back``, and confirm: :meth:`Scheduler.readmitted`."""
 
     back: int
-    life: int
+    incarnation: int
     address: str
     """Where it listens."""
 
 
 @dataclass(frozen=True, slots=True)
-class Save:
+class TakeCheckpoint:
     """Finish the current files, and write later rows to new ones."""
 
 
@@ -100,7 +100,9 @@ class GiveUp:
     """The split that each of the lost workers was reading, if that is the cause."""
 
 
-Order: TypeAlias = tuple[int, Read | Replace | Forget | Recall | Readmit | Save | Finish | GiveUp]
+Order: TypeAlias = tuple[
+    int, Read | Replace | Forget | Recall | Readmit | TakeCheckpoint | Finish | GiveUp
+]
 """The target worker and the command."""
 
 
@@ -132,13 +134,13 @@ class _State(Enum):
 
 
 @dataclass(slots=True)
-class _Worker:
+class _SlotState:
     received: Received
     saved: Received
     """The part that is in finished files."""
-    saving: Received | None = None
-    asked: bool = False
-    """Whether a save was requested and has not completed."""
+    pending_checkpoint: Received | None = None
+    checkpoint_requested: bool = False
+    """Whether a checkpoint was requested and has not completed."""
     state: _State = _State.PRESENT
     reading: deque[Read] = field(default_factory=deque)
     """Its assigned reads that have not completed."""
@@ -148,10 +150,10 @@ class _Worker:
     """Whether its reads were recalled; this incarnation is assigned no more."""
     awaits: set[int] = field(default_factory=set)
     """The workers that have yet to readmit it."""
-    life: int = 0
+    incarnation: int = 0
     """The latest incarnation that joined in this slot."""
     losses: int = 0
-    """Losses in this slot since its last save."""
+    """Losses in this slot since its last checkpoint."""
     finishing: bool = False
     finished: bool = False
 
@@ -173,17 +175,19 @@ class Scheduler:
         threads: int = 1,
     ) -> None:
         self._threads = threads
-        savers = [to for to, one in enumerate(saved) if 1 in one.whole]
+        checkpointed_workers = [to for to, one in enumerate(saved) if 1 in one.whole]
         saved = saved or [Received(bytearray(splits)) for _ in range(workers)]
-        self._workers = [_Worker(one.copy(), one) for one in saved]
+        self._workers = [_SlotState(one.copy(), one) for one in saved]
         for number in absent:
             self._workers[number].state = _State.ABSENT
-        everybody = frozenset(range(workers))
+        all_workers = frozenset(range(workers))
         same: dict[frozenset[int], frozenset[int]] = {}
         self._owed = [
             same.setdefault(owed, owed)
             for split in range(splits)
-            for owed in [everybody.difference(to for to in savers if saved[to].whole[split])]
+            for owed in [
+                all_workers.difference(to for to in checkpointed_workers if saved[to].whole[split])
+            ]
         ]
         """The workers owed each split. Sets are shared: one takes 32 KiB for 1,000 workers."""
         self._queue = deque(split for split in range(splits) if self._owed[split])
@@ -194,7 +198,7 @@ class Scheduler:
         self._recalled: set[int] = set()
         """The reads in flight that were recalled from their reader."""
         self._next = 0
-        self._blame = [0] * splits
+        self._losses_by_split = [0] * splits
         """By split: the number of workers lost while reading it."""
         self.rows = dict(rows)
         """The row count of each split that was read completely."""
@@ -258,7 +262,7 @@ class Scheduler:
         worker.straggles = bool(others)
         worker.reading.clear()
         self._recalled |= {number for number, (by, *_) in self._reads.items() if by == slow}
-        return [(by, Recall(slow, self._next)) for by in self._living()]
+        return [(by, Recall(slow, self._next)) for by in self._live_workers()]
 
     # -- losses ---------------------------------------------------------------------------
 
@@ -270,21 +274,25 @@ class Scheduler:
             self._settle(number, lost)
         again = {read.split for read in worker.reading}
         for suspect in (read.split for read in self.reading(lost)):
-            self._blame[suspect] += 1
-            if self._blame[suspect] >= LOSSES_MAX:
+            self._losses_by_split[suspect] += 1
+            if self._losses_by_split[suspect] >= LOSSES_MAX:
                 return [(lost, GiveUp(suspect))]
         if worker.losses >= LOSSES_MAX:
             return [(lost, GiveUp(None))]
         worker.reading.clear()
         if not worker.finished:
             had, worker.received = worker.received, worker.saved.copy()
-            worker.saving, worker.asked, worker.finishing = None, False, False
+            worker.pending_checkpoint, worker.checkpoint_requested, worker.finishing = (
+                None,
+                False,
+                False,
+            )
             for split, whole in enumerate(worker.received.whole):
                 if not whole:
                     self._owe(split, lost)
                     if had.whole[split] or split in had.partly:
                         again.add(split)
-        orders: list[Order] = [(by, Forget(lost, self._next)) for by in self._living()]
+        orders: list[Order] = [(by, Forget(lost, self._next)) for by in self._live_workers()]
         if not self.done:
             orders.append((lost, Replace(frozenset(again))))
         for other in self._workers:
@@ -306,62 +314,66 @@ class Scheduler:
             self._owe(split, by)
         return list(self._assign())
 
-    def joined(self, back: int, life: int, address: str) -> list[Order]:
-        """A new process listens in slot ``back``; ``life`` is its incarnation, which increases.
+    def joined(self, back: int, incarnation: int, address: str) -> list[Order]:
+        """A new process, with a higher ``incarnation``, listens in slot ``back``.
 
         Any rows that it receives from the :attr:`reads` issued so far were meant for its
         predecessor.
         """
         worker = self._workers[back]
-        worker.state, worker.life, worker.straggles = _State.JOINING, life, False
-        worker.awaits = set(self._living()) - {back}
-        readmit = Readmit(back, life, address)
+        worker.state, worker.incarnation, worker.straggles = _State.JOINING, incarnation, False
+        worker.awaits = set(self._live_workers()) - {back}
+        readmit = Readmit(back, incarnation, address)
         orders: list[Order] = [(by, readmit) for by in sorted(worker.awaits)]
         return [*orders, *self._let_in()]
 
-    def readmitted(self, by: int, back: int, life: int) -> list[Order]:
+    def readmitted(self, by: int, back: int, incarnation: int) -> list[Order]:
         """Worker ``by`` exchanges rows with the new incarnation of ``back``."""
-        if self._workers[back].life != life:  # that incarnation was replaced too
+        if self._workers[back].incarnation != incarnation:  # that incarnation was replaced too
             return []
         self._workers[back].awaits.discard(by)
         return list(self._let_in())
 
     # -- files ----------------------------------------------------------------------------
 
-    def save(self) -> list[Order]:
+    def start_checkpoint(self) -> list[Order]:
         """Start a resume checkpoint."""
         orders: list[Order] = []
         for by in self._present():
             worker = self._workers[by]
-            if not (worker.asked or worker.finishing):
-                worker.asked = True
-                orders.append((by, Save()))
+            if not (worker.checkpoint_requested or worker.finishing):
+                worker.checkpoint_requested = True
+                orders.append((by, TakeCheckpoint()))
         return orders
 
-    def saving(self, by: int, partly: Partly) -> None:
+    def checkpoint_started(self, by: int, partly: Partly) -> None:
         """Worker ``by`` is saving all rows received so far, including ``partly`` received reads."""
         worker = self._workers[by]
-        worker.saving = worker.received.copy()
+        worker.pending_checkpoint = worker.received.copy()
         for number, counts in partly:
-            worker.saving.add(self._reads[number][1].split, counts)
+            worker.pending_checkpoint.add(self._reads[number][1].split, counts)
 
-    def saved(self, by: int) -> None:
-        """Worker ``by`` has completed its save."""
+    def checkpoint_completed(self, by: int) -> None:
+        """Worker ``by`` has completed its checkpoint."""
         worker = self._workers[by]
-        if worker.saving is not None:
-            worker.saved, worker.saving, worker.losses = worker.saving, None, 0
-        worker.asked = False
+        if worker.pending_checkpoint is not None:
+            worker.saved, worker.pending_checkpoint, worker.losses = (
+                worker.pending_checkpoint,
+                None,
+                0,
+            )
+        worker.checkpoint_requested = False
 
     def finished(self, by: int) -> None:
         """Worker ``by`` has finished all its files."""
         worker = self._workers[by]
-        worker.saved, worker.saving = worker.received.copy(), None
-        worker.finished, worker.asked = True, False
+        worker.saved, worker.pending_checkpoint = worker.received.copy(), None
+        worker.finished, worker.checkpoint_requested = True, False
 
     @property
-    def all_saved(self) -> bool:
-        """Whether every requested save has completed."""
-        return not any(worker.asked for worker in self._workers)
+    def checkpoint_complete(self) -> bool:
+        """Whether every requested checkpoint has completed."""
+        return not any(worker.checkpoint_requested for worker in self._workers)
 
     @property
     def in_files(self) -> tuple[Received, ...]:
@@ -371,12 +383,12 @@ class Scheduler:
     # -- decisions ------------------------------------------------------------------------
 
     def _present(self) -> list[int]:
-        everybody = enumerate(self._workers)
-        return [number for number, worker in everybody if worker.state is _State.PRESENT]
+        all_workers = enumerate(self._workers)
+        return [number for number, worker in all_workers if worker.state is _State.PRESENT]
 
-    def _living(self) -> list[int]:
-        everybody = enumerate(self._workers)
-        return [number for number, worker in everybody if worker.state is not _State.ABSENT]
+    def _live_workers(self) -> list[int]:
+        all_workers = enumerate(self._workers)
+        return [number for number, worker in all_workers if worker.state is not _State.ABSENT]
 
     def _readers(self) -> list[int]:
         return [by for by in self._present() if not self._workers[by].straggles]
@@ -418,7 +430,7 @@ class Scheduler:
                 self._reads[read.number] = by, read, set(read.to)
                 yield by, read
 
-    def _take(self, present: Sequence[int], reader: _Worker) -> Read | None:
+    def _take(self, present: Sequence[int], reader: _SlotState) -> Read | None:
         """A read of the next queued split, for the present workers that are owed it."""
         while self._queue:
             # Splits that were read together share the blame. Apart, only the cause fails the run.
@@ -441,7 +453,7 @@ class Scheduler:
         return None
 
     def _is_suspect(self, split: int) -> bool:
-        return self._blame[split] >= LOSSES_MAX - 1
+        return self._losses_by_split[split] >= LOSSES_MAX - 1
 
     def _let_in(self) -> Iterator[Order]:
         """Mark joining workers as present once all others have readmitted them."""

@@ -75,7 +75,7 @@ class Sizing:
         """See :data:`~laminar.hosting.cores.Sizer`."""
         threads = self.threads or 1
         if self.workers is None and self.threads is None:
-            threads = choose_threads(cores, partial(self._suits, cores))
+            threads = choose_threads(cores, partial(self._fits, cores))
         return self._size(self.workers or workers_for(cores, threads) or int(any(cores)), threads)
 
     def on_this_machine(self) -> WorkerSize:
@@ -100,7 +100,7 @@ class Sizing:
         limit = self.memory_limit_bytes
         return WorkerSize(workers, threads, threads * THREAD_BYTES if limit is None else limit)
 
-    def _suits(self, cores: Sequence[int], threads: int) -> bool:
+    def _fits(self, cores: Sequence[int], threads: int) -> bool:
         size = self._size(workers_for(cores, threads), threads)
         least = least_memory_bytes(self.partitions, size.workers)
         return size.memory_limit_bytes >= max(least, threads * THREAD_BYTES_MIN)

@@ -32,10 +32,10 @@ else:
     Location.register(Path)
     Location.register(str)
 
-SAVED_COUNTS_MAX: Final = 4_000_000
+CHECKPOINT_COUNTS_MAX: Final = 4_000_000
 """Resume checkpoints are disabled when threads times partitions exceeds this. A worker receives one
-read from every thread at a time, and a save records a row count per read and owned partition. Over
-all workers, the coordinator would hold gigabytes of counts."""
+read from every thread at a time, and a checkpoint records a row count per read and owned partition.
+Over all workers, the coordinator would hold gigabytes of counts."""
 
 CODECS: Final[dict[str, tuple[str, ...]]] = {
     "parquet": ("snappy", "zstd", "lz4", "gzip", "brotli", "none"),
@@ -201,9 +201,9 @@ class JobSpec:
         return specs
 
     @property
-    def has_saves(self) -> bool:
+    def has_checkpoints(self) -> bool:
         """Whether a run can be resumed."""
-        return self.cores * self.partitions <= SAVED_COUNTS_MAX
+        return self.cores * self.partitions <= CHECKPOINT_COUNTS_MAX
 
     def _follow_spark(self) -> None:
         if both := set(self.by) & set(self.writing.partition_by):

@@ -8,7 +8,7 @@ from dataclasses import dataclass, replace
 
 from laminar.io.commit.replacement import Removal
 from laminar.redaction import without_secrets
-from laminar.repartition.protocol import Progress, unpacked
+from laminar.repartition.protocol import WorkerProgress, unpacked
 
 
 @dataclass(frozen=True, slots=True)
@@ -37,13 +37,13 @@ class Snapshot:
     rows_total: int | None
     bytes_total: int
     files: int
-    workers: tuple[Progress | None, ...]
+    workers: tuple[WorkerProgress | None, ...]
     """The last report of each worker."""
     pids: tuple[int, ...]
     """The process id of each worker."""
     silent_s: tuple[float, ...]
     """Seconds since each unresponsive worker's last report; 0 for a responsive one."""
-    lost: tuple[Progress, ...] = ()
+    lost: tuple[WorkerProgress, ...] = ()
     """The last reports of workers that were lost and replaced."""
     losses: tuple[str, ...] = ()
     """One message per lost or slow worker."""

@@ -42,7 +42,7 @@ class BoundedTable(Generic[Key, Entry]):
     def put(self, key: Key, entry: Entry, now: float) -> None:
         """Set the entry of ``key`` and mark it as seen, evicting another if the table is full."""
         if key not in self._entries and len(self._entries) >= self._entries_max:
-            self._make_room(now)
+            self._evict(now)
         self._entries[key] = entry
         self.seen(key, now)
 
@@ -51,6 +51,6 @@ class BoundedTable(Generic[Key, Entry]):
         del self._entries[key]
         del self._seen[key]
 
-    def _make_room(self, now: float) -> None:
+    def _evict(self, now: float) -> None:
         silent, since = next(iter(self._seen.items()))
         self.drop(silent if now - since > self._idle_s else next(reversed(self._entries)))

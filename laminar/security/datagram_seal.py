@@ -7,7 +7,7 @@
 
 Little-endian. The header and the full cluster name are the associated data.
 
-``life`` is a sealer's instance id: 96 random bits, generated at every start. Each of its datagrams
+``salt`` is a sealer's instance id: 96 random bits, generated at every start. Each of its datagrams
 has a unique sequence number. The AES-256 key of a datagram is derived by HMAC-SHA256 (the expand
 step of HKDF, RFC 5869) from the shared key, the instance id and the upper half of the number, and
 its 96-bit nonce is the lower half. So a nonce never repeats under a key, without any persistent
@@ -40,12 +40,12 @@ from laminar.security.keyring import KEY_ID_BYTES, Keyring
 from laminar.security.replay_window import ReplayWindow
 
 VERSION: Final = 1
-LIFE_BYTES: Final = 12
+SALT_BYTES: Final = 12
 TAG_BYTES: Final = 16
 UNSEALED: Final = bytes(KEY_ID_BYTES)
 """The key id of an unencrypted datagram."""
 
-_HEADER: Final = struct.Struct(f"<B4s{KEY_ID_BYTES}s{LIFE_BYTES}sQ")
+_HEADER: Final = struct.Struct(f"<B4s{KEY_ID_BYTES}s{SALT_BYTES}sQ")
 _KEY_ID_AT: Final = 5
 _OLD_KEY_ID_BYTES: Final = 4
 """Release 5d7eed5 used the same version number with shorter key ids."""
@@ -116,24 +116,24 @@ class DatagramSealer:
         self,
         cluster: str,
         node: NodeId,
-        life: bytes,
+        salt: bytes,
         keyring: Keyring | None,
         config: DatagramConfig | None = None,
     ) -> None:
-        """Seal as ``node``; ``life`` is ``secrets.token_bytes(LIFE_BYTES)``, never one used before.
+        """Seal as ``node``; ``salt`` is ``secrets.token_bytes(LIFE_BYTES)``, never one used before.
 
         Changes to ``keyring`` apply from the next datagram.
-        Raises :class:`~laminar.errors.ConfigError` when ``life`` or ``node`` is not valid.
+        Raises :class:`~laminar.errors.ConfigError` when ``salt`` or ``node`` is not valid.
         """
-        if len(life) != LIFE_BYTES:
+        if len(salt) != SALT_BYTES:
             raise ConfigError(
-                f"the sealer's instance id must have {LIFE_BYTES} bytes, got {len(life)}"
+                f"the sealer's instance id must have {SALT_BYTES} bytes, got {len(salt)}"
             )
         self._config = config if config is not None else DatagramConfig()
         self._cluster = cluster.encode()
         self._cluster_id = hashlib.sha256(self._cluster).digest()[:4]
         self._keyring = keyring
-        self._life = life
+        self._salt = salt
         self._number = 0
         name = node_id(node).encode()
         self._preamble = len(name).to_bytes(1, "little") + name
@@ -181,11 +181,11 @@ class DatagramSealer:
         number, self._number = self._number, self._number + 1
         primary = (UNSEALED, None) if self._keyring is None else self._keyring.primary
         identity, key = self._reply_key or primary
-        header = _HEADER.pack(VERSION, self._cluster_id, identity, self._life, number)
+        header = _HEADER.pack(VERSION, self._cluster_id, identity, self._salt, number)
         inside = self._preamble + payload
         if key is None:
             return header + inside + self._checksum(header, inside)
-        cipher, nonce = _cipher(key, self._life, number)
+        cipher, nonce = _cipher(key, self._salt, number)
         return header + cipher.encrypt(nonce, inside, header + self._cluster)
 
     def open(self, datagram: bytes, source: str, now: float) -> Opened:
@@ -207,7 +207,7 @@ class DatagramSealer:
             raise _refusal("size", source)
         if len(datagram) < _HEADER.size + TAG_BYTES:
             raise _refusal("short", source)
-        version, cluster_id, identity, life, number = _HEADER.unpack_from(datagram)
+        version, cluster_id, identity, salt, number = _HEADER.unpack_from(datagram)
         if version != VERSION:
             raise _refusal("version", source)
         if cluster_id != self._cluster_id:
@@ -216,23 +216,23 @@ class DatagramSealer:
         if self._keyring is None:
             inside = self._verify(identity, header, body, source)
         else:
-            inside = self._decrypt(identity, life, number, header, body, source)
+            inside = self._decrypt(identity, salt, number, header, body, source)
         opened = _split(inside, source)
-        if life == self._life:
+        if salt == self._salt:
             raise _refusal("echo", source)
         if self._keyring is not None:
-            self._see((life, opened.sender), number, source, now)
+            self._see((salt, opened.sender), number, source, now)
         return opened
 
     def _decrypt(
-        self, identity: bytes, life: bytes, number: int, header: bytes, body: bytes, source: str
+        self, identity: bytes, salt: bytes, number: int, header: bytes, body: bytes, source: str
     ) -> bytes:
         if identity == UNSEALED:
             raise _refusal("unsealed", source)
         key = None if self._keyring is None else self._keyring.key(identity)
         if key is None:
             raise self._unknown_key(identity, header + body, source)
-        cipher, nonce = _cipher(key, life, number)
+        cipher, nonce = _cipher(key, salt, number)
         try:
             return cipher.decrypt(nonce, body, header + self._cluster)
         except InvalidTag:
@@ -261,21 +261,21 @@ class DatagramSealer:
     def _checksum(self, header: bytes, inside: bytes) -> bytes:
         return hashlib.sha256(header + self._cluster + inside).digest()[:TAG_BYTES]
 
-    def _see(self, who: tuple[bytes, NodeId], number: int, source: str, now: float) -> None:
-        window = self._windows.get(who)
+    def _see(self, sender_key: tuple[bytes, NodeId], number: int, source: str, now: float) -> None:
+        window = self._windows.get(sender_key)
         if window is None:
             window = ReplayWindow(self._config.reordered_max)
-            self._windows.put(who, window, now)
+            self._windows.put(sender_key, window, now)
         verdict = window.see(number)
         if verdict != "new":
             # A replayed datagram must not keep its sender's entry alive in the table.
             raise _refusal(verdict, source)
-        self._windows.seen(who, now)
+        self._windows.seen(sender_key, now)
 
 
-def _cipher(key: bytes, life: bytes, number: int) -> tuple[AESGCM, bytes]:
+def _cipher(key: bytes, salt: bytes, number: int) -> tuple[AESGCM, bytes]:
     """Derive the cipher and nonce of one datagram; the pair is never reused."""
-    info = b"laminar gossip 1" + life + (number >> 32).to_bytes(4, "little")
+    info = b"laminar gossip 1" + salt + (number >> 32).to_bytes(4, "little")
     own = hmac.digest(key, info + b"\x01", "sha256")
     return AESGCM(own), (number & 0xFFFF_FFFF).to_bytes(12, "little")
 

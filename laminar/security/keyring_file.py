@@ -131,8 +131,8 @@ def _check_private(path: Path, status: os.stat_result) -> None:
         raise ConfigError(f"{path} is not a keyring: it is not a file")
     mode = stat.S_IMODE(status.st_mode)
     # As in PostgreSQL, a root-owned file may be group-readable, so that a service can read it.
-    strangers = 0o037 if status.st_uid == 0 else 0o077
-    if os.name == "posix" and mode & strangers:
+    others = 0o037 if status.st_uid == 0 else 0o077
+    if os.name == "posix" and mode & others:
         raise ConfigError(
             f"other users can access the keyring {path} (mode {mode:04o}): run `chmod 600 "
             f"{path}`, or in Kubernetes set the Secret's defaultMode to 0400. Rotate its keys if "

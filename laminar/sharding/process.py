@@ -16,7 +16,7 @@ from laminar.sharding.shard import READY, Shard, run_shard
 # A child must not share threads, event loop or sockets with its parent.
 _CONTEXT: Final = multiprocessing.get_context("spawn")
 
-LOOK_INTERVAL_S: Final = 0.5
+POLL_INTERVAL_S: Final = 0.5
 """Interval for polling a process's exit status."""
 
 
@@ -25,7 +25,7 @@ class ShardProcess:
 
     def __init__(self, shard: Shard, network: HandedNetwork) -> None:
         self.number = shard.number
-        self._said: list[str] = []
+        self._output: list[str] = []
         self._control, control = _CONTEXT.Pipe()
         arguments = (shard, network, control)
         self._process = _CONTEXT.Process(target=run_shard, args=arguments, name=f"{shard.number}")
@@ -41,7 +41,7 @@ class ShardProcess:
     @property
     def is_ready(self) -> bool:
         """Whether the shard has reported that it is ready."""
-        return READY in self._said
+        return READY in self._output
 
     async def wait_ready(self) -> None:
         """Wait until the shard is ready. Never returns if it fails; see :meth:`wait_ended`."""
@@ -67,11 +67,11 @@ class ShardProcess:
         """Wait for the process to exit; return the failure reason, or ``None`` on success."""
         while self._process.exitcode is None:
             # Forked children may outlive the process and keep the sentinel open.
-            with anyio.move_on_after(LOOK_INTERVAL_S):
+            with anyio.move_on_after(POLL_INTERVAL_S):
                 await anyio.wait_readable(self._process.sentinel)
         self._listen()
         code, name = self._process.exitcode or 0, f"shard {self.number}"
-        why = [word for word in self._said if word != READY]
+        why = [word for word in self._output if word != READY]
         if why:
             return f"{name} failed: {why[0]}"
         if code < 0:
@@ -85,6 +85,6 @@ class ShardProcess:
         """Read the pending messages from the control pipe."""
         try:
             while self._control.poll():
-                self._said.append(self._control.recv())
+                self._output.append(self._control.recv())
         except (EOFError, OSError):
             pass

@@ -110,8 +110,8 @@ class Supervisor:
         )
         self._count = count
 
-    async def run(self, stay: anyio.CancelScope | None = None) -> None:
-        """Run until all functions have returned. Cancelling ``stay`` stops the shards early.
+    async def run(self, lifetime: anyio.CancelScope | None = None) -> None:
+        """Run until all functions have returned. Cancelling ``lifetime`` stops the shards early.
 
         Raises :class:`~laminar.errors.WorkerError` when a shard fails, unless restart is enabled.
         """
@@ -120,7 +120,7 @@ class Supervisor:
             dispatcher = await self._open(stack)
             async with anyio.create_task_group() as tasks:
                 tasks.start_soon(dispatcher.pass_datagrams)  # leaving shards still need them
-                with stay or anyio.CancelScope():
+                with lifetime or anyio.CancelScope():
                     failure = await self._supervise(dispatcher)
                 tasks.cancel_scope.cancel()
         if failure is not None:
@@ -128,15 +128,15 @@ class Supervisor:
 
     async def _supervise(self, dispatcher: Dispatcher) -> str | None:
         """Run the shards, restarting them if configured; return the final failure, if any."""
-        in_vain, rng, longest_s = 0, random.Random(), self._settings.restart_backoff_max_s
+        failures, rng, longest_s = 0, random.Random(), self._settings.restart_backoff_max_s
         while True:
             began = anyio.current_time()
             failure = await self._live(dispatcher)
             if failure is None or not self._settings.restart:
                 return failure
             log(Event("shards_failed", f"{failure}: restarting all shards"))
-            in_vain = 0 if anyio.current_time() > began + longest_s else in_vain + 1
-            await anyio.sleep(backoff_s(in_vain, RESTART_BACKOFF_S, longest_s, rng))
+            failures = 0 if anyio.current_time() > began + longest_s else failures + 1
+            await anyio.sleep(backoff_s(failures, RESTART_BACKOFF_S, longest_s, rng))
 
     async def _open(self, stack: AsyncExitStack) -> Dispatcher:
         """Bind the port."""

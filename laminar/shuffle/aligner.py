@@ -142,13 +142,13 @@ class BarrierAligner(Generic[Item]):
         """
         source = self._live.get(peer)
         if source is None or source.leaving:
-            return self._put_aside(peer, item, size, last)
+            return self._defer(peer, item, size, last)
         source.hold(item, size, last)
         if not source.blocked:
             self._runnable[peer] = source
         return True
 
-    def _put_aside(self, peer: NodeId, item: Item, size: int, last: bool) -> bool:
+    def _defer(self, peer: NodeId, item: Item, size: int, last: bool) -> bool:
         """Queue an item from a peer that is not a live input, if it may be readmitted."""
         if peer not in self.inputs or peer in self._dismissed:
             self._drops["departed" if peer in self.inputs else "stranger"] += 1

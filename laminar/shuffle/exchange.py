@@ -103,7 +103,7 @@ class Exchange:
         self._output = ExchangeOutput(channel, sender, self._local, partitioner, self._agreement)
         self._events: deque[Aligned] = deque()
         """Events that the aligner has emitted and that are not yet delivered."""
-        self._stranger_told = False
+        self._unknown_peer_logged = False
         self._stall_logged: float | None = None
         """The start of the last alignment that was logged as stalled."""
         self._announces = receiver.config.schema_change == "announce"
@@ -417,8 +417,8 @@ class Exchange:
         if self._aligner.put(about.peer, item, about.size, last=about.last):
             return
         sent = self._refuse(item)
-        if sent and about.peer not in self._aligner.inputs and not self._stranger_told:
-            self._stranger_told = True
+        if sent and about.peer not in self._aligner.inputs and not self._unknown_peer_logged:
+            self._unknown_peer_logged = True
             raise ConfigError(
                 f"peer {about.peer} sends on {self.channel!r} but is not among the inputs: use "
                 "the same nodes on every node of the exchange, or list it in `inputs`"

@@ -43,7 +43,7 @@ class LocalLane:
         """The size of the last batch that did not fit the window."""
         self._ended = self._closed = False
         self._turn = anyio.Lock()
-        self._room = anyio.Event()
+        self._capacity_freed = anyio.Event()
 
     def offer(self, message: ChannelMessage) -> bool:
         """Queue ``message`` if it fits the window and no other sender is waiting.
@@ -65,20 +65,20 @@ class LocalLane:
                 while not self._hand_over(message):
                     for refusal in self.refusals.values():
                         raise refusal
-                    self._room = anyio.Event()
-                    await stall.wait(self._room)
+                    self._capacity_freed = anyio.Event()
+                    await stall.wait(self._capacity_freed)
         finally:
             self._waiting -= 1
 
     def refuse(self, refusal: ChannelClosedError) -> None:
         """Record that a peer has closed the channel."""
         self.refusals[refusal.peer] = refusal
-        self._room.set()
+        self._capacity_freed.set()
 
     def close(self) -> None:
         """Close the lane: pending and later sends raise an error."""
         self._closed = True
-        self._room.set()
+        self._capacity_freed.set()
 
     @property
     def is_short(self) -> bool:
@@ -94,7 +94,7 @@ class LocalLane:
             self._held_bytes -= size
         else:
             self._held_control -= 1
-        self._room.set()
+        self._capacity_freed.set()
 
     def _hand_over(self, message: ChannelMessage) -> bool:
         """Queue ``message`` if there is room."""

@@ -45,7 +45,7 @@ def overtake(
         if len(found) < len(barriers):
             for held, barrier in zip(waiting.values(), barriers, strict=True):
                 if barrier is None:
-                    _make_room(held, frame_bytes, window_bytes)
+                    _return_credit(held, frame_bytes, window_bytes)
             return None
         batches: list[pa.RecordBatch] = []
         for held, (index, _) in zip(waiting.values(), found, strict=True):
@@ -76,7 +76,7 @@ def _rows_before(held: Held[Item], end: int) -> list[pa.RecordBatch]:
     return batches
 
 
-def _make_room(held: Held[Item], frame_bytes: int, window_bytes: int) -> None:
+def _return_credit(held: Held[Item], frame_bytes: int, window_bytes: int) -> None:
     """Return credit early to the sender of ``held``, if it may be blocked."""
     frame_bytes = max([frame_bytes, *(size for _, size in held)])
     freed = 0

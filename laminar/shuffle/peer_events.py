@@ -44,7 +44,7 @@ class PeerEvent:
     """The peer's incarnation; 0 if it was never reached."""
 
 
-class PeerBoard:
+class PeerStates:
     """The latest state of each peer. Only the ``dead_max`` most recent dead peers are kept."""
 
     def __init__(self, dead_max: int) -> None:

@@ -36,7 +36,7 @@ from laminar.shuffle.inbound.inbox import Envelope, Inbox
 from laminar.shuffle.inbound.inbox_registry import Inboxes
 from laminar.shuffle.inbound.session import InboundSession
 from laminar.shuffle.inbound.session_table import Peers
-from laminar.shuffle.peer_events import PeerBoard, PeerEvent, PeerState
+from laminar.shuffle.peer_events import PeerEvent, PeerState, PeerStates
 from laminar.shuffle.statistics import PeerStatistics, ReceiverStatistics
 from laminar.time_slice import sleep_awake
 from laminar.wire import control
@@ -91,7 +91,7 @@ class ShuffleReceiver:
         """The reconnect timer of each disconnected peer; cancelled when it reconnects."""
         self._suspects: set[tuple[NodeId, str]] = set()
         """The inputs, with their channels, that have just reported that they cannot connect."""
-        self._board = PeerBoard(self.config.peers_max)
+        self._peer_states = PeerStates(self.config.peers_max)
         self._drops: Counter[str] = Counter()
         self._tasks: TaskGroup | None = None
         self._stack = AsyncExitStack()
@@ -160,7 +160,7 @@ class ShuffleReceiver:
     ) -> None:
         self.acceptor.stop()
         try:
-            await self._say_goodbye()
+            await self._close_senders()
         finally:
             if self._tasks is not None:
                 self._tasks.cancel_scope.cancel()
@@ -187,12 +187,12 @@ class ShuffleReceiver:
                 why,
             )
 
-    async def _say_goodbye(self) -> None:
+    async def _close_senders(self) -> None:
         """Send the final credit and CLOSE to every sender, on a best-effort basis."""
         with anyio.move_on_after(LAST_FRAME_TIMEOUT_S):
             connections = list(self._connections.values())
             for connection in connections:
-                connection.say_goodbye()
+                connection.send_close()
             for connection in connections:
                 await connection.closed.wait()
 
@@ -245,9 +245,9 @@ class ShuffleReceiver:
         """
         closing = self._tasks is None or self._tasks.cancel_scope.cancel_called
         if self._tasks is not None and not closing and self._inboxes.expects(error.peer, channel):
-            self._tasks.start_soon(self._tell_closed, channel, error)
+            self._tasks.start_soon(self._notify_closed, channel, error)
 
-    async def _tell_closed(self, channel: str, error: ChannelClosedError) -> None:
+    async def _notify_closed(self, channel: str, error: ChannelClosedError) -> None:
         await sleep_awake(self.config.reconnect_timeout_s)
         peer = node_id(error.peer)
         session = self._peers.sessions.get(peer)
@@ -256,7 +256,7 @@ class ShuffleReceiver:
             why = link.describe(Symptom.NO_ANSWER, "it has not connected")
             error = ChannelClosedError(f"{error} ({why})", peer=peer)
         if session is None or channel not in session.channels:
-            self._inboxes.tell_closed(peer, channel, error)
+            self._inboxes.notify_closed(peer, channel, error)
 
     def _report_loss(self, channel: str, error: RemoteError) -> None:
         """For exchanges: report a failed link to its peer, over the peer's own connection."""
@@ -281,7 +281,7 @@ class ShuffleReceiver:
             return
         session = self._peers.sessions.get(peer)
         if session is None or channel not in session.channels:
-            self._inboxes.tell_closed(peer, channel, error)
+            self._inboxes.notify_closed(peer, channel, error)
         elif session is abandoned and peer in self._returns:
             self._returns.pop(peer).cancel()
             self._end(session, PeerState.LOST, str(error), PeerLostError(str(error), peer=peer))
@@ -295,7 +295,7 @@ class ShuffleReceiver:
 
     def is_alive(self, peer: str) -> bool:
         """Whether there is currently a working connection from ``peer``."""
-        return self._board.is_connected(node_id(peer))
+        return self._peer_states.is_connected(node_id(peer))
 
     def _is_reconnecting(self, peer: NodeId) -> bool:
         """For exchanges: whether the reconnect timeout of ``peer`` is running."""
@@ -303,11 +303,11 @@ class ShuffleReceiver:
 
     def watch_peers(self) -> AbstractAsyncContextManager[AsyncIterator[PeerEvent]]:
         """Stream peer states; see :meth:`ShuffleSender.watch_peers`."""
-        return self._board.watch()
+        return self._peer_states.watch()
 
     async def wait_dead(self, peer: str) -> PeerEvent:
         """Wait until ``peer`` is lost, has restarted or has left."""
-        return await self._board.wait_dead(node_id(peer))
+        return await self._peer_states.wait_dead(node_id(peer))
 
     def peer_died(self, peer: str, incarnation: int, *, restarted: bool = False) -> None:
         """Report, for example from a failure detector, that this incarnation of ``peer`` is dead.
@@ -328,7 +328,7 @@ class ShuffleReceiver:
             error = PeerRestartedError(
                 f"peer {node} restarted, according to other nodes", peer=node
             )
-        self._inboxes.tell_dead(node, incarnation, session, error)
+        self._inboxes.notify_dead(node, incarnation, session, error)
 
     def heard(self) -> dict[NodeId, float]:
         """When each connected peer was last heard from; see :meth:`ShuffleSender.heard`."""
@@ -343,7 +343,7 @@ class ShuffleReceiver:
     def statistics(self) -> ReceiverStatistics:
         """Return a snapshot of the counters of all peers."""
         now = anyio.current_time()
-        heard = {peer: by.watchdog.heard_at(now) for peer, by in self._connections.items()}
+        heard = {peer: by.watchdog.received_at(now) for peer, by in self._connections.items()}
         return ReceiverStatistics(
             peers={
                 peer: PeerStatistics(
@@ -392,7 +392,7 @@ class ShuffleReceiver:
         welcome = accepted.prefaced(
             session.attach(hello, self.local_id, self._incarnation, accepted.version)
         )
-        if accepted.version == 1 and session.connections == 3 and not session.spoke:
+        if accepted.version == 1 and session.connections == 3 and not session.has_sent:
             # Its HELLO matches that of 964ac68, and this heuristic is too weak to reject it.
             self._drops["release"] += 1
             _log.warning(
@@ -406,7 +406,7 @@ class ShuffleReceiver:
         if hello.node in self._returns:
             self._returns.pop(hello.node).cancel()
         if ended is not None and ended.begun:
-            self._tell_superseded(ended, hello)
+            self._notify_superseded(ended, hello)
         accepted.decoder.open_for_data(session.admit, self.config.max_frame_bytes)
         connection = InboundConnection(accepted.stream, session, welcome)
         self._connections[hello.node] = connection
@@ -433,11 +433,11 @@ class ShuffleReceiver:
             await self._await_return(session, ends.describe(None, f"{outcome}; {advice}"))
 
     def _note(self, session: InboundSession, state: PeerState, reason: str = "") -> None:
-        self._board.note(session.peer, state, reason, session.incarnation)
+        self._peer_states.note(session.peer, state, reason, session.incarnation)
 
     # -- the end of a session ------------------------------------------------------------
 
-    def _tell_superseded(self, session: InboundSession, hello: Hello) -> None:
+    def _notify_superseded(self, session: InboundSession, hello: Hello) -> None:
         """Report that a new session replaced ``session``: the peer restarted or abandoned it."""
         peer = hello.node
         if hello.incarnation == session.incarnation:
@@ -445,10 +445,12 @@ class ShuffleReceiver:
                 f"peer {peer} was unreachable, and abandoned the session", peer=peer
             )
             self._note(session, PeerState.LOST, str(lost))
-            self._inboxes.tell(session, lost)
+            self._inboxes.notify_ended(session, lost)
         else:
             self._note(session, PeerState.RESTARTED, "a newer incarnation connected")
-            self._inboxes.tell(session, PeerRestartedError(f"peer {peer} restarted", peer=peer))
+            self._inboxes.notify_ended(
+                session, PeerRestartedError(f"peer {peer} restarted", peer=peer)
+            )
 
     async def _await_return(self, session: InboundSession, why: str) -> None:
         """Wait for a disconnected peer to reconnect, and report its loss on timeout."""
@@ -468,9 +470,9 @@ class ShuffleReceiver:
         self._end(session, PeerState.LOST, str(error), error)
 
     def _end(
-        self, session: InboundSession, state: PeerState, why: str, news: RemoteError | Close
+        self, session: InboundSession, state: PeerState, why: str, cause: RemoteError | Close
     ) -> None:
         """End the session, and notify the consumers of its unfinished channels."""
         if self._peers.forget(session):
             self._note(session, state, why)
-            self._inboxes.tell(session, news)
+            self._inboxes.notify_ended(session, cause)

@@ -44,7 +44,7 @@ from laminar.shuffle.outbound.broadcast import Sendable, check_message
 from laminar.shuffle.outbound.connection import Link
 from laminar.shuffle.outbound.link_statistics import statistics_of
 from laminar.shuffle.outbound.session import OutboundSession
-from laminar.shuffle.peer_events import PeerBoard, PeerEvent
+from laminar.shuffle.peer_events import PeerEvent, PeerStates
 from laminar.shuffle.statistics import SenderStatistics
 from laminar.time_slice import TimeSlice
 from laminar.wire.authentication import keyring_of
@@ -108,7 +108,7 @@ class ShuffleSender:
         """Reports a channel of a failed link to its peer, by another path; set by exchanges."""
         self._rounds = 0
         """The highest round of any ended link; a peer may remember it and reject lower ones."""
-        self._board = PeerBoard(self.config.peers_max)
+        self._peer_states = PeerStates(self.config.peers_max)
         self._tasks: TaskGroup | None = None
         self.closed = False
         """Whether nothing can be sent any more."""
@@ -311,11 +311,11 @@ class ShuffleSender:
         ``async with sender.watch_peers() as events: async for event in events: …``. A lagging
         watcher gets each peer's latest event; ``deaths`` reveals missed failures.
         """
-        return self._board.watch()
+        return self._peer_states.watch()
 
     async def wait_dead(self, peer: str) -> PeerEvent:
         """Wait until ``peer`` is lost, has restarted or has left."""
-        return await self._board.wait_dead(node_id(peer))
+        return await self._peer_states.wait_dead(node_id(peer))
 
     def heard(self) -> dict[NodeId, float]:
         """When each connected peer was last heard from, by ``anyio.current_time``.
@@ -365,7 +365,7 @@ class ShuffleSender:
             self._network,
             partial(self._resolve, peer),
             self._rng,
-            lambda state, why: self._board.note(peer, state, why, session.peer_incarnation),
+            lambda state, why: self._peer_states.note(peer, state, why, session.peer_incarnation),
             lambda: self.incarnation,
             self._on_stop,
             self._on_loss,
@@ -433,13 +433,13 @@ class ShuffleSender:
             link.take_no_more()
         async with anyio.create_task_group() as tasks:
             for link in links.values():
-                tasks.start_soon(self._say_goodbye, link, failures)
+                tasks.start_soon(self._close_link, link, failures)
         return failures
 
-    async def _say_goodbye(self, link: Link, failures: dict[str, LaminarError]) -> None:
+    async def _close_link(self, link: Link, failures: dict[str, LaminarError]) -> None:
         """Flush and close one link within ``close_timeout_s``, extended while the peer is busy."""
         peer, limit_s = link.session.peer, self.config.close_timeout_s
-        flushed = told = False
+        flushed = close_sent = False
         while True:
             with anyio.move_on_after(limit_s):
                 if not flushed:
@@ -454,7 +454,7 @@ class ShuffleSender:
             if link.stalled:
                 continue  # the link recovers or fails within its own timeouts
             if not link.busy:
-                why = f": {link.trouble}" if link.trouble and not link.alive else ""
+                why = f": {link.last_error}" if link.last_error and not link.alive else ""
                 failures[peer] = error = PeerLostError(
                     f"peer {peer} did not acknowledge all messages within close_timeout_s "
                     f"({limit_s:g} s){why}. It may be missing {link.session.unconsumed}",
@@ -462,8 +462,8 @@ class ShuffleSender:
                 )
                 link.report_undelivered(error)
                 return
-            if not told:
-                told = True
+            if not close_sent:
+                close_sent = True
                 lacks = link.session.unconsumed
                 _log.warning(
                     "%s is busy, and may be missing %s: this sender is waiting for it", peer, lacks

@@ -62,7 +62,7 @@ class SendWindow:
         self.inflight_control = 0
         """Control frames handed to the connection and not yet consumed."""
 
-    def has_room(self, charge: int, ahead: int = 0) -> bool:
+    def has_capacity(self, charge: int, ahead: int = 0) -> bool:
         """Whether a DATA body of ``charge`` bytes may be queued after ``ahead`` pending bytes.
 
         Always true if no other data is queued.
@@ -70,7 +70,7 @@ class SendWindow:
         used = self.retained_bytes + ahead
         return used == 0 or used + charge <= self.window_bytes
 
-    def has_control_room(self) -> bool:
+    def has_control_capacity(self) -> bool:
         """Whether a control frame may be queued now."""
         return self.retained_control < self.control_frames
 
@@ -165,7 +165,7 @@ class ReceiveWindow:
         self._reported = consumed
         self._unreported_bytes = 0
 
-    def check_room(self, charge: int) -> None:
+    def check_credit(self, charge: int) -> None:
         """Refuse a DATA body of ``charge`` bytes for which the sender has no credit.
 
         Raises :class:`~laminar.errors.ProtocolError`.
@@ -187,7 +187,7 @@ class ReceiveWindow:
                 return False
             raise ProtocolError("gap", f"frame {sequence} follows frame {self.received}")
         if charge:
-            self.check_room(charge)
+            self.check_credit(charge)
             self.held_bytes += charge
         else:
             if self.held_control >= self.control_frames:

@@ -189,7 +189,7 @@ class TextColumn(FixedColumn):
 
     def __init__(self, kind: pa.DataType, view: pa.DataType) -> None:
         super().__init__(view, np.dtype("V16"))
-        self._told = kind
+        self._declared_type = kind
         self._blocks: list[pa.Buffer] = []
         self._long = 0  # number of values written to the blocks
 
@@ -213,11 +213,13 @@ class TextColumn(FixedColumn):
     def get(self, slots: Slots) -> pa.Array[Any]:
         """See :class:`Column`."""
         views: Any = super().get(slots)
-        return compact(views) if self._told == self._kind else views.cast(self._told)
+        return (
+            compact(views) if self._declared_type == self._kind else views.cast(self._declared_type)
+        )
 
     def first(self, count: int) -> pa.Array[Any]:
         """See :class:`Column`."""
-        return super().first(count).cast(self._told)
+        return super().first(count).cast(self._declared_type)
 
     def frozen(self, slots: Slots) -> Frozen:
         """See :class:`Column`; returns views, which can hold more data than a string array."""

@@ -237,7 +237,7 @@ class KeyedState:
     def _read(self, parts: StateParts, store: Store) -> RestoredDelta:
         restored = RestoredDelta(store, self.placed_by)
         keys = sum(least_rows(chunks) * len(vnodes) // count for chunks, vnodes, count in parts)
-        self._make_room(keys)
+        self._reserve(keys)
         for chunks, vnodes, vnode_count in parts:
             for batch, chunk in read_chunks(store, chunks, self.placed_by, vnodes, vnode_count):
                 self._check_identity(batch.schema)
@@ -303,7 +303,7 @@ class KeyedState:
     def _add(self, hashes: Hashes, keys: Sequence[pa.Array[Any]]) -> Slots:
         """Insert missing keys and return their slots; duplicate keys share one slot."""
         self._found = None
-        self._make_room(len(hashes))
+        self._reserve(len(hashes))
         self.reserve(self._table.growth_bytes(len(hashes)))
         slots = self._table.add(hashes, keys)
         settled = self._index.insert(hashes, slots, self._same(keys))
@@ -312,7 +312,7 @@ class KeyedState:
             self._table.remove(twins)
         return settled
 
-    def _make_room(self, keys: int) -> None:
+    def _reserve(self, keys: int) -> None:
         if self._index.is_full(keys):
             self.reserve(self._index.growth_bytes(len(self) + keys))
             self._index.rebuild(self._table.live_blocks(), len(self) + keys)

@@ -44,7 +44,7 @@ class SimulatedStream:
 
     async def send_vectored(self, buffers: Sequence[SendBuffer]) -> None:
         rest = memoryview(b"".join(buffers))
-        await self._perhaps_yield()
+        await self._maybe_yield()
         self._check_can_send()
         while rest:
             still = self.host.standing_still(busy=True)
@@ -58,7 +58,7 @@ class SimulatedStream:
                 self._check_can_send()
 
     async def receive_into(self, buffer: memoryview) -> int:
-        await self._perhaps_yield()
+        await self._maybe_yield()
         while True:
             now = anyio.current_time()
             self._check_open()
@@ -129,7 +129,7 @@ class SimulatedStream:
         if self._finished:
             raise StreamBrokenError(f"connection {self.name} was half-closed on this side")
 
-    async def _perhaps_yield(self) -> None:
+    async def _maybe_yield(self) -> None:
         network = self.host.network
         if network.rng.random() < network.faults.yields:
             await checkpoint()

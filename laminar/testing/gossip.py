@@ -22,7 +22,7 @@ from laminar.cluster.gossip.core import GossipCore
 from laminar.cluster.gossip.message_builder import Outgoing
 from laminar.config import DatagramConfig, GossipConfig
 from laminar.model import Incarnation, NodeId, node_id
-from laminar.security.datagram_seal import LIFE_BYTES, DatagramSealer
+from laminar.security.datagram_seal import SALT_BYTES, DatagramSealer
 from laminar.testing.datagrams import DatagramFaults, DatagramWeather
 
 EPOCH_NS = 1_700_000_000 * 10**9
@@ -185,8 +185,8 @@ class GossipWorld:
 
     def sealer(self, node: NodeId) -> DatagramSealer:
         """Create the datagram sealer for an incarnation of ``node``: a checksum, without a key."""
-        life = self.rng.randbytes(LIFE_BYTES)
-        return DatagramSealer("simulated", node, life, None, self.datagrams)
+        salt = self.rng.randbytes(SALT_BYTES)
+        return DatagramSealer("simulated", node, salt, None, self.datagrams)
 
     def crash(self, node: GossipNode) -> None:
         """Stop a node without notifying its peers."""
@@ -197,10 +197,11 @@ class GossipWorld:
         """Simulate a data connection that proves liveness to both nodes every ``every_s``."""
         for node, peer in ((one, other), (other, one)):
             self.at(
-                self.now + self.rng.random() * every_s, partial(self._look, node, peer, every_s)
+                self.now + self.rng.random() * every_s,
+                partial(self._report_connection, node, peer, every_s),
             )
 
-    def _look(self, node: GossipNode, peer: GossipNode, every_s: float) -> None:
+    def _report_connection(self, node: GossipNode, peer: GossipNode, every_s: float) -> None:
         """Report the state of the connection to ``peer`` to ``node``."""
         if not (node.running and peer.running):
             return
@@ -210,7 +211,7 @@ class GossipWorld:
             node.core.reachable(peer.node, node.now)
             self.after(node)
             self.plan(node)
-        self.at(self.now + every_s, partial(self._look, node, peer, every_s))
+        self.at(self.now + every_s, partial(self._report_connection, node, peer, every_s))
 
     def at(self, when: float, action: Callable[[], None]) -> None:
         """Schedule an action at the given time."""

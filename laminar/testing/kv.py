@@ -134,9 +134,9 @@ async def slow_watchers_get_the_last_state(kvs: KvCluster) -> None:
         await kvs[A].delete("gone")
         # A marker key ends the wait: all earlier changes have been delivered by then.
         await kvs[A].write("marker", "here")
-        told = [await anext(events) for _ in range(3)]
+        received = [await anext(events) for _ in range(3)]
         expected = [KvEvent(A, "gone", None), KvEvent(A, "k", "199"), KvEvent(A, "marker", "here")]
-        expect(sorted(told, key=lambda event: event.key), expected)
+        expect(sorted(received, key=lambda event: event.key), expected)
 
 
 async def a_cancelled_read_loses_nothing(kvs: KvCluster) -> None:
@@ -155,13 +155,13 @@ async def a_cancelled_read_loses_nothing(kvs: KvCluster) -> None:
 
 async def a_waiting_reader_is_woken(kvs: KvCluster) -> None:
     """A blocked reader wakes on each change, and when the watch is closed."""
-    told: list[KvEvent] = []
+    received: list[KvEvent] = []
     closed = anyio.Event()
 
     async def read(events: AsyncIterator[KvEvent]) -> None:
         try:
             async for event in events:
-                told.append(event)
+                received.append(event)
         except ClosedError:
             closed.set()
 
@@ -174,7 +174,7 @@ async def a_waiting_reader_is_woken(kvs: KvCluster) -> None:
                 await anext(echo)
             await anyio.wait_all_tasks_blocked()
         await closed.wait()
-    expect(told, [KvEvent(A, "k", str(number)) for number in range(3)])
+    expect(received, [KvEvent(A, "k", str(number)) for number in range(3)])
 
 
 async def a_closed_watch_says_so(kvs: KvCluster) -> None:

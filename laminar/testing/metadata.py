@@ -161,13 +161,13 @@ async def a_watcher_misses_nothing(stores: Stores) -> None:
 async def a_waiting_reader_is_woken(stores: Stores) -> None:
     """A blocked reader wakes on a change, and with an error when the watch is closed."""
     a, b = stores
-    told: list[Update] = []
+    received: list[Update] = []
     closed = anyio.Event()
 
     async def read(updates: AsyncIterator[Update]) -> None:
         try:
             async for update in updates:
-                told.append(update)
+                received.append(update)
         except ClosedError:
             closed.set()
 
@@ -177,7 +177,7 @@ async def a_waiting_reader_is_woken(stores: Stores) -> None:
             await anext(echo)
             revision = await b.commit({"k": b""})
             expect((await anext(echo)).items, {"k": Item(b"", revision)})
-            while not told or told[-1].revision < revision:  # noqa: ASYNC110 - arrives shortly
+            while not received or received[-1].revision < revision:  # noqa: ASYNC110 - arrives shortly
                 await anyio.sleep(0.001)
         await closed.wait()
 

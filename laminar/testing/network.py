@@ -188,13 +188,13 @@ class SimulatedNetwork:
         dialled = SimulatedStream(f"{number}{near.name}", near, there, back)
         accepted = SimulatedStream(f"{number}{far.name}", far, back, there)
         dialled.peer, accepted.peer = accepted, dialled
-        self._doom(dialled)
+        self._choose_faults(dialled)
         self._streams[dialled] = self._streams[accepted] = None
         self.trace("connect", number, near.name, far.name)
         listener.offer(accepted)
         return dialled
 
-    def _doom(self, stream: SimulatedStream) -> None:
+    def _choose_faults(self, stream: SimulatedStream) -> None:
         """Choose the faults of a new connection."""
         faults, rng = self.faults, self.rng
         pipes = (stream.outgoing, stream.incoming)

@@ -37,7 +37,7 @@ from laminar.reloading import ReloadStatistics
 from laminar.security.keyring import Keyring
 from laminar.wire.admission import Admission
 from laminar.wire.authentication import keyring_of
-from laminar.wire.close_frame import close_frame, tell
+from laminar.wire.close_frame import close_frame, send_close_frame
 from laminar.wire.frames import FrameDecoder
 from laminar.wire.handshake import ServerHandshake
 from laminar.wire.handshake_driver import receive_hello
@@ -165,8 +165,12 @@ class Acceptor:
     def _check_exposure(self, addr: str) -> None:
         """Reject an unauthenticated non-loopback address unless it is explicitly allowed."""
         config = self._config
-        asks = self._keyring is not None or config.authenticated
-        if not asks and not config.allow_unauthenticated and reaches_beyond_loopback(addr):
+        requires_proof = self._keyring is not None or config.authenticated
+        if (
+            not requires_proof
+            and not config.allow_unauthenticated
+            and reaches_beyond_loopback(addr)
+        ):
             raise ConfigError(
                 f"{self._addr} allows other machines to connect to {self._local} without "
                 "authentication: share a keyring, set ShuffleConfig.keys or tls, or set "
@@ -224,7 +228,7 @@ class Acceptor:
             return True
         except ProtocolError as error:
             self.drops[error.reason] += 1
-            await tell(stream, greeting.prefaced(close_frame(str(error))))
+            await send_close_frame(stream, greeting.prefaced(close_frame(str(error))))
         except StreamUntrustedError as error:
             self.drops[error.reason] += 1
         except TimeoutError:

@@ -24,10 +24,10 @@ def close_frame(reason: str) -> bytes:
     return encode_frame(Kind.CLOSE, control.encode_close(Close(reason)))
 
 
-async def tell(stream: ByteStream, goodbye: bytes) -> None:
+async def send_close_frame(stream: ByteStream, frame: bytes) -> None:
     """Send the final frame to the peer, on a best-effort basis."""
     with anyio.move_on_after(LAST_FRAME_TIMEOUT_S):
         try:
-            await stream.send_vectored([goodbye])
+            await stream.send_vectored([frame])
         except StreamError:
             return  # the peer will see the end of the stream instead

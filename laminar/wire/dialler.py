@@ -28,7 +28,7 @@ from laminar.wire.dial_budget import DialBudget
 from laminar.wire.frames import Frame, FrameDecoder, Kind
 from laminar.wire.handshake_driver import introduce
 from laminar.wire.messages import Hello, Purpose
-from laminar.wire.probe import NO_LIFE
+from laminar.wire.probe import NO_INCARNATION
 
 
 @dataclass(frozen=True, slots=True)
@@ -38,7 +38,7 @@ class Dialled:
     stream: ByteStream
     decoder: FrameDecoder
     incarnation: Incarnation
-    """The peer's incarnation; ``NO_LIFE`` for a probe."""
+    """The peer's incarnation; ``NO_INCARNATION`` for a probe."""
     frames: list[Frame]
     """Frames that were received along with the handshake response."""
 
@@ -71,7 +71,7 @@ def handshaking(stream: ByteStream, budget: DialBudget) -> Iterator[None]:
         raise
 
 
-def trouble(error: Exception, budget: DialBudget, ends: LinkEnds) -> str:
+def describe_failure(error: Exception, budget: DialBudget, ends: LinkEnds) -> str:
     """Describe why the latest attempt failed."""
     if budget.stalled:
         return ends.describe(Symptom.LARGE_PACKETS)
@@ -110,7 +110,7 @@ class Dialler:
                     return await self._greet(stream, peer, purpose)
         except (StreamError, TimeoutError) as error:
             ends = LinkEnds(self._local, peer, addr, "TCP", source_host(addr))
-            raise PeerUnreachableError(trouble(error, budget, ends), peer=peer) from error
+            raise PeerUnreachableError(describe_failure(error, budget, ends), peer=peer) from error
         except RemoteError as error:
             error.peer = peer
             raise
@@ -127,7 +127,7 @@ class Dialler:
             reason = control.decode_close(frame.body_bytes()).reason
             raise HandshakeRefusedError(f"peer {peer} refused the connection: {reason}")
         if purpose is Purpose.PROBE:
-            return Dialled(stream, decoder, NO_LIFE, [frame, *more])
+            return Dialled(stream, decoder, NO_INCARNATION, [frame, *more])
         if frame.kind != Kind.WELCOME:
             raise ProtocolError("order", f"a frame of kind {frame.kind} instead of Welcome")
         welcome = control.decode_welcome(frame.body_bytes())

@@ -45,7 +45,7 @@ class Keepalive:
         self, interval_s: float, timeout_s: float, now: float, busy_timeout_s: float = inf
     ) -> None:
         self.interval_s = interval_s
-        self.heard = True
+        self.received = True
         """Set by the reader on every receive, which is cheaper than reading the clock."""
         self.cause = ""
         """Why the connection was declared dead; empty otherwise."""
@@ -53,11 +53,11 @@ class Keepalive:
         self._stalled_at: int | None = None
         self.stalled_s = 0.0
         """How long the network has been dropping data, rounded up to whole intervals."""
-        self._heard_at = now
-        self._heard_since_look = False
+        self._received_at = now
+        self._received_since_check = False
         self._timeout_s = timeout_s
         self._busy_timeout_s = busy_timeout_s
-        self._looked = now
+        self._checked_at = now
         self._silent_s = 0.0
         self._busy_s = 0.0
 
@@ -66,19 +66,19 @@ class Keepalive:
         """Whether the connection was declared dead."""
         return bool(self.cause)
 
-    def look(
-        self, now: float, *, host_heard: bool = False, stalled_at: int | None = None
+    def check(
+        self, now: float, *, host_responded: bool = False, stalled_at: int | None = None
     ) -> Verdict:
         """Check the connection at ``now``; call this once per interval.
 
-        ``host_heard`` is whether the peer host has sent anything since the last call, even just an
-        acknowledgement. ``stalled_at`` is from :func:`~laminar.net.stream.stalled_at`.
+        ``host_responded`` is whether the peer host has sent anything since the last call, even just
+        an acknowledgement. ``stalled_at`` is from :func:`~laminar.net.stream.stalled_at`.
         """
-        elapsed, self._looked = min(now - self._looked, self.interval_s), now
-        self.heard_at(now)
-        heard, self._heard_since_look = self._heard_since_look, False
-        self._busy_s = 0.0 if heard else self._busy_s + elapsed
-        self._silent_s = 0.0 if heard or host_heard else self._silent_s + elapsed
+        elapsed, self._checked_at = min(now - self._checked_at, self.interval_s), now
+        self.received_at(now)
+        received, self._received_since_check = self._received_since_check, False
+        self._busy_s = 0.0 if received else self._busy_s + elapsed
+        self._silent_s = 0.0 if received or host_responded else self._silent_s + elapsed
         if stalled_at != self._stalled_at:
             self._stalled_at, self.stalled_s = stalled_at, 0.0
         if stalled_at is not None:
@@ -95,19 +95,19 @@ class Keepalive:
             self.symptom = Symptom.BUSY
         if self.dead:
             return Verdict.DEAD
-        return Verdict.FINE if heard else Verdict.PING
+        return Verdict.FINE if received else Verdict.PING
 
     def time_out_stall(self) -> None:
         """Declare the connection dead because its data is stalled, however briefly."""
         self.cause, self.symptom = Symptom.LARGE_PACKETS.value[0], Symptom.LARGE_PACKETS
 
-    def heard_at(self, now: float) -> float:
+    def received_at(self, now: float) -> float:
         """The time of the last received data, as known at ``now``.
 
         Data received since the previous call or check is timestamped ``now``.
         """
-        if self.heard:
-            self.heard = False
-            self._heard_since_look = True
-            self._heard_at = now
-        return self._heard_at
+        if self.received:
+            self.received = False
+            self._received_since_check = True
+            self._received_at = now
+        return self._received_at

@@ -28,7 +28,7 @@ from laminar.wire.messages import Hello, Purpose
 
 STATUS_BYTES_MAX: Final = 16 * 1024 * 1024
 
-NO_LIFE: Final = Incarnation(0)
+NO_INCARNATION: Final = Incarnation(0)
 """The incarnation of a prober, which need not be a node."""
 
 
@@ -68,7 +68,7 @@ class Prober:
         with closing(stream):
             try:
                 with anyio.fail_after(self._timeout_s):
-                    return await self._ask(stream)
+                    return await self._probe(stream)
             except TimeoutError as error:
                 detail = (
                     f"it accepted the connection but did not respond within {self._timeout_s:g} s"
@@ -77,18 +77,18 @@ class Prober:
             except StreamBrokenError as error:
                 raise ProtocolError("hangup", f"it closed the connection: {error}") from error
 
-    async def _ask(self, stream: ByteStream) -> tuple[NodeId, bytes]:
+    async def _probe(self, stream: ByteStream) -> tuple[NodeId, bytes]:
         uris = await certified(stream)
-        hello = Hello(self._cluster, self._local, NO_LIFE, round=1, purpose=Purpose.PROBE)
+        hello = Hello(self._cluster, self._local, NO_INCARNATION, round=1, purpose=Purpose.PROBE)
         frames, decoder = await introduce(stream, hello, self._keys)
-        told: list[bytes] = []
+        replies: list[bytes] = []
         while True:
             for frame in frames:
                 body = frame.body_bytes()
-                if frame.kind == Kind.STATUS and sum(map(len, told)) < STATUS_BYTES_MAX:
-                    told.append(body)
-                elif frame.kind == Kind.CLOSE and told:
-                    return self._certain(told[0], uris), b"".join(told[1:])
+                if frame.kind == Kind.STATUS and sum(map(len, replies)) < STATUS_BYTES_MAX:
+                    replies.append(body)
+                elif frame.kind == Kind.CLOSE and replies:
+                    return self._certain(replies[0], uris), b"".join(replies[1:])
                 elif frame.kind == Kind.CLOSE:
                     raise _refusal(control.decode_close(body).reason)
                 else:
@@ -106,7 +106,7 @@ class Prober:
         return node
 
 
-def _refusal(said: str) -> ProtocolError:
+def _refusal(text: str) -> ProtocolError:
     """Rebuild the receiver's error from its CLOSE reason, formatted as ``reason: detail``."""
-    reason, colon, detail = said.partition(": ")
-    return ProtocolError(reason, detail) if colon else ProtocolError("refused", said)
+    reason, colon, detail = text.partition(": ")
+    return ProtocolError(reason, detail) if colon else ProtocolError("refused", text)

@@ -24,29 +24,29 @@ class Watchdog:
         self._keepalive = Keepalive(
             config.keepalive_interval_s, config.keepalive_timeout_s, now, config.busy_timeout_s
         )
-        self._host_heard = False
+        self._host_responded = False
         """Whether the peer host has sent anything since the last check."""
-        self._host_heard_at = now
+        self._host_responded_at = now
 
-    def heard(self) -> None:
+    def record_receive(self) -> None:
         """Record that data has arrived."""
-        self._keepalive.heard = True
+        self._keepalive.received = True
 
-    def heard_at(self, now: float) -> float:
-        """When something last arrived; see :meth:`Keepalive.heard_at`."""
-        return self._keepalive.heard_at(now)
+    def received_at(self, now: float) -> float:
+        """When something last arrived; see :meth:`Keepalive.received_at`."""
+        return self._keepalive.received_at(now)
 
     def alive_at(self, now: float) -> float:
         """When the peer last showed liveness, counting acknowledgements from its kernel.
 
         Those imply a live process, because the kernel closes the connections of a dead one.
         """
-        heard = self._stream.host_heard()
+        responded = self._stream.host_heard()
         # If the OS cannot report this, it times out the connection itself.
-        self._host_heard = self._host_heard or heard is not False
-        if heard:
-            self._host_heard_at = now
-        return max(self._host_heard_at, self.heard_at(now))
+        self._host_responded = self._host_responded or responded is not False
+        if responded:
+            self._host_responded_at = now
+        return max(self._host_responded_at, self.received_at(now))
 
     async def keep(self) -> None:
         """Ping while the connection is idle; close the stream and return once it is dead."""
@@ -54,9 +54,9 @@ class Watchdog:
             await anyio.sleep(self._keepalive.interval_s)
             now = anyio.current_time()
             self.alive_at(now)
-            host_heard, self._host_heard = self._host_heard, False
-            verdict = self._keepalive.look(
-                now, host_heard=host_heard, stalled_at=stalled_at(self._stream)
+            host_responded, self._host_responded = self._host_responded, False
+            verdict = self._keepalive.check(
+                now, host_responded=host_responded, stalled_at=stalled_at(self._stream)
             )
             if verdict is Verdict.PING:
                 self._ping()

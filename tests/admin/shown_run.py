@@ -3,7 +3,7 @@
 from contextlib import asynccontextmanager
 
 from laminar.admin.dashboard import Dashboard
-from laminar.admin.overview import Activity, Figure, Headline, Worker
+from laminar.admin.overview import Activity, Figure, Headline, WorkerRow
 from laminar.admin.server import HttpServer
 from laminar.config import AdminConfig
 
@@ -32,7 +32,7 @@ class Run:
         return Activity(
             headline,
             (Figure("rows read", round(self.seconds * 1e6), "rows"),),
-            tuple(Worker(f"{self.EVIL} {number}", "reading", figures) for number in range(5)),
+            tuple(WorkerRow(f"{self.EVIL} {number}", "reading", figures) for number in range(5)),
             {(f"{self.EVIL} 0", f"{self.EVIL} 3"): self.seconds},
             partition_rows=[1000, 1000, 9000, 1000, 1000],
         )

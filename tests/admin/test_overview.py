@@ -11,12 +11,12 @@ from laminar.admin.overview import (
     Headline,
     Recorder,
     Wait,
-    Worker,
+    WorkerRow,
 )
 
 
 def activity(seconds, *, rows=0, names="abc", **more):
-    workers = tuple(Worker(name, "reading") for name in names)
+    workers = tuple(WorkerRow(name, "reading") for name in names)
     totals = (Figure("rows read", rows, "rows"),)
     return Activity(Headline("a run", "shuffling", seconds), totals, workers, **more)
 

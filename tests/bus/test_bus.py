@@ -369,4 +369,4 @@ async def test_who_reads_nothing_is_no_less_alive_as_it_cannot_even_be_asked():
     connection = BusConnection(
         node_id("b"), 1, DeafStream(), SHUFFLE, BusConfig(), lambda *message: None
     )
-    assert [connection.ask(float(now)) for now in range(4)] == [False, True, True, True]
+    assert [connection.probe_host(float(now)) for now in range(4)] == [False, True, True, True]

@@ -126,7 +126,7 @@ class FakeNode:
         self.number += 1
         saved = {id_: self.saved[id_] for id_ in self.orders.begun if id_ in self.saved}
         return Report(
-            life=f"{self.name}{self.life}",
+            incarnation=f"{self.name}{self.life}",
             number=self.number,
             follows=self.follows,
             epoch=self.epoch,

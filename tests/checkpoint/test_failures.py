@@ -273,7 +273,9 @@ async def test_who_waits_for_others_hears_of_the_end_though_the_store_fails_now_
     async with anyio.create_task_group() as tasks:
         tasks.start_soon(partial(cluster.run, "a", cluster.work("a"), store=Moody()))
         await anyio.sleep(3)
-        end = Finished(job="sums", epoch=1, coordinator="b", life="b", restores=log.numbers()[-1])
+        end = Finished(
+            job="sums", epoch=1, coordinator="b", incarnation="b", restores=log.numbers()[-1]
+        )
         log.append(log.numbers()[-1] + 1, end)
     assert len(refused) == 2
     assert cluster.raised["a"] is None

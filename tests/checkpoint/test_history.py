@@ -77,7 +77,7 @@ def test_the_last_checkpoint_is_found_whatever_follows_it(log):
 
 
 def test_a_finished_job_is_known_by_its_last_record(log):
-    end = Finished(job="sums", epoch=1, coordinator="a", life="1", restores=2)
+    end = Finished(job="sums", epoch=1, coordinator="a", incarnation="1", restores=2)
     write(log, generation(), checkpoint(1), end)
     assert read_history(log).finished
     assert is_finished(log)

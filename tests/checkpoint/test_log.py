@@ -28,7 +28,9 @@ async def in_metadata(folder):
 
 
 def record(life, reason=""):
-    return Generation(job="job", coordinator="a", life=life, nodes=("a",), vnodes=8, reason=reason)
+    return Generation(
+        job="job", coordinator="a", incarnation=life, nodes=("a",), vnodes=8, reason=reason
+    )
 
 
 @pytest.mark.parametrize("place", [in_store, in_metadata])

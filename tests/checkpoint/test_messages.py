@@ -5,7 +5,7 @@ from laminar.errors import ProtocolError
 from laminar.state.snapshot import ChunkRef, NodeSnapshot
 
 LARGE = Report(
-    life="1",
+    incarnation="1",
     number=7,
     follows="b",
     saved={

@@ -3,13 +3,15 @@ from dataclasses import replace
 
 import pytest
 
-from laminar.cli.display import WORKERS_SHOWN, StreamDisplay, line, render, share
-from laminar.repartition.protocol import Progress
+from laminar.cli.display import WORKER_LINES_MAX, StreamDisplay, line, render, share
+from laminar.repartition.protocol import WorkerProgress
 from laminar.repartition.summary import Snapshot
 
 
 def progress(rows=500, state="reading"):
-    return Progress(state, rows, rows * 10, rows * 100, rows // 2, 5 << 20, 300 << 20, 400 << 20)
+    return WorkerProgress(
+        state, rows, rows * 10, rows * 100, rows // 2, 5 << 20, 300 << 20, 400 << 20
+    )
 
 
 TWO = (progress(), None)
@@ -47,7 +49,7 @@ def test_without_a_row_count_bytes_tell_how_far_it_is():
 
 def test_many_workers_are_summarised():
     lines = render(snapshot([progress()] * 40))
-    assert lines[WORKERS_SHOWN + 1 :] == [f"  and {40 - WORKERS_SHOWN} more workers"]
+    assert lines[WORKER_LINES_MAX + 1 :] == [f"  and {40 - WORKER_LINES_MAX} more workers"]
 
 
 def test_plain_lines_have_no_control_characters_and_come_at_intervals():

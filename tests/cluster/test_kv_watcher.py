@@ -46,7 +46,7 @@ def test_memory_is_bounded_by_keys_told_and_existing(steps):
             queue.changed(node, key, value)
             store(state, (node, key), value)
         assert queue._pending.keys() <= state.keys() | told.keys()
-        assert queue._told == told
+        assert queue._delivered == told
 
 
 def test_the_longest_waiting_key_comes_first_with_its_latest_value():

@@ -129,7 +129,7 @@ async def test_a_guest_joins_by_greeting_and_is_not_listed_once_gone(crashes):
             async with node.kv.watch("known") as events:
                 await anext(events)
             if crashes:
-                guest._say_goodbye = anyio.lowlevel.checkpoint
+                guest._announce_leave = anyio.lowlevel.checkpoint
         async for member in changes:
             if member.state.gone:
                 break

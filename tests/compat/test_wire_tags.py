@@ -12,20 +12,8 @@ from laminar.repartition.scheduler import Readmit
 
 def test_agent_messages_keep_their_tags():
     tags = {kind.__struct_config__.tag for kind in get_args(hosting.Order | hosting.Event)}
-    assert tags == set(
-        [
-            "LinkCheck",
-            "Greeting",
-            "Start",
-            "Input",
-            "EndOfInput",
-            "Kill",
-            "Started",
-            "Output",
-            "Complaint",
-            "Exit",
-        ]
-    )
+    expected = "LinkCheck Greeting Start Input EndOfInput Kill Started Output Complaint Exit"
+    assert tags == set(expected.split())
 
 
 @pytest.mark.parametrize(
@@ -38,9 +26,9 @@ def test_every_worker_message_has_one_tag(protocol, union):
 @pytest.mark.parametrize(
     ("message", "line"),
     [
-        (repartition.Membership(2), b'{"is":"Membership","life":2}'),
+        (repartition.Identity(2), b'{"is":"Membership","life":2}'),
         (repartition.Save(), b'{"is":"Save"}'),
-        (repartition.Saved(()), b'{"is":"Saved","files":[]}'),
+        (repartition.CheckpointCompleted(()), b'{"is":"Saved","files":[]}'),
         (Readmit(1, 2, "a:1"), b'{"is":"Readmit","back":1,"life":2,"address":"a:1"}'),
         (
             repartition.Unreachable(1, 2, ""),

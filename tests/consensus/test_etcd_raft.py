@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from laminar.consensus.membership import Membership, check_change
+from laminar.consensus.membership import ReplicaSet, check_change
 from laminar.consensus.progress import follow
 from laminar.consensus.quorum import count_votes, majority_reached
 from laminar.errors import ConfigError
@@ -62,9 +62,9 @@ def test_who_wins_an_election(name):
 
 
 CHANGES = {
-    "v": Membership.with_voter,
-    "l": Membership.with_learner,
-    "r": Membership.without,
+    "v": ReplicaSet.with_voter,
+    "l": ReplicaSet.with_learner,
+    "r": ReplicaSet.without,
     "u": lambda membership, _: membership,
 }
 
@@ -73,7 +73,7 @@ CHANGES = {
     "name", ["simple_idempotency", "simple_promote_demote", "simple_safety", "update", "zero"]
 )
 def test_one_change_of_the_membership_at_a_time(name):
-    membership, progress = Membership(()), {}
+    membership, progress = ReplicaSet(()), {}
     for number, (command, changes, expected) in enumerate(cases(name)):
         assert command == "simple"
         after = membership

@@ -5,9 +5,9 @@ from random import Random
 import pytest
 
 from laminar.config import ConsensusConfig
-from laminar.consensus.entries import Saved, Snapshot
+from laminar.consensus.entries import PersistentState, Snapshot
 from laminar.consensus.lifecycle import Lifecycle
-from laminar.consensus.membership import Membership
+from laminar.consensus.membership import ReplicaSet
 from laminar.consensus.messages import AppendRequest, Envelope, JoinRequest, VoteRequest, encode
 from laminar.errors import ConfigError, ProtocolError
 
@@ -30,20 +30,20 @@ def exchange(*lives, now=0.0):
 
 
 def join(life):
-    saved = Saved(Snapshot(0, 0, life.invitation.membership))
-    life.start(life.invitation.cluster, saved, 0.0)
+    saved = PersistentState(Snapshot(0, 0, life.join_reply.membership))
+    life.start(life.join_reply.cluster, saved, 0.0)
 
 
 def test_a_cluster_is_founded_when_all_are_there():
     a, b, c = map(lifecycle, ("a@1", "b@1", "c@1"))
     exchange(a, b)
-    assert (a.invitation, b.invitation) == (None, None)
+    assert (a.join_reply, b.join_reply) == (None, None)
     exchange(a, b, c, now=2.0)
-    assert a.invitation.membership == Membership(("a@1", "b@1", "c@1"), version=2)
+    assert a.join_reply.membership == ReplicaSet(("a@1", "b@1", "c@1"), version=2)
     join(a)
     exchange(a, b, c, now=4.0)
-    assert b.invitation == c.invitation
-    assert b.invitation.cluster == "of a@1"
+    assert b.join_reply == c.join_reply
+    assert b.join_reply.cluster == "of a@1"
 
 
 def test_a_blank_disk_founds_nothing_where_there_is_a_cluster():
@@ -53,14 +53,14 @@ def test_a_blank_disk_founds_nothing_where_there_is_a_cluster():
         join(life)
     wiped = lifecycle("a@2")
     exchange(wiped, c)
-    assert wiped.invitation.cluster == "of a@1"
-    assert "a@2" not in wiped.invitation.membership.replicas
+    assert wiped.join_reply.cluster == "of a@1"
+    assert "a@2" not in wiped.join_reply.membership.replicas
 
 
 def test_a_single_voter_waits_for_nobody():
     alone = lifecycle("a@1", "a")
     exchange(alone)
-    assert alone.invitation.membership.voters == ("a@1",)
+    assert alone.join_reply.membership.voters == ("a@1",)
 
 
 REFUSED = [
@@ -73,7 +73,7 @@ REFUSED = [
 @pytest.mark.parametrize(("envelope", "reason"), REFUSED)
 def test_strangers_are_refused(envelope, reason):
     life = lifecycle("a@1")
-    replica = life.start("mine", Saved(Snapshot(0, 0, Membership(("a@1", "b@1")))), 0.0)
+    replica = life.start("mine", PersistentState(Snapshot(0, 0, ReplicaSet(("a@1", "b@1")))), 0.0)
     with pytest.raises(ProtocolError) as caught:
         life.receive("b", encode(envelope), 5.0)
     assert caught.value.reason == reason
@@ -94,12 +94,14 @@ def test_what_makes_no_sense_is_an_error_and_no_more():
 def test_a_cluster_founded_with_an_old_voter_has_version_1():
     a = lifecycle("a@1", "ab")
     a.receive("b", encode(Envelope("", "b@1", None, JoinRequest())), 0.0)
-    assert a.invitation.membership.version == 1
+    assert a.join_reply.membership.version == 1
 
 
 def test_an_old_replica_is_neither_elected_nor_promoted_after_the_upgrade():
     life = lifecycle("a@1")
-    replica = life.start("mine", Saved(Snapshot(0, 0, Membership(("a@1", "b@1"), version=2))), 0.0)
+    replica = life.start(
+        "mine", PersistentState(Snapshot(0, 0, ReplicaSet(("a@1", "b@1"), version=2))), 0.0
+    )
     for envelope in (
         Envelope("mine", "b@1", "a@1", VoteRequest(9, 9, 9)),
         Envelope("", "b@2", None, JoinRequest()),

@@ -7,9 +7,9 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from laminar.config import ConsensusConfig
-from laminar.consensus.entries import Entry, Saved, Snapshot
+from laminar.consensus.entries import Entry, PersistentState, Snapshot
 from laminar.consensus.lifecycle import Lifecycle
-from laminar.consensus.membership import Membership
+from laminar.consensus.membership import ReplicaSet
 from laminar.consensus.messages import (
     AppendReply,
     AppendRequest,
@@ -27,7 +27,7 @@ from laminar.errors import ProtocolError
 numbers = st.integers(0, 5)
 flags = st.booleans()
 replicas = st.sampled_from(["a@1", "a@2", "b@1", "b@2", "c@1"])
-memberships = st.builds(Membership, st.lists(replicas, unique=True).map(tuple))
+memberships = st.builds(ReplicaSet, st.lists(replicas, unique=True).map(tuple))
 
 
 @st.composite
@@ -60,7 +60,7 @@ messages = st.one_of(
 def test_nothing_that_a_replica_says_ends_another_one(said):
     life = Lifecycle("a@1", "abc", "", ConsensusConfig(), Random(0), 0.0)
     entries = tuple(Entry(index, 1, b"x") for index in (1, 2))
-    saved = Saved(Snapshot(0, 0, Membership(("a@1", "b@1", "c@1"))), 1, entries=entries)
+    saved = PersistentState(Snapshot(0, 0, ReplicaSet(("a@1", "b@1", "c@1"))), 1, entries=entries)
     replica = life.start("mine", saved, 0.0)
     for now, (sender, message) in enumerate(said):
         with suppress(ProtocolError):

@@ -5,8 +5,8 @@ from random import Random
 import pytest
 
 from laminar.config import ConsensusConfig
-from laminar.consensus.entries import Entry, Saved, Snapshot
-from laminar.consensus.membership import Membership
+from laminar.consensus.entries import Entry, PersistentState, Snapshot
+from laminar.consensus.membership import ReplicaSet
 from laminar.consensus.messages import (
     AppendReply,
     AppendRequest,
@@ -20,13 +20,13 @@ from laminar.consensus.replica import Replica, Role
 from laminar.errors import Backpressure, ConfigError, NotLeaderError, ProtocolError
 
 CONFIG = ConsensusConfig(election_timeout_s=1.0, heartbeat_s=0.1, entries_kept_max=2)
-THREE = Membership(("a@1", "b@1", "c@1"))
+THREE = ReplicaSet(("a@1", "b@1", "c@1"))
 
 
 def replica(name="a@1", *, terms=(), membership=THREE, term=None, now=0.0):
     """One whose log has entries of ``terms``."""
     entries = tuple(Entry(index, each, b"x") for index, each in enumerate(terms, 1))
-    saved = Saved(Snapshot(0, 0, membership), max((*terms, term or 0)), entries=entries)
+    saved = PersistentState(Snapshot(0, 0, membership), max((*terms, term or 0)), entries=entries)
     return Replica(name, saved, CONFIG, Random(0), now)
 
 
@@ -143,7 +143,7 @@ def test_voters_change_one_at_a_time_and_when_they_have_the_log():
         leader.change_membership(THREE.with_learner("d@1"))
     leader.receive("b@1", AppendReply(1, True, 1), 5.0)
     with pytest.raises(ConfigError, match="only one voter can be added or removed"):
-        leader.change_membership(Membership(("a@1", "b@1", "c@1", "d@1", "e@1")))
+        leader.change_membership(ReplicaSet(("a@1", "b@1", "c@1", "d@1", "e@1")))
     for _ in range(5):
         leader.propose(b"x")
     step(leader, 5.0)
@@ -168,9 +168,9 @@ def test_a_replica_on_a_new_disk_takes_the_place_of_the_old_one():
         step(leader, 5.0)
         memberships.append(leader.log.membership)
     assert memberships == [
-        Membership(("a@1", "b@1", "c@1"), ("c@2",)),
-        Membership(("a@1", "b@1"), ("c@2",)),
-        *[Membership(("a@1", "b@1", "c@2"))] * 2,
+        ReplicaSet(("a@1", "b@1", "c@1"), ("c@2",)),
+        ReplicaSet(("a@1", "b@1"), ("c@2",)),
+        *[ReplicaSet(("a@1", "b@1", "c@2"))] * 2,
     ]
 
 

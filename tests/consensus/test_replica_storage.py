@@ -5,7 +5,7 @@ from contextlib import closing
 import pytest
 
 from laminar.consensus.entries import Entry, Write
-from laminar.consensus.membership import Membership
+from laminar.consensus.membership import ReplicaSet
 from laminar.consensus.replica_storage import ReplicaStorage
 from laminar.errors import CorruptObjectError
 from laminar.storage.local.disk import FolderDisk
@@ -19,7 +19,7 @@ def restart(folder, *writes):
     """Save ``writes`` in a new replica, one by one, and read what is there."""
     with closing(FolderDisk(folder)) as disk:
         storage = ReplicaStorage(disk, "a", "1")
-        storage.join("mine", Membership(("a@1",)))
+        storage.join("mine", ReplicaSet(("a@1",)))
         for write in writes:
             storage.save([write])
     with closing(FolderDisk(folder)) as disk:

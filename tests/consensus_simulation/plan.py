@@ -3,7 +3,7 @@
 from dataclasses import dataclass
 from math import inf
 
-from laminar.consensus.membership import Membership, node_of
+from laminar.consensus.membership import ReplicaSet, node_of
 from laminar.metadata.commands import Begin, Done, Transaction
 from tests.consensus_simulation.ledger import Violation
 from tests.consensus_simulation.linearizability import Operation
@@ -402,7 +402,7 @@ class Plan:
             membership = leader.replica.log.membership
             everybody = {node_of(replica): replica for replica in membership.replicas}
             voters = self.rng.choice([sorted(everybody.values()), [leader.id]])
-            leader.change_membership(Membership(tuple(voters), version=membership.version))
+            leader.change_membership(ReplicaSet(tuple(voters), version=membership.version))
             old = {*map(node_of, membership.voters)} - {leader.name}
             links = self.world.links.items()
             self._cut([link for (a, b), link in links if (a in old) != (b in old)], 3.0)

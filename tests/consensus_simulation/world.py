@@ -251,8 +251,8 @@ class SimulatedNode:
     def _turn(self):
         """Do whatever is to be done."""
         lifecycle = self.lifecycle
-        if lifecycle.invitation is not None:
-            invitation = lifecycle.invitation
+        if lifecycle.join_reply is not None:
+            invitation = lifecycle.join_reply
             saved = self._storage.join(invitation.cluster, invitation.membership)
             lifecycle.start(invitation.cluster, saved, self.local_now)
             lifecycle.voters = self._world.voters

@@ -129,7 +129,7 @@ class TestPlantedBugs:
         assert isinstance(self.broken("inbound"), Broken)
 
     def test_a_window_that_bounds_nothing(self, monkeypatch):
-        monkeypatch.setattr(window.ReceiveWindow, "check_room", lambda window, charge: None)
+        monkeypatch.setattr(window.ReceiveWindow, "check_credit", lambda window, charge: None)
         assert isinstance(self.broken("inbound"), Broken)
 
     def test_frames_behind_the_end(self, monkeypatch):
@@ -163,7 +163,7 @@ class TestPlantedBugs:
         assert "more than it sent" in str(self.broken("gossip"))
 
     def test_a_life_that_nobody_can_outlive(self, monkeypatch):
-        monkeypatch.setattr(View, "believable", lambda *args: True)
+        monkeypatch.setattr(View, "is_plausible", lambda *args: True)
         assert "nobody can read" in str(self.broken("gossip"))
 
     def test_a_slot_without_limits(self, monkeypatch):

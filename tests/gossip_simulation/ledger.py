@@ -121,7 +121,7 @@ class Ledger:
         assert set(node.core._detector.pings) <= view.slots.keys()
         assert len(node.core._broadcasts) <= 2 * len(view.slots)
         assert len(view._expiring) <= len(view.slots)
-        assert len(node.core._builder._news) <= config.nodes_max
+        assert len(node.core._builder._recent) <= config.nodes_max
         for slot in view.slots.values():
             assert slot.keys.size_bytes <= 2 * config.slot_bytes_max
             assert slot.keys.tombstones <= config.tombstones_max + 1

@@ -32,7 +32,7 @@ def acquainted(world, size):
                 view.rotation.add(own.node, world.rng)
                 view.turns.add(own.node, world.rng)
         view.heartbeats.changed()
-        view.take_news()
+        view.take_updates()
     return nodes
 
 

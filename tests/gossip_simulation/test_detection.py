@@ -195,7 +195,7 @@ def nobody_refutes(monkeypatch):
 
 def patience_is_short(monkeypatch):
     """Who does not answer has less time than a pause may take."""
-    monkeypatch.setattr(FailureDetector, "_respite", lambda suspicion: 2.0)
+    monkeypatch.setattr(FailureDetector, "_grace_s", lambda suspicion: 2.0)
 
 
 BUGS = [

@@ -90,9 +90,9 @@ def news_is_never_old(monkeypatch):
     begin_round = MessageBuilder.begin_round
 
     def keep(builder, round_):
-        before = dict(builder._news)
+        before = dict(builder._recent)
         begin_round(builder, round_)
-        builder._news.update(before)
+        builder._recent.update(before)
 
     monkeypatch.setattr(MessageBuilder, "begin_round", keep)
 

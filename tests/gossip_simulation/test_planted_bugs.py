@@ -58,7 +58,7 @@ def nobody_begins_anew(monkeypatch):
 
 def ghosts_are_believed(monkeypatch):
     """Who forgot a node does not remember that, and all go on telling of the dead."""
-    monkeypatch.setattr(View, "tells", lambda view, slot, listened: True)
+    monkeypatch.setattr(View, "is_gossiped", lambda view, slot, listened: True)
     monkeypatch.setattr(HeartbeatDigest, "_counts", lambda digest, slot: True)
     forget = View.forget
 
@@ -71,15 +71,15 @@ def ghosts_are_believed(monkeypatch):
 
 def old_lives_are_not_outbid(monkeypatch):
     """A node that restarts with an older clock stays in the shadow of its last life."""
-    monkeypatch.setattr(DuplicateIdDetector, "hear", lambda *args: Verdict.NOTHING)
+    monkeypatch.setattr(DuplicateIdDetector, "observe", lambda *args: Verdict.NOTHING)
     monkeypatch.setattr(DuplicateIdDetector, "tick", lambda *args: Verdict.NOTHING)
-    monkeypatch.setattr(OwnIncarnation, "outlive", lambda *args: None)
+    monkeypatch.setattr(OwnIncarnation, "handle_forgotten", lambda *args: None)
     monkeypatch.setattr(Plan, "_double", lambda plan: None)  # they would show it as well
 
 
 def a_new_life_inherits(monkeypatch):
     """The keys of a node's last life count as those of its next."""
-    meet = View.meet
+    meet = View.merge_digest
 
     def inherit(view, digest, now, listened, rng):
         before = view.slots.get(digest.node)
@@ -88,7 +88,7 @@ def a_new_life_inherits(monkeypatch):
             slot.keys = before.keys
         return slot
 
-    monkeypatch.setattr(View, "meet", inherit)
+    monkeypatch.setattr(View, "merge_digest", inherit)
 
 
 def any_view_will_do(monkeypatch):
@@ -98,17 +98,17 @@ def any_view_will_do(monkeypatch):
 
 def neither_of_two_stops(monkeypatch):
     """A node outbids a double for ever."""
-    hear = DuplicateIdDetector.hear
+    hear = DuplicateIdDetector.observe
 
     def never_yield(*args):
         return Verdict.NOTHING if (verdict := hear(*args)) is Verdict.YIELD else verdict
 
-    monkeypatch.setattr(DuplicateIdDetector, "hear", never_yield)
+    monkeypatch.setattr(DuplicateIdDetector, "observe", never_yield)
 
 
 def the_later_of_two_stops(monkeypatch):
     """A node that hears of an older life that goes on takes itself for the double."""
-    hear = OwnIncarnation.hear
+    hear = OwnIncarnation.observe
 
     def yield_to_older(life, digest, now, rng):
         hear(life, digest, now, rng)
@@ -119,18 +119,18 @@ def the_later_of_two_stops(monkeypatch):
                 life.error = NodeIdTakenError("planted")
 
     beats = {}
-    monkeypatch.setattr(OwnIncarnation, "hear", yield_to_older)
+    monkeypatch.setattr(OwnIncarnation, "observe", yield_to_older)
 
 
 def rumours_pass_for_a_double(monkeypatch):
     """A node that hears of a later life stops, whether that lives or not."""
-    hear = DuplicateIdDetector.hear
+    hear = DuplicateIdDetector.observe
 
     def yield_at_once(identity, claimed, heartbeat, round_):
         hear(identity, claimed, heartbeat, round_)
         return Verdict.YIELD
 
-    monkeypatch.setattr(DuplicateIdDetector, "hear", yield_at_once)
+    monkeypatch.setattr(DuplicateIdDetector, "observe", yield_at_once)
 
 
 def damage_is_not_noticed(monkeypatch):

@@ -22,10 +22,10 @@ def test_all_arrive_once_and_in_order_whatever_is_dropped(ours, theirs, rng):
 
     while to_send[0] or to_send[1] or any(end.oldest is not None for end in ends):
         side = rng.randrange(2)
-        if to_send[side] and ends[side].has_room:
+        if to_send[side] and ends[side].has_capacity:
             post(side, ends[side].send(to_send[side].popleft()))
         if rng.random() < 0.2:
-            for packet in ends[side].again():
+            for packet in ends[side].unacknowledged():
                 post(side, packet)
         if wires[1 - side]:
             message, acknowledge = ends[side].receive(wires[1 - side].popleft())
@@ -39,9 +39,9 @@ def test_all_arrive_once_and_in_order_whatever_is_dropped(ours, theirs, rng):
 def test_what_is_not_acknowledged_is_bounded():
     end = AcknowledgedMessages(10)
     end.send(b"x" * 9)
-    assert end.has_room
+    assert end.has_capacity
     end.send(b"x" * 9)
-    assert not end.has_room
+    assert not end.has_capacity
 
 
 def test_nonsense_ends_the_conversation():

@@ -4,12 +4,12 @@ from laminar.hosting.agent_pool import LOST_S, AgentPool
 def test_processes_wait_for_agents_and_get_those_that_are_free():
     pool = AgentPool()
     for process in "xyz":
-        pool.ask(process)
+        pool.enqueue(process)
     assert pool.missing == 3
     for agent in ("a", "b", "c"):
         pool.launched(agent)
     assert pool.missing == 0
-    pool.came("b")
+    pool.register("b")
     assert pool.assign() == [("b", "x")]
     assert pool.assign() == []
     pool.finished("b")
@@ -21,18 +21,18 @@ def test_processes_wait_for_agents_and_get_those_that_are_free():
 
 def test_an_agent_nobody_has_launched_is_as_good():
     pool = AgentPool()
-    pool.ask("x")
+    pool.enqueue("x")
     pool.launched("never comes")
-    pool.came("a pod")
+    pool.register("a pod")
     assert pool.assign() == [("a pod", "x")]
-    pool.ask("y")
+    pool.enqueue("y")
     assert pool.missing == 1
 
 
 def test_an_agent_may_be_away_for_a_while():
     pool = AgentPool()
-    pool.ask("x")
-    pool.came("a")
+    pool.enqueue("x")
+    pool.register("a")
     pool.disconnected("a", 1.0)
     assert pool.assign() == []
     pool.connected("a")

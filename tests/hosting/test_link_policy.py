@@ -82,7 +82,7 @@ async def test_only_a_link_to_a_live_worker_is_blamed(anyio_backend, alive):
             for lost in (False, True):
                 await anyio.sleep(RESPONSIVE_S)
                 if alive:
-                    target.heard_at = anyio.current_time()
+                    target.last_message_at = anyio.current_time()
                 supervisor.link_failed(source, target, "no answer", lost=lost)
             while not isinstance(event := await supervisor.next_event(), Exited):
                 pass

@@ -8,7 +8,7 @@ from laminar.io.output_options import OutputOptions
 from laminar.io.target import File
 from laminar.io.write.part_files import part_files
 from laminar.io.write.partition_output import PartitionOutput
-from laminar.io.write.writers import Room
+from laminar.io.write.writers import WriterBudget
 from laminar.repartition.planner.planning import make_plan
 from laminar.repartition.planner.split_reader import SplitReader
 from laminar.repartition.spec import JobSpec
@@ -26,7 +26,7 @@ def copy(source, out, *, select=None, whole=False, output_format="parquet", **wr
     plan = make_plan(spec, whole_csv=whole)
     reader, files = SplitReader(spec, plan.layout), part_files(out)
     batches = [batch for split in plan.splits for batch in reader.batches(split)]
-    encoding, room = encoding_of(spec, plan.layout), Room(1 << 20, 1 << 24)
+    encoding, room = encoding_of(spec, plan.layout), WriterBudget(1 << 20, 1 << 24)
     out.mkdir(parents=True)
     output = PartitionOutput(files, f"0.{output_format}", encoding, room, spec.writing)
     for batch in batches:

@@ -1,6 +1,6 @@
 import pytest
 
-from laminar.io.location import shown
+from laminar.io.location import display_name
 
 
 @pytest.mark.parametrize(
@@ -14,4 +14,4 @@ from laminar.io.location import shown
     ],
 )
 def test_a_uri_is_shown_without_credentials_but_identifies_its_location(uri, text):
-    assert shown(uri) == text
+    assert display_name(uri) == text

@@ -9,7 +9,7 @@ import pytest
 
 from laminar import Node
 from laminar.consensus.entries import Entry, Snapshot, Write
-from laminar.consensus.membership import Membership
+from laminar.consensus.membership import ReplicaSet
 from laminar.consensus.replica_storage import ReplicaStorage
 from laminar.errors import ConfigError, CorruptObjectError, NewerFormatError, StoreError
 from laminar.metadata.backup import decode_backup, encode_backup, recover, restore
@@ -25,7 +25,7 @@ PUT = Transaction(1, 1, 0, {"k": b"v"}, {}, bytes_max=1000)
 
 def write_replica(folder):
     """A snapshot, and one write that the replica does not know to be committed."""
-    state, members = MetadataState(0), Membership(("a@1", "b@1", "c@1"))
+    state, members = MetadataState(0), ReplicaSet(("a@1", "b@1", "c@1"))
     state.apply(encode_command(Begin(100)))
     entry, snapshot = Entry(2, 1, encode_command(PUT)), Snapshot(1, 1, members, state.save())
     with closing(FolderDisk(folder)) as disk:
@@ -141,7 +141,7 @@ def test_operator_mistakes_change_nothing(tmp_path):
     with closing(FolderDisk(tmp_path)), pytest.raises(ConfigError, match="stop it"):
         recover(tmp_path, "a", "abc")
     with closing(FolderDisk(tmp_path / "b")) as disk:
-        ReplicaStorage(disk, "b", "2").join("old", Membership(("a@1",)))
+        ReplicaStorage(disk, "b", "2").join("old", ReplicaSet(("a@1",)))
     with pytest.raises(ConfigError, match="holds no log entries"):
         recover(tmp_path / "b", "b", "abc")
     assert files(tmp_path) == before

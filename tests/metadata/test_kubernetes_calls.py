@@ -87,7 +87,7 @@ async def test_leases_end_by_the_word_of_others(server):
     async with store(server) as other:
         with anyio.CancelScope() as life:
             async with store(server) as metadata:
-                granted = await metadata._ask(Grant(1.0), Done)
+                granted = await metadata._call(Grant(1.0), Done)
                 await metadata.commit({"mine": b""}, lease=granted.number)
                 life.cancel()
         async with other.watch("mine") as updates:

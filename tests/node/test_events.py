@@ -6,7 +6,7 @@ import pytest
 
 from laminar.cluster.gossip.member import Member, MemberState
 from laminar.model import Incarnation, NodeId
-from laminar.node.events import ALONE_S, REPEAT_S, EventLog
+from laminar.node.events import ISOLATED_S, REPEAT_S, EventLog
 from laminar.shuffle.peer_events import PeerEvent, PeerState
 
 JOINING, ALIVE, SUSPECT, LEFT, DEAD = MemberState
@@ -63,12 +63,12 @@ def test_an_event_has_all_there_is_to_know():
 def test_who_is_forgotten_comes_anew():
     it = event_log()
     it.member(B)
-    it.look({}, 0.0)
+    it.check_isolation({}, 0.0)
     assert it.member(replace(B, state=LEFT)).event == "left"
-    it.look({"b": B}, 0.0)
+    it.check_isolation({"b": B}, 0.0)
     assert it.member(B).event == "returned"
     it.member(replace(B, state=LEFT))
-    it.look({}, 0.0)
+    it.check_isolation({}, 0.0)
     assert it.member(B).event == "joined"
 
 
@@ -92,8 +92,8 @@ def test_that_nobody_answers_is_told_now_and_then(own, other, alone):
     if other is not None:
         members["b"] = replace(B, state=other)
     it = event_log()
-    moments = ALONE_S - 1, ALONE_S, ALONE_S + 1, ALONE_S + REPEAT_S
-    told = [it.look(members, now) for now in moments]
+    moments = ISOLATED_S - 1, ISOLATED_S, ISOLATED_S + 1, ISOLATED_S + REPEAT_S
+    told = [it.check_isolation(members, now) for now in moments]
     assert [event is not None for event in told] == [False, alone, False, alone]
     assert not alone or "laminar doctor" in told[1].text
 

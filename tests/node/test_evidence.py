@@ -4,33 +4,33 @@ from dataclasses import replace
 
 from laminar.cluster.gossip.member import Member, MemberState
 from laminar.model import Incarnation, NodeId
-from laminar.node.evidence import ASKED_S, Evidence, Silent
+from laminar.node.evidence import PROBE_S, Evidence, Silent
 
 
 def test_only_what_is_new_is_a_sign_of_life():
     evidence = Evidence()
-    assert sorted(evidence.look({"b": 1.0}, {"c": 1.0})) == ["b", "c"]
-    assert evidence.look({"b": 1.0}, {"c": 1.0}) == []
-    assert evidence.look({"b": 1.0}, {"c": 2.0}) == ["c"]
+    assert sorted(evidence.active_peers({"b": 1.0}, {"c": 1.0})) == ["b", "c"]
+    assert evidence.active_peers({"b": 1.0}, {"c": 1.0}) == []
+    assert evidence.active_peers({"b": 1.0}, {"c": 2.0}) == ["c"]
 
 
 def test_the_end_that_heard_last_counts():
     evidence = Evidence()
-    assert evidence.look({"b": 1.0}, {"b": 3.0}) == ["b"]
-    assert evidence.look({"b": 2.0}, {"b": 3.0}) == []
+    assert evidence.active_peers({"b": 1.0}, {"b": 3.0}) == ["b"]
+    assert evidence.active_peers({"b": 2.0}, {"b": 3.0}) == []
 
 
 def test_a_connection_that_ended_tells_nothing():
     evidence = Evidence()
-    evidence.look({"b": 1.0}, {"b": 2.0})
-    assert evidence.look({}, {}) == []
-    assert evidence.look({"b": 2.5}, {}) == ["b"]
+    evidence.active_peers({"b": 1.0}, {"b": 2.0})
+    assert evidence.active_peers({}, {}) == []
+    assert evidence.active_peers({"b": 2.5}, {}) == ["b"]
 
 
 def test_who_was_suspected_is_asked_for_a_while_unless_it_is_gone():
     silent = Silent()
     b, c = (Member(NodeId(name), Incarnation(1), MemberState.SUSPECT, "") for name in "bc")
-    assert silent.look([b, c], 0.0) == ["b", "c"]
+    assert silent.peers_to_probe([b, c], 0.0) == ["b", "c"]
     b, c = replace(b, state=MemberState.ALIVE), replace(c, state=MemberState.DEAD)
-    assert silent.look([b, c], 1.0) == ["b"]
-    assert silent.look([b, c], ASKED_S + 1) == []
+    assert silent.peers_to_probe([b, c], 1.0) == ["b"]
+    assert silent.peers_to_probe([b, c], PROBE_S + 1) == []

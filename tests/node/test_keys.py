@@ -20,7 +20,7 @@ OLD, NEW = b"o" * 32, b"n" * 32
 
 @pytest.fixture(autouse=True)
 def quick(monkeypatch):
-    monkeypatch.setattr(keys, "LOOK_INTERVAL_S", 0.01)
+    monkeypatch.setattr(keys, "POLL_INTERVAL_S", 0.01)
 
 
 def ids(*ring):

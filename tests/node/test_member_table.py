@@ -10,7 +10,7 @@ def states(table, *looks):
     """Of ``b``, after each look."""
     found = []
     for now in looks:
-        table.look(now)
+        table.check_timeouts(now)
         found.append(table.members[B].state)
     return found
 
@@ -25,6 +25,6 @@ def test_nobody_dies_of_a_pause_of_this_very_process():
     """What others said meanwhile has yet to be read."""
     table = MemberTable(CONFIG)
     table.connected(B, "b:1", Incarnation(1), now=10.0)
-    table.look(11.0)
+    table.check_timeouts(11.0)
     table.lost(B, now=11.5)
     assert states(table, 12, 72, 73, 74, 75) == [MemberState.SUSPECT] * 4 + [MemberState.DEAD]

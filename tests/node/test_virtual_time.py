@@ -13,7 +13,7 @@ from laminar.cluster.gossip.member import MemberState
 from laminar.config import GossipConfig, ShuffleConfig
 from laminar.errors import PeerLostError, PeerRestartedError
 from laminar.node.config import NodeConfig
-from laminar.node.events import ALONE_S
+from laminar.node.events import ISOLATED_S
 from laminar.node.node import Node
 from laminar.partition.keyless_partitioners import SinglePartitioner
 from laminar.testing.datagram_network import SimulatedDatagrams
@@ -302,7 +302,7 @@ def test_a_crashed_node_can_send_again_though_its_clock_went_back(seed, monkeypa
 def test_an_embedded_node_that_nobody_answers_says_so(caplog):
     async def scenario(simulation):
         async with Hosts(simulation).node("a", A, B):
-            await anyio.sleep(ALONE_S + 2)
+            await anyio.sleep(ISOLATED_S + 2)
 
     simulate(1, scenario)
     (warning,) = [record for record in caplog.records if record.levelno >= logging.WARNING]

@@ -17,22 +17,22 @@ from laminar.io.read.plan import Layout, Plan, Split
 from laminar.io.target import File
 from laminar.repartition.protocol import (
     Assignment,
+    CheckpointCompleted,
+    CheckpointStarted,
     Done,
     Failure,
     Finished,
     Forgot,
+    Identity,
     LinkFailing,
-    Membership,
     Planned,
     PlanRequest,
-    Progress,
     Readmitted,
     Ready,
     Received,
-    Saved,
-    Saving,
     Unreachable,
     Work,
+    WorkerProgress,
     decode,
     encode,
     error_of,
@@ -40,7 +40,7 @@ from laminar.repartition.protocol import (
     packed,
     unpacked,
 )
-from laminar.repartition.scheduler import Finish, Forget, Read, Readmit, Recall, Save
+from laminar.repartition.scheduler import Finish, Forget, Read, Readmit, Recall, TakeCheckpoint
 from laminar.repartition.spec import JobSpec
 
 SPEC = JobSpec(
@@ -62,8 +62,8 @@ SPLITS = (
 )
 FILE = File("part-00001-12ab.parquet", 1, 70, 1000, "print")
 MESSAGES = [
-    Membership(),
-    Membership(2),
+    Identity(),
+    Identity(2),
     PlanRequest(SPEC),
     Planned(Plan(LAYOUT, SPLITS, 2, None, 107, ("a note",))),
     Assignment(SPEC, LAYOUT, Path("/x y/ü"), "12ab", ("127.0.0.1:1", ""), (1, 2), 7, {3: 70}),
@@ -74,7 +74,7 @@ MESSAGES = [
     Readmit(1, 2, "127.0.0.1:1"),
     Finish(),
     Ready("127.0.0.1:1"),
-    Progress("reading", 1, 2, 3, 4, 5, 6, 7, packed({0: 5}), packed({1: 0.25})),
+    WorkerProgress("reading", 1, 2, 3, 4, 5, 6, 7, packed({0: 5}), packed({1: 0.25})),
     Done(3),
     Received({3: 70, 5: 0}),
     Forgot(1, 9, ()),
@@ -84,11 +84,11 @@ MESSAGES = [
     LinkFailing(1, "no answer"),
     Failure("input", "no such file"),
     Finished((FILE,), 7, {"k = 1": 3}),
-    Save(),
+    TakeCheckpoint(),
     Failure("input", "not UTF-8: \udcff"),
     PlanRequest(SPEC, place="s3://bucket/out"),
-    Saving(((3, {1: 2}), (4, {}))),
-    Saved((FILE, FILE)),
+    CheckpointStarted(((3, {1: 2}), (4, {}))),
+    CheckpointCompleted((FILE, FILE)),
     PlanRequest(SPEC, True, Path("/left"), (FILE,)),
 ]
 

@@ -162,7 +162,7 @@ class Model:
                     del rest[self.rng.randrange(4) :]
         elif isinstance(order, Readmit):
             process.absent.discard(order.back)
-            process.said.append(("readmitted", worker, order.back, order.life))
+            process.said.append(("readmitted", worker, order.back, order.incarnation))
         elif isinstance(order, Finish):
             self.files[worker] += process.rows + (process.saving or [])
             process.rows, process.saving = [], None
@@ -278,7 +278,7 @@ def _takes_all_again(scheduler, by, lost, reads, partly):
 
 
 def _drops_what_is_partly_saved(scheduler, by, partly):
-    Scheduler.saving(scheduler, by, ())
+    Scheduler.checkpoint_started(scheduler, by, ())
 
 
 def _owes_nothing_again(scheduler, by, lost, reads, partly):
@@ -289,8 +289,8 @@ def _owes_nothing_again(scheduler, by, lost, reads, partly):
 
 
 def _saves_at_once(scheduler, by, partly):
-    Scheduler.saving(scheduler, by, partly)
-    Scheduler.saved(scheduler, by)
+    Scheduler.checkpoint_started(scheduler, by, partly)
+    Scheduler.checkpoint_completed(scheduler, by)
 
 
 def _awaits_nobody(scheduler, back, life, address):
@@ -300,7 +300,7 @@ def _awaits_nobody(scheduler, back, life, address):
 
 
 def _takes_a_readmission_of_the_life_before(scheduler, by, back, life):
-    return Scheduler.readmitted(scheduler, by, back, scheduler._workers[back].life)
+    return Scheduler.readmitted(scheduler, by, back, scheduler._workers[back].incarnation)
 
 
 @pytest.mark.parametrize(

@@ -11,7 +11,7 @@ from hypothesis import strategies as st
 from laminar.config import DatagramConfig
 from laminar.errors import ConfigError, ProtocolError
 from laminar.security import datagram_seal
-from laminar.security.datagram_seal import LIFE_BYTES, REASONS, DatagramSealer, Opened
+from laminar.security.datagram_seal import REASONS, SALT_BYTES, DatagramSealer, Opened
 from laminar.security.keyring import Keyring, key_id
 
 KEY, OTHER = b"k" * 32, b"o" * 32
@@ -20,7 +20,7 @@ LIVES = iter(range(1, 10**9))
 
 
 def sealer(node="a", keys=(KEY,), cluster="laminar", life=None, **limits):
-    life = life if life is not None else next(LIVES).to_bytes(LIFE_BYTES, "big")
+    life = life if life is not None else next(LIVES).to_bytes(SALT_BYTES, "big")
     ring = Keyring(keys) if keys else None
     return DatagramSealer(cluster, node, life, ring, DatagramConfig(**limits))
 
@@ -146,7 +146,7 @@ def test_the_cluster_is_bound_by_its_whole_name(monkeypatch):
 def test_keys_change_under_traffic():
     rings = {name: Keyring([KEY]) for name in "ab"}
     a, b = (
-        DatagramSealer("laminar", name, name.encode() * LIFE_BYTES, ring)
+        DatagramSealer("laminar", name, name.encode() * SALT_BYTES, ring)
         for name, ring in rings.items()
     )
 
@@ -162,7 +162,7 @@ def test_keys_change_under_traffic():
     assert refused(b, recorded) == "key"
 
 
-def forge(inside, number=0, life=b"f" * LIFE_BYTES):
+def forge(inside, number=0, life=b"f" * SALT_BYTES):
     """What one who has the key can make."""
     a = sealer("a", life=life)
     header = struct.pack("<B4s8s12sQ", 1, a._cluster_id, key_id(KEY), life, number)

@@ -10,7 +10,7 @@ from laminar import (
     ShuffleReceiver,
     ShuffleSender,
 )
-from laminar.shuffle.peer_events import PeerBoard
+from laminar.shuffle.peer_events import PeerStates
 from tests.wiring import QUICK, TEST_LIMIT_S, Proxy, limited, numbered
 
 UP, DOWN, LEFT = PeerState.CONNECTED, PeerState.DISCONNECTED, PeerState.LEFT
@@ -23,7 +23,7 @@ async def told(events, count):
 
 
 async def test_a_watch_begins_with_what_is_known():
-    board = PeerBoard(dead_max=10)
+    board = PeerStates(dead_max=10)
     board.note("b", UP)
     board.note("c", DOWN, "cut")
     async with board.watch() as events:
@@ -31,7 +31,7 @@ async def test_a_watch_begins_with_what_is_known():
 
 
 async def test_a_watcher_that_lags_hears_the_newest_and_how_many_deaths_it_missed():
-    board = PeerBoard(dead_max=10)
+    board = PeerStates(dead_max=10)
     async with board.watch() as events:
         for _ in range(3):
             board.note("b", UP)
@@ -42,14 +42,14 @@ async def test_a_watcher_that_lags_hears_the_newest_and_how_many_deaths_it_misse
 
 
 async def test_every_watcher_hears_everything():
-    board = PeerBoard(dead_max=10)
+    board = PeerStates(dead_max=10)
     async with board.watch() as first, board.watch() as second:
         board.note("b", UP)
         assert await told(first, 1) == await told(second, 1) == [PeerEvent("b", UP, "", 0)]
 
 
 async def test_a_cancelled_watcher_misses_nothing():
-    board = PeerBoard(dead_max=10)
+    board = PeerStates(dead_max=10)
     async with board.watch() as events:
         with anyio.move_on_after(0):
             await anext(events)
@@ -62,7 +62,7 @@ async def test_a_cancelled_watcher_misses_nothing():
 
 
 async def test_a_watch_ends_with_its_block():
-    board = PeerBoard(dead_max=10)
+    board = PeerStates(dead_max=10)
     async with board.watch() as events:
         pass
     with pytest.raises(ClosedError):
@@ -70,7 +70,7 @@ async def test_a_watch_ends_with_its_block():
 
 
 async def test_only_so_many_dead_are_remembered_and_no_living_one_forgotten():
-    board = PeerBoard(dead_max=2)
+    board = PeerStates(dead_max=2)
     board.note("alive", UP)
     for number in range(5):
         board.note(f"dead{number}", LEFT)
@@ -81,7 +81,7 @@ async def test_only_so_many_dead_are_remembered_and_no_living_one_forgotten():
 
 @pytest.mark.parametrize("state", [LEFT, LOST, RESTARTED])
 async def test_who_waits_for_a_death_hears_of_one_that_happened_or_happens(state):
-    board = PeerBoard(dead_max=10)
+    board = PeerStates(dead_max=10)
     board.note("b", state, "why")
     with anyio.fail_after(TEST_LIMIT_S):
         assert await board.wait_dead("b") == PeerEvent("b", state, "why", 1)

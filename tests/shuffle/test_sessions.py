@@ -63,7 +63,7 @@ class Box:
         channel, frame = self.frames.popleft()
         message = channel.take(frame)
         if not self.frames and channel.window.unreported:
-            channel.session.owe_credit(channel)
+            channel.session.schedule_credit(channel)
         return message
 
 
@@ -243,7 +243,7 @@ class Sessions(RuleBasedStateMachine):
         self.life += crashes
         self.inbound = None
         self.boxes = {name: Box() for name in CHANNELS}
-        self.reborn = self.out.met
+        self.reborn = self.out.is_established
         self.restart()
 
     @rule()

@@ -30,7 +30,7 @@ class JoinedWindows(RuleBasedStateMachine):
         self.told = 0
 
     def room(self, charge):
-        return self.send.has_room(charge) if charge else self.send.has_control_room()
+        return self.send.has_capacity(charge) if charge else self.send.has_control_capacity()
 
     @rule(charge=st.one_of(st.just(0), st.integers(1, 30), st.integers(1, 3 * WINDOW)))
     def push(self, charge):
@@ -101,8 +101,8 @@ class JoinedWindows(RuleBasedStateMachine):
         assert not self.send.retained
         assert not self.send.unsent
         assert self.send.inflight_bytes == 0
-        assert self.send.has_room(10 * self.limit)
-        assert self.send.has_control_room()
+        assert self.send.has_capacity(10 * self.limit)
+        assert self.send.has_control_capacity()
 
     @invariant()
     def the_sender_keeps_exactly_what_is_not_consumed(self):
@@ -158,14 +158,14 @@ class TestSendWindow:
 
     def test_exactly_the_window_fits(self):
         send = sent([60])
-        assert send.has_room(40)
-        assert not send.has_room(41)
+        assert send.has_capacity(40)
+        assert not send.has_capacity(41)
 
     def test_a_frame_larger_than_the_window_travels_alone(self):
         send = SendWindow(WINDOW, CONTROL)
-        assert send.has_room(1000)
+        assert send.has_capacity(1000)
         send.push(1000, 1016, (b"",))
-        assert not send.has_room(1)
+        assert not send.has_capacity(1)
         assert send.take().charge == 1000
 
     def test_a_smaller_window_after_a_reconnect_holds_back_what_was_queued_for_a_larger(self):
@@ -179,13 +179,13 @@ class TestSendWindow:
 
     def test_control_is_not_held_up_by_full_data_nor_data_by_control(self):
         send = sent([WINDOW])
-        assert not send.has_room(1)
-        assert send.has_control_room()
+        assert not send.has_capacity(1)
+        assert send.has_control_capacity()
         send.push(0, 16, (b"",))
         assert send.take().sequence == 2
         full = sent([0] * CONTROL)
-        assert not full.has_control_room()
-        assert full.has_room(WINDOW)
+        assert not full.has_control_capacity()
+        assert full.has_capacity(WINDOW)
 
     @pytest.mark.parametrize("sequence", [2, 3, 2**64 - 1])
     def test_credit_before_sending(self, sequence):
@@ -238,8 +238,8 @@ class TestReceiveWindow:
     def test_overdraft(self):
         receive = ReceiveWindow(WINDOW, CONTROL)
         receive.receive(1, 60)
-        receive.check_room(40)
-        for refuse in (lambda: receive.check_room(41), lambda: receive.receive(2, 41)):
+        receive.check_credit(40)
+        for refuse in (lambda: receive.check_credit(41), lambda: receive.receive(2, 41)):
             with pytest.raises(ProtocolError) as caught:
                 refuse()
             assert caught.value.reason == "credit"
@@ -247,7 +247,7 @@ class TestReceiveWindow:
 
     def test_a_lone_oversized_body_is_let_in(self):
         receive = ReceiveWindow(WINDOW, CONTROL)
-        receive.check_room(10 * WINDOW)
+        receive.check_credit(10 * WINDOW)
         assert receive.receive(1, 10 * WINDOW)
         with pytest.raises(ProtocolError):
             receive.receive(2, 1)

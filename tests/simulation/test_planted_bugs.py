@@ -70,9 +70,9 @@ BUGS = {
     "a loss is told twice": (
         [
             (
-                Inboxes.tell,
-                "inbox.put_gone(names, peer, news, life)",
-                "[inbox.put_gone(names, peer, news, life) for _ in range(2)]",
+                Inboxes.notify_ended,
+                "inbox.put_gone(names, peer, cause, incarnation)",
+                "[inbox.put_gone(names, peer, cause, incarnation) for _ in range(2)]",
             )
         ],
         {"told"},
@@ -82,11 +82,17 @@ BUGS = {
         {"told", "generation"},
     ),
     "the next life of a peer gets what the last one may have had": (
-        [(OutboundSession._meet, "lambda channel: channel.exposed)", "lambda channel: False)")],
+        [
+            (
+                OutboundSession._check_peer_session,
+                "lambda channel: channel.exposed)",
+                "lambda channel: False)",
+            )
+        ],
         {"once", "honest peers", "told", "barrier", "order", "loss"},
     ),
     "who sends on a channel is not told that something of it was lost": (
-        [(ChannelTable.begin_anew, "self.losses.add(channel.name, error)", "pass")],
+        [(ChannelTable.reset, "self.losses.add(channel.name, error)", "pass")],
         {"loss", "barrier", "told"},
     ),
     "an error about one peer ends the links to all": (

@@ -12,7 +12,7 @@ import msgspec
 from laminar.checkpoint.inspection import damages, jobs, records
 from laminar.checkpoint.log import StoreLog
 from laminar.checkpoint.records import Checkpoint
-from laminar.cli.streams import complain
+from laminar.cli.streams import print_error
 from laminar.cli.text import duration, one_line, plural, size
 from laminar.errors import ConfigError, StoreError
 from laminar.storage.opening import open_store
@@ -31,7 +31,7 @@ def run(arguments: argparse.Namespace) -> int:
     try:
         return _run(open_store(arguments.store), arguments)
     except StoreError as error:
-        complain(f"laminar: {one_line(error)}")
+        print_error(f"laminar: {one_line(error)}")
         return EXIT_DAMAGED
 
 
@@ -57,7 +57,7 @@ def _run(store: Store, arguments: argparse.Namespace) -> int:
     if arguments.json:
         print(msgspec.json.encode([record for _, record in checkpoints]).decode())
     elif arguments.action == "show":
-        print("\n".join(_shown(checkpoints[0][1])))
+        print("\n".join(_format_checkpoint(checkpoints[0][1])))
     else:
         print("\n".join(_table(checkpoints)))
     return 0
@@ -72,7 +72,7 @@ def _table(checkpoints: list[tuple[str, Checkpoint]]) -> list[str]:
     return ["  ".join(map(str.ljust, row, widths)).rstrip() for row in rows]
 
 
-def _shown(checkpoint: Checkpoint) -> list[str]:
+def _format_checkpoint(checkpoint: Checkpoint) -> list[str]:
     lines = [
         f"checkpoint {checkpoint.id} of {checkpoint.job}, completed at {_at(checkpoint)} in "
         f"{duration(checkpoint.duration_s)}" + " (final)" * checkpoint.last,

@@ -77,16 +77,16 @@ async def _settings(arguments: argparse.Namespace) -> NodeConfig:
     overrides = node_settings(arguments)
     host = re.sub(r"[^0-9A-Za-z.-]", "-", platform.node())[: NODE_ID_LENGTH_MAX // 2]
     overrides.setdefault("node", f"doctor-{host}")
-    asked = None
+    queried = None
     if arguments.admin:
         async with AdminClient(arguments.admin.removeprefix("http://").rstrip("/")) as client:
-            asked = await client.get("/statistics")
-        overrides.setdefault("shuffle.cluster", asked["cluster"])
+            queried = await client.get("/statistics")
+        overrides.setdefault("shuffle.cluster", queried["cluster"])
     config = read_config(arguments.config, environ=os.environ, overrides=overrides)
-    if asked and not (arguments.seed or config.peers or config.etcd):
-        if asked["discovery"] is None:
-            return replace(config, seeds=(), peers={asked["node"]: asked["addr"]})
-        return replace(config, seeds=(asked["addr"],))
+    if queried and not (arguments.seed or config.peers or config.etcd):
+        if queried["discovery"] is None:
+            return replace(config, seeds=(), peers={queried["node"]: queried["addr"]})
+        return replace(config, seeds=(queried["addr"],))
     return config
 
 

@@ -9,8 +9,8 @@ from functools import partial
 from typing import Any, Final
 
 from laminar.admin.client import AdminClient
-from laminar.cli.admin_request import EXIT_OK, ask
-from laminar.cli.streams import complain
+from laminar.cli.admin_request import EXIT_OK, admin_request
+from laminar.cli.streams import print_error
 from laminar.cli.text import plural, printable
 from laminar.compat.key_methods import ADVICE
 from laminar.config import KEY_BYTES_TYPICAL
@@ -29,18 +29,18 @@ def run(arguments: argparse.Namespace) -> int:
     """
     if arguments.action == "rotate":
         deprecated("`laminar keys rotate`", ADVICE)
-        return ask(arguments.admin, partial(_rotate, arguments), arguments.token_file)
+        return admin_request(arguments.admin, partial(_rotate, arguments), arguments.token_file)
     file, action = arguments.file, arguments.action
     if action == "new":
         identity = keyring_file.create(file).ids[0].hex()
         print(f"created {file} with key {identity}: copy it to all nodes")
     elif action == "show":
-        print(_shown(keyring_file.load(file), as_json=arguments.json))
+        print(_format_keyring(keyring_file.load(file), as_json=arguments.json))
     else:
         keyring = keyring_file.load(file)
         keyring.replace(_changed(keyring, action, getattr(arguments, "id", None)))
         keyring_file.save(file, keyring)
-        print(f"{_shown(keyring, as_json=False)}\n{_THEN.format(file=file)}")
+        print(f"{_format_keyring(keyring, as_json=False)}\n{_THEN.format(file=file)}")
     return EXIT_OK
 
 
@@ -62,7 +62,7 @@ def _changed(keyring: Keyring, action: str, chosen: str | None) -> tuple[bytes, 
     return others
 
 
-def _shown(keyring: Keyring, *, as_json: bool) -> str:
+def _format_keyring(keyring: Keyring, *, as_json: bool) -> str:
     """Format the key ids, never the keys themselves."""
     primary, *others = (identity.hex() for identity in keyring.ids)
     if as_json:
@@ -77,7 +77,7 @@ async def _rotate(arguments: argparse.Namespace, client: AdminClient) -> None:
             if arguments.json:
                 print(json.dumps(step), flush=True)
             elif "installed" in step:
-                complain(_progress(step))
+                print_error(_progress(step))
     if "key" not in step:
         lacking = {node: printable(why) for node, why in step.get("lacking", {}).items()}
         raise KeyRotationError(step.get("failed", "interrupted; run the command again"), lacking)

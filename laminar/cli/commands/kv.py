@@ -10,7 +10,7 @@ from typing import Any
 from urllib.parse import quote
 
 from laminar.admin.client import AdminClient
-from laminar.cli.admin_request import ask
+from laminar.cli.admin_request import admin_request
 from laminar.cli.text import printable, table
 
 
@@ -21,7 +21,7 @@ def run(arguments: argparse.Namespace) -> int:
     else:
         action = _scan if arguments.action == "scan" else _watch
         question = partial(action, prefix=arguments.prefix)
-    return ask(arguments.admin, partial(question, as_json=arguments.json))
+    return admin_request(arguments.admin, partial(question, as_json=arguments.json))
 
 
 async def _get(client: AdminClient, *, node: str, key: str, as_json: bool) -> None:

@@ -12,7 +12,7 @@ from typing import Final
 from laminar.cli.arguments import utf8
 from laminar.cli.main import build_parser
 from laminar.cli.options.common import network_options
-from laminar.cli.streams import complain
+from laminar.cli.streams import print_error
 from laminar.config import KEY_BYTES_TYPICAL
 from laminar.errors import ConfigError
 from laminar.hosting.manifest import PORT, Volume, manifest, options_end
@@ -61,7 +61,7 @@ def run(arguments: argparse.Namespace) -> int:
         if arguments.job == "shuffle" and not job.resume:
             command.insert(options_end(command), "--resume")  # in case the first pod is replaced
     if any(without_secrets(word) != word for word in command):
-        complain(
+        print_error(
             "laminar: note: the manifest has a Secret with the credentials in the arguments; "
             "--env-secret keeps them out of it"
         )

@@ -10,7 +10,7 @@ from functools import partial
 from typing import Any, Final
 
 from laminar.admin.client import AdminClient
-from laminar.cli.admin_request import ask
+from laminar.cli.admin_request import admin_request
 from laminar.cli.text import printable, table
 
 HEAD: Final = ("ID", "STATE", "ADDRESS", "SINCE", "DATA")
@@ -20,7 +20,7 @@ NONE: Final = "-"
 def run(arguments: argparse.Namespace) -> int:
     """Print the members; returns the exit code."""
     show = _follow if arguments.watch else _show
-    return ask(arguments.admin, partial(show, as_json=arguments.json))
+    return admin_request(arguments.admin, partial(show, as_json=arguments.json))
 
 
 def since(member: Mapping[str, Any]) -> str | None:

@@ -12,7 +12,7 @@ from typing import Any
 from urllib.parse import quote
 
 from laminar.admin.client import AdminClient
-from laminar.cli.admin_request import ask
+from laminar.cli.admin_request import admin_request
 from laminar.cli.commands import metadata_recovery
 from laminar.cli.text import printable, table
 
@@ -22,7 +22,9 @@ def run(arguments: argparse.Namespace) -> int:
     if arguments.action in ("backup", "restore", "recover"):
         return metadata_recovery.run(arguments)
     action = {"get": _get, "list": _list, "watch": _watch}.get(arguments.action, _change)
-    return ask(arguments.admin, partial(action, arguments), getattr(arguments, "token_file", None))
+    return admin_request(
+        arguments.admin, partial(action, arguments), getattr(arguments, "token_file", None)
+    )
 
 
 def _path(arguments: argparse.Namespace) -> str:
@@ -34,7 +36,7 @@ async def _get(arguments: argparse.Namespace, client: AdminClient) -> None:
     if arguments.json:
         print(json.dumps(item), flush=True)
     elif sys.stdout.isatty():
-        print(_shown(item), flush=True)
+        print(_format_item(item), flush=True)
     else:  # raw, for scripts
         sys.stdout.buffer.write(b64decode(item["value"]) + b"\n")
         sys.stdout.flush()
@@ -56,7 +58,8 @@ async def _list(arguments: argparse.Namespace, client: AdminClient) -> None:
         print(json.dumps(items), flush=True)
     elif items:
         rows = [
-            (printable(key), str(item["revision"]), _shown(item)) for key, item in items.items()
+            (printable(key), str(item["revision"]), _format_item(item))
+            for key, item in items.items()
         ]
         print("\n".join(table(rows)), flush=True)
 
@@ -74,9 +77,9 @@ async def _watch(arguments: argparse.Namespace, client: AdminClient) -> None:
                 known = set(items)
             for key, item in items.items():
                 known.add(key)
-                what = "deleted" if item is None else f"= {_shown(item)}"
+                what = "deleted" if item is None else f"= {_format_item(item)}"
                 print(f"{update['revision']}  {printable(key)} {what}", flush=True)
 
 
-def _shown(item: dict[str, Any]) -> str:
+def _format_item(item: dict[str, Any]) -> str:
     return printable(b64decode(item["value"]).decode(errors="replace"))

@@ -10,8 +10,8 @@ from functools import partial
 from pathlib import Path
 
 from laminar.admin.client import AdminClient
-from laminar.cli.admin_request import EXIT_FAILURE, EXIT_OK, ask
-from laminar.cli.streams import complain
+from laminar.cli.admin_request import EXIT_FAILURE, EXIT_OK, admin_request
+from laminar.cli.streams import print_error
 from laminar.cli.text import one_line, plural
 from laminar.durable import replace_file
 from laminar.errors import AdminRefusedError, ConfigError, NewerFormatError, StoreError
@@ -28,11 +28,11 @@ _BACKUP_ADVICE = {
 def run(arguments: argparse.Namespace) -> int:
     """Run the action; returns the exit code."""
     if arguments.action == "backup":
-        return ask(arguments.admin, partial(_backup, arguments))
+        return admin_request(arguments.admin, partial(_backup, arguments))
     try:
         result = _create_cluster(arguments)
     except (StoreError, NewerFormatError) as error:
-        complain(f"laminar: {one_line(error)}")
+        print_error(f"laminar: {one_line(error)}")
         return EXIT_FAILURE
     if arguments.json:
         print(json.dumps(asdict(result)))

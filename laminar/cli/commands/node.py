@@ -19,7 +19,7 @@ import anyio
 
 from laminar.cli.options.common import node_settings
 from laminar.cli.signals import until_signal
-from laminar.cli.streams import complain, give_up
+from laminar.cli.streams import give_up, print_error
 from laminar.cli.text import one_line, printable
 from laminar.config import ADMIN_ADDR, ShardsConfig
 from laminar.errors import ConfigError, LaminarError
@@ -46,7 +46,7 @@ def run(arguments: argparse.Namespace) -> int:
     formatter = JsonFormatter if arguments.json else TextFormatter
     _print_log(formatter)
     function = _sleep if arguments.call is None else load_function(arguments.call)
-    work: Work = partial(_live, config, function)
+    work: Work = partial(_run_node, config, function)
     if arguments.shards is not None:
         settings = ShardsConfig(restart=arguments.restart)
         print_log = partial(_print_log, formatter)
@@ -134,19 +134,21 @@ async def _sleep(_: Node) -> None:
     await anyio.sleep_forever()
 
 
-async def _live(config: NodeConfig, function: ShardFunction, stay: anyio.CancelScope) -> None:
+async def _run_node(
+    config: NodeConfig, function: ShardFunction, lifetime: anyio.CancelScope
+) -> None:
     async with Node(config) as node:
-        with stay:
+        with lifetime:
             await function(node)
 
 
 async def _until_signal(work: Work) -> int:
-    stay = anyio.CancelScope()
+    lifetime = anyio.CancelScope()
     try:
-        await until_signal(partial(work, stay), stay.cancel)
+        await until_signal(partial(work, lifetime), lifetime.cancel)
     except ConfigError:
         raise
     except LaminarError as error:
-        complain(f"laminar: {one_line(error)}")
+        print_error(f"laminar: {one_line(error)}")
         return EXIT_FAILURE
     return EXIT_OK

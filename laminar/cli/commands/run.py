@@ -11,7 +11,7 @@ from typing import Final
 
 import cloudpickle
 
-from laminar.cli.streams import complain
+from laminar.cli.streams import print_error
 from laminar.cli.text import one_line
 from laminar.errors import ConfigError, LaminarError, WorkerError
 from laminar.flow import Job
@@ -50,12 +50,12 @@ def run(arguments: argparse.Namespace) -> int:
     except ConfigError:
         raise
     except KeyboardInterrupt:
-        complain("laminar: interrupted; the same command resumes from the last checkpoint")
+        print_error("laminar: interrupted; the same command resumes from the last checkpoint")
         return EXIT_INTERRUPTED
     except LaminarError as error:
-        complain(f"laminar: {one_line(error)}")
+        print_error(f"laminar: {one_line(error)}")
         if isinstance(error, WorkerError):  # other errors occur before the job starts
-            complain(
+            print_error(
                 "laminar: fix the cause; the same command then resumes from the last checkpoint"
             )
         return EXIT_FAILURE

@@ -22,7 +22,7 @@ from laminar.cli.options.common import network_options
 from laminar.cli.options.inputs import input_options
 from laminar.cli.options.outputs import output_options
 from laminar.cli.signals import EXIT_SIGNAL, until_signal
-from laminar.cli.streams import complain, settle
+from laminar.cli.streams import print_error, settle
 from laminar.cli.text import count, one_line, preview_lines, summary_lines
 from laminar.errors import ConfigError, LaminarError, ResumeError, WorkerError
 from laminar.hosting.cores import WorkerSize
@@ -35,7 +35,7 @@ from laminar.repartition.summary import OnProgress, Snapshot, Summary
 
 EXIT_OK: Final = 0
 EXIT_FAILURE: Final = 1
-EXIT_UNTOLD: Final = 3
+EXIT_UNREPORTED: Final = 3
 
 
 def run(arguments: argparse.Namespace) -> int:
@@ -66,14 +66,14 @@ def run_batch_job(
             advertise=arguments.advertise,
         )
     except WorkerError as error:
-        complain(f"laminar: {one_line(error)}")
+        print_error(f"laminar: {one_line(error)}")
         return EXIT_FAILURE
     spec = spec_of(arguments, cluster.size if cluster else sizing.on_this_machine())
     host = cluster or PreforkHost(spec.workers, "laminar.repartition", network)
-    return run_shown(arguments, spec, lambda show: run_job(spec, show, host))
+    return run_with_display(arguments, spec, lambda show: run_job(spec, show, host))
 
 
-def run_shown(
+def run_with_display(
     arguments: argparse.Namespace,
     spec: JobSpec,
     job: Callable[[OnProgress], Awaitable[Summary]],
@@ -81,7 +81,7 @@ def run_shown(
 ) -> int:
     """Run ``job`` with a progress display; ``report`` replaces the printing of its summary."""
     display = Display() if arguments.quiet else StreamDisplay(sys.stderr)
-    report = report or partial(_tell, as_json=arguments.json, quiet=arguments.quiet)
+    report = report or partial(_print_summary, as_json=arguments.json, quiet=arguments.quiet)
     code = anyio.run(_start, arguments, spec, partial(_run, job, report), display)
     if code > EXIT_SIGNAL:  # do not join a thread that may be blocked on a slow disk
         settle()
@@ -176,17 +176,17 @@ async def _run(
                 rows_saved = 0  # the checkpoint is unusable
             display.close()
             display.fail(one_line(error))
-            complain(f"laminar: {one_line(error)}")
+            print_error(f"laminar: {one_line(error)}")
 
     stopped_by = await until_signal(work)
     display.close()
     if outcome is not None:
         return report(outcome)
     if stopped_by is not None:
-        complain("laminar: interrupted; there is no output")
+        print_error("laminar: interrupted; there is no output")
     if rows_saved:
         kept = f"{count(rows_saved)} rows are in finished files"
-        complain(f"laminar: {kept}: the same command with --resume continues from there")
+        print_error(f"laminar: {kept}: the same command with --resume continues from there")
     return EXIT_FAILURE if stopped_by is None else EXIT_SIGNAL + stopped_by
 
 
@@ -200,24 +200,26 @@ def _dry_run(spec: JobSpec, as_json: bool) -> int:
     except ConfigError:
         raise
     except LaminarError as error:
-        complain(f"laminar: {one_line(error)}")
+        print_error(f"laminar: {one_line(error)}")
         return EXIT_FAILURE
     for note in found.notes:
-        complain(f"laminar: note: {note}")
-    said = json.dumps(dataclasses.asdict(found)) if as_json else "\n".join(preview_lines(found))
-    failure = _print(said)
+        print_error(f"laminar: note: {note}")
+    text = json.dumps(dataclasses.asdict(found)) if as_json else "\n".join(preview_lines(found))
+    failure = _print(text)
     if failure:
-        complain(f"laminar: cannot write to standard output: {failure}")
+        print_error(f"laminar: cannot write to standard output: {failure}")
     return EXIT_FAILURE if failure else EXIT_OK
 
 
 def print_notes(summary: Summary) -> None:
     """Notes are printed even with ``--quiet``."""
     for note in summary.notes:
-        complain(f"laminar: {note}" if note.startswith("warning: ") else f"laminar: note: {note}")
+        print_error(
+            f"laminar: {note}" if note.startswith("warning: ") else f"laminar: note: {note}"
+        )
 
 
-def _tell(summary: Summary, as_json: bool, quiet: bool) -> int:
+def _print_summary(summary: Summary, as_json: bool, quiet: bool) -> int:
     """Print the summary; returns the exit code."""
     print_notes(summary)
     if as_json:
@@ -226,8 +228,8 @@ def _tell(summary: Summary, as_json: bool, quiet: bool) -> int:
         failure = "" if quiet else _print("\n".join(summary_lines(summary)))
     if failure:
         what = f"the summary cannot be written: {failure}"
-        complain(f"laminar: {what}; the output in {summary.output} is complete")
-    return EXIT_UNTOLD if failure else EXIT_OK
+        print_error(f"laminar: {what}; the output in {summary.output} is complete")
+    return EXIT_UNREPORTED if failure else EXIT_OK
 
 
 def _print(text: str) -> str:

@@ -16,7 +16,7 @@ from laminar.cli.commands.map import input_arguments, sizing_of
 from laminar.cli.options.common import network_options
 from laminar.cli.options.outputs import output_options
 from laminar.cli.result_table import json_lines, table_lines
-from laminar.cli.streams import complain
+from laminar.cli.streams import print_error
 from laminar.cli.text import one_line
 from laminar.errors import ConfigError, LaminarError
 from laminar.hosting.cores import WorkerSize
@@ -48,10 +48,10 @@ def run(arguments: argparse.Namespace) -> int:
         except ConfigError:
             raise
         except LaminarError as error:
-            complain(f"laminar: {one_line(error)}")
+            print_error(f"laminar: {one_line(error)}")
             return shuffle.EXIT_FAILURE
         report = None if job.writes_files else partial(_print_result, job, arguments.json)
-        return shuffle.run_shown(
+        return shuffle.run_with_display(
             arguments, job.spec, lambda show: run_query(job, plan, show, host), report
         )
 
@@ -94,6 +94,6 @@ def _print(lines: Iterator[str]) -> int:
     except BrokenPipeError:  # the reader has what it wants
         pass
     except OSError as error:
-        complain(f"laminar: cannot write to standard output: {error.strerror or error}")
+        print_error(f"laminar: cannot write to standard output: {error.strerror or error}")
         return shuffle.EXIT_FAILURE
     return shuffle.EXIT_OK

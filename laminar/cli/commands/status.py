@@ -10,7 +10,7 @@ from typing import Any, Final
 import anyio
 
 from laminar.admin.client import AdminClient
-from laminar.cli.admin_request import ask
+from laminar.cli.admin_request import admin_request
 from laminar.cli.commands.voters import lines
 from laminar.cli.text import count, printable, size
 from laminar.consensus.membership import CLUSTER_VERSION
@@ -26,7 +26,7 @@ _STARTUP_S: Final = 10.0
 
 def run(arguments: argparse.Namespace) -> int:
     """Print the status; returns the exit code."""
-    return ask(arguments.admin, partial(_show, as_json=arguments.json))
+    return admin_request(arguments.admin, partial(_show, as_json=arguments.json))
 
 
 async def _show(client: AdminClient, *, as_json: bool) -> None:

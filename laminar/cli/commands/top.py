@@ -13,7 +13,7 @@ import msgspec
 
 from laminar.admin.client import AdminClient
 from laminar.admin.overview import Figure, Headline, Overview, Partitions, Series, Wait
-from laminar.cli.admin_request import ask
+from laminar.cli.admin_request import admin_request
 from laminar.cli.display import bar
 from laminar.cli.text import count, duration, plural, printable, rate, size, table
 from laminar.errors import ProtocolError
@@ -21,7 +21,7 @@ from laminar.hosting.progress_writer import Redrawn, fitted
 
 STEPS: Final = "▁▂▃▄▅▆▇█"
 STEPS_MAX: Final = 32
-WAITS_SHOWN: Final = 8
+WAITS_MAX: Final = 8
 
 WIDTH: Final = 120
 """The line width when the output is not a terminal."""
@@ -30,7 +30,7 @@ WIDTH: Final = 120
 def run(arguments: argparse.Namespace) -> int:
     """Show the dashboard; returns the exit code."""
     show = _follow if sys.stdout.isatty() and not arguments.json else _show
-    return ask(arguments.admin, partial(show, as_json=arguments.json))
+    return admin_request(arguments.admin, partial(show, as_json=arguments.json))
 
 
 async def _follow(client: AdminClient, *, as_json: bool) -> None:
@@ -83,7 +83,7 @@ def render(overview: Overview, width: int) -> list[str]:
     if overview.workers_hidden:
         lines.append(f"and {count(overview.workers_hidden)} more")
     if overview.waits:
-        lines += ["", *table([_wait(wait) for wait in overview.waits[:WAITS_SHOWN]])]
+        lines += ["", *table([_wait(wait) for wait in overview.waits[:WAITS_MAX]])]
     return fitted([printable(text) for text in lines], width)
 
 

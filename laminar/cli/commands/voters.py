@@ -9,8 +9,8 @@ from typing import Any, Final
 from urllib.parse import quote
 
 from laminar.admin.client import AdminClient
-from laminar.cli.admin_request import ask
-from laminar.cli.streams import complain
+from laminar.cli.admin_request import admin_request
+from laminar.cli.streams import print_error
 from laminar.cli.text import count, printable, table
 
 HEAD: Final = ("ID", "ROLE", "LAG", "STATE")
@@ -21,14 +21,14 @@ def run(arguments: argparse.Namespace) -> int:
     """Run the requested action; returns the exit code."""
     node = getattr(arguments, "node", "")
     work = partial(_work, arguments.action, node=node, as_json=arguments.json)
-    return ask(arguments.admin, work, getattr(arguments, "token_file", None))
+    return admin_request(arguments.admin, work, getattr(arguments, "token_file", None))
 
 
 async def _work(action: str, client: AdminClient, *, node: str, as_json: bool) -> None:
     if action == "remove":
         before = await client.get("/voters")
         if node not in (*before["voters"], *before["learners"]):
-            complain(f"laminar: {printable(node)} is not a voter; nothing changed")
+            print_error(f"laminar: {printable(node)} is not a voter; nothing changed")
     if action == "list":
         status = await client.get("/voters")
     else:

@@ -109,15 +109,15 @@ def add_settings(parser: argparse.ArgumentParser) -> None:
 def _addr(text: str) -> str:
     """Parse an address, or the URL that a node prints for its admin server."""
     if text == "none":  # valid for a node, where it disables the admin server
-        whence = f", set by {ADMIN_VARIABLE}" if os.environ.get(ADMIN_VARIABLE) == text else ""
+        origin = f", set by {ADMIN_VARIABLE}" if os.environ.get(ADMIN_VARIABLE) == text else ""
         raise argparse.ArgumentTypeError(
-            f"the admin address is 'none'{whence}: pass --admin HOST:PORT of a node with an admin "
+            f"the admin address is 'none'{origin}: pass --admin HOST:PORT of a node with an admin "
             "server"
         )
     return text.removeprefix("http://").rstrip("/")
 
 
-def add_asking(parser: argparse.ArgumentParser) -> None:
+def add_query_options(parser: argparse.ArgumentParser) -> None:
     """Add the options that select the node to query and the output format."""
     parser.add_argument(
         "--admin",

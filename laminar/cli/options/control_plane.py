@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from laminar.cli.options.common import Adder, add_asking, add_command, add_token
+from laminar.cli.options.common import Adder, add_command, add_query_options, add_token
 
 STATUS_EXAMPLES: Final = """\
 examples:
@@ -46,7 +46,7 @@ def register(add: Adder) -> None:
         "show the local view and the remedy, and exit with 1.",
         STATUS_EXAMPLES,
     )
-    add_asking(status)
+    add_query_options(status)
     _add_voters(add)
     _add_metadata(add)
 
@@ -60,7 +60,7 @@ def _add_voters(add: Adder) -> None:
         VOTERS_EXAMPLES,
     )
     actions = voters.add_subparsers(dest="action", metavar="ACTION", required=True)
-    add_asking(actions.add_parser("list", help="list the voters and their lag"))
+    add_query_options(actions.add_parser("list", help="list the voters and their lag"))
     for name, title in (
         ("add", "add a voter, once it has caught up"),
         ("remove", "remove a voter"),
@@ -68,7 +68,7 @@ def _add_voters(add: Adder) -> None:
         action = actions.add_parser(name, help=title)
         action.add_argument("node", metavar="NODE", help="node id of the voter")
         add_token(action)
-        add_asking(action)
+        add_query_options(action)
 
 
 def _add_metadata(add: Adder) -> None:
@@ -94,7 +94,7 @@ def _add_metadata(add: Adder) -> None:
             action.add_argument(
                 "--revision", metavar="N", help="require this revision; 0 requires an absent key"
             )
-        add_asking(action)
+        add_query_options(action)
     for name, title in (
         ("list", "list the keys that start with PREFIX"),
         ("watch", "list the keys that start with PREFIX, then stream changes"),
@@ -103,7 +103,7 @@ def _add_metadata(add: Adder) -> None:
         action.add_argument(
             "prefix", metavar="PREFIX", nargs="?", default="", help="key prefix (default: all keys)"
         )
-        add_asking(action)
+        add_query_options(action)
     _add_recovery(actions.add_parser)
 
 
@@ -115,7 +115,7 @@ def _add_recovery(add: Adder) -> None:
         action="store_true",
         help="save this voter's replica without a quorum; it may lack recent writes",
     )
-    add_asking(backup)
+    add_query_options(backup)
     restore = add_command(
         add,
         "restore",

@@ -6,8 +6,8 @@ from typing import Final
 
 from laminar.cli.options.common import (
     Adder,
-    add_asking,
     add_command,
+    add_query_options,
     add_token,
 )
 
@@ -46,7 +46,7 @@ def register(add: Adder) -> None:
             action.add_argument("--json", action="store_true", help="print JSON")
     title = "deprecated: replace the key of a running cluster through gossip"
     rotate = actions.add_parser("rotate", help=title, description=f"{title.capitalize()}.")
-    add_asking(rotate)
+    add_query_options(rotate)
     add_token(rotate)
     rotate.add_argument(
         "--skip-dead",

@@ -6,8 +6,8 @@ from typing import Final
 
 from laminar.cli.options.common import (
     Adder,
-    add_asking,
     add_command,
+    add_query_options,
 )
 
 EXAMPLES: Final = """\
@@ -32,7 +32,7 @@ def register(add: Adder) -> None:
     get = actions.add_parser("get", help="print one value", description="Print one value.")
     get.add_argument("node", metavar="NODE", help="id of the node that publishes the key")
     get.add_argument("key", metavar="KEY", help="key to read")
-    add_asking(get)
+    add_query_options(get)
     for name, title in (
         ("scan", "the keys that start with PREFIX"),
         ("watch", "the keys that start with PREFIX, then stream changes"),
@@ -41,4 +41,4 @@ def register(add: Adder) -> None:
         action.add_argument(
             "prefix", metavar="PREFIX", nargs="?", default="", help="key prefix (default: all keys)"
         )
-        add_asking(action)
+        add_query_options(action)

@@ -6,8 +6,8 @@ from typing import Final
 
 from laminar.cli.options.common import (
     Adder,
-    add_asking,
     add_command,
+    add_query_options,
 )
 
 EXAMPLES: Final = """\
@@ -29,4 +29,4 @@ def register(add: Adder) -> None:
         EXAMPLES,
     )
     members.add_argument("--watch", action="store_true", help="keep running and print each change")
-    add_asking(members)
+    add_query_options(members)

@@ -6,8 +6,8 @@ from typing import Final
 
 from laminar.cli.options.common import (
     Adder,
-    add_asking,
     add_command,
+    add_query_options,
 )
 
 EXAMPLES: Final = """\
@@ -29,4 +29,4 @@ def register(add: Adder) -> None:
         "terminal.",
         EXAMPLES,
     )
-    add_asking(top)
+    add_query_options(top)

@@ -28,7 +28,7 @@ from laminar.errors import ClosedError, KvRefusedError, KvUnavailableError, Prot
 from laminar.model import NodeId, node_id
 from laminar.net.tasks import leave
 
-PATIENCE_LEASES: Final = 0.1
+LAG_LEASES_MAX: Final = 0.1
 """Event loop lag, as a fraction of the lease, after which a thread renews the lease."""
 
 
@@ -76,7 +76,7 @@ class EtcdKv:
             "laminar-etcd",
             self._renew_lease,
             time.monotonic,
-            patience_s=self._config.lease_s * PATIENCE_LEASES,
+            lag_s_max=self._config.lease_s * LAG_LEASES_MAX,
             busy_timeout_s=self._config.busy_timeout_s,
         )
         self._slot = LeasedKeys(
@@ -133,17 +133,17 @@ class EtcdKv:
     async def write(self, key: str, value: str) -> None:
         check_value(check_key(key), value)
         self._check_open()
-        self._tell(*await self._slot.write(key, value))
+        self._apply_own_change(*await self._slot.write(key, value))
 
     async def delete(self, key: str) -> None:
         self._check_open()
-        self._tell(*await self._slot.delete(key))
+        self._apply_own_change(*await self._slot.delete(key))
 
     async def read_from(self, node: str, key: str) -> str | None:
         path = self._layout.key(node_id(node), key)
         self._check_open()
         found = page(await self._client.call("kv/range", {"key": text(path)}), self._layout)
-        self._counters.strange_keys += found.strange
+        self._counters.strange_keys += found.unrecognized
         return found.changes[0].value if found.changes else None
 
     async def scan(self, prefix: str = "") -> dict[NodeId, dict[str, str]]:
@@ -201,7 +201,7 @@ class EtcdKv:
         with scope:
             await watch.run()
 
-    def _tell(self, store: int, change: Change) -> None:
+    def _apply_own_change(self, store: int, change: Change) -> None:
         for watch in self._watches.values():
             watch.own(store, change)
 

@@ -150,9 +150,9 @@ class LeasedKeys:
         if self._lease == NO_LEASE:
             return False
         request: Json = {"ID": str(self._lease)}
-        goes_on = integer(result(await client.call("lease/keepalive", request)), "TTL") > 0
+        is_alive = integer(result(await client.call("lease/keepalive", request)), "TTL") > 0
         self._renewed_at = time.monotonic()
-        return goes_on
+        return is_alive
 
     async def _replace_lease(self) -> None:
         if self._closed:

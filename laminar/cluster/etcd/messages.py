@@ -47,12 +47,12 @@ class Page:
     changes: tuple[Change, ...]
     more: bytes | None
     """The first key of the next page, if there is one."""
-    strange: int
+    unrecognized: int
     """Keys that no node wrote through Laminar."""
 
 
 @dataclass(frozen=True, slots=True)
-class News:
+class WatchResponse:
     """A watch response."""
 
     store: int
@@ -67,7 +67,7 @@ class News:
     partial: bool
     """Another message with changes of the same revisions follows."""
     changes: tuple[Change, ...]
-    strange: int
+    unrecognized: int
 
 
 def text(data: bytes) -> str:
@@ -130,8 +130,8 @@ def objects_of(message: Json, name: str) -> list[Json]:
 
 def header(message: Json) -> tuple[int, int]:
     """The cluster id and the revision from a response header."""
-    told = object_of(message, "header")
-    return integer(told, "cluster_id"), integer(told, "revision")
+    fields = object_of(message, "header")
+    return integer(fields, "cluster_id"), integer(fields, "revision")
 
 
 def result(message: Json) -> Json:
@@ -143,27 +143,27 @@ def page(message: Json, layout: Layout) -> Page:
     """Parse a range response."""
     store, revision = header(message)
     entries = objects_of(message, "kvs")
-    changes, strange = _changes(((False, entry) for entry in entries), layout)
+    changes, unrecognized = _changes(((False, entry) for entry in entries), layout)
     more = data_of(entries[-1], "key") + b"\0" if message.get("more") and entries else None
-    return Page(store, revision, changes, more, strange)
+    return Page(store, revision, changes, more, unrecognized)
 
 
-def news(message: Json, layout: Layout) -> News:
+def parse_watch_response(message: Json, layout: Layout) -> WatchResponse:
     """Parse a watch response."""
     inner = result(message)
     store, revision = header(inner)
     events = objects_of(inner, "events")
-    told = [(event.get("type") == "DELETE", object_of(event, "kv")) for event in events]
-    changes, strange = _changes(told, layout)
-    revision = max((integer(entry, "mod_revision") for _, entry in told), default=revision)
-    return News(
+    fields = [(event.get("type") == "DELETE", object_of(event, "kv")) for event in events]
+    changes, unrecognized = _changes(fields, layout)
+    revision = max((integer(entry, "mod_revision") for _, entry in fields), default=revision)
+    return WatchResponse(
         store,
         revision,
         created=bool(inner.get("created")),
         ended=bool(inner.get("canceled")),
         partial=bool(inner.get("fragment")),
         changes=changes,
-        strange=strange,
+        unrecognized=unrecognized,
     )
 
 
@@ -171,23 +171,23 @@ def _changes(
     entries: Iterable[tuple[bool, Json]], layout: Layout
 ) -> tuple[tuple[Change, ...], int]:
     """Return the changes to node keys, and the number of unrecognized entries."""
-    changes, strange = [], 0
+    changes, unrecognized = [], 0
     for deleted, entry in entries:
         cell = layout.cell(data_of(entry, "key"))
         value = None if deleted else _string(data_of(entry, "value"))
         if cell is None or (value is None and not deleted):
-            strange += 1
+            unrecognized += 1
         else:
             changes.append(Change(cell, value, integer(entry, "mod_revision")))
-    return tuple(changes), strange
+    return tuple(changes), unrecognized
 
 
 def _refusal(message: Json) -> KvRefusedError:
     """Convert the error response of a call or a stream to an exception."""
     inner = message.get("error")
-    told = inner if isinstance(inner, dict) else message
-    code = told.get("grpc_code", told.get("code", 2))
-    detail = told.get("message", inner)
+    fields = inner if isinstance(inner, dict) else message
+    code = fields.get("grpc_code", fields.get("code", 2))
+    detail = fields.get("message", inner)
     return KvRefusedError(code if isinstance(code, int) else 2, f"etcd refused: {detail}")
 
 

@@ -24,7 +24,7 @@ async def read_all(
             if error.code != OUT_OF_RANGE:
                 raise
         else:
-            counters.strange_keys += found.strange
+            counters.strange_keys += found.unrecognized
             return found
 
 
@@ -32,13 +32,13 @@ async def _read(client: EtcdClient, layout: Layout, page_keys: int) -> Page:
     start, end = layout.everything
     request: Json = {"key": text(start), "range_end": text(end), "limit": str(page_keys)}
     changes: list[Change] = []
-    strange = 0
+    unrecognized = 0
     while True:
         found = page(await client.call("kv/range", request), layout)
         changes += found.changes
-        strange += found.strange
+        unrecognized += found.unrecognized
         # Pin the first page's revision: the headers of later pages may be newer.
         revision = int(request.setdefault("revision", str(found.revision)))
         if found.more is None:
-            return Page(found.store, revision, tuple(changes), None, strange)
+            return Page(found.store, revision, tuple(changes), None, unrecognized)
         request["key"] = text(found.more)

@@ -15,34 +15,34 @@ from collections.abc import Callable, Sequence
 from typing import TypeAlias
 
 from laminar.cluster.etcd.layout import Cell
-from laminar.cluster.etcd.messages import Change, News
+from laminar.cluster.etcd.messages import Change, WatchResponse
 from laminar.model import NodeId
 
-Tell: TypeAlias = Callable[[NodeId, str, str | None], None]
+Notify: TypeAlias = Callable[[NodeId, str, str | None], None]
 """Callback with a node, a key and its new value; ``None`` after a deletion."""
 
 
 class EtcdView:
     """Tracks one store; memory is bounded by the number of its keys."""
 
-    def __init__(self, tell: Tell) -> None:
-        self._tell = tell
+    def __init__(self, notify: Notify) -> None:
+        self._notify = notify
         self._known: set[Cell] = set()
         self._ahead: dict[Cell, int] = {}
         """Revisions of the local changes that the watch has not reached yet."""
         self._store = 0
-        self._told = 0
+        self._notified = 0
         self._floor = 0
         self._lost = True
 
     @property
     def revision(self) -> int | None:
         """The revision up to which all changes are delivered; ``None`` if a full read is needed."""
-        return None if self._lost else self._told
+        return None if self._lost else self._notified
 
     def begin(self) -> None:
         """Record the start of a full read."""
-        self._floor = max(self._told, *self._ahead.values(), 0)
+        self._floor = max(self._notified, *self._ahead.values(), 0)
 
     def read(self, store: int, revision: int, changes: Sequence[Change]) -> None:
         """Apply a full read of ``store`` at ``revision``, started after :meth:`begin`."""
@@ -55,7 +55,7 @@ class EtcdView:
         for change in (*gone, *changes):
             self._learn(change, revision)
         self._lost = False
-        self._come_to(revision)
+        self._advance_to(revision)
 
     def own(self, store: int, change: Change) -> None:
         """Apply a local change that etcd acknowledged."""
@@ -63,23 +63,23 @@ class EtcdView:
             if not self._lost:
                 return  # The watch will detect the new store and trigger a full read.
             self._ahead.clear()
-            self._store, self._told = store, 0
-        if change.revision > self._told:
+            self._store, self._notified = store, 0
+        if change.revision > self._notified:
             self._learn(change, change.revision)
             self._ahead[change.cell] = change.revision
 
-    def watched(self, news: News) -> None:
+    def watched(self, response: WatchResponse) -> None:
         """Apply a watch response; :attr:`revision` becomes ``None`` if the watch cannot resume."""
-        if news.ended or news.store != self._store:
+        if response.ended or response.store != self._store:
             self._lost = True
-        elif news.created:
+        elif response.created:
             # After a rollback, the watch would stay silent until the store reaches that revision.
-            self._lost = news.revision < self._told
+            self._lost = response.revision < self._notified
         else:
-            for change in news.changes:
+            for change in response.changes:
                 self._learn(change, change.revision)
-            if not news.partial:
-                self._come_to(max(self._told, news.revision))
+            if not response.partial:
+                self._advance_to(max(self._notified, response.revision))
 
     def lose(self) -> None:
         """Invalidate the delivered state, which forces a full read."""
@@ -92,9 +92,9 @@ class EtcdView:
             self._known.discard(change.cell)
         else:
             self._known.add(change.cell)
-        self._tell(*change.cell, change.value)
+        self._notify(*change.cell, change.value)
 
-    def _come_to(self, revision: int) -> None:
-        self._told = revision
+    def _advance_to(self, revision: int) -> None:
+        self._notified = revision
         for cell in [cell for cell, ahead in self._ahead.items() if ahead <= revision]:
             del self._ahead[cell]

@@ -7,7 +7,7 @@ from typing import Final
 
 from laminar.cluster.etcd.client import EtcdClient
 from laminar.cluster.etcd.layout import Layout
-from laminar.cluster.etcd.messages import Change, Json, news, text
+from laminar.cluster.etcd.messages import Change, Json, parse_watch_response, text
 from laminar.cluster.etcd.snapshot import read_all
 from laminar.cluster.etcd.statistics import EtcdCounters
 from laminar.cluster.etcd.view import EtcdView
@@ -34,7 +34,7 @@ class EtcdWatch:
         self._layout = layout
         self._config = config
         self._counters = counters
-        self._fruitless = 0
+        self._failed_attempts = 0
         """Consecutive attempts that received no message."""
 
     def own(self, store: int, change: Change) -> None:
@@ -51,11 +51,11 @@ class EtcdWatch:
             except (KvRefusedError, ProtocolError) as error:
                 # The delivered state can no longer be trusted: force a full read.
                 self._view.lose()
-                if self._fruitless == 1:  # a single failure is normal after compaction
+                if self._failed_attempts == 1:  # a single failure is normal after compaction
                     _logger.warning("cannot watch the node keys in etcd: %s", error)
             self._counters.watch_restarts += 1
-            await self._client.pause(self._fruitless)
-            self._fruitless += 1
+            await self._client.pause(self._failed_attempts)
+            self._failed_attempts += 1
 
     async def _run(self) -> None:
         """Watch until etcd ends the stream or the idle timeout expires."""
@@ -73,10 +73,10 @@ class EtcdWatch:
             "watch", self._request(revision + 1), self._config.watch_idle_s
         ) as messages:
             async for message in messages:
-                self._fruitless = 0
-                told = news(message, self._layout)
-                self._counters.strange_keys += told.strange
-                self._view.watched(told)
+                self._failed_attempts = 0
+                response = parse_watch_response(message, self._layout)
+                self._counters.strange_keys += response.unrecognized
+                self._view.watched(response)
                 if self._view.revision is None:
                     return
 

@@ -38,7 +38,7 @@ from laminar.net.address import ip_version, is_unspecified, parse_addr
 from laminar.net.datagram import DatagramNetwork, DatagramSocket
 from laminar.net.tasks import leave
 from laminar.net.udp import UdpNetwork, UdpSocket
-from laminar.security.datagram_seal import LIFE_BYTES, DatagramSealer, SealStatistics
+from laminar.security.datagram_seal import SALT_BYTES, DatagramSealer, SealStatistics
 from laminar.security.keyring import Keyring
 from laminar.time_slice import thread_clock
 from laminar.watching import Watchers
@@ -133,7 +133,7 @@ class GossipAgent(KeyMethods):
             # A simulation has a single thread and a virtual clock.
             clock = thread_clock() if isinstance(sock, UdpSocket) else anyio.current_time
             self._core = shared = SharedCore(self._make_core(sock.local_addr, clock()), clock)
-            self._kv = GossipKv(shared, self._hand_out)
+            self._kv = GossipKv(shared, self._dispatch_events)
             with shared as core:
                 core.set_seeds(self._seeds, clock())
                 if self._guest:
@@ -149,13 +149,13 @@ class GossipAgent(KeyMethods):
             self._backup.thread.start()
         self._tasks = tasks
         self._stopped = anyio.Event()
-        self._said_goodbye = anyio.Event()
+        self._leave_acknowledged = anyio.Event()
         if self._keyring is not None:
             self.key_driver = KeyDriver(
-                shared, self._keyring, self._keys_file, self._config, self._hand_out
+                shared, self._keyring, self._keys_file, self._config, self._dispatch_events
             )
             tasks.start_soon(self.key_driver.run)
-        self._hand_out()
+        self._dispatch_events()
         tasks.start_soon(self._receive_loop, sock)
         tasks.start_soon(self._tick_loop)
         tasks.start_soon(self._resolve_loop)
@@ -167,7 +167,7 @@ class GossipAgent(KeyMethods):
             await leave(self._stack, exc)
         finally:
             try:
-                await self._say_goodbye()
+                await self._announce_leave()
             finally:
                 self._stopped.set()
                 if self._backup is not None:
@@ -216,13 +216,13 @@ class GossipAgent(KeyMethods):
         """
         with self._require_core() as core:
             core.reachable(node, self._now(), incarnation)
-        self._hand_out()
+        self._dispatch_events()
 
     def unreachable(self, node: NodeId, incarnation: int = 0) -> None:
         """Report a failed attempt to reach ``node``; see :meth:`reachable`."""
         with self._require_core() as core:
             core.unreachable(node, self._now(), incarnation)
-        self._hand_out()
+        self._dispatch_events()
 
     async def greet(self, addr: str) -> None:
         """Deprecated. Start an exchange with the node at the numeric address ``addr``."""
@@ -281,7 +281,7 @@ class GossipAgent(KeyMethods):
             sealer = self._sealer if self.key_driver and self.key_driver.rotation.orders else None
             with shared as core, sealer.replying_to(datagram) if sealer else nullcontext():
                 outgoing = core.on_datagram(source, datagram, shared.now(), self._rng)
-            self._hand_out()
+            self._dispatch_events()
             await self._send(outgoing)
 
     async def _tick_loop(self) -> None:
@@ -300,7 +300,7 @@ class GossipAgent(KeyMethods):
                 if now >= core.due:
                     core.set_clock(time.time_ns(), now)
                     outgoing = core.on_tick(now, self._rng)
-            self._hand_out()
+            self._dispatch_events()
             await self._send(outgoing)
 
     async def _resolve_loop(self) -> None:
@@ -331,7 +331,7 @@ class GossipAgent(KeyMethods):
             self._errors["resolve"] += 1
         with self._require_core() as core:
             core.resolved(name, fitting, self._now())
-        self._hand_out()
+        self._dispatch_events()
 
     async def _send(self, outgoing: Sequence[Outgoing]) -> None:
         sock = self._require_socket()
@@ -341,7 +341,7 @@ class GossipAgent(KeyMethods):
             except StreamBrokenError:
                 self._errors["send"] += 1
 
-    async def _say_goodbye(self) -> None:
+    async def _announce_leave(self) -> None:
         """Announce that this node is leaving, and wait for one acknowledgement."""
         with self._require_core() as core:
             if core.alone or core.error is not None:
@@ -350,11 +350,11 @@ class GossipAgent(KeyMethods):
         with anyio.move_on_after(self._config.leave_timeout_s, shield=True):
             with self._require_core() as core:
                 core.leave(self._now())
-            self._hand_out()
+            self._dispatch_events()
             async with anyio.create_task_group() as tasks:
                 tasks.start_soon(self._receive_loop, self._require_socket())
                 tasks.start_soon(self._tick_loop)
-                await self._said_goodbye.wait()
+                await self._leave_acknowledged.wait()
                 tasks.cancel_scope.cancel()
 
     # -- helpers ----------------------------------------------------------------------------------
@@ -368,7 +368,7 @@ class GossipAgent(KeyMethods):
         self._sealer = DatagramSealer(
             self._cluster,
             self._node,
-            secrets.token_bytes(LIFE_BYTES),
+            secrets.token_bytes(SALT_BYTES),
             self._keyring,
             self._datagrams,
         )
@@ -383,15 +383,15 @@ class GossipAgent(KeyMethods):
             now=now,
         )
 
-    def _hand_out(self) -> None:
+    def _dispatch_events(self) -> None:
         """Dispatch the core's events, and wake the tasks that have new work or an earlier tick."""
         with self._require_core() as core:
             if core.due < self._wakes_at:
                 self._wake.set()
             if core.unresolved:
                 self._unresolved.set()
-            if core.is_goodbye_known:
-                self._said_goodbye.set()
+            if core.is_leave_acknowledged:
+                self._leave_acknowledged.set()
             if core.error is not None:
                 self._stopped.set()
             missed = [] if self._backup is None else self._backup.take_missed()

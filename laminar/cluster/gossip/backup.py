@@ -22,8 +22,8 @@ from laminar.config import GossipConfig
 from laminar.errors import StreamBrokenError
 from laminar.net.udp import UdpSocket
 
-PATIENCE_INTERVALS: Final = 0.25
-PATIENCE_S_MIN: Final = 0.05
+LAG_INTERVALS_MAX: Final = 0.25
+LAG_S_MIN: Final = 0.05
 """Event loop lag after which the backup thread takes over."""
 
 DATAGRAMS_MAX: Final = 64
@@ -63,7 +63,7 @@ class BackupDriver:
             "laminar-gossip",
             self._step,
             shared.now,
-            patience_s=max(PATIENCE_INTERVALS * config.interval_s, PATIENCE_S_MIN),
+            lag_s_max=max(LAG_INTERVALS_MAX * config.interval_s, LAG_S_MIN),
             busy_timeout_s=config.busy_timeout_s,
         )
 

@@ -30,44 +30,44 @@ class BroadcastQueue:
 
     def __init__(self, interval_s: float) -> None:
         self._interval_s = interval_s
-        self._told_at = float("-inf")
+        self._sent_at = float("-inf")
         self.stretch = 1.0
         """Multiplier for all pauses while this process is overloaded."""
         self._saved = float(BURST)
         """Tokens left in the bucket as of the last broadcast."""
         self._left: dict[NodeId, int] = {}
         self._changes: dict[NodeId, int] = {}
-        self._silent: dict[NodeId, None] = {}
+        self._unresponsive: dict[NodeId, None] = {}
 
     def __len__(self) -> int:
-        return len(self._left) + len(self._silent)
+        return len(self._left) + len(self._unresponsive)
 
     @property
     def due(self) -> float:
         """When the next broadcast is due; infinity if the queue is empty."""
-        return self.next_at if self._left or self._silent else float("inf")
+        return self.next_at if self._left or self._unresponsive else float("inf")
 
     @property
     def next_at(self) -> float:
         """The earliest time at which the rate limit allows a broadcast."""
-        wanting = max(1.0 / PAUSES, (1 - self._saved) / TIMES_PER_INTERVAL)
-        return self._told_at + wanting * self._interval_s * self.stretch
+        deficit = max(1.0 / PAUSES, (1 - self._saved) / TIMES_PER_INTERVAL)
+        return self._sent_at + deficit * self._interval_s * self.stretch
 
     def changed(self, node: NodeId, before: int) -> None:
         """Queue the changes to the slot of ``node`` after version ``before``."""
         self._changes.setdefault(node, before)
         self._left[node] = TIMES
 
-    def lives(self, node: NodeId) -> None:
+    def queue_heartbeat(self, node: NodeId) -> None:
         """Queue the heartbeat of ``node``."""
         self._left[node] = TIMES
-        self._silent.pop(node, None)
+        self._unresponsive.pop(node, None)
 
-    def silent(self, node: NodeId) -> None:
+    def queue_unresponsive(self, node: NodeId) -> None:
         """Queue a hint that ``node`` is unresponsive; sent once, as each receiver probes it."""
-        self._silent[node] = None
+        self._unresponsive[node] = None
 
-    def heard(self, node: NodeId) -> None:
+    def cancel(self, node: NodeId) -> None:
         """Cancel the retransmission for ``node``: a peer has sent the same update."""
         if self._left.get(node, TIMES) < TIMES:
             del self._left[node]
@@ -78,16 +78,16 @@ class BroadcastQueue:
 
         A version of ``None`` means that only the node's heartbeat is broadcast.
         """
-        if self._told_at > float("-inf"):
-            passed = (now - self._told_at) / self._interval_s / self.stretch
+        if self._sent_at > float("-inf"):
+            passed = (now - self._sent_at) / self._interval_s / self.stretch
             self._saved = min(BURST, self._saved + passed * TIMES_PER_INTERVAL)
         self._saved -= 1
-        self._told_at = now
-        told: dict[NodeId, int | None] = {node: self._changes.get(node) for node in self._left}
-        silent = list(self._silent)
+        self._sent_at = now
+        versions: dict[NodeId, int | None] = {node: self._changes.get(node) for node in self._left}
+        silent = list(self._unresponsive)
         self._left = {node: left - 1 for node, left in self._left.items() if left > 1}
-        self._silent.clear()
+        self._unresponsive.clear()
         self._changes = {
             node: before for node, before in self._changes.items() if node in self._left
         }
-        return told, silent
+        return versions, silent

@@ -64,7 +64,7 @@ class MessageWriter:
             raise ConfigError(f"{limit_bytes} bytes are too few for a gossip message")
 
     @property
-    def says_more(self) -> bool:
+    def has_payload(self) -> bool:
         """Whether the message contains more than the local digest."""
         return sum(map(len, self._parts.values())) > 1
 
@@ -82,15 +82,15 @@ class MessageWriter:
 
         The version range of the added part covers only the items that it contains.
         """
-        room = self.free_bytes - delta_overhead_bytes(delta.node)
+        available = self.free_bytes - delta_overhead_bytes(delta.node)
         items: list[Raw] = []
         for item in delta.items:
             packed = Raw(encode(item if item.ttl_ms is not None else item[:3]))
-            if len(packed) > room:
+            if len(packed) > available:
                 break
-            room -= len(packed)
+            available -= len(packed)
             items.append(packed)
-        if room < 0 or (delta.items and not items):
+        if available < 0 or (delta.items and not items):
             return delta
         part, rest = delta, None
         if len(items) < len(delta.items):

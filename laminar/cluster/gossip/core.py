@@ -27,7 +27,7 @@ from laminar.cluster.gossip.own_incarnation import OwnIncarnation
 from laminar.cluster.gossip.peer_selection import PeerSelection
 from laminar.cluster.gossip.phi_accrual import Liveness
 from laminar.cluster.gossip.slot import ADDR_KEY, LEFT_KEY, RESERVED_PREFIX, Slot
-from laminar.cluster.gossip.slot_limits import check_room, check_writable
+from laminar.cluster.gossip.slot_limits import check_capacity, check_writable
 from laminar.cluster.gossip.statistics import GossipStatistics
 from laminar.cluster.gossip.view import Event, View
 from laminar.cluster.kv import KEY_LENGTH_MAX
@@ -79,11 +79,11 @@ class GossipCore:
         self.health = LocalHealth(now, config.interval_s)
         self._own = Slot(node, incarnation, 0, Liveness(now, config.interval_s))
         # Space for a single-item delta in a datagram from a node with the longest possible id.
-        stranger = NODE_BYTES_MAX - 2 - len(node)
-        room = sealer.payload_bytes_max - stranger - BASE_BYTES - DIGEST_BYTES_MAX
-        self._view = View(config, self._own, room, wall_ns, now)
+        id_reserve = NODE_BYTES_MAX - 2 - len(node)
+        available = sealer.payload_bytes_max - id_reserve - BASE_BYTES - DIGEST_BYTES_MAX
+        self._view = View(config, self._own, available, wall_ns, now)
         self._detector = FailureDetector(config, self._view, self.health)
-        self._life = OwnIncarnation(self._view)
+        self._incarnation = OwnIncarnation(self._view)
         self._peers = PeerSelection(config, self._view)
         self._broadcasts = BroadcastQueue(config.interval_s)
         self._builder = MessageBuilder(config, self._view, sealer)
@@ -92,7 +92,7 @@ class GossipCore:
         self._round = 0
         self._round_due = now
         self._differ = 0
-        self._goodbye_known = False
+        self._leave_acknowledged = False
         self._forgotten: dict[NodeId, Forgotten] = {}
         """Forgotten notices to relay to the affected nodes in the next round."""
         self._received: Counter[str] = Counter()
@@ -120,7 +120,7 @@ class GossipCore:
     @property
     def error(self) -> NodeIdTakenError | None:
         """The error that stopped this node, if any."""
-        return self._life.error
+        return self._incarnation.error
 
     @property
     def value_bytes_max(self) -> int:
@@ -133,7 +133,7 @@ class GossipCore:
         Raises :class:`~laminar.errors.ConfigError` when it is reserved, too large for a datagram,
         or exceeds the slot's limits; nothing is written then.
         """
-        check_room(self._own, key, value, ttl_s, self.entry_bytes_max, self._config)
+        check_capacity(self._own, key, value, ttl_s, self.entry_bytes_max, self._config)
         self._view.expire(now)
         self._view.write(key, value, now, ttl_s)
 
@@ -152,16 +152,16 @@ class GossipCore:
             self._view.write(key, value, now, None)
 
     def leave(self, now: float) -> None:
-        """Announce a graceful leave. Keep ticking until :attr:`is_goodbye_known`."""
+        """Announce a graceful leave. Keep ticking until :attr:`is_leave_acknowledged`."""
         if self._own.state is not MemberState.LEFT:
             self._round_due = now
             self._view.write(LEFT_KEY, "1", now, None)
-            self._view.become(self._own, MemberState.LEFT, self.health.listened(now))
+            self._view.become(self._own, MemberState.LEFT, self.health.uptime(now))
 
     @property
-    def is_goodbye_known(self) -> bool:
+    def is_leave_acknowledged(self) -> bool:
         """Whether a peer has acknowledged the leave."""
-        return self._goodbye_known
+        return self._leave_acknowledged
 
     # -- reading --------------------------------------------------------------------------------
 
@@ -197,11 +197,11 @@ class GossipCore:
             bytes_sent=builder.bytes_sent,
             datagrams_received=self._received["datagrams"],
             bytes_received=self._received["bytes"],
-            unanswered=self._detector.pings.in_vain_total,
+            unanswered=self._detector.pings.timeouts_total,
             suspicions=self._detector.suspected,
             refutations=self._received["refutations"],
-            deaths=self._detector.died,
-            renewals=self._life.renewals,
+            deaths=self._detector.deaths,
+            renewals=self._incarnation.renewals,
             lateness_s=self.health.latest_s,
             health_score=self.health.score,
             drops=dict(self._view.drops),
@@ -271,8 +271,8 @@ class GossipCore:
         """When :meth:`on_tick` is to be called."""
         if self.error is not None:
             return float("inf")
-        news = self._broadcasts.next_at if self._view.news else self._broadcasts.due
-        return min(self._round_due, self._detector.due, self._view.next_expiry, news)
+        broadcast_at = self._broadcasts.next_at if self._view.updates else self._broadcasts.due
+        return min(self._round_due, self._detector.due, self._view.next_expiry, broadcast_at)
 
     def on_tick(self, now: float, rng: Random) -> list[Outgoing]:
         """Run the due work: start a round, repeat unanswered pings, broadcast updates."""
@@ -287,9 +287,9 @@ class GossipCore:
             addr = self._view.locate(slot, now)
             if addr is not None:
                 out.append(self._builder.ping(slot, addr, lossy))
-        self._gather_news()
+        self._queue_broadcasts()
         if now >= self._broadcasts.due:
-            out += self._tell_news(now, rng)
+            out += self._send_broadcasts(now, rng)
         return out
 
     def _begin_round(self, now: float, rng: Random) -> list[Outgoing]:
@@ -301,21 +301,21 @@ class GossipCore:
         self._own.heartbeat += 1
         view.expire(now)
         view.collect(now)
-        self._life.begin_round(self._round, rng)
-        self._detector.look(now)
+        self._incarnation.begin_round(self._round, rng)
+        self._detector.check_timeouts(now)
         nodes = len(view.slots)
         per_round = self._sealer.payload_bytes_max // DIGEST_BYTES_TYPICAL
         view.expected_s = config.interval_s * (2 + nodes / per_round)
-        self._gather_news()
+        self._queue_broadcasts()
         self._builder.begin_round(self._round)
-        listened = self.health.listened(now)
+        uptime = self.health.uptime(now)
         pings, differ = self._detector.pings, self._differ > 2
         out: list[Outgoing] = []
         more = differ and self.health.score == 0
         for addr, slot in self._peers.choose(self._round, pings, more, now, rng):
-            out.append(self._builder.syn(addr, slot, differ, listened, rng))
+            out.append(self._builder.syn(addr, slot, differ, uptime, rng))
             if slot is not None:
-                self._detector.asked(slot, listened)
+                self._detector.asked(slot, uptime)
         out += self._builder.pass_on(self._forgotten.values(), now)
         self._forgotten.clear()
         return out
@@ -329,27 +329,27 @@ class GossipCore:
         pause *= min(self.health.stretch, SLOWEST)
         return max(self._round_due, now - self._config.interval_s / 2) + pause
 
-    def _gather_news(self) -> None:
+    def _queue_broadcasts(self) -> None:
         """Queue new updates and failure detector reports for broadcast."""
-        for node, before in self._view.take_news().items():
+        for node, before in self._view.take_updates().items():
             self._builder.note(node)
             self._broadcasts.changed(node, before)
         self._detector.hand_over(self._broadcasts)
 
-    def _tell_news(self, now: float, rng: Random) -> list[Outgoing]:
-        news, silent = self._broadcasts.take(now)
-        if self._round <= YOUNG_ROUNDS and self.node in news:
+    def _send_broadcasts(self, now: float, rng: Random) -> list[Outgoing]:
+        broadcast_at, silent = self._broadcasts.take(now)
+        if self._round <= YOUNG_ROUNDS and self.node in broadcast_at:
             self._own.heartbeat += 1  # so that peers that just discovered it see it as alive
-        listened = self.health.listened(now)
+        uptime = self.health.uptime(now)
         return [
-            self._builder.push(addr, news, silent, now, listened)
+            self._builder.push(addr, broadcast_at, silent, now, uptime)
             for addr in self._peers.sample(self._detector.pings, now, rng)
         ]
 
     def greet(self, addr: str, now: float, rng: Random) -> Outgoing:
         """Start an exchange with ``addr``, added as a seed: unknown addresses get short replies."""
         self.set_seeds(tuple(dict.fromkeys([*self._view.seeds, addr])), now)
-        return self._builder.syn(addr, None, True, self.health.listened(now), rng)
+        return self._builder.syn(addr, None, True, self.health.uptime(now), rng)
 
     def on_datagram(self, source: str, datagram: bytes, now: float, rng: Random) -> list[Outgoing]:
         """Process a datagram from the address ``source``, and return the replies.
@@ -363,7 +363,7 @@ class GossipCore:
         try:
             sender, payload = self._sealer.open(datagram, source, now)
             message = decode(payload)
-            self._life.check_sender(message, sender)
+            self._incarnation.check_sender(message, sender)
         except ProtocolError as error:
             self._view.drops[error.reason] += 1
             return []
@@ -378,102 +378,104 @@ class GossipCore:
         now: float,
         rng: Random,
     ) -> list[Outgoing]:
-        view, listened = self._view, self.health.listened(now)
+        view, uptime = self._view, self.health.uptime(now)
         view.expire(now)
-        speaker = view.slots.get(sender)
-        if speaker is not None and speaker.addr is not None:
-            view.dns.heard(speaker.addr, source)
+        sender_slot = view.slots.get(sender)
+        if sender_slot is not None and sender_slot.addr is not None:
+            view.dns.record_source(sender_slot.addr, source)
         if self._own.state is MemberState.JOINING and message.digests:  # a UDP ping has no digest
-            view.become(self._own, MemberState.ALIVE, listened)
-            self._broadcasts.lives(self.node)
+            view.become(self._own, MemberState.ALIVE, uptime)
+            self._broadcasts.queue_heartbeat(self.node)
         answer = Answer(self._builder, view, sender, source, message, size_bytes)
         for hint in message.hints:
-            self._take_hint(hint, answer, listened, rng)
-        for life in message.forgotten:
-            self._take_forgotten(life, now, rng)
+            self._take_hint(hint, answer, uptime, rng)
+        for notice in message.forgotten:
+            self._take_forgotten(notice, now, rng)
         for digest in message.digests:
-            answer.weigh(digest, self._hear(digest, sender, now, rng))
+            answer.add_digest(digest, self._receive_digest(digest, sender, now, rng))
             if self.error is not None:
                 return []
         for delta in message.deltas:
-            incomplete = view.take(delta, now, listened)
+            incomplete = view.take(delta, now, uptime)
             if incomplete is not None:
                 answer.miss(incomplete)
-            if self._own.never_made(delta):
-                self._life.renew(rng)
-        self._compare(sender, message, answer, listened, rng)
+            if self._own.never_issued(delta):
+                self._incarnation.renew(rng)
+        self._compare(sender, message, answer, uptime, rng)
         if message.kind is Kind.PUSH and self._detector.pings.extra_intervals == 0:
             self._note_known(message)
-        out = answer.finish(now, listened, rng)
-        self._gather_news()
+        out = answer.finish(now, uptime, rng)
+        self._queue_broadcasts()
         return out
 
-    def _take_forgotten(self, life: Forgotten, now: float, rng: Random) -> None:
+    def _take_forgotten(self, notice: Forgotten, now: float, rng: Random) -> None:
         """Handle a notice that a peer forgot an incarnation and accepts only later ones."""
-        if life.node == self.node:
-            self._life.outlive(life, now, rng)
-        elif life.node in self._view.slots:
-            self._forgotten[life.node] = life
+        if notice.node == self.node:
+            self._incarnation.handle_forgotten(notice, now, rng)
+        elif notice.node in self._view.slots:
+            self._forgotten[notice.node] = notice
 
-    def _hear(
+    def _receive_digest(
         self, digest: Digest, sender: NodeId, now: float, rng: Random
     ) -> Slot | Forgotten | None:
         if digest.node == self.node:
-            self._life.hear(digest, now, rng)
+            self._incarnation.observe(digest, now, rng)
             known = (digest.incarnation, digest.max_version)
             if (self.incarnation, self._own.keys.max_version) == known:
-                self._goodbye_known = self._own.state is MemberState.LEFT
+                self._leave_acknowledged = self._own.state is MemberState.LEFT
             return self._own
-        listened = self.health.listened(now)
-        heard = self._view.meet(digest, now, listened, rng)
-        if isinstance(heard, Slot):
+        uptime = self.health.uptime(now)
+        merged = self._view.merge_digest(digest, now, uptime, rng)
+        if isinstance(merged, Slot):
             direct = digest.node == sender
-            self._detector.heard(heard, digest.incarnation, digest.heartbeat, direct, listened)
-        return heard
+            self._detector.record_heartbeat(
+                merged, digest.incarnation, digest.heartbeat, direct, uptime
+            )
+        return merged
 
     def _compare(
-        self, sender: NodeId, message: Message, answer: Answer, listened: float, rng: Random
+        self, sender: NodeId, message: Message, answer: Answer, uptime: float, rng: Random
     ) -> None:
         """Compare the sender's view with the local one, and apply its heartbeats if they match."""
-        speaker = self._view.slots.get(sender)
+        sender_slot = self._view.slots.get(sender)
         if message.heartbeats is None:
             # Digests of others instead of heartbeats: the views differ.
             if message.kind is Kind.SYN_ACK and len(message.digests) > 1:
                 self._differ += 1
-                if speaker is not None:
-                    speaker.agrees = False
+                if sender_slot is not None:
+                    sender_slot.agrees = False
             return
         heartbeats = self._view.heartbeats.read(message.heartbeats)
         answer.compare(heartbeats is not None)
         self._differ = 0 if heartbeats is not None else self._differ + 1
-        if speaker is not None:
-            speaker.agrees = heartbeats is not None
+        if sender_slot is not None:
+            sender_slot.agrees = heartbeats is not None
         for slot, heartbeat in heartbeats or ():
             if slot is not self._own:
                 direct = slot.node == sender and not message.digests
-                self._detector.heard(slot, slot.incarnation, heartbeat, direct, listened)
+                self._detector.record_heartbeat(slot, slot.incarnation, heartbeat, direct, uptime)
             elif heartbeat > slot.heartbeat:
-                self._life.renew(rng)
+                self._incarnation.renew(rng)
 
     def _note_known(self, message: Message) -> None:
         """Cancel the retransmission of updates that peers are already spreading."""
-        for node in message.told - self._view.news.keys():
-            self._broadcasts.heard(node)
+        for node in message.nodes - self._view.updates.keys():
+            self._broadcasts.cancel(node)
 
-    def _take_hint(self, hint: Hint, answer: Answer, listened: float, rng: Random) -> None:
+    def _take_hint(self, hint: Hint, answer: Answer, uptime: float, rng: Random) -> None:
         """Handle a peer's hint that a node is unresponsive."""
         if hint.node != self.node:
             slot = self._view.slots.get(hint.node)
             if slot is None or slot.incarnation != hint.incarnation:
                 return
-            if self._detector.spoke_lately(slot, listened):
-                answer.weigh(slot.digest._replace(heartbeat=hint.heartbeat), slot)
+            if self._detector.has_recent_contact(slot, uptime):
+                answer.add_digest(slot.digest._replace(heartbeat=hint.heartbeat), slot)
             else:
-                self._detector.hinted(slot, hint, listened)
+                self._detector.hinted(slot, hint, uptime)
         elif hint.incarnation == self.incarnation:
             if hint.heartbeat > self._own.heartbeat:
-                self._life.renew(rng)  # this node never issued that heartbeat
+                self._incarnation.renew(rng)  # this node never issued that heartbeat
             elif hint.heartbeat == self._own.heartbeat:
                 self._received["refutations"] += 1
                 self._own.heartbeat += 1
-                self._broadcasts.lives(self.node)
+                self._broadcasts.queue_heartbeat(self.node)

@@ -79,7 +79,7 @@ class DnsCache:
             entry.found = addrs or entry.found
             entry.due = now + self._lifetime_s
 
-    def heard(self, name: str, source: str) -> None:
+    def record_source(self, name: str, source: str) -> None:
         """Record ``source`` as the latest source address of the member at ``name``."""
         entry = self._entries.get(name)
         if entry is not None:

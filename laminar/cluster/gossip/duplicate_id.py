@@ -51,7 +51,7 @@ class DuplicateIdDetector:
         self._beats = 0
         """Rounds in which the claim advanced since it was first seen."""
 
-    def hear(self, claimed: Incarnation, heartbeat: int, round_: int) -> Verdict:
+    def observe(self, claimed: Incarnation, heartbeat: int, round_: int) -> Verdict:
         """Record a reported incarnation and heartbeat that this node did not issue."""
         if self._first is None:
             self._first = self._grown = round_

@@ -39,25 +39,25 @@ class HeartbeatDigest:
         self._fresh = False
 
     def __len__(self) -> int:
-        return len(self._look())
+        return len(self._current_slots())
 
     def after(self, node: NodeId) -> list[Slot]:
         """All other nodes in ring order, starting with the successor of ``node``."""
-        order = self._look()
+        order = self._current_slots()
         place = bisect_left(order, node, key=_name)
         ring = order[place:] + order[:place]
         return ring[1:] if ring and ring[0].node == node else ring
 
-    def next_part(self, room_bytes: int) -> Heartbeats:
-        """The heartbeats that fit in ``room_bytes``; the next call continues after them."""
-        nodes, room = len(self._look()), 2 * max(0, room_bytes)
-        start = self._next if self._next < nodes and room < nodes else 0
-        self._next = start + room
-        return self.part(start, room)
+    def next_part(self, available_bytes: int) -> Heartbeats:
+        """The heartbeats that fit in ``available_bytes``; the next call continues after them."""
+        nodes, capacity = len(self._current_slots()), 2 * max(0, available_bytes)
+        start = self._next if self._next < nodes and capacity < nodes else 0
+        self._next = start + capacity
+        return self.part(start, capacity)
 
     def part(self, start: int, count: int) -> Heartbeats:
         """The heartbeats of up to ``count`` nodes (an even number), from index ``start``."""
-        beats = [slot.heartbeat for slot in self._look()[start : start + count]]
+        beats = [slot.heartbeat for slot in self._current_slots()[start : start + count]]
         low = [beat % _RANGE for beat in beats] + [0] * (len(beats) % 2)
         packed = bytes(
             first * _RANGE + second for first, second in zip(low[::2], low[1::2], strict=True)
@@ -66,33 +66,33 @@ class HeartbeatDigest:
 
     def is_whole(self, beats: Heartbeats) -> bool:
         """Whether these are the heartbeats of all nodes."""
-        return beats.start == 0 and 2 * len(beats.low) >= len(self._look())
+        return beats.start == 0 and 2 * len(beats.low) >= len(self._current_slots())
 
     def read(self, beats: Heartbeats) -> list[tuple[Slot, int]] | None:
         """Decode ``beats`` into slots and heartbeats; ``None`` if they are from another view."""
-        order = self._look()[beats.start : beats.start + 2 * len(beats.low)]
+        order = self._current_slots()[beats.start : beats.start + 2 * len(beats.low)]
         if len(order) + len(order) % 2 != 2 * len(beats.low):
             return None
         low = [part for pair in beats.low for part in divmod(pair, _RANGE)]
-        heard: list[int] = []
+        advanced: list[int] = []
         for slot, bits in zip(order, low, strict=False):
             ahead = (bits - slot.heartbeat) % _RANGE
-            heard.append(slot.heartbeat + ahead - (_RANGE if ahead >= _RANGE // 2 else 0))
-        if heard and not 0 <= min(heard) <= max(heard) <= NUMBER_MAX:
+            advanced.append(slot.heartbeat + ahead - (_RANGE if ahead >= _RANGE // 2 else 0))
+        if advanced and not 0 <= min(advanced) <= max(advanced) <= NUMBER_MAX:
             return None
-        if self._tag(beats.start, heard) != beats.tag:
+        if self._tag(beats.start, advanced) != beats.tag:
             return None
-        return list(zip(order, heard, strict=False))
+        return list(zip(order, advanced, strict=False))
 
     def _tag(self, start: int, beats: list[int]) -> bytes:
-        self._look()
+        self._current_slots()
         text = struct.pack(f">Q{len(beats)}Q", start, *beats)
         return blake2b(text, digest_size=TAG_BYTES, key=self._hash).digest()
 
     def _counts(self, slot: Slot) -> bool:
         return not slot.state.gone
 
-    def _look(self) -> list[Slot]:
+    def _current_slots(self) -> list[Slot]:
         if not self._fresh:
             self._order = sorted(filter(self._counts, self._slots.values()), key=_name)
             self._hash = blake2b(b"".join(map(_row, self._order))).digest()

@@ -26,7 +26,7 @@ class GossipKv:
     def __init__(self, core: SharedCore, tell: Callable[[], None]) -> None:
         """``tell`` is called after each local write, to deliver its events."""
         self._core = core
-        self._tell = tell
+        self._notify = tell
         self._watchers = KvWatchers()
 
     @property
@@ -50,14 +50,14 @@ class GossipKv:
         self._check_running()
         with self._core as core:
             core.write(key, value, self._core.now(), ttl_s)
-        self._tell()
+        self._notify()
         await checkpoint()
 
     async def delete(self, key: str) -> None:
         self._check_running()
         with self._core as core:
             core.delete(key, self._core.now())
-        self._tell()
+        self._notify()
         await checkpoint()
 
     async def read_from(self, node: str, key: str) -> str | None:

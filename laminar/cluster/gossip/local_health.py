@@ -14,7 +14,7 @@ class LocalHealth:
 
     SCORE_MAX = 8
     LATE_INTERVALS = 0.5
-    """Delay, in intervals, after which a tick is late; :meth:`listened` pauses until it runs."""
+    """Delay, in intervals, after which a tick is late; :meth:`uptime` pauses until it runs."""
 
     def __init__(self, now: float, interval_s: float) -> None:
         self._interval_s = interval_s
@@ -36,13 +36,13 @@ class LocalHealth:
         else:
             self.score = max(0, self.score - 1)
 
-    def listened(self, now: float) -> float:
+    def uptime(self, now: float) -> float:
         """The listening time: a clock that excludes this process's pauses."""
         return min(now, self._due + self._interval_s * self.LATE_INTERVALS) - self._missed_s
 
-    def at(self, listened: float) -> float:
+    def at(self, uptime: float) -> float:
         """Convert a listening time to the caller's clock, assuming no further pause."""
-        return listened + self._missed_s
+        return uptime + self._missed_s
 
     @property
     def stretch(self) -> float:

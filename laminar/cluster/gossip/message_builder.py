@@ -43,7 +43,7 @@ FORGOTTEN_MAX = 4
 FIRST_ITEMS = 4
 """Changes of each node that are sent before all others: a node's first keys are its addresses."""
 
-DOUBT_INTERVALS = 10
+SUSPICION_HINT_INTERVALS = 10
 """Intervals for which a death is reported to peers whose view differs."""
 
 
@@ -63,7 +63,7 @@ class MessageBuilder:
         self._config = config
         self._view = view
         self._sealer = sealer
-        self._news: dict[NodeId, int] = {}
+        self._recent: dict[NodeId, int] = {}
         """The last round in which each recently updated node has priority."""
         self._round = 0
         self._spread = 1
@@ -76,14 +76,14 @@ class MessageBuilder:
         nodes = len(self._view.slots)
         self._round = round_
         self._spread = 2 + 2 * ceil(log(nodes + 1, self._config.fanout_max + 1))
-        self._news = {node: until for node, until in self._news.items() if until >= round_}
+        self._recent = {node: until for node, until in self._recent.items() if until >= round_}
 
     def note(self, node: NodeId) -> None:
         """Prioritize ``node``, which has an update."""
-        self._news[node] = self._round + self._spread
+        self._recent[node] = self._round + self._spread
 
     def syn(
-        self, addr: str, slot: Slot | None, differ: bool, listened: float, rng: Random
+        self, addr: str, slot: Slot | None, differ: bool, uptime: float, rng: Random
     ) -> Outgoing:
         """Start an exchange with the node of ``slot``, or with a seed, at ``addr``.
 
@@ -91,14 +91,14 @@ class MessageBuilder:
         """
         view = self._view
         # Otherwise the peer may not know this node's incarnation or address.
-        settled = slot is not None and slot.agrees and view.own.node not in self._news
+        settled = slot is not None and slot.agrees and view.own.node not in self._recent
         writer = self._opening(Kind.SYN, known=settled)
         heartbeats = view.heartbeats.next_part(writer.free_bytes - HEARTBEATS_OVERHEAD_BYTES)
         writer.add(heartbeats)
         if differ:
-            said = {view.own.node}
-            self.add_news(writer, said, listened, rng)
-            self.add_all_in_turn(writer, said, 0, listened)
+            included = {view.own.node}
+            self.add_updates(writer, included, uptime, rng)
+            self.add_all_in_turn(writer, included, 0, uptime)
         writer.leaves_out_own = settled and view.heartbeats.is_whole(heartbeats)
         return self.send(addr, writer)
 
@@ -116,10 +116,10 @@ class MessageBuilder:
     def push(
         self,
         addr: str,
-        news: dict[NodeId, int | None],
+        updates: dict[NodeId, int | None],
         silent: list[NodeId],
         now: float,
-        listened: float,
+        uptime: float,
     ) -> Outgoing:
         """Push the updates after each node's given version, and hints for ``silent`` nodes."""
         writer = self._opening(Kind.PUSH)
@@ -128,9 +128,9 @@ class MessageBuilder:
             if node in slots and not writer.add(_hint(slots[node])):
                 break
         deltas: list[Delta] = []
-        for node, before in news.items():
+        for node, before in updates.items():
             slot = slots.get(node)
-            if slot is None or not self._view.tells(slot, listened):
+            if slot is None or not self._view.is_gossiped(slot, uptime):
                 continue
             # A delta makes the digest redundant, unless the incarnation may be new to the peer.
             if not (before or slot is self._view.own or writer.add(slot.digest)):
@@ -147,14 +147,14 @@ class MessageBuilder:
         Two nodes that have forgotten each other do not communicate directly.
         """
         out: list[Outgoing] = []
-        for life in forgotten:
-            slot = self._view.slots.get(life.node)
-            if slot is None or slot.state.gone or slot.incarnation > life.incarnation:
+        for notice in forgotten:
+            slot = self._view.slots.get(notice.node)
+            if slot is None or slot.state.gone or slot.incarnation > notice.incarnation:
                 continue
             addr = self._view.locate(slot, now)
             if addr is not None and len(out) < FORGOTTEN_MAX:
                 writer = self._opening(Kind.PUSH)
-                writer.add(life)
+                writer.add(notice)
                 out.append(self.send(addr, writer))
         return out
 
@@ -189,38 +189,38 @@ class MessageBuilder:
         self.bytes_sent += len(datagram)
         return Outgoing(addr, datagram)
 
-    def add_news(
-        self, writer: MessageWriter, said: set[NodeId], listened: float, rng: Random
+    def add_updates(
+        self, writer: MessageWriter, included: set[NodeId], uptime: float, rng: Random
     ) -> None:
         """Add the digests of recently updated nodes, using up to half of the free space."""
         enough = writer.free_bytes // 2
-        news = [node for node in self._news if node not in said]
-        rng.shuffle(news)
-        for node in news:
+        updates = [node for node in self._recent if node not in included]
+        rng.shuffle(updates)
+        for node in updates:
             slot = self._view.slots.get(node)
-            if slot is None or not self._view.tells(slot, listened):
+            if slot is None or not self._view.is_gossiped(slot, uptime):
                 continue
             if writer.free_bytes < enough or not writer.add(slot.digest):
                 break
-            said.add(node)
+            included.add(node)
 
-    def add_doubts(self, writer: MessageWriter, listened: float) -> None:
+    def add_suspicions(self, writer: MessageWriter, uptime: float) -> None:
         """Add hints for suspect and recently dead nodes, which the peer may have missed."""
-        since = listened - self._config.interval_s * DOUBT_INTERVALS
+        since = uptime - self._config.interval_s * SUSPICION_HINT_INTERVALS
         for slot in self._view.others():
-            lately = slot.state is MemberState.DEAD and slot.since > since
-            if (lately or slot.state is MemberState.SUSPECT) and not writer.add(_hint(slot)):
+            recently_dead = slot.state is MemberState.DEAD and slot.since > since
+            if (recently_dead or slot.state is MemberState.SUSPECT) and not writer.add(_hint(slot)):
                 break
 
     def add_all_in_turn(
-        self, writer: MessageWriter, said: set[NodeId], enough: int, listened: float
+        self, writer: MessageWriter, included: set[NodeId], enough: int, uptime: float
     ) -> None:
         """Fill the space with other nodes' digests; the next call continues the rotation."""
         view = self._view
 
         def fits(node: NodeId) -> bool:
             slot = view.slots[node]
-            if node in said or not view.tells(slot, listened):
+            if node in included or not view.is_gossiped(slot, uptime):
                 return True
             return writer.free_bytes >= enough and writer.add(slot.digest)
 
@@ -246,22 +246,22 @@ class Answer:
         self._source = source
         self._message = message
         self._size_bytes = size_bytes
-        self._said = {digest.node for digest in message.digests}
+        self._included = {digest.node for digest in message.digests}
         self._forgotten: list[Forgotten] = []
         self._differs = False
         self._missing: dict[NodeId, Slot] = {}
-        self._weighed: list[tuple[Digest, Slot]] = []
+        self._compared: list[tuple[Digest, Slot]] = []
 
-    def weigh(self, digest: Digest, heard: Slot | Forgotten | None) -> None:
+    def add_digest(self, digest: Digest, local: Slot | Forgotten | None) -> None:
         """Record a digest from the peer, with the local state of the same node."""
-        if isinstance(heard, Slot):
-            self._weighed.append((digest, heard))
-        elif heard is not None and len(self._forgotten) < FORGOTTEN_MAX:
-            self._forgotten.append(heard)
+        if isinstance(local, Slot):
+            self._compared.append((digest, local))
+        elif local is not None and len(self._forgotten) < FORGOTTEN_MAX:
+            self._forgotten.append(local)
 
     def miss(self, slot: Slot) -> None:
         """Record a version gap: the peer sent a delta whose predecessors are missing here."""
-        if all(slot is not weighed for _, weighed in self._weighed):
+        if all(slot is not compared for _, compared in self._compared):
             self._missing[slot.node] = slot
 
     def compare(self, agrees: bool) -> None:
@@ -271,7 +271,7 @@ class Answer:
         if forgotten is not None and not self._message.digests:
             self._forgotten.append(Forgotten(self._sender, forgotten[0]))
 
-    def finish(self, now: float, listened: float, rng: Random) -> list[Outgoing]:
+    def finish(self, now: float, uptime: float, rng: Random) -> list[Outgoing]:
         """The datagrams that make up the answer."""
         kind = _ANSWERS.get(self._message.kind)
         if kind is None:
@@ -284,10 +284,10 @@ class Answer:
         except ConfigError:
             self._view.drops["small"] += 1
             return []
-        deltas = self._deltas(now, listened)
+        deltas = self._deltas(now, uptime)
         out: list[Outgoing] = []
         if kind is not Kind.DELTA:
-            self._add_digests(writer, bool(deltas), listened, rng)
+            self._add_digests(writer, bool(deltas), uptime, rng)
         while True:
             while deltas:
                 rest = writer.add_delta(deltas[0])
@@ -295,7 +295,7 @@ class Answer:
                     deltas[0] = rest
                     break
                 deltas.popleft()
-            if not writer.says_more and (out or self._message.kind is not Kind.SYN):
+            if not writer.has_payload and (out or self._message.kind is not Kind.SYN):
                 break
             out.append(self._builder.send(self._source, writer))
             if not deltas or len(out) >= datagrams_max:
@@ -303,39 +303,37 @@ class Answer:
             writer = self._builder.writer(Kind.DELTA, limit_bytes)
         return out
 
-    def _add_digests(
-        self, writer: MessageWriter, deltas: bool, listened: float, rng: Random
-    ) -> None:
+    def _add_digests(self, writer: MessageWriter, deltas: bool, uptime: float, rng: Random) -> None:
         """Add heartbeats if the views are equal, else digests; keep half the space for deltas."""
         enough = writer.free_bytes // 2 if deltas else 0
-        for life in self._forgotten:
-            writer.add(life)
-        asked, theirs = self._message.kind is Kind.SYN, self._message.heartbeats
-        if asked and theirs is not None and not self._differs:
+        for notice in self._forgotten:
+            writer.add(notice)
+        is_request, theirs = self._message.kind is Kind.SYN, self._message.heartbeats
+        if is_request and theirs is not None and not self._differs:
             self._add_heartbeats(writer, theirs)
-        wanted, newer = self._wanted_and_newer(listened)
+        wanted, newer = self._wanted_and_newer(uptime)
         for slot in wanted:
             if writer.free_bytes < enough or not writer.add(slot.digest):
                 return
-        if asked and self._differs:
-            self._builder.add_doubts(writer, listened)
-            self._builder.add_news(writer, self._said, listened, rng)
+        if is_request and self._differs:
+            self._builder.add_suspicions(writer, uptime)
+            self._builder.add_updates(writer, self._included, uptime, rng)
         for slot in newer:
             if writer.free_bytes < enough or not writer.add(slot.digest):
                 return
-        if asked and self._differs:
-            self._builder.add_all_in_turn(writer, self._said, enough, listened)
+        if is_request and self._differs:
+            self._builder.add_all_in_turn(writer, self._included, enough, uptime)
 
-    def _wanted_and_newer(self, listened: float) -> tuple[list[Slot], list[Slot]]:
+    def _wanted_and_newer(self, uptime: float) -> tuple[list[Slot], list[Slot]]:
         """The slots in which the peer is ahead, and those in which it is behind."""
         wanted, newer = list(self._missing.values()), []
-        for digest, slot in self._weighed:
+        for digest, slot in self._compared:
             goodbye = slot.state is MemberState.LEFT and digest is self._message.digests[0]
             if slot is self._view.own:
                 continue
             if _ahead(digest, slot):
                 wanted.append(slot)
-            elif (goodbye or _behind(digest, slot)) and self._view.tells(slot, listened):
+            elif (goodbye or _behind(digest, slot)) and self._view.is_gossiped(slot, uptime):
                 newer.append(slot)
         return wanted, newer
 
@@ -346,12 +344,12 @@ class Answer:
             writer.add(mine)
             writer.leaves_out_own = self._view.heartbeats.is_whole(mine)
 
-    def _deltas(self, now: float, listened: float) -> deque[Delta]:
+    def _deltas(self, now: float, uptime: float) -> deque[Delta]:
         """The deltas that the peer lacks, with each node's first changes at the front."""
         first: deque[Delta] = deque()
         others: list[Delta] = []
-        for digest, slot in self._weighed:
-            if digest.incarnation > slot.incarnation or not self._view.tells(slot, listened):
+        for digest, slot in self._compared:
+            if digest.incarnation > slot.incarnation or not self._view.is_gossiped(slot, uptime):
                 continue
             known = digest[-2:] if digest.incarnation == slot.incarnation else (0, 0)
             start = slot.keys.start_for(*known)

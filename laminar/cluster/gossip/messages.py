@@ -23,7 +23,7 @@ TAG_BYTES: Final = 8
 
 Name: TypeAlias = Annotated[NodeId, Meta(pattern=rf"^[!-~]{{1,{NODE_ID_LENGTH_MAX}}}\Z")]
 Number: TypeAlias = Annotated[int, Meta(ge=0, le=NUMBER_MAX)]
-Life: TypeAlias = Annotated[Incarnation, Meta(ge=0, le=NUMBER_MAX)]
+IncarnationField: TypeAlias = Annotated[Incarnation, Meta(ge=0, le=NUMBER_MAX)]
 
 
 class Kind(IntEnum):
@@ -45,7 +45,7 @@ class Digest(NamedTuple):
     """The version of one replica of a node's keys."""
 
     node: Name
-    incarnation: Life
+    incarnation: IncarnationField
     heartbeat: Number
     max_version: Number
     """The replica has all changes up to this version."""
@@ -73,7 +73,7 @@ class Delta(NamedTuple):
     """Exactly the changes of a node with ``start < version <= end``."""
 
     node: Name
-    incarnation: Life
+    incarnation: IncarnationField
     start: Number
     end: Number
     gc_version: Number
@@ -104,7 +104,7 @@ class Forgotten(NamedTuple):
     """Notifies a node that it was declared dead and forgotten; it needs a newer incarnation."""
 
     node: Name
-    incarnation: Life
+    incarnation: IncarnationField
 
 
 class Heartbeats(NamedTuple):
@@ -122,7 +122,7 @@ class Hint(NamedTuple):
     """Reports that a node did not answer the sender. Each receiver pings it and decides itself."""
 
     node: Name
-    incarnation: Life
+    incarnation: IncarnationField
     heartbeat: Number
     """The highest heartbeat known to the sender."""
 
@@ -153,6 +153,6 @@ class Message(
     heartbeats: Heartbeats | None = None
 
     @property
-    def told(self) -> set[NodeId]:
+    def nodes(self) -> set[NodeId]:
         """The nodes that have a digest or a delta in the message."""
         return {digest.node for digest in self.digests} | {delta.node for delta in self.deltas}

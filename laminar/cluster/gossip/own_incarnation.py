@@ -53,17 +53,17 @@ class OwnIncarnation:
         if first.node != sender:
             raise ProtocolError("sender", f"{sender} claims to be {first.node}")
         mine = first.node == own.node and first.incarnation == own.incarnation
-        if mine and not own.never_said(first):
+        if mine and not own.never_sent(first):
             raise ProtocolError("echo", "an echo of this node's own message")
 
-    def hear(self, digest: Digest, now: float, rng: Random) -> None:
+    def observe(self, digest: Digest, now: float, rng: Random) -> None:
         """Handle a peer's digest of this node."""
         own = self._own
-        if own.never_said(digest):
+        if own.never_sent(digest):
             self.renew(rng)
-        if digest.incarnation <= own.incarnation or not self._is_believable(digest, now):
+        if digest.incarnation <= own.incarnation or not self._is_plausible(digest, now):
             return
-        verdict = self._duplicates.hear(digest.incarnation, digest.heartbeat, self._round)
+        verdict = self._duplicates.observe(digest.incarnation, digest.heartbeat, self._round)
         if verdict is Verdict.RENEW:
             self.renew(rng, digest.incarnation)
         elif verdict is Verdict.YIELD:
@@ -73,10 +73,10 @@ class OwnIncarnation:
                 "unique node ids, or stop the other node first"
             )
 
-    def outlive(self, life: Forgotten, now: float, rng: Random) -> None:
+    def handle_forgotten(self, notice: Forgotten, now: float, rng: Random) -> None:
         """Handle a notice that a peer forgot this node and accepts only a later incarnation."""
-        if life.incarnation >= self._own.incarnation and self._is_believable(life, now):
-            self.renew(rng, life.incarnation)
+        if notice.incarnation >= self._own.incarnation and self._is_plausible(notice, now):
+            self.renew(rng, notice.incarnation)
 
     def renew(self, rng: Random, claimed: int = 0) -> None:
         """Take an incarnation above all claimed ones.
@@ -87,9 +87,9 @@ class OwnIncarnation:
         self._view.renew(Incarnation(highest + rng.randint(1, RENEWAL_STEP_MAX)))
         self.renewals += 1
 
-    def _is_believable(self, told: Digest | Forgotten, now: float) -> bool:
+    def _is_plausible(self, reported: Digest | Forgotten, now: float) -> bool:
         """Whether the reported incarnation is plausible; if not, count a drop."""
-        if self._view.believable(told.incarnation, self._own.incarnation, now):
+        if self._view.is_plausible(reported.incarnation, self._own.incarnation, now):
             return True
         self._view.drops["incarnation"] += 1
         return False

@@ -78,7 +78,7 @@ class PeerSelection:
         return [
             slot
             for slot in ring
-            if not slot.unheard and slot.node not in busy and self._elsewhere(slot)
+            if not slot.indirect_only and slot.node not in busy and self._elsewhere(slot)
         ]
 
     def _next_in_turn(self, busy: Container[NodeId]) -> list[Slot]:
@@ -107,8 +107,8 @@ class PeerSelection:
         known = {addr for slot in ring if slot.addr is not None for addr in dns.known(slot.addr)}
         known.update(self._view.here(now))
         found = [addr for seed in self._view.seeds for addr in dns.look_up(seed, now)]
-        strange = [addr for addr in found if addr not in known]
-        return [Peer(rng.choice(strange), None)] if strange else []
+        unknown = [addr for addr in found if addr not in known]
+        return [Peer(rng.choice(unknown), None)] if unknown else []
 
     def _elsewhere(self, slot: Slot) -> bool:
         """Whether the node's address is known and differs from the local one."""

@@ -18,8 +18,8 @@ REPEATS: Final = 4
 PINGS_PER_INTERVAL: Final = 8
 """Limit on the total ping rate: more pings could overload nodes that are already slow."""
 
-IN_VAIN_MIN: Final = 2
-IN_VAIN_MAX: Final = 8
+TIMEOUTS_MIN: Final = 2
+TIMEOUTS_MAX: Final = 8
 """Bounds on the number of timeouts that indicates a failure."""
 
 CHANCE: Final = 0.01
@@ -51,7 +51,7 @@ class PendingPings:
     """The pending pings of one node. Times are listening times, which exclude local pauses."""
 
     def __init__(self, interval_s: float) -> None:
-        self.in_vain_total = 0
+        self.timeouts_total = 0
         """Number of pings that timed out."""
         self._interval_s = interval_s
         self._pings: dict[NodeId, Ping] = {}
@@ -75,48 +75,48 @@ class PendingPings:
         """The pending ping to ``node``, if any."""
         return self._pings.get(node)
 
-    def asked(self, node: NodeId, listened: float, stretch: float) -> None:
+    def asked(self, node: NodeId, uptime: float, stretch: float) -> None:
         """Record that ``node`` was just sent a request."""
         if node not in self._pings:
-            ping = self._pings[node] = Ping(listened)
-            self.again(ping, listened, float("inf"), stretch)
+            ping = self._pings[node] = Ping(uptime)
+            self.again(ping, uptime, float("inf"), stretch)
 
-    def ask_now(self, node: NodeId, listened: float) -> Ping:
+    def schedule_now(self, node: NodeId, uptime: float) -> Ping:
         """Schedule a ping to ``node`` as soon as possible, unless one is pending."""
         ping = self._pings.get(node)
         if ping is None:
-            ping = self._pings[node] = Ping(listened)
+            ping = self._pings[node] = Ping(uptime)
         return ping
 
-    def again(self, ping: Ping, listened: float, deadline: float, stretch: float) -> None:
+    def again(self, ping: Ping, uptime: float, deadline: float, stretch: float) -> None:
         """Record another ping; it times out after a short pause, or at ``deadline`` if sooner."""
         ping.asked += 1
         often = max(1 / REPEATS, len(self._pings) / PINGS_PER_INTERVAL)
         pause = self._interval_s * stretch * often
-        ping.due = listened + pause
-        if listened < deadline:
+        ping.due = uptime + pause
+        if uptime < deadline:
             ping.due = min(ping.due, deadline)
 
-    def take_due(self, listened: float) -> list[tuple[NodeId, Ping]]:
+    def take_due(self, uptime: float) -> list[tuple[NodeId, Ping]]:
         """Return the pings that are due, and count the timeouts."""
-        due = [item for item in self._pings.items() if item[1].due <= listened]
-        self.in_vain_total += sum(ping.asked > 0 for _, ping in due)
+        due = [item for item in self._pings.items() if item[1].due <= uptime]
+        self.timeouts_total += sum(ping.asked > 0 for _, ping in due)
         return due
 
-    def in_vain(self, ping: Ping) -> bool:
+    def has_failed(self, ping: Ping) -> bool:
         """Whether enough pings timed out to indicate a failure."""
         return ping.asked >= self._enough
 
     @property
     def extra_intervals(self) -> float:
         """Additional intervals that failure detection needs at the observed loss rate."""
-        return (self._enough - IN_VAIN_MIN) / REPEATS
+        return (self._enough - TIMEOUTS_MIN) / REPEATS
 
     @property
     def _enough(self) -> int:
         if self._loss <= CHANCE:
-            return IN_VAIN_MIN
-        return min(IN_VAIN_MAX, max(IN_VAIN_MIN, ceil(log(CHANCE) / log(self._loss))))
+            return TIMEOUTS_MIN
+        return min(TIMEOUTS_MAX, max(TIMEOUTS_MIN, ceil(log(CHANCE) / log(self._loss))))
 
     def answered(self, node: NodeId) -> None:
         """Record a reply from ``node``, and update the loss estimate."""

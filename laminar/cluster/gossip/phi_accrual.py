@@ -24,28 +24,28 @@ LONGEST_INTERVALS = 10.0
 class Liveness:
     """Heartbeat statistics of one node, in seconds of a clock that excludes local pauses."""
 
-    __slots__ = ("_mean_s", "_variance", "heard")
+    __slots__ = ("_mean_s", "_variance", "last_contact")
 
     def __init__(self, now: float, expected_s: float) -> None:
         """``expected_s`` is the initial estimate of the heartbeat interval."""
-        self.heard = now
+        self.last_contact = now
         """Time of the last sign of life."""
         self._mean_s = expected_s
         self._variance = (expected_s / 2) ** 2
 
-    def hear(self, now: float) -> None:
+    def record_heartbeat(self, now: float) -> None:
         """Record a new heartbeat."""
-        interval = min(now - self.heard, self._mean_s * LONGEST_INTERVALS)
-        self.heard = now
+        interval = min(now - self.last_contact, self._mean_s * LONGEST_INTERVALS)
+        self.last_contact = now
         off = interval - self._mean_s
         self._mean_s += WEIGHT * off
         self._variance = (1 - WEIGHT) * (self._variance + WEIGHT * off * off)
 
-    def spoke(self, now: float) -> None:
+    def record_contact(self, now: float) -> None:
         """Record contact between heartbeats: ends the silence, but adds no sample."""
-        self.heard = now
+        self.last_contact = now
 
-    def patience_s(self, deviations: float, deviation_s_min: float) -> float:
+    def timeout_s(self, deviations: float, deviation_s_min: float) -> float:
         """The longest silence that is not suspicious; see :func:`deviations_at`."""
         return self._mean_s + deviations * max(deviation_s_min, sqrt(self._variance))
 

@@ -21,7 +21,7 @@ from laminar.errors import ProtocolError
 from laminar.model import Incarnation, NodeId
 from laminar.net.address import parse_addr
 from laminar.net.datagram import DatagramNetwork
-from laminar.security.datagram_seal import LIFE_BYTES, DatagramSealer
+from laminar.security.datagram_seal import SALT_BYTES, DatagramSealer
 from laminar.security.keyring import Keyring
 
 REPEAT_S: Final = 0.3
@@ -44,7 +44,7 @@ async def ping(
     Raises :class:`~laminar.errors.StreamBrokenError` when the system refuses to send.
     """
     name = NodeId(f"ping-{secrets.token_hex(8)}")  # unique, or a node would drop it as an echo
-    sealer = DatagramSealer(cluster, name, secrets.token_bytes(LIFE_BYTES), keyring, config)
+    sealer = DatagramSealer(cluster, name, secrets.token_bytes(SALT_BYTES), keyring, config)
     own = Digest(name, Incarnation(0), 0, 0, 0)
     writer = MessageWriter(Kind.SYN, own, sealer.payload_bytes_max)
     writer.add(Heartbeats(0, b"", bytes(TAG_BYTES)))

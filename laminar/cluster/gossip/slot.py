@@ -28,18 +28,18 @@ class Slot:
 
     __slots__ = (
         "agrees",
+        "contacted_at",
         "evidence_s",
         "heartbeat",
         "incarnation",
+        "indirect_only",
         "keys",
         "liveness",
         "node",
         "reached",
         "since",
-        "spoke",
         "state",
-        "unheard",
-        "unreached_until",
+        "unreachable_until",
     )
 
     def __init__(
@@ -51,15 +51,15 @@ class Slot:
         self.keys = VersionedMap()
         self.liveness = liveness
         self.state = MemberState.JOINING
-        self.since = liveness.heard
+        self.since = liveness.last_contact
         """When it entered that state."""
         self.agrees = False
         """Whether its view matched the local one in the last exchange."""
-        self.spoke = -1.0
+        self.contacted_at = -1.0
         """When it last sent a message directly to this node."""
-        self.unheard = False
+        self.indirect_only = False
         """Whether it is alive according to peers, but does not answer this node."""
-        self.reached = self.unreached_until = -1.0
+        self.reached = self.unreachable_until = -1.0
         """Time of the last direct evidence of liveness; expiry of the evidence against it."""
         self.evidence_s = 0.0
         """How long direct evidence of liveness stays valid."""
@@ -94,14 +94,14 @@ class Slot:
 
     # -- checks of gossip about the local slot ----------------------------------------------------
 
-    def never_said(self, digest: Digest) -> bool:
+    def never_sent(self, digest: Digest) -> bool:
         """Whether ``digest`` has a heartbeat or version that this incarnation never issued."""
         own = self.digest
         return digest.incarnation == own.incarnation and (
             digest.heartbeat > own.heartbeat or digest.max_version > own.max_version
         )
 
-    def never_made(self, delta: Delta) -> bool:
+    def never_issued(self, delta: Delta) -> bool:
         """Whether ``delta`` has versions that this incarnation never issued."""
         return (delta.node, delta.incarnation) == (self.node, self.incarnation) and (
             delta.end > self.keys.max_version

@@ -14,7 +14,7 @@ def check_writable(key: str) -> None:
         raise ConfigError(f"KV keys that begin with {RESERVED_PREFIX!r} are reserved: {key!r}")
 
 
-def check_room(
+def check_capacity(
     own: Slot, key: str, value: str, ttl_s: float | None, entry_bytes_max: int, config: GossipConfig
 ) -> None:
     """Raise :class:`~laminar.errors.ConfigError` unless this may be written into ``own``.

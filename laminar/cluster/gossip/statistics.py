@@ -19,7 +19,7 @@ REFUSED: Final[Mapping[str, str]] = MappingProxyType(
 )
 """Reasons to reject a datagram that passed :data:`laminar.security.datagram_seal.REASONS`."""
 
-DOUBTED: Final[Mapping[str, str]] = MappingProxyType(
+SUSPECT_DROPS: Final[Mapping[str, str]] = MappingProxyType(
     {
         "incarnation": "an incarnation too far in the future",
         "ghost": "stale gossip about a removed node",
@@ -62,5 +62,5 @@ class GossipStatistics:
     health_score: int
     """Local health score: 0 while ticks are on time. Higher values lengthen all timeouts."""
     drops: Mapping[str, int]
-    """Rejected or ignored input, by reason: see :data:`REFUSED`, :data:`DOUBTED` and
+    """Rejected or ignored input, by reason: see :data:`REFUSED`, :data:`SUSPECT_DROPS` and
     :data:`laminar.security.datagram_seal.REASONS`."""

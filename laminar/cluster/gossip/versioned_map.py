@@ -185,12 +185,12 @@ class VersionedMap:
 
     # -- expiry and garbage collection ---------------------------------------------------------
 
-    def expire(self, now: float, told: float) -> list[Change]:
-        """The keys that expired after ``told``, up to ``now``."""
+    def expire(self, now: float, notified_at: float) -> list[Change]:
+        """The keys that expired after ``notified_at``, up to ``now``."""
         return [
             (key, None)
             for key, entry in chain(self._entries.items(), (self._stale or {}).items())
-            if entry.value is not None and told < entry.expires <= now
+            if entry.value is not None and notified_at < entry.expires <= now
         ]
 
     def next_expiry_after(self, now: float) -> float:
@@ -207,17 +207,17 @@ class VersionedMap:
         if not self.tombstones or not self.complete:
             return 0
         spare = self.tombstones - tombstones_max
-        doomed: list[tuple[str, Entry]] = []
+        expired_entries: list[tuple[str, Entry]] = []
         for key, entry in self._entries.items():
             if entry.value is not None:
                 continue
-            if entry.since > before and len(doomed) >= spare:
+            if entry.since > before and len(expired_entries) >= spare:
                 break
-            doomed.append((key, entry))
-        for key, entry in doomed:
+            expired_entries.append((key, entry))
+        for key, entry in expired_entries:
             self._remove(key, entry)
             self.gc_version = entry.version
-        return len(doomed)
+        return len(expired_entries)
 
     # -- bookkeeping ---------------------------------------------------------------------------
 

@@ -37,21 +37,21 @@ COLLECTIONS = 16
 class View:
     """The slots of all known nodes, including the local one.
 
-    ``now`` is the caller's clock; ``listened`` is the listening time, which excludes local pauses:
+    ``now`` is the caller's clock; ``uptime`` is the listening time, which excludes local pauses:
     see :class:`~laminar.cluster.gossip.local_health.LocalHealth`.
     """
 
     def __init__(
-        self, config: GossipConfig, own: Slot, room_bytes: int, wall_ns: int, now: float
+        self, config: GossipConfig, own: Slot, payload_bytes: int, wall_ns: int, now: float
     ) -> None:
-        """``room_bytes`` is the space for a single-item delta in any node's datagram."""
+        """``payload_bytes`` is the space for a single-item delta in any node's datagram."""
         self.own = own
         self.slots: dict[NodeId, Slot] = {own.node: own}
         self.forgotten: OrderedDict[NodeId, tuple[Incarnation, int]] = OrderedDict()
         """The last incarnation and heartbeat of each forgotten node."""
         self.drops: Counter[str] = Counter()
-        self.news: dict[NodeId, int] = {}
-        """Nodes updated since :meth:`take_news`, with their versions before the update."""
+        self.updates: dict[NodeId, int] = {}
+        """Nodes updated since :meth:`take_updates`, with their versions before the update."""
         self.heartbeats = HeartbeatDigest(self.slots)
         self.rotation = Rotation()
         """Round-robin order of the digests to send."""
@@ -63,7 +63,7 @@ class View:
         self.expected_s = 2 * config.interval_s
         """Expected heartbeat interval of a newly discovered node."""
         self._config = config
-        self._room_bytes = room_bytes
+        self._payload_bytes = payload_bytes
         self._events: list[Event] = [own.member]
         self.set_clock(wall_ns, now)
         self._expiring: set[NodeId] = set()
@@ -84,10 +84,10 @@ class View:
         events, self._events = self._events, []
         return events
 
-    def take_news(self) -> dict[NodeId, int]:
+    def take_updates(self) -> dict[NodeId, int]:
         """Drain the nodes updated since the last call, with their versions before the update."""
-        news, self.news = self.news, {}
-        return news
+        updates, self.updates = self.updates, {}
+        return updates
 
     def members(self) -> dict[NodeId, Member]:
         """All known nodes including this one, except guests that are gone."""
@@ -137,14 +137,14 @@ class View:
                 found[slot.node] = keys
         return found
 
-    def tells(self, slot: Slot, listened: float) -> bool:
+    def is_gossiped(self, slot: Slot, uptime: float) -> bool:
         """Whether ``slot`` is still gossiped to peers.
 
         A dead node is not: a peer that considers it alive probes it and finds out. Neither is a
         node that left and will soon be forgotten: peers that already forgot it would relearn it.
         """
         if slot.state is MemberState.LEFT:
-            return listened - slot.since < self._config.forget_s / 2
+            return uptime - slot.since < self._config.forget_s / 2
         return slot.state is not MemberState.DEAD
 
     # -- local slot -----------------------------------------------------------------------------
@@ -168,9 +168,9 @@ class View:
 
     def entry_bytes_max(self, node: NodeId) -> int:
         """Maximum size of a key of ``node`` plus its value: an entry must fit in a datagram."""
-        return self._room_bytes - delta_overhead_bytes(node) - ITEM_OVERHEAD_BYTES
+        return self._payload_bytes - delta_overhead_bytes(node) - ITEM_OVERHEAD_BYTES
 
-    def believable(self, incarnation: Incarnation, known: int, now: float) -> bool:
+    def is_plausible(self, incarnation: Incarnation, known: int, now: float) -> bool:
         """Whether ``incarnation`` is within the maximum clock skew.
 
         Without this limit, one forged value could leave a node no higher incarnation to take.
@@ -178,8 +178,8 @@ class View:
         newest = max(known, self._wall_ns + round(now * 1e9))
         return incarnation <= min(newest + self._config.incarnation_ahead_s * 1e9, NUMBER_MAX)
 
-    def meet(
-        self, digest: Digest, now: float, listened: float, rng: Random
+    def merge_digest(
+        self, digest: Digest, now: float, uptime: float, rng: Random
     ) -> Slot | Forgotten | None:
         """Process the digest of a remote node, creating a slot for a new incarnation.
 
@@ -201,26 +201,26 @@ class View:
             if (incarnation, digest.heartbeat) <= (known, beat):
                 self.drops["ghost"] += 1
                 return Forgotten(node, known)
-        if not self.believable(incarnation, known, now):
+        if not self.is_plausible(incarnation, known, now):
             self.drops["incarnation"] += 1
             return None
         if slot is None and len(self.slots) >= self._config.nodes_max:
             self.drops["nodes"] += 1
             return None
         if slot is not None:
-            self._tell_all_gone(slot, now)
+            self._emit_deletions(slot, now)
         self.forgotten.pop(node, None)
-        liveness = Liveness(listened, self.expected_s)
+        liveness = Liveness(uptime, self.expected_s)
         slot = Slot(node, incarnation, digest.heartbeat, liveness)
         self.slots[node] = slot
         self.rotation.add(node, rng)
         self.turns.add(node, rng)
-        self.news.pop(node, None)
+        self.updates.pop(node, None)
         self._events.append(slot.member)
         self._changed(slot, 0, [])
         return slot
 
-    def take(self, delta: Delta, now: float, listened: float) -> Slot | None:
+    def take(self, delta: Delta, now: float, uptime: float) -> Slot | None:
         """Apply a delta to a remote node's slot; return the slot if there is a version gap."""
         slot = self.slots.get(delta.node)
         if slot is None or slot is self.own or slot.incarnation != delta.incarnation:
@@ -252,27 +252,27 @@ class View:
         if any(key == ADDR_KEY for key, _ in changes):
             self._events.append(slot.member)
         if slot.left and slot.state is not MemberState.LEFT:
-            self._tell_all_gone(slot, now)
-            self.become(slot, MemberState.LEFT, listened)
+            self._emit_deletions(slot, now)
+            self.become(slot, MemberState.LEFT, uptime)
         return None
 
-    def become(self, slot: Slot, state: MemberState, listened: float) -> None:
+    def become(self, slot: Slot, state: MemberState, uptime: float) -> None:
         """Move ``slot`` to ``state``, and emit a member event."""
         slot.state = state
-        slot.since = listened
+        slot.since = uptime
         self.heartbeats.changed()
         self._events.append(slot.member)
 
     def _changed(self, slot: Slot, before: int, changes: list[Change]) -> None:
         self.heartbeats.changed()
-        self.news.setdefault(slot.node, before)
-        self._tell(slot, changes)
+        self.updates.setdefault(slot.node, before)
+        self._emit_changes(slot, changes)
 
-    def _tell(self, slot: Slot, changes: list[Change]) -> None:
+    def _emit_changes(self, slot: Slot, changes: list[Change]) -> None:
         if not self._silent(slot):
             self._events += [KvEvent(slot.node, key, value) for key, value in changes]
 
-    def _tell_all_gone(self, slot: Slot, now: float) -> None:
+    def _emit_deletions(self, slot: Slot, now: float) -> None:
         if not self._silent(slot):
             self._events += [KvEvent(slot.node, key, None) for key, _ in slot.keys.items(now)]
 
@@ -285,17 +285,17 @@ class View:
         """Delete the expired keys. Call before any other operation."""
         if now < self.next_expiry:
             return
-        told, self._expired, self.next_expiry = self._expired, now, NEVER
+        notified_at, self._expired, self.next_expiry = self._expired, now, NEVER
         for node in list(self._expiring):
             slot = self.slots[node]
             keys, version = slot.keys, slot.keys.max_version
-            changes = keys.expire(now, told)
+            changes = keys.expire(now, notified_at)
             if slot is self.own and changes:
                 for key, _ in changes:
                     keys.set(key, None, now)
                 self._changed(slot, version, changes)
             else:
-                self._tell(slot, changes)
+                self._emit_changes(slot, changes)
             following = keys.next_expiry_after(now)
             if following == NEVER:
                 self._expiring.discard(node)
@@ -313,13 +313,13 @@ class View:
 
     def forget(self, slot: Slot, now: float) -> None:
         """Remove a long-gone node, keeping only its incarnation and last heartbeat."""
-        self._tell_all_gone(slot, now)
+        self._emit_deletions(slot, now)
         node = slot.node
         del self.slots[node]
         self.rotation.discard(node)
         self.turns.discard(node)
         self.heartbeats.changed()
-        self.news.pop(node, None)
+        self.updates.pop(node, None)
         self._expiring.discard(node)
         self.forgotten.pop(node, None)
         last = NUMBER_MAX if slot.state is MemberState.LEFT else slot.heartbeat

@@ -27,7 +27,7 @@ from laminar.io.commit.delta_schema import delta_partition
 from laminar.io.dialects.categories import widened
 from laminar.io.dialects.metadata import for_file
 from laminar.io.hive import check_folders
-from laminar.io.location import is_uri, location, shown
+from laminar.io.location import display_name, is_uri, location
 from laminar.io.nested import map_fields
 from laminar.io.output_options import OutputOptions
 from laminar.io.read.sources import reason
@@ -154,7 +154,7 @@ class ParquetFolder:
             store.files.delete(store.prefix + it for it in hidden - kept if epoch_of(it) < epoch)
 
     def __str__(self) -> str:
-        return shown(location(self.path))
+        return display_name(location(self.path))
 
     @property
     def file_bytes(self) -> float:

@@ -94,7 +94,7 @@ async def run_in_turn(
     outcome: Outcome,
     host: LoadedHost,
     begin: Begin,
-    say: Callable[[str], None],
+    report: Callable[[str], None],
 ) -> Progress | None:
     """Stand by until this node is elected, then run the job until another node takes over.
 
@@ -108,17 +108,17 @@ async def run_in_turn(
         while progress is None:
             async with host:
                 await host.load()
-                say(f"{node.id} is a standby for the job {name!r}")
+                report(f"{node.id} is a standby for the job {name!r}")
                 if not await _wait_for_turn(claim, outcome):
-                    say(f"the job {name!r} is finished")
+                    report(f"the job {name!r} is finished")
                     break
-                say(f"{node.id} is running the job {name!r}")
+                report(f"{node.id} is running the job {name!r}")
                 try:
                     progress = await _run_until_taken(claim, begin, outcome)
                 except Exception as error:
                     if not isinstance(root_cause(error), JobTakenError):
                         raise
-                    say(f"another node has taken over the job {name!r}")
+                    report(f"another node has taken over the job {name!r}")
         tasks.cancel_scope.cancel()
     return progress
 

@@ -81,21 +81,21 @@ def run(
     opened = open_store(store)
     log = StoreLog(opened, check_name(name))
     terminal = ProgressWriter(sys.stderr, LOG_INTERVAL_S)
-    say = on_event or terminal.event
+    notify = on_event or terminal.event
 
     def begin(host: Host) -> Callable[[], Supervisor] | None:
         history = read_history(log)
         begun = history.finished or history.checkpoint is not None
-        note = None if history.finished else say
+        note = None if history.finished else notify
         plan = prepared(job, opened, name, resuming=begun, at=history.checkpoint, on_note=note)
         if history.finished:
-            say(f"the job {name!r} has already finished: {START_OVER}")
+            notify(f"the job {name!r} has already finished: {START_OVER}")
             return None
         # Commits are sequential, so queued checkpoints would only add latency.
         settings = JobConfig(checkpoint_every_s=checkpoint_every_s, checkpoints_in_flight_max=1)
         report = on_progress or partial(show, terminal)
         return partial(
-            Supervisor, name, plan, opened, host, settings, admin=admin, show=report, say=say
+            Supervisor, name, plan, opened, host, settings, admin=admin, show=report, report=notify
         )
 
     work: Callable[[], Awaitable[Progress | None]]
@@ -107,7 +107,7 @@ def run(
             )
         loaded = LoadedHost(workers or default_workers(), network)
         ending = Outcome(opened, name)
-        work = partial(run_in_turn, node, ending, loaded, partial(begin, loaded), say)
+        work = partial(run_in_turn, node, ending, loaded, partial(begin, loaded), notify)
     else:
         host: Host
         if on is None:
@@ -127,7 +127,7 @@ def run(
     finally:
         terminal.close()
     if progress is not None:
-        say(outcome(progress))
+        notify(outcome(progress))
     return progress
 
 

@@ -11,7 +11,7 @@ if TYPE_CHECKING:
 LOG_INTERVAL_S: Final = 10.0
 """The interval between progress lines when the output is not a terminal."""
 
-LAG_SHOWN_S: Final = 86_400.0
+LAG_S_MAX: Final = 86_400.0
 """A larger lag means that the job processes historical data, so it is not shown."""
 
 
@@ -32,7 +32,7 @@ def describe(progress: Progress) -> str:
         parts.append(f"{progress.rows_late:,} late")
     if progress.dead_letters:
         parts.append(_dead_letters(progress.dead_letters))
-    if progress.lag_s is not None and progress.lag_s < LAG_SHOWN_S:
+    if progress.lag_s is not None and progress.lag_s < LAG_S_MAX:
         parts.append(f"{progress.lag_s:,.1f} s behind")
     if progress.checkpoint:
         size_mib, took_s = progress.checkpoint_bytes / (1 << 20), progress.checkpoint_s
@@ -53,8 +53,8 @@ def outcome(progress: Progress) -> str:
     if progress.dead_letters:
         text += f", {_dead_letters(progress.dead_letters)}"
     if progress.restarts:
-        who = "a worker was" if progress.restarts == 1 else f"{progress.restarts} workers were"
-        text += f", including replays after {who} replaced"
+        subject = "a worker was" if progress.restarts == 1 else f"{progress.restarts} workers were"
+        text += f", including replays after {subject} replaced"
     return f"{text}, in {seconds:.1f} s ({speed:,.0f} rows/s)"
 
 

@@ -18,7 +18,7 @@ from laminar.flow.control.step_graph import Graph, Key, Node, descendants
 Matches: TypeAlias = dict[Key, Node]
 """The earlier step, by the key of the one that continues it."""
 
-NAME_THEM: Final = "give them a name= and resume once without other changes"
+NAMING_REMEDY: Final = "give them a name= and resume once without other changes"
 
 
 class Refusal(Exception):
@@ -97,12 +97,12 @@ class _Matcher:
     def _check(self, best: _Pair, for_new: list[_Pair], for_old: list[_Pair]) -> None:
         """The lists hold the open pairs of each step of ``best``, including itself."""
         olds = [it.old for it in for_new if it.score == best.score]
-        news = [it.new for it in for_old if it.score == best.score]
-        by_order = len(olds) == len(news) and len({self._old[it.key] for it in olds}) == 1
+        new_steps = [it.new for it in for_old if it.score == best.score]
+        by_order = len(olds) == len(new_steps) and len({self._old[it.key] for it in olds}) == 1
         if not by_order or any(it.contradicts(best) for it in (*for_new, *for_old)):
             raise Refusal(
                 f"it is ambiguous which step continues {best.old}, because there are several "
-                f"like it. Revert the change, {NAME_THEM}"
+                f"like it. Revert the change, {NAMING_REMEDY}"
             )
         note = (
             f"only their order tells the steps like {best.old} apart, so it must be that of the "

@@ -79,9 +79,9 @@ class Supervisor:
         *,
         admin: str | None,
         show: Callable[[Progress], None],
-        say: Callable[[str], None],
+        report: Callable[[str], None],
     ) -> None:
-        """``host`` runs the workers. ``show`` is called periodically, ``say`` for each event."""
+        """``host`` runs the workers. ``show`` is called periodically, ``report`` for each event."""
         self.failure: LaminarError | None = None
         """The error of a job that failed while running, as opposed to during startup."""
         self._name = name
@@ -91,7 +91,7 @@ class Supervisor:
         self._show = show
         self._host = host
         self._admin = admin
-        self._pool = JobWorkers(host, self._assign, say)
+        self._pool = JobWorkers(host, self._assign, report)
         self._shuffle = ShuffleConfig(cluster=f"laminar-flow-{name}")
         self._gossip = GossipConfig(suspicion_intervals_max=SUSPICION_INTERVALS)
         self._job: CoordinatedJob | None = None
@@ -182,8 +182,8 @@ class Supervisor:
 
     def _progress(self) -> Progress:
         """The progress of all workers, including those that have exited."""
-        everybody, membership = self._pool.workers, self._pool.membership
-        total = sum((worker.counts for worker in everybody.values()), Counter())
+        all_workers, membership = self._pool.workers, self._pool.membership
+        total = sum((worker.counts for worker in all_workers.values()), Counter())
         members = self._pool.participants()
         watermarks = [it.watermark for it in members if it.watermark is not None]
         if self._job is not None and self._job.checkpoint not in (None, self._checkpoint):

@@ -21,7 +21,7 @@ import pyarrow.compute as pc
 
 from laminar.flow.connectors.file_sources import Files, Folder
 from laminar.flow.connectors.parquet_sink import ParquetFolder, absolute
-from laminar.io.location import is_uri, shown
+from laminar.io.location import display_name, is_uri
 from laminar.redaction import without_secrets
 
 DEPTH_MAX: Final = 4
@@ -46,9 +46,9 @@ def target_of(connector: object) -> str | None:
     return None
 
 
-def traits_of(*things: object) -> list[str]:
-    """The sorted digests of ``things``."""
-    return sorted({digest(trait) for thing in things for trait in _traits(thing, DEPTH_MAX)})
+def traits_of(*values: object) -> list[str]:
+    """The sorted digests of ``values``."""
+    return sorted({digest(trait) for subject in values for trait in _traits(subject, DEPTH_MAX)})
 
 
 def digest(text: str) -> str:
@@ -56,43 +56,49 @@ def digest(text: str) -> str:
     return hashlib.sha256(text.encode(errors="backslashreplace")).hexdigest()[:8]
 
 
-def _traits(thing: object, depth: int) -> Iterator[str]:
-    if (target := target_of(thing)) is not None:
-        yield from (target, f"{getattr(thing, 'servers', '')} {target}")
-    elif isinstance(thing, str | os.PathLike):
-        yield _text(str(os.fspath(thing)))
-    elif thing is None or isinstance(thing, int | float | date | timedelta | pc.Expression):
-        yield str(thing)
+def _traits(subject: object, depth: int) -> Iterator[str]:
+    if (target := target_of(subject)) is not None:
+        yield from (target, f"{getattr(subject, 'servers', '')} {target}")
+    elif isinstance(subject, str | os.PathLike):
+        yield _text(str(os.fspath(subject)))
+    elif subject is None or isinstance(subject, int | float | date | timedelta | pc.Expression):
+        yield str(subject)
     elif depth:
-        for name, part in _parts(thing):
+        for name, part in _parts(subject):
             if not _SECRET.search(name):
                 yield from (f"{name}={trait}" for trait in _traits(part, depth - 1))
 
 
-def _parts(thing: object) -> Iterator[tuple[str, object]]:
-    if isinstance(thing, FunctionType):
-        yield from (("function", thing.__qualname__), ("code", _code(thing.__code__)))
-        yield from (("defaults", thing.__defaults__), *(thing.__kwdefaults__ or {}).items())
-        for name, cell in zip(thing.__code__.co_freevars, thing.__closure__ or (), strict=True):
+def _parts(subject: object) -> Iterator[tuple[str, object]]:
+    if isinstance(subject, FunctionType):
+        yield from (("function", subject.__qualname__), ("code", _code(subject.__code__)))
+        yield from (("defaults", subject.__defaults__), *(subject.__kwdefaults__ or {}).items())
+        for name, cell in zip(subject.__code__.co_freevars, subject.__closure__ or (), strict=True):
             with suppress(ValueError):  # the variable is not assigned yet
                 yield name, cell.cell_contents
-    elif isinstance(thing, MethodType):
-        yield from (("method", thing.__func__), ("self", thing.__self__))
-    elif isinstance(thing, partial):
-        yield from (("partial", thing.func), ("arguments", thing.args), *thing.keywords.items())
-    elif isinstance(thing, Mapping | list | tuple | set | frozenset):
-        if len(thing) > ITEMS_MAX:
+    elif isinstance(subject, MethodType):
+        yield from (("method", subject.__func__), ("self", subject.__self__))
+    elif isinstance(subject, partial):
+        yield from (
+            ("partial", subject.func),
+            ("arguments", subject.args),
+            *subject.keywords.items(),
+        )
+    elif isinstance(subject, Mapping | list | tuple | set | frozenset):
+        if len(subject) > ITEMS_MAX:
             return
-        if isinstance(thing, Mapping):
-            yield from ((key, value) for key, value in thing.items() if isinstance(key, str))
+        if isinstance(subject, Mapping):
+            yield from ((key, value) for key, value in subject.items() if isinstance(key, str))
         else:
-            ordered = isinstance(thing, list | tuple)
-            yield from ((str(number * ordered), item) for number, item in enumerate(thing))
+            ordered = isinstance(subject, list | tuple)
+            yield from ((str(number * ordered), item) for number, item in enumerate(subject))
     else:
-        yield "type", getattr(thing, "__qualname__", type(thing).__qualname__)
-        if is_dataclass(thing) and not isinstance(thing, type):
-            yield from ((it.name, getattr(thing, it.name, None)) for it in fields(thing) if it.repr)
-        elif isinstance(attributes := getattr(thing, "__dict__", None), dict):
+        yield "type", getattr(subject, "__qualname__", type(subject).__qualname__)
+        if is_dataclass(subject) and not isinstance(subject, type):
+            yield from (
+                (it.name, getattr(subject, it.name, None)) for it in fields(subject) if it.repr
+            )
+        elif isinstance(attributes := getattr(subject, "__dict__", None), dict):
             yield from _parts(attributes)
 
 
@@ -106,4 +112,4 @@ def _code(code: CodeType) -> str:
 
 
 def _text(text: str) -> str:
-    return shown(text) if is_uri(text) else without_secrets(text)
+    return display_name(text) if is_uri(text) else without_secrets(text)

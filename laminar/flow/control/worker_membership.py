@@ -64,7 +64,7 @@ class WorkerMembership:
         """Choose the active workers: keep live ones; at startup, wait for all."""
         enough = self.wanted if self._waits_for_all else 1
         if self.members or len(self.ready) >= enough:
-            staying = [name for name in self.ready if name in self.members]
+            remaining = [name for name in self.ready if name in self.members]
             others = [name for name in self.ready if name not in self.members]
-            self.members = tuple([*staying, *others][: self.wanted]) or self.members
+            self.members = tuple([*remaining, *others][: self.wanted]) or self.members
             self._spare_at = min(self._spare_at, now + SPARE_AFTER_S)

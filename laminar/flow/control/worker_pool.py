@@ -43,7 +43,7 @@ TIMEOUTS: Final = Timeouts(check_interval_s=10.0, warning_s=20.0, kill_s=300.0)
 
 
 @dataclass(slots=True)
-class Worker:
+class WorkerStatus:
     """A worker's last report, kept after it exits."""
 
     supervised: SupervisedWorker
@@ -78,7 +78,7 @@ class JobWorkers:
         ``on_event`` reports events and the workers' output to the user.
         """
         self.membership = WorkerMembership(host.workers)
-        self.workers: dict[str, Worker] = {}
+        self.workers: dict[str, WorkerStatus] = {}
         self._host = host
         # Packed once, so that replacements run the same code even if the files change.
         self._modules = pack_modules() if isinstance(host, RemoteHost) else ""
@@ -113,7 +113,7 @@ class JobWorkers:
             await self._changed.wait()
         return self.membership.members
 
-    def participants(self) -> list[Worker]:
+    def participants(self) -> list[WorkerStatus]:
         """The active workers, except those that run without a connection to the supervisor."""
         members = (self.workers[name] for name in self.membership.members)
         return [worker for worker in members if worker.missed_checks < 2]  # it may reconnect
@@ -127,7 +127,7 @@ class JobWorkers:
     async def _start(self, supervisor: WorkerSupervisor, name: str) -> None:
         body = await anyio.to_thread.run_sync(_pickled, self._assign(name))
         head = {"path": sys.path, "modules": self._modules, "logs": log_levels(), "size": len(body)}
-        self.workers[name] = worker = Worker(await supervisor.spawn(name))
+        self.workers[name] = worker = WorkerStatus(await supervisor.spawn(name))
         self._running.add(name)
         await worker.process.write(json.dumps(head).encode() + b"\n" + body)
 

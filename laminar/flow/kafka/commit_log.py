@@ -35,8 +35,8 @@ class CommitRecord(msgspec.Struct, frozen=True):
 
 def topic_config(admin: Any, topic: str) -> dict[str, str]:
     """The effective configuration of ``topic``."""
-    asked = [ConfigResource("topic", topic)]
-    (answer,) = admin.describe_configs(asked, request_timeout=REQUEST_TIMEOUT_S).values()
+    requested = [ConfigResource("topic", topic)]
+    (answer,) = admin.describe_configs(requested, request_timeout=REQUEST_TIMEOUT_S).values()
     return {name: entry.value for name, entry in answer.result().items()}
 
 

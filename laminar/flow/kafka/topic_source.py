@@ -77,11 +77,11 @@ class Topic(Subscription):
 
     def _offsets(self, consumer: Any, splits: Sequence[str], time_ms: int) -> dict[str, int]:
         """The first offset at or after a time, in one request per broker; negative if none."""
-        asked = [TopicPartition(*self.partition(split), time_ms) for split in splits]
+        requested = [TopicPartition(*self.partition(split), time_ms) for split in splits]
         outage = Outage(self.cluster, REQUEST_TIMEOUT_S, InputError)
         while True:
             try:
-                found = _checked(consumer.offsets_for_times(asked, REQUEST_TIMEOUT_S))
+                found = _checked(consumer.offsets_for_times(requested, REQUEST_TIMEOUT_S))
                 return {self.split(it.topic, it.partition): it.offset for it in found}
             except KafkaException as error:  # a leader is moving, or the topic was just created
                 if not (is_transient(error.args[0]) or error.args[0].code() in UNKNOWN_TOPIC):

@@ -277,10 +277,10 @@ def _merged_as(kind: pa.DataType) -> pa.DataType:
 def _check_sum(name: str, values: Any, groups: Groups) -> None:
     """Raise when the sum of a group overflows, which neither Arrow nor numpy detects."""
     if pa.types.is_integer(values.type):
-        limit, room, wider = SUM_MAX, "64 bits", "a double or a decimal"
+        limit, capacity, wider = SUM_MAX, "64 bits", "a double or a decimal"
     elif pa.types.is_decimal(values.type):
         digits = SUM_DIGITS[values.type.bit_width]
-        limit, room, wider = 10 ** (digits - values.type.scale), f"{digits} digits", "a double"
+        limit, capacity, wider = 10 ** (digits - values.type.scale), f"{digits} digits", "a double"
     else:
         return
     extremes = [value for value in _compute.min_max(values).as_py().values() if value is not None]
@@ -288,4 +288,6 @@ def _check_sum(name: str, values: Any, groups: Groups) -> None:
         return
     sums = _arrow_reduce("sum", values.cast(pa.float64(), safe=False), groups)
     if _compute.max(_compute.abs(sums)).as_py() >= limit:
-        raise InputError(f"a sum of {name!r} overflows {room}: cast the column to {wider} first")
+        raise InputError(
+            f"a sum of {name!r} overflows {capacity}: cast the column to {wider} first"
+        )

@@ -232,7 +232,7 @@ def where(batch: pa.RecordBatch, keep: Flags) -> pa.RecordBatch:
     return batch if keep.all() else gather_rows(batch, np.flatnonzero(keep))
 
 
-def parted(batch: pa.RecordBatch, flags: Flags) -> tuple[pa.RecordBatch, pa.RecordBatch]:
+def split_by_flag(batch: pa.RecordBatch, flags: Flags) -> tuple[pa.RecordBatch, pa.RecordBatch]:
     """The flagged rows and the others. If the flagged ones come first, both are slices."""
     count = int(np.count_nonzero(flags))
     if flags[:count].all():

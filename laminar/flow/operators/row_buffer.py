@@ -24,10 +24,10 @@ from laminar.flow.operators.grouping import (
     column,
     expand,
     integers,
-    parted,
     plain,
     repeat_runs,
     run_starts,
+    split_by_flag,
     where,
     with_column,
 )
@@ -204,7 +204,7 @@ class RowBuffer(RowLog[_Run]):
             elif run.latest < limit:
                 popped.append(run.rows)
             else:
-                due, rest = parted(run.rows, early := run.times < limit)
+                due, rest = split_by_flag(run.rows, early := run.times < limit)
                 popped.append(due)
                 self.segments.append(_Run(unpin(rest), run.times[~early]))
         return popped

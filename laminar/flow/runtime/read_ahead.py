@@ -21,7 +21,7 @@ from laminar.shuffle.arrow.codec import concat
 ROWS_MAX: Final = 131_072
 """Bounds the queue and a concatenated batch. A larger batch is queued alone."""
 
-PATIENCE_S: Final = 0.2
+POLL_TIMEOUT_S: Final = 0.2
 """The timeout of a poll, and the interval at which an empty source is polled again."""
 
 
@@ -74,7 +74,7 @@ class ReadAhead:
         """The next rows of one split. An error of the source follows the rows before it."""
         with self._changed:
             if not self._waiting and not self._ended:
-                self._changed.wait(PATIENCE_S)
+                self._changed.wait(POLL_TIMEOUT_S)
             if self._waiting:
                 return self._take()
             if self._error is not None:
@@ -114,12 +114,12 @@ class ReadAhead:
 
     def _read(self) -> None:
         try:
-            asked_at = time.monotonic()
+            polled_at = time.monotonic()
             for item in self._items:
                 with self._changed:
                     if item is None:
                         # A source that has blocked for that long is polled again at once.
-                        rest_s = asked_at + PATIENCE_S - time.monotonic()
+                        rest_s = polled_at + POLL_TIMEOUT_S - time.monotonic()
                         self._changed.wait_for(lambda: self._closed, rest_s)
                     else:
                         self._put(item)
@@ -127,7 +127,7 @@ class ReadAhead:
                         self._changed.wait_for(lambda: self._closed or self._rows < ROWS_MAX)
                     if self._closed:
                         break
-                asked_at = time.monotonic()
+                polled_at = time.monotonic()
             if isinstance(self._items, Generator):
                 self._items.close()
         except BaseException as error:  # noqa: BLE001 - re-raised in the consumer

@@ -55,7 +55,7 @@ def live_files(table: Any, folder: str) -> Iterator[LiveFile]:
             _partition(zip(columns, values, strict=True)),
             stored - (deleted or 0),
             deletion_vector=None if deleted is None else tuple(row[key] for key in vector),
-            obstacle="" if quote(path, safe=_UNESCAPED) == row["path"] else _RESPELLED,
+            refusal="" if quote(path, safe=_UNESCAPED) == row["path"] else _RESPELLED,
             entry=(path, row["size_bytes"], logged),
         )
 

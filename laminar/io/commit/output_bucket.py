@@ -20,7 +20,7 @@ from typing import Final, Self, TypeVar
 from laminar.errors import ColumnTypeError, OutputError, StoreError
 from laminar.io.commit.outputs import UNFINISHED_TEXT, check_replaceable, stopped_run
 from laminar.io.commit.replacement import Removal
-from laminar.io.location import shown
+from laminar.io.location import display_name
 from laminar.io.naming import MANIFEST, SUCCESS, UNFINISHED, is_part, partition_of
 from laminar.io.target import File, upload_of
 from laminar.storage.cloud.bucket import Bucket, open_bucket
@@ -37,7 +37,7 @@ class BucketOutput:
         self.place: str = out
         self.resumed = False
         self.removal: Removal | None = None
-        self._shown = shown(out)
+        self._display_name = display_name(out)
         self._overwrite = overwrite
         self._resume = resume
         self._published = self._saved = False
@@ -53,7 +53,7 @@ class BucketOutput:
         with self._failing("write to"):
             self.resumed = self._saved and self._resume
             if self._saved and not (self._resume or self._overwrite):
-                raise stopped_run(self._shown)
+                raise stopped_run(self._display_name)
             if not self.resumed:
                 self._clear()
         return self
@@ -99,7 +99,7 @@ class BucketOutput:
                 self._bucket.write(marker, UNFINISHED_TEXT)
                 self._bucket.delete([SUCCESS])
                 _all(lambda one: self._bucket.complete(*one), done)
-                self._check_alone({*earlier, *names})
+                self._check_no_other_run({*earlier, *names})
             except StoreError:
                 with suppress(StoreError):
                     self._roll_back(names, marker)
@@ -111,13 +111,13 @@ class BucketOutput:
             self._bucket.write(SUCCESS, b"")
         return ()
 
-    def _check_alone(self, known: set[str]) -> None:
+    def _check_no_other_run(self, known: set[str]) -> None:
         """Each run lists after completing its files, so at least one of two sees the other."""
         for name in self._bucket.names():
             if partition_of(name) is not None and name not in known:
                 raise StoreError(
-                    f"{self._shown}: another run published {name} at the same time: run one job "
-                    "at a time for each location"
+                    f"{self._display_name}: another run published {name} at the same time: "
+                    "run one job at a time for each location"
                 )
 
     def _roll_back(self, names: Iterable[str], marker: str) -> None:
@@ -143,7 +143,7 @@ class BucketOutput:
             names.append(name)
         if foreign or names not in ([], [MANIFEST]):
             check_replaceable(
-                self._shown,
+                self._display_name,
                 foreign,
                 any(name.startswith(UNFINISHED) for name in names),
                 overwrite=self._overwrite,

@@ -52,7 +52,7 @@ class Staging:
             self._out = Path(os.path.realpath(out))
         except OSError as error:
             raise OutputError(f"cannot access {out}: {error.strerror}") from error
-        self._shown = out
+        self._display_name = out
         self._run_id = run_id
         self._overwrite = overwrite
         self._resume = resume
@@ -84,7 +84,7 @@ class Staging:
                     self._replaceable = outputs.parts_in(self._out)
         except OSError as error:
             self._remove_parents()
-            where = self._shown if self._inside else self._out.parent
+            where = self._display_name if self._inside else self._out.parent
             raise OutputError(f"cannot write to {where}: {error.strerror}") from error
         return self
 
@@ -135,14 +135,16 @@ class Staging:
                 self._check_output()
                 if missing := {file.name for file in files} - set(outputs.files_in(self.place)):
                     raise OutputError(
-                        f"cannot publish {self._shown}: {min(missing)} was deleted from "
+                        f"cannot publish {self._display_name}: {min(missing)} was deleted from "
                         f"{self.place}, possibly by a run on another machine: run the job again"
                     )
                 old = self._move_up() if self._inside else self._move_over()
         except OSError as error:
             if self._published and not self._inside:  # a repeated run would append the rows again
-                return (f"warning: {self._shown} is published, but not synced: {error.strerror}",)
-            raise OutputError(f"cannot publish {self._shown}: {error.strerror}") from error
+                return (
+                    f"warning: {self._display_name} is published, but not synced: {error.strerror}",
+                )
+            raise OutputError(f"cannot publish {self._display_name}: {error.strerror}") from error
         if old is None:
             return ()
         try:
@@ -188,8 +190,8 @@ class Staging:
         )
         if before != now:
             raise OutputError(
-                f"cannot publish {self._shown}: another writer changed a replaced partition during "
-                f"the run ({min(before ^ now)}): run the job again"
+                f"cannot publish {self._display_name}: another writer changed a replaced "
+                f"partition during the run ({min(before ^ now)}): run the job again"
             )
         return now
 
@@ -262,22 +264,24 @@ class Staging:
         except OSError:  # it was deleted, so the output cannot contain it
             return
         if self._out == here or self._out in here.parents:
-            raise OutputError(f"{self._shown} is or contains the current folder: change --out")
+            raise OutputError(
+                f"{self._display_name} is or contains the current folder: change --out"
+            )
 
     def _check_output(self) -> None:
         try:
             if not self._out.exists():
                 return
             if not self._out.is_dir():
-                raise OutputError(f"{self._shown} exists and is not a folder")
+                raise OutputError(f"{self._display_name} exists and is not a folder")
             if next(outputs.entries(self._out), None) is not None:
                 self._check_replaceable()
         except OSError as error:
-            raise OutputError(f"cannot access {self._shown}: {error.strerror}") from error
+            raise OutputError(f"cannot access {self._display_name}: {error.strerror}") from error
 
     def _check_replaceable(self) -> None:
         outputs.check_replaceable(
-            self._shown,
+            self._display_name,
             outputs.foreign(self._out),
             outputs.is_unfinished(self._out),
             overwrite=self._overwrite,
@@ -286,13 +290,13 @@ class Staging:
         )
         if self._append and outputs.is_fixed(self._out):
             raise OutputError(
-                f"{self._shown} is a mount point, or its parent is not writable, so files cannot "
-                "be added atomically; write to a subfolder"
+                f"{self._display_name} is a mount point, or its parent is not writable, so files "
+                "cannot be added atomically; write to a subfolder"
             )
         if not os.access(self._out, os.W_OK | os.X_OK):
             is_read_only = os.statvfs(self._out).f_flag & os.ST_RDONLY
             why = "it is mounted read-only" if is_read_only else "no permission to delete its files"
-            raise OutputError(f"cannot replace {self._shown}: {why}")
+            raise OutputError(f"cannot replace {self._display_name}: {why}")
 
     def _make_parents(self) -> None:
         missing = []
@@ -317,8 +321,8 @@ class Staging:
         left = outputs.resumable(*place)
         self.resumed = left is not None and self._resume
         if left is not None and not (self._resume or self._overwrite):
-            anew = f"delete {left} to start over" if self._append else "--overwrite starts over"
-            raise outputs.stopped_run(self._shown, anew)
+            remedy = f"delete {left} to start over" if self._append else "--overwrite starts over"
+            raise outputs.stopped_run(self._display_name, remedy)
         outputs.remove_leftovers(*place, but=left if self.resumed else None)
         if left is not None and self.resumed:
             rename(left, self.place)

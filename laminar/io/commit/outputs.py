@@ -41,7 +41,7 @@ an earlier output may remain. Run it again with --overwrite.
 
 
 def check_replaceable(
-    shown: object,
+    place: object,
     foreign: str | None,
     unfinished: bool,
     *,
@@ -56,7 +56,7 @@ def check_replaceable(
     if foreign is not None and (overwrite or append):
         verb = "append to" if append else "replace"
         raise OutputError(
-            f"cannot {verb} {shown}: it holds {foreign!r}, which is not output of laminar shuffle"
+            f"cannot {verb} {place}: it holds {foreign!r}, which is not output of laminar shuffle"
         )
     if not overwrite and not (append and not unfinished):
         what = "is not empty"
@@ -64,13 +64,14 @@ def check_replaceable(
             what = "contains the incomplete output of a killed run"
         elif resume and foreign is None:
             what = "contains a complete output: nothing is left to resume"
-        raise OutputError(f"{shown} exists and {what} (see --overwrite)")
+        raise OutputError(f"{place} exists and {what} (see --overwrite)")
 
 
-def stopped_run(shown: object, anew: str = "--overwrite starts over") -> OutputError:
+def stopped_run(place: object, remedy: str = "--overwrite starts over") -> OutputError:
     """The error for a stopped run when neither ``--resume`` nor ``--overwrite`` is given."""
     return OutputError(
-        f"a run into {shown} was stopped after a checkpoint: --resume continues from there, {anew}"
+        f"a run into {place} was stopped after a checkpoint: --resume continues from there, "
+        f"{remedy}"
     )
 
 

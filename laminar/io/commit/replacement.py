@@ -31,7 +31,7 @@ class LiveFile:
     is_data: bool = True
     """False for an Iceberg delete file."""
     deletion_vector: Hashable = None
-    obstacle: str = ""
+    refusal: str = ""
     """Why the file cannot be removed, with the remedy."""
     entry: Any = field(default=None, compare=False)
     """What the table's library needs to remove it."""
@@ -93,8 +93,8 @@ def replaced_files(
 def check_removable(files: Sequence[LiveFile]) -> None:
     """Raise :class:`~laminar.errors.OutputError` unless a commit can remove ``files``."""
     for file in files:
-        if file.obstacle:
-            raise OutputError(f"cannot remove {file.name} from the table: {file.obstacle}")
+        if file.refusal:
+            raise OutputError(f"cannot remove {file.name} from the table: {file.refusal}")
 
 
 def _fields(partition: Partition) -> frozenset[Hashable]:

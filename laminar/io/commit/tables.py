@@ -126,7 +126,7 @@ def add_output(table: Table, target: Target, files: Iterable[File], schema: str)
 
     Raises :class:`~laminar.errors.OutputError` if that fails; the files stay.
     """
-    from laminar.io.location import shown
+    from laminar.io.location import display_name
     from laminar.io.schema import selected, unpack_schema
 
     columns = selected(unpack_schema(schema), target.columns)
@@ -136,7 +136,8 @@ def add_output(table: Table, target: Target, files: Iterable[File], schema: str)
         if not commit_with_retries(lambda: table.add(str(target.out), added, columns)):
             raise OutputError(f"{COMMIT_ATTEMPTS_MAX} conflicts with other writers")
     except Exception as error:  # the table libraries have no common base class
-        start = f"{shown(target.out)} is complete, but adding it to {target.writing.table} failed"
+        out = display_name(target.out)
+        start = f"{out} is complete, but adding it to {target.writing.table} failed"
         if not table.may_have_committed:
             raise OutputError(f"{start} and committed nothing: {library_reason(error)}") from error
         raise OutputError(

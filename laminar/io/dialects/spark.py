@@ -162,7 +162,7 @@ def with_calendar(schema: pa.Schema, *, julian: bool) -> pa.Schema:
     return schema.with_metadata(metadata | ({JULIAN: b""} if julian else {}))
 
 
-def is_ancient(array: Any) -> bool:
+def predates_gregorian(array: Any) -> bool:
     """Whether any date or timestamp has different meanings in the two calendars."""
     least, kind = pc.min(array), array.type
     limit = _GREGORIAN_DAY if pa.types.is_date(kind) else _YEAR_1900_S * _TICKS_PER_S[kind.unit]

@@ -114,8 +114,10 @@ def _settle_csv(facts: Sequence[FileFacts], stored: pa.Schema) -> list[FileFacts
     floats = {
         field.name: counterparts(field.type) for field in stored if pa.types.is_floating(field.type)
     }
-    suited = settle([*floats.items(), *(column for column in columns if column[0] in floats)])
-    kinds |= {name: kind for name, kind in suited.items() if kind == ANY_NUMBER}
+    widened_floats = settle(
+        [*floats.items(), *(column for column in columns if column[0] in floats)]
+    )
+    kinds |= {name: kind for name, kind in widened_floats.items() if kind == ANY_NUMBER}
     texts = {field.name for field in stored if field.type in (pa.string(), pa.large_string())}
     texts -= {name for name, types in columns if types and pa.string() not in types}
     kinds |= dict.fromkeys(texts, pa.string())

@@ -21,7 +21,7 @@ import pyarrow.fs as pafs
 from laminar.errors import ConfigError, InputError, LaminarError
 from laminar.io.hive import keys_of, outer_keys
 from laminar.io.library_errors import library_reason
-from laminar.io.location import below, is_uri, shown
+from laminar.io.location import below, display_name, is_uri
 from laminar.io.naming import DELTA_LOG, natural_key
 from laminar.io.read.listing import Entry, FixedListing, LocalListing, list_uri
 from laminar.io.read.plan import Rules
@@ -66,7 +66,7 @@ def find_sources(
             if (first := found.setdefault(_identity(file), file)) is not file:
                 repeated.append((file.name, first.name))
     if repeated:
-        again, first_name = (shown(it) if is_uri(it) else it for it in repeated[0])
+        again, first_name = (display_name(it) if is_uri(it) else it for it in repeated[0])
         kinds.remarks.add(
             f"files that are named twice, or are in a folder and in a link to it, are read once; "
             f"Spark reads them twice: {len(repeated):,}, such as {again}"
@@ -182,7 +182,7 @@ class _Search:
         if could_be_data and (inside or entry.is_link) and (table := self.table_above(place, path)):
             yield from self._live_files(place, path, *table)
         elif not entry.is_folder:
-            if self._kinds.knows(path):
+            if self._kinds.accepts(path):
                 yield self._file(place, path)
         elif kind := self._table_kind(place, path, entries := place.listing.entries(path)):
             root = place.name_of(path) or "."
@@ -258,7 +258,7 @@ class _Search:
                 os.path.abspath(path) if place.root is None else path
             ) as file:
                 hint = file.read(iceberg_versions.HINT_BYTES_MAX).decode(errors="replace")
-        name = shown(root) if is_uri(root) else root
+        name = display_name(root) if is_uri(root) else root
         version, note = iceberg_versions.current(name, metadata, hint, inside=above)
         self._versions[root] = below(root, f"metadata/{version}")
         self._kinds.remarks.update([note] if note else [])

@@ -49,8 +49,8 @@ def with_folders(
         name, values = field.name, {key[index][1]: file for file, key in files}
         if name in given:
             kind = type_named(given[name], "--folder-types")
-            if misfit := _misfit(values, kind):
-                raise InputError(f"{misfit}: change --folder-types {name}={given[name]}")
+            if mismatch := _mismatch(values, kind):
+                raise InputError(f"{mismatch}: change --folder-types {name}={given[name]}")
         elif table is not None and name in table.names:
             fields.append(table.field(name))
             continue
@@ -61,7 +61,7 @@ def with_folders(
             kinds = (own, _fitting(_stored_type(facts, name), values), field.type)
             kind = next(it for it in kinds if it is not None)
             wanted = stored.field(name).type if name in stored.names else kind
-            if wanted != kind and not _misfit(values, wanted):
+            if wanted != kind and not _mismatch(values, wanted):
                 notes.append(f"folder column {name!r} is {wanted} as in the output, not {kind}")
                 kind = wanted
         fields.append(field.with_type(kind))
@@ -127,15 +127,15 @@ def _precedence(
     is_given: bool,
 ) -> tuple[bool, str | None]:
     """Whether the folders replace a column that the files ``storing`` have too, and a note."""
-    doubtful = next((facts[it] for it in storing if name not in facts[it].as_folders), None)
+    ambiguous = next((facts[it] for it in storing if name not in facts[it].as_folders), None)
     values = {keys[name]: "" for keys in found if name in keys}
     if not all(name in keys for keys in found):
         wins = False
     elif is_given or len(storing) < len(facts):
         wins = True
     else:
-        wins = doubtful is not None and not _is_summary(values, _stored_type(facts, name))
-    if doubtful is None:
+        wins = ambiguous is not None and not _is_summary(values, _stored_type(facts, name))
+    if ambiguous is None:
         return wins, None
     start = f"column {name!r} is in both the files and their folder names"
     if wins:
@@ -154,7 +154,7 @@ def _is_summary(values: Values, kind: pa.DataType | None) -> bool:
         return True
     is_formatted = pa.types.is_temporal(kind) or pa.types.is_nested(kind)
     # DuckDB writes null as NULL.
-    return "NULL" in values or (is_formatted and _misfit(values, kind) is not None)
+    return "NULL" in values or (is_formatted and _mismatch(values, kind) is not None)
 
 
 def _stored_type(facts: Sequence[FileFacts], name: str) -> pa.DataType | None:
@@ -175,10 +175,10 @@ def written_type(kinds: Collection[pa.DataType], values: Values) -> pa.DataType 
 
 
 def _fitting(kind: pa.DataType | None, values: Values) -> pa.DataType | None:
-    return None if kind is None or _misfit(values, kind) else kind
+    return None if kind is None or _mismatch(values, kind) else kind
 
 
-def _misfit(values: Values, kind: pa.DataType) -> str | None:
+def _mismatch(values: Values, kind: pa.DataType) -> str | None:
     """Describe the first of the values that cannot have this type."""
     for value, file in values.items():
         try:

@@ -96,7 +96,7 @@ def inspect(
     text = TextFile(
         source.name, SAMPLE_BYTES, record_bytes_max, on_bad_row, source.rules, before_growing
     )
-    look: dict[str, Callable[[SourceFile], FileFacts]] = {
+    inspectors: dict[str, Callable[[SourceFile], FileFacts]] = {
         "parquet": partial(
             _inspect_parquet,
             wanted=wanted,
@@ -110,7 +110,7 @@ def inspect(
     }
     try:
         seen = fingerprint(source.name)  # taken first, so that changes while reading are detected
-        facts = dataclasses.replace(look[source.format](source), fingerprint=seen)
+        facts = dataclasses.replace(inspectors[source.format](source), fingerprint=seen)
         if source.schema is None:
             return facts
         if facts.scan is not None:  # a delete or a rename changes the rows, but not the file

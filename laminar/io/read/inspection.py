@@ -39,7 +39,9 @@ def inspect_all(
     files are scanned again if a field may become a decimal, whose scale depends on all of them.
     """
 
-    def look(source: SourceFile, bad_rows: BadRows, **options: bool) -> FileFacts | EmptyFileError:
+    def inspect_one(
+        source: SourceFile, bad_rows: BadRows, **options: bool
+    ) -> FileFacts | EmptyFileError:
         try:
             with long_record_guard(PROCESS_LOCK, LONG_RECORD_BYTES) as before_growing:
                 listed = None if report is None else bad_rows
@@ -48,12 +50,12 @@ def inspect_all(
             return error
 
     with closing(BadRows()) as bad_rows, ThreadPoolExecutor(INSPECTION_THREADS) as pool:
-        first = partial(look, bad_rows=bad_rows)
+        first = partial(inspect_one, bad_rows=bad_rows)
         found = list(pool.map(first, sources) if len(sources) > 1 else map(first, sources))
         known = [(it.precision, it.schema) for it in found if isinstance(it, FileFacts)]
         if merged(known).needs_digits:
             with closing(BadRows()) as listed_again:
-                again = partial(look, bad_rows=listed_again, measure=True)
+                again = partial(inspect_one, bad_rows=listed_again, measure=True)
                 texts = [number for number, it in enumerate(sources) if it.format == "json"]
                 measured = pool.map(again, [sources[number] for number in texts])
                 for number, fact in zip(texts, measured, strict=True):

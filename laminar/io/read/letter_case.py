@@ -44,8 +44,8 @@ def with_common_names(
     }
     if not spellings:
         return list(facts)
-    shown = ", ".join(repr(name) for name in sorted(set(spellings.values()))[:8])
-    note = f"names that differ only in letter case are matched, as in Spark and DuckDB: {shown}"
+    listed = ", ".join(repr(name) for name in sorted(set(spellings.values()))[:8])
+    note = f"names that differ only in letter case are matched, as in Spark and DuckDB: {listed}"
     return [
         _respelled(fact, spellings, note) if key else fact
         for key, fact in zip(keys, facts, strict=True)

@@ -81,7 +81,7 @@ class FixedListing:
 def list_uri(uri: str, given: str) -> tuple[pafs.FileSystem, str, FixedListing]:
     """The file system and path of a URI, and all files at or below it. Errors name ``given``."""
     try:
-        filesystem, info = _first_look(uri)
+        filesystem, info = _first_request(uri)
         if info.type == pafs.FileType.NotFound:
             raise InputError(f"{given}: not found")
         selector = pafs.FileSelector(info.path, recursive=True)
@@ -96,18 +96,18 @@ def list_uri(uri: str, given: str) -> tuple[pafs.FileSystem, str, FixedListing]:
     return filesystem, info.path.rstrip("/") or "/", files
 
 
-def _first_look(uri: str) -> tuple[pafs.FileSystem, pafs.FileInfo]:
+def _first_request(uri: str) -> tuple[pafs.FileSystem, pafs.FileInfo]:
     """The first request, with a timeout: Arrow's clients would retry silently for minutes."""
     if uri.startswith(("gs:", "gcs:")) and "retry_limit_seconds=" not in uri:
         uri += f"{'&' if '?' in uri else '?'}retry_limit_seconds={FIRST_RETRIES_S}"
     answer: Future[tuple[pafs.FileSystem, pafs.FileInfo]] = Future()
 
-    def look() -> None:
+    def request() -> None:
         try:
             filesystem, path = locate(uri)
             answer.set_result((filesystem, filesystem.get_file_info(path)))
         except Exception as error:  # noqa: BLE001 - raised by result()
             answer.set_exception(error)
 
-    threading.Thread(target=look, daemon=True).start()
+    threading.Thread(target=request, daemon=True).start()
     return answer.result(FIRST_ANSWER_S)

@@ -183,7 +183,7 @@ class ParquetInput:
         for field in self.schema_arrow:
             arrays = leaf_arrays([batch[field.name]] if field.name in used else [])
             for number, array in enumerate(arrays, first):
-                if self._calendars.get(number) and spark.is_ancient(array):
+                if self._calendars.get(number) and spark.predates_gregorian(array):
                     raise InputError(
                         f"{self._name}: column {field.name!r} has values before 1900 in Spark's "
                         "legacy calendar, which the output of this job cannot keep: "

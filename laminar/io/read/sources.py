@@ -32,7 +32,7 @@ EXTENSIONS: Final[dict[str, SourceFormat]] = {
     ".ndjson": "json",
 }
 
-KINDS_SHOWN_MAX: Final = 5
+KINDS_LISTED_MAX: Final = 5
 
 COMPRESSED: Final = (".gz", ".zst", ".bz2")
 """What may follow the extension of a text file."""
@@ -181,7 +181,7 @@ class Kinds:
         """The format of a file of that name, if it is known."""
         return format_of(name) or self._otherwise
 
-    def knows(self, name: str) -> bool:
+    def accepts(self, name: str) -> bool:
         """Whether to read a file that was found."""
         if self.of(name) is None:
             self._unknown[PurePosixPath(name).suffix.lower()] += 1
@@ -208,9 +208,9 @@ class Kinds:
         most_first = sorted(self._unknown.items(), key=lambda kind: (-kind[1], kind[0]))
         kinds = [
             f"{count:,} {kind or 'without an extension'}"
-            for kind, count in most_first[:KINDS_SHOWN_MAX]
+            for kind, count in most_first[:KINDS_LISTED_MAX]
         ]
-        more = ", …" if len(self._unknown) > KINDS_SHOWN_MAX else ""
+        more = ", …" if len(self._unknown) > KINDS_LISTED_MAX else ""
         left = f"skipped files of unknown format: {', '.join(kinds)}{more}"
         return (f"{left} (--input-format sets their format)",)
 

@@ -14,7 +14,7 @@ from typing import Final
 import pyarrow as pa
 
 from laminar.errors import ConfigError, OutputError
-from laminar.io.location import below, is_uri, location, shown
+from laminar.io.location import below, display_name, is_uri, location
 from laminar.io.read.sources import locate, reason
 from laminar.io.schema import conform, physical_schema
 from laminar.io.write.stream_files import small_batches
@@ -31,7 +31,7 @@ def parent_of(out: str) -> str:
     place, question, query = out.partition("?")
     parent = place.rstrip("/").rpartition("/")[0]
     if not is_uri(parent):
-        raise ConfigError(f"cannot stage the input beside the bucket {shown(out)}: {REMEDY}")
+        raise ConfigError(f"cannot stage the input beside the bucket {display_name(out)}: {REMEDY}")
     return f"{parent}{question}{query}"
 
 
@@ -49,7 +49,7 @@ def block_folder(parent: str) -> Iterator[str]:
         try:
             locate(folder)[0].delete_dir(path)  # the first credentials may have expired
         except OSError as error:  # must not replace the job's result
-            log.warning("cannot delete %s: %s", shown(location(folder)), reason(error))
+            log.warning("cannot delete %s: %s", display_name(location(folder)), reason(error))
 
 
 def write_block(block: pa.Table, *, folder: str) -> str:
@@ -74,6 +74,6 @@ def _writing(folder: str) -> Iterator[None]:
         yield
     except OSError as error:
         raise OutputError(
-            f"{platform.node()} cannot stage the input in {shown(location(folder))}: "
+            f"{platform.node()} cannot stage the input in {display_name(location(folder))}: "
             f"{reason(error)}; {REMEDY}"
         ) from error

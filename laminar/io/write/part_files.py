@@ -17,9 +17,9 @@ import pyarrow as pa
 
 from laminar.durable import start_writeback, sync_file, sync_folder
 from laminar.errors import OutputError, ResumeError, StoreError
-from laminar.io.location import shown
+from laminar.io.location import display_name
 from laminar.io.read.sources import fingerprint, reason
-from laminar.io.target import ANEW, File, receipt_of, upload_of
+from laminar.io.target import RESTART_REMEDY, File, receipt_of, upload_of
 from laminar.storage.cloud.bucket import Bucket, Upload, open_bucket, part_sizes
 
 T = TypeVar("T")
@@ -121,7 +121,7 @@ class FolderFiles:
             except OSError as error:
                 raise ResumeError(f"cannot resume: {path}: {reason(error)}") from error
             if not same:
-                raise ResumeError(f"cannot resume: {path} was modified: {ANEW}")
+                raise ResumeError(f"cannot resume: {path} was modified: {RESTART_REMEDY}")
 
 
 def _durable_receipt(path: Path) -> str:
@@ -163,12 +163,12 @@ class BucketFiles:
     def __init__(self, place: str) -> None:
         self.scratch: Path | None = None
         self._uri = place
-        self._place = shown(place)
+        self._place = display_name(place)
         self._files: dict[str, BucketFile] = {}
         self._threads = ThreadPoolExecutor(UPLOAD_THREADS)
         # Importing the store's library takes half a second: overlap it with the first reads.
         self._bucket = self._threads.submit(open_bucket, place, known=True)
-        self._room = BoundedSemaphore(WAITING_MAX)
+        self._free_slots = BoundedSemaphore(WAITING_MAX)
         self._error: BaseException | None = None
 
     def __str__(self) -> str:
@@ -199,7 +199,8 @@ class BucketFiles:
             raise ResumeError(f"cannot resume: {error}") from error
         if gone is not None:
             raise ResumeError(
-                f"cannot resume: the upload of {self}/{gone.name} no longer exists: {ANEW}"
+                f"cannot resume: the upload of {self}/{gone.name} no longer exists: "
+                f"{RESTART_REMEDY}"
             )
 
     def submit(self, call: Callable[..., T], *arguments: Any) -> Future[T]:
@@ -207,9 +208,9 @@ class BucketFiles:
 
         Raises :class:`~laminar.errors.OutputError` when an earlier one has failed.
         """
-        self._room.acquire()
+        self._free_slots.acquire()
         if self._error is not None:
-            self._room.release()
+            self._free_slots.release()
             raise OutputError(f"cannot write {self._error}") from self._error
         future = self._threads.submit(call, *arguments)
         future.add_done_callback(self._settle)
@@ -217,7 +218,7 @@ class BucketFiles:
 
     def _settle(self, future: Future[Any]) -> None:
         self._error = self._error or future.exception()
-        self._room.release()
+        self._free_slots.release()
 
 
 class BucketFile:
@@ -236,7 +237,7 @@ class BucketFile:
         self._upload: Future[Upload] | None = None
         self._parts: list[Future[str]] = []
         self._part: IO[bytes] | None = None
-        self._room = 0
+        self._free_slots = 0
         """Bytes left in the current part."""
         self._size = 0
 
@@ -257,7 +258,7 @@ class BucketFile:
         while left:
             if self._part is None:
                 self._part = self._begin_part()
-            some, left = left[: self._room], left[self._room :]
+            some, left = left[: self._free_slots], left[self._free_slots :]
             try:
                 self._part.write(some)
             except OSError as error:
@@ -265,8 +266,8 @@ class BucketFile:
                     f"cannot buffer the upload of {self} in {gettempdir()}: {reason(error)}: "
                     "set TMPDIR to a larger disk"
                 ) from error
-            self._room -= len(some)
-            if not self._room:
+            self._free_slots -= len(some)
+            if not self._free_slots:
                 self._send()
         self._size += len(data)
         return len(data)
@@ -289,7 +290,7 @@ class BucketFile:
         return receipt_of(self._upload.result(), [part.result() for part in self._parts])
 
     def _begin_part(self) -> IO[bytes]:
-        self._room = next(self._sizes)
+        self._free_slots = next(self._sizes)
         return TemporaryFile()
 
     def _send(self) -> None:

@@ -20,7 +20,13 @@ from laminar.io.output_options import OutputOptions
 from laminar.io.sort_key import SortKey
 from laminar.io.write.external_sort import in_order, merged
 from laminar.io.write.part_files import PartFiles
-from laminar.io.write.writers import Encoding, PartitionFile, Room, cannot_write, open_partition
+from laminar.io.write.writers import (
+    Encoding,
+    PartitionFile,
+    WriterBudget,
+    cannot_write,
+    open_partition,
+)
 from laminar.shuffle.buffer.spill import Spill
 
 FILES_MAX: Final = 100_000
@@ -44,13 +50,18 @@ class PartitionOutput:
     """
 
     def __init__(
-        self, files: PartFiles, name: str, encoding: Encoding, room: Room, options: OutputOptions
+        self,
+        files: PartFiles,
+        name: str,
+        encoding: Encoding,
+        budget: WriterBudget,
+        options: OutputOptions,
     ) -> None:
         """``name`` is the base name of the files, which may be numbered or in folders."""
         self._files = files
         self._name = name
         self._encoding = encoding
-        self._room = room
+        self._budget = budget
         self._options = options
         self._keys = (*map(SortKey, options.partition_by), *encoding.order)
         self._spill: Spill | None = None
@@ -108,7 +119,7 @@ class PartitionOutput:
         mapped, tables = spill.read()
         spill.close()
         if self._keys:
-            memory_bytes = self._room.row_group_bytes // 2
+            memory_bytes = self._budget.row_group_bytes // 2
             yield from merged(list(tables), self._keys, memory_bytes, mapped.release)
             return
         for table in tables:
@@ -145,7 +156,7 @@ class PartitionOutput:
 
     def _rows_max(self, batch: pa.RecordBatch) -> int:
         """The number of rows per row group, estimated from this batch."""
-        size_max = min(self._room.row_group_bytes // 2, self._options.file_bytes or math.inf)
+        size_max = min(self._budget.row_group_bytes // 2, self._options.file_bytes or math.inf)
         rows = max(1, int(size_max * batch.num_rows / max(1, batch.nbytes)))
         return min(rows, self._options.row_group_rows or rows)
 
@@ -173,7 +184,7 @@ class PartitionOutput:
             )
         self._place = self._within + name
         file = self._files.create(self._place)
-        self._file = open_partition(file, self._encoding, self._room, self._files.scratch)
+        self._file = open_partition(file, self._encoding, self._budget, self._files.scratch)
         return self._file
 
     def _finish(self) -> None:

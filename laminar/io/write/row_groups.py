@@ -30,17 +30,17 @@ IN_PLACE_ROWS_MIN: Final = 32_768
 def bundles(row_groups: dict[int, list[Run]]) -> list[Bundle]:
     """Move all partitions out of ``row_groups`` into bundles."""
     found: list[Bundle] = []
-    room = 0
+    capacity = 0
     for partition in sorted(row_groups):
         runs = row_groups.pop(partition)
         size = sum(run.size_bytes for run in runs)
         if len(runs) == 1 or _rows(runs) >= SHORT_RUN_ROWS * len(runs):
             size = BUNDLE_BYTES_MAX
-        if size > room:
+        if size > capacity:
             found.append({})
-            room = BUNDLE_BYTES_MAX
+            capacity = BUNDLE_BYTES_MAX
         found[-1][partition] = runs
-        room -= size
+        capacity -= size
     return found
 
 

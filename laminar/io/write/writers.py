@@ -53,7 +53,7 @@ COLUMN_CHUNK_BYTES_MIN: Final = 32 << 10
 
 
 @dataclass(slots=True)
-class Room:
+class WriterBudget:
     """The memory budget shared by all open Parquet files of a worker."""
 
     footers_bytes: int
@@ -122,7 +122,7 @@ class PartitionFile(Protocol):
 
 
 def open_partition(
-    file: PartFile, encoding: Encoding, room: Room, scratch: Path | None = None
+    file: PartFile, encoding: Encoding, budget: WriterBudget, scratch: Path | None = None
 ) -> PartitionFile:
     """Create the file of a partition. Nothing is written before the first row group.
 
@@ -130,7 +130,7 @@ def open_partition(
     """
     if encoding.output_format == "arrow":
         return ArrowFile(file, encoding)
-    return ParquetFile(file, encoding, room, scratch)
+    return ParquetFile(file, encoding, budget, scratch)
 
 
 def cannot_write(file: object, error: BaseException) -> OutputError:
@@ -143,18 +143,19 @@ def cannot_write(file: object, error: BaseException) -> OutputError:
 class ParquetFile:
     """A Parquet file.
 
-    Rows are written as a row group immediately if they are large enough and :class:`Room` admits
-    them. Otherwise they and all later rows are spilled, and written as large row groups on close.
+    Rows are written as a row group immediately if they are large enough and :class:`WriterBudget`
+    admits them. Otherwise they and all later rows are spilled, and written as large row groups on
+    close.
     """
 
     def __init__(
-        self, file: PartFile, encoding: Encoding, room: Room, scratch: Path | None
+        self, file: PartFile, encoding: Encoding, budget: WriterBudget, scratch: Path | None
     ) -> None:
         self._file = file
         self._scratch = scratch
         self._sink: Any = None
         self._encoding = encoding
-        self._room = room
+        self._budget = budget
         self._writer: ParquetWriter | None = None
         self._spill: Spill | None = None
         self._batch_rows = long_values.WRITE_BATCH_ROWS
@@ -179,7 +180,7 @@ class ParquetFile:
     def _is_admitted(self, rows: pa.Table) -> bool:
         batch_rows = self._batch_rows if self._writer else long_values.write_batch_rows(rows)
         retained = long_values.retained_bytes(rows, batch_rows)
-        if admitted := self._room.admits(rows, retained - self._retained_bytes):
+        if admitted := self._budget.admits(rows, retained - self._retained_bytes):
             self._retained_bytes = retained
         return admitted
 
@@ -187,8 +188,8 @@ class ParquetFile:
         if self._writer is None:
             self._batch_rows = long_values.write_batch_rows(rows)
             self._writer = self._open()
-        if long_values.exceeds(rows, self._room.row_group_bytes):
-            with self._room.long_value_lock:
+        if long_values.exceeds(rows, self._budget.row_group_bytes):
+            with self._budget.long_value_lock:
                 self._writer.write(long_values.in_small_chunks(unified(rows)))
                 release_freed_memory()
         else:
@@ -201,7 +202,7 @@ class ParquetFile:
         held: list[pa.Table] = []
         for table in tables:
             held.append(table)
-            if sum(one.get_total_buffer_size() for one in held) >= self._room.row_group_bytes:
+            if sum(one.get_total_buffer_size() for one in held) >= self._budget.row_group_bytes:
                 self._append(pa.concat_tables(held))
                 held = []
                 mapped.release()

@@ -32,8 +32,8 @@ from laminar.node.config import NodeConfig
 from laminar.node.node import Node
 from laminar.query import protocol
 from laminar.query.protocol import Assignment, Failure, FromWorker, LinkFailure, Report
-from laminar.query.worker.runner import Output, StageRunner
-from laminar.repartition.protocol import Progress, Ready
+from laminar.query.worker.runner import StageOutput, StageRunner
+from laminar.repartition.protocol import Ready, WorkerProgress
 from laminar.repartition.worker.process import HEAP_BLOCK_BYTES, leave, shuffle_config
 from laminar.repartition.worker.process_memory import peak_rss_bytes, rss_bytes
 
@@ -119,9 +119,9 @@ class WorkerProcess:
                 pa.default_memory_pool().release_unused()
 
     def _report(self, node: Node) -> Report:
-        output = self._runner.output if self._runner else Output()
+        output = self._runner.output if self._runner else StageOutput()
         links = node.sender.statistics().peers.values()
-        progress = Progress(
+        progress = WorkerProgress(
             state=f"stage {output.stage}" if output.stage else "starting",
             rows_read=0,
             bytes_read=0,

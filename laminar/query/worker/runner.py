@@ -34,7 +34,7 @@ Batches: TypeAlias = Iterator[pa.RecordBatch]
 
 
 @dataclass(slots=True)
-class Output:
+class StageOutput:
     """What this worker has emitted in one stage."""
 
     stage: int = 0
@@ -54,7 +54,7 @@ class StageRunner:
         tasks: TaskGroup,
         send: Callable[[FromWorker], None],
     ) -> None:
-        self.output = Output()
+        self.output = StageOutput()
         self._node, self._job, self._tasks, self._send = node, job, tasks, send
         self._nodes = sorted(job.peers)
         self._rank = self._nodes.index(node.id)
@@ -76,7 +76,7 @@ class StageRunner:
 
     async def run(self, stage: Stage) -> StageDone:
         """Run this worker's tasks, and wait until the stage's output has arrived."""
-        self.output = Output(stage.number)
+        self.output = StageOutput(stage.number)
         with ExitStack() as stack:
             tasks = await anyio.to_thread.run_sync(self._prepare, stage, stack)
             if stage.output is None:

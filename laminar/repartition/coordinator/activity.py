@@ -5,9 +5,9 @@ from __future__ import annotations
 from dataclasses import replace
 from itertools import count
 
-from laminar.admin.overview import Activity, Figure, Headline, Worker
-from laminar.io.location import location, shown
-from laminar.repartition.protocol import Progress
+from laminar.admin.overview import Activity, Figure, Headline, WorkerRow
+from laminar.io.location import display_name, location
+from laminar.repartition.protocol import WorkerProgress
 from laminar.repartition.spec import JobSpec
 from laminar.repartition.summary import Snapshot
 
@@ -35,7 +35,8 @@ def run_activity(spec: JobSpec, snapshot: Snapshot, outcome: str = "") -> Activi
             )
         ),
         waited_s={
-            (_name(who), _name(whom)): seconds for (who, whom), seconds in snapshot.waited_s.items()
+            (_name(waiter), _name(awaited)): seconds
+            for (waiter, awaited), seconds in snapshot.waited_s.items()
         },
         partition_rows=[rows.get(partition, 0) for partition in range(partitions)],
         notes=snapshot.losses,
@@ -55,7 +56,7 @@ def _query_activity(spec: JobSpec, snapshot: Snapshot, outcome: str) -> Activity
         workers=tuple(replace(one, figures=one.figures[-2:]) for one in workers),
         notes=snapshot.losses,
         stages=tuple(
-            Worker(
+            WorkerRow(
                 f"stage {stage.number}: {stage.description}",
                 f"{'finished in' if stage.is_finished else 'running for'} {stage.seconds:.1f} s",
                 (
@@ -84,7 +85,7 @@ def _headline(spec: JobSpec, snapshot: Snapshot, outcome: str) -> Headline:
         left_s = snapshot.seconds * (1 - done) / done
     more = " …" * (len(spec.inputs) > 1)
     return Headline(
-        title=f"{shown(location(spec.inputs[0]))}{more} → {shown(spec.out)}",
+        title=f"{display_name(location(spec.inputs[0]))}{more} → {display_name(spec.out)}",
         state=outcome or snapshot.phase,
         seconds=snapshot.seconds,
         read=read,
@@ -94,9 +95,9 @@ def _headline(spec: JobSpec, snapshot: Snapshot, outcome: str) -> Headline:
     )
 
 
-def _worker(number: int, progress: Progress | None, silent_s: float) -> Worker:
+def _worker(number: int, progress: WorkerProgress | None, silent_s: float) -> WorkerRow:
     state = progress.state if progress else "starting"
-    return Worker(
+    return WorkerRow(
         _name(number),
         f"unresponsive for {silent_s:.0f} s" if silent_s else state,
         (
@@ -108,7 +109,7 @@ def _worker(number: int, progress: Progress | None, silent_s: float) -> Worker:
     )
 
 
-def _sent(progress: Progress | None) -> int:
+def _sent(progress: WorkerProgress | None) -> int:
     return progress.bytes_sent if progress else 0
 
 

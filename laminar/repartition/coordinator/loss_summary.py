@@ -6,19 +6,19 @@ from collections.abc import Sequence
 
 from laminar.errors import NAMED_MAX, WorkerError
 from laminar.io.read.plan import Split
-from laminar.repartition.protocol import Progress
+from laminar.repartition.protocol import WorkerProgress
 
 
 class Losses:
     """The worker losses of one run."""
 
     def __init__(self) -> None:
-        self.told: list[str] = []
+        self.messages: list[str] = []
         """One message per lost worker, straggler or failing link."""
         self.warnings: list[str] = []
         """The first reports of failing links, for the summary."""
         self.count = 0
-        self.progress: list[Progress] = []
+        self.progress: list[WorkerProgress] = []
         """The last reports of the lost workers."""
         self.rows_again = 0
         """Rows in splits that were read more than once; 0 for files without a row count."""
@@ -28,7 +28,7 @@ class Losses:
         self._splits_again = 0
         self._how = ""
 
-    def add(self, how: str, progress: Progress | None) -> None:
+    def add(self, how: str, progress: WorkerProgress | None) -> None:
         """Record the loss of a worker."""
         self.count += 1
         self._how = how
@@ -37,14 +37,14 @@ class Losses:
 
     def warn(self, text: str) -> None:
         """Record a failing link."""
-        self.told.append(text)
+        self.messages.append(text)
         if len(self.warnings) < NAMED_MAX and text not in self.warnings:
             self.warnings.append(text)
 
     def replaced(self, again: int) -> None:
         """Record that a replacement starts and ``again`` splits are read again."""
         what = f"{again} {'split is' if again == 1 else 'splits are'} read again"
-        self.told.append(f"{self._how}; starting a replacement, {what}")
+        self.messages.append(f"{self._how}; starting a replacement, {what}")
 
     def reads(self, number: int, splits: Sequence[Split]) -> None:
         """Record a read of ``splits``, the scheduler's unit ``number``, and count any reread."""
@@ -54,7 +54,7 @@ class Losses:
             self.bytes_again += sum(split.size_bytes for split in splits)
         self._read.add(number)
 
-    def last_straw(self, splits: Sequence[Split] = ()) -> WorkerError:
+    def too_many_losses(self, splits: Sequence[Split] = ()) -> WorkerError:
         """The error that ends the run after too many losses; ``splits`` crash every reader."""
         if not splits:
             return WorkerError(f"{self._how}; this worker has failed repeatedly")

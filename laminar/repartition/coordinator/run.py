@@ -14,11 +14,11 @@ import anyio.to_thread
 from laminar.errors import JobError
 from laminar.hosting.supervisor import Exited, Unresponsive, WaitExpired
 from laminar.io.commit.output import Output
-from laminar.io.location import shown
+from laminar.io.location import display_name
 from laminar.io.read.plan import Plan, Split
+from laminar.repartition.coordinator.checkpoints import ResumeCheckpoints
 from laminar.repartition.coordinator.loss_summary import Losses
 from laminar.repartition.coordinator.results import Results
-from laminar.repartition.coordinator.saves import Saves
 from laminar.repartition.coordinator.stragglers import Stragglers
 from laminar.repartition.coordinator.worker_slots import (
     Member,
@@ -29,6 +29,8 @@ from laminar.repartition.manifest import Manifest
 from laminar.repartition.placement import owned
 from laminar.repartition.protocol import (
     Assignment,
+    CheckpointCompleted,
+    CheckpointStarted,
     Computed,
     ComputePlan,
     Computing,
@@ -39,14 +41,12 @@ from laminar.repartition.protocol import (
     LinkFailing,
     Planned,
     PlanRequest,
-    Progress,
     Readmitted,
     Ready,
     Received,
-    Saved,
-    Saving,
     Unreachable,
     Work,
+    WorkerProgress,
     error_of,
 )
 from laminar.repartition.scheduler import (
@@ -83,7 +83,7 @@ class Run:
         self._request = request
         self._output = output
         self._before = before
-        self._saves = Saves(request, started, output.save)
+        self._checkpoints = ResumeCheckpoints(request, started, output.save)
         self._run_id = run_id
         self._started = started
         self._slots = slots
@@ -95,7 +95,7 @@ class Run:
         self._compute: ComputePlan | None = None
         self._results = Results()
         self._stragglers = Stragglers(())
-        self._progress: list[Progress | None] = [None] * request.spec.workers
+        self._progress: list[WorkerProgress | None] = [None] * request.spec.workers
         self._losses = Losses()
         self._samples: list[tuple[int, Mapping[str, int]]] = []
         """The key sample of each worker; see ``skew``."""
@@ -144,8 +144,8 @@ class Run:
                 member.address = message.address
                 await member.send(self._assignment(member, plan, self._begun(), scheduler.reads))
             await self._carry_out(self._take(scheduler, member, message))
-            await self._carry_out(self._relieve(scheduler, member, message))
-            await self._carry_out(await self._saves.next(plan, scheduler, self.files))
+            await self._carry_out(self._recall_if_straggling(scheduler, member, message))
+            await self._carry_out(await self._checkpoints.next(plan, scheduler, self.files))
         if self._compute:
             kept = [file for file in self.files.values() if self._results.keeps(file.partition)]
             self.files = {file.name: file for file in kept}
@@ -180,14 +180,14 @@ class Run:
         """Handle a worker's message and return the resulting orders."""
         by = member.number
         match message:
-            case Progress():
+            case WorkerProgress():
                 self._progress[by] = message
                 self.show("shuffling")
             case Computing() | Computed():
                 self._results.add(by, message)
-            case Saved(files):
+            case CheckpointCompleted(files):
                 self.files |= {file.name: file for file in files}
-                scheduler.saved(by)
+                scheduler.checkpoint_completed(by)
             case Finished(files):
                 self.files |= {file.name: file for file in files}
                 self._samples.append((message.sampled_rows, message.sampled_keys))
@@ -210,7 +210,9 @@ class Run:
                 return _orders(scheduler, by, message)
         return ()
 
-    def _relieve(self, scheduler: Scheduler, member: Member, message: SlotEvent) -> list[Order]:
+    def _recall_if_straggling(
+        self, scheduler: Scheduler, member: Member, message: SlotEvent
+    ) -> list[Order]:
         """Time the reads of the worker that just reported, and recall them if it straggles."""
         by, now = member.number, time.perf_counter()
         if isinstance(message, Done):
@@ -219,7 +221,7 @@ class Run:
         orders = scheduler.recall(by) if self._stragglers.is_overdue(by, now) else []
         if orders:
             self._stragglers.recalled(by)
-            self._losses.told.append(
+            self._losses.messages.append(
                 f"{member.name} is slow to read or to send; others take over its splits"
             )
         return orders
@@ -238,7 +240,7 @@ class Run:
                 self.show("shuffling")
                 await self._slots.start(number)
             elif isinstance(order, GiveUp):
-                raise self._losses.last_straw(
+                raise self._losses.too_many_losses(
                     () if order.split is None else self._packs[order.split][1]
                 )
             else:
@@ -266,7 +268,7 @@ class Run:
                 case Exited():
                     self._losses.add(message.reason, None)
                     if self._losses.count >= LOSSES_MAX:
-                        raise self._losses.last_straw()
+                        raise self._losses.too_many_losses()
                     self._losses.replaced(0)
                     self.show("starting")
                     await self._slots.start(member.number)
@@ -316,8 +318,8 @@ class Run:
                 pids=tuple(member.process.pid for member in self._slots.members),
                 silent_s=tuple(member.unresponsive_s for member in self._slots.members),
                 lost=tuple(self._losses.progress),
-                losses=tuple(self._losses.told),
-                rows_saved=self._saves.rows,
+                losses=tuple(self._losses.messages),
+                rows_saved=self._checkpoints.rows,
                 computed=(len(self._results.by_partition), self._spec.partitions)
                 if self._compute
                 else None,
@@ -346,7 +348,7 @@ class Run:
             workers=self._spec.workers,
             partitions=self._spec.partitions,
             peak_rss_bytes=max(report.peak_rss_bytes for report in progress),
-            output=shown(self._spec.out),
+            output=display_name(self._spec.out),
             create_table=self._plan.create_table if self._plan else None,
             bytes_spilled=sum(self._results.spilled_bytes.values()),
             threads=self._spec.threads,
@@ -382,8 +384,8 @@ def _orders(scheduler: Scheduler, by: int, message: SlotEvent) -> Iterable[Order
             return scheduler.received(by, whole)
         case Forgot(lost, reads, partly):
             return scheduler.forgot(by, lost, reads, partly)
-        case Readmitted(back, life):
-            return scheduler.readmitted(by, back, life)
-        case Saving(partly):
-            scheduler.saving(by, partly)
+        case Readmitted(back, incarnation):
+            return scheduler.readmitted(by, back, incarnation)
+        case CheckpointStarted(partly):
+            scheduler.checkpoint_started(by, partly)
     return ()

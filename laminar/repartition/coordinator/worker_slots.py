@@ -20,8 +20,8 @@ from laminar.hosting.supervisor import (
 from laminar.repartition.protocol import (
     Computing,
     FromWorker,
+    Identity,
     LinkFailing,
-    Membership,
     Planned,
     ToWorker,
     Unreachable,
@@ -80,7 +80,7 @@ class WorkerSlots:
         worker = await self.supervisor.spawn(f"worker {number}", [str(number), *self._arguments])
         member = self._by_worker[worker] = Member(number, worker, incarnation)
         self.members[number : number + 1] = [member]
-        await member.send(Membership(incarnation))
+        await member.send(Identity(incarnation))
 
     async def next_event(self) -> tuple[Member, SlotEvent]:
         """Wait for the next event. Raises :class:`~laminar.errors.WorkerError`."""
@@ -100,7 +100,7 @@ class WorkerSlots:
         other = self.members[report.worker]
         if isinstance(report, LinkFailing):
             self.supervisor.link_failed(reporter.worker, other.worker, report.reason)
-        elif other.incarnation == report.life:
+        elif other.incarnation == report.incarnation:
             self.supervisor.link_failed(reporter.worker, other.worker, report.reason, lost=True)
 
     async def stop(self) -> None:

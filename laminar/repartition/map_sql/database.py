@@ -115,7 +115,7 @@ class _Tables:
         """The values of the ordered dictionaries that the result has, by origin."""
         self._connection = connection
         self._origins = set(filter(None, plan.origins))
-        self._room_bytes = memory_bytes // HELD_SHARE
+        self._held_bytes_max = memory_bytes // HELD_SHARE
         self._limit(memory_bytes)
 
     def add(self, name: str, reader: pa.RecordBatchReader) -> None:
@@ -126,10 +126,10 @@ class _Tables:
         for batch in batches:
             held.append(batch)
             size += size_of(batch)
-            if size > self._room_bytes:
+            if size > self._held_bytes_max:
                 self._store(name, schema, chain(_drained(held), batches))
                 return
-        self._room_bytes -= size
+        self._held_bytes_max -= size
         self._limit(self._memory_bytes - size)
         self._connection.register(name, pa.Table.from_batches(held, schema))
 

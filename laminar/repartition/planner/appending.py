@@ -122,11 +122,13 @@ def check_appendable(spec: JobSpec, schema: pa.Schema) -> None:
     folders = spec.writing.partition_by
     for name in names:
         if not name.endswith(EXTENSION[spec.output_format]):
-            raise _unlike(spec, name, "has a different --format")
+            raise _mismatch_error(spec, name, "has a different --format")
         if hash_of(name) != spec.hash:
-            raise _unlike(spec, name, f"was written with --hash {hash_of(name)}, not {spec.hash}")
+            raise _mismatch_error(
+                spec, name, f"was written with --hash {hash_of(name)}, not {spec.hash}"
+            )
         if tuple(key for key, _ in keys_of(name)) != folders:
-            raise _unlike(spec, name, "does not match the --partition-by layout")
+            raise _mismatch_error(spec, name, "does not match the --partition-by layout")
     there = {partition_of(name) for name in names}
     fits = there <= set(range(spec.partitions)) and (folders or len(there) == spec.partitions)
     if spec.by and not fits:  # the result of a function has no key
@@ -144,10 +146,10 @@ def check_appendable(spec: JobSpec, schema: pa.Schema) -> None:
         for key, value in keys_of(name):
             kind = schema.field(key).type
             if not is_spelled_as(kind, value):
-                raise _unlike(spec, name, f"is in a folder whose {key!r} is not {kind}")
+                raise _mismatch_error(spec, name, f"is in a folder whose {key!r} is not {kind}")
             rows = rows.append_column(key, column(value, kind, rows.num_rows))
         if hashing and set(hashing.vnodes(rows).tolist()) - {partition_of(name)}:
-            raise _unlike(spec, name, "was written with a different --by or --partitions")
+            raise _mismatch_error(spec, name, "was written with a different --by or --partitions")
 
 
 def _check_metadata(out: Path, name: str, found: pa.Schema, added: pa.Schema) -> None:
@@ -164,7 +166,7 @@ def _sample(out: Path, name: str) -> tuple[pa.Schema, pa.RecordBatch]:
         raise OutputError(f"cannot append to {out}: {name}: {reason(error)}") from error
 
 
-def _unlike(spec: JobSpec, name: str, how: str) -> OutputError:
+def _mismatch_error(spec: JobSpec, name: str, how: str) -> OutputError:
     return OutputError(f"cannot append to {spec.out}: {name} {how}: use the original options")
 
 
@@ -175,13 +177,13 @@ def _difference(there: pa.Schema, added: pa.Schema) -> str | None:
     for one, other in zip(there, added, strict=True):
         if not one.equals(other, check_metadata=False):
             return (
-                f"has column {one.name!r} as {_shown(one)}, but the new rows have it as "
-                f"{_shown(other)}"
+                f"has column {one.name!r} as {_format_field(one)}, but the new rows have it as "
+                f"{_format_field(other)}"
             )
     return None
 
 
-def _shown(field: pa.Field[Any]) -> str:
+def _format_field(field: pa.Field[Any]) -> str:
     return f"{field.type}{'' if field.nullable else ' not null'}"
 
 

@@ -172,8 +172,8 @@ def _choose(
 ) -> Partitioning:
     """The first existing partitioning that suits the job, or a new one."""
     if not compute.choose_partitions:
-        suited = (one for one in existing.values() if one[1] == spec.partitions)
-        return next(suited, ("laminar", spec.partitions))
+        matching = (one for one in existing.values() if one[1] == spec.partitions)
+        return next(matching, ("laminar", spec.partitions))
     total = sum(sizes.values())
     count = default_partitions(total, spec.workers, spec.memory_limit_bytes)
     for one in existing.values():

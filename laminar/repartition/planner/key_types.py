@@ -11,7 +11,7 @@ import pyarrow.types as pat
 
 from laminar.errors import UnsupportedKeyError
 from laminar.partition.buckets import DECIMAL_DIGITS_MAX
-from laminar.partition.fingerprint import keys_meet
+from laminar.partition.fingerprint import keys_colocate
 
 _EXACT_IN_FLOAT64_BITS: Final = 53
 
@@ -30,7 +30,7 @@ def aligned(
         typed = [name for name in fields if not pat.is_null(fields[name].type)]
         typed = [name for name in typed if name not in empty] or typed[:1]
         kinds = [_decoded(fields[name].type) for name in typed] or [pa.null()]
-        alike = keys_meet(kinds)
+        alike = keys_colocate(kinds)
         common = kinds[0] if alike else _common(kinds)
         if common is None:
             found = ", ".join(f"{name}.{it.name} is {it.type}" for name, it in fields.items())

@@ -6,7 +6,7 @@ import os
 from collections.abc import Sequence
 
 from laminar.errors import OutputError
-from laminar.io.location import shown
+from laminar.io.location import display_name
 from laminar.io.read.sources import format_of, local_path
 from laminar.repartition.spec import JobSpec
 
@@ -41,7 +41,7 @@ def resolved(name: str) -> str:
     local = local_path(name)
     if local is not None:
         return os.path.realpath(local)
-    scheme, _, path = shown(name).partition("://")
+    scheme, _, path = display_name(name).partition("://")
     return f"{scheme.removesuffix('a')}://{path.rstrip('/')}"  # Hadoop uses s3a
 
 

@@ -109,7 +109,7 @@ def _plan(request: PlanRequest, dry_run: bool) -> Plan:
     sources = find_sources(spec.inputs, kinds, rules=request.rules, earlier=earlier)
     check_report_path(reading.bad_rows, (*spec.inputs, *(source.name for source in sources)))
     check_apart(spec, [source.name for source in sources])
-    look = partial(
+    inspect_files = partial(
         inspect,
         whole_csv=whole_csv,
         sample_int96=not whole_csv,
@@ -118,13 +118,13 @@ def _plan(request: PlanRequest, dry_run: bool) -> Plan:
         compared=columns_in(reading.where),
         record_bytes_max=memory_budget.divide(spec.memory_limit_bytes, 1).record_bytes,
     )
-    facts = inspect_all(sources, look, reading.bad_rows, write=not dry_run)
+    facts = inspect_all(sources, inspect_files, reading.bad_rows, write=not dry_run)
     try:
         plan = divide(spec, facts, open_table(spec.target), existing_schema(spec), request)
         if spec.writing.append:
             check_appendable(spec, selected(unpack_schema(plan.layout.schema), reading.select))
     except (ConfigError, InputError, OutputError) as error:
-        if whole_csv or not any(_may_mislead(fact, error) for fact in facts):
+        if whole_csv or not any(_sample_may_be_wrong(fact, error) for fact in facts):
             raise
         raise ColumnTypeError(str(error)) from error
     replacing = replacement_notes(spec, (source.name for source in sources))
@@ -139,7 +139,7 @@ def _plan(request: PlanRequest, dry_run: bool) -> Plan:
     return plan
 
 
-def _may_mislead(fact: FileFacts, error: LaminarError) -> bool:
+def _sample_may_be_wrong(fact: FileFacts, error: LaminarError) -> bool:
     """Whether rows after the sample may have the column or type that an error is about."""
     if fact.source.format == "json":
         return isinstance(error, InputError)
@@ -226,7 +226,7 @@ def divide(
             *dict.fromkeys(note for fact in facts for note in fact.notes),
             *found,
             *hints([fact.options for fact in facts], kept),
-            *_save_notes(spec),
+            *_checkpoint_notes(spec),
             *_thread_notes(spec, readers),
             *notes,
         ),
@@ -368,12 +368,12 @@ def _folder_notes(first: FileFacts, kept: pa.Schema) -> tuple[str, ...]:
     return (f"partition columns from folder names: {names}",) if names else ()
 
 
-def _save_notes(spec: JobSpec) -> tuple[str, ...]:
+def _checkpoint_notes(spec: JobSpec) -> tuple[str, ...]:
     note = (
         f"this run cannot be resumed: {spec.cores:,} threads and {spec.partitions:,} partitions "
         "are too many to checkpoint their progress"
     )
-    return () if spec.has_saves else (note,)
+    return () if spec.has_checkpoints else (note,)
 
 
 def arrange(facts: Sequence[FileFacts], readers: int) -> Iterator[Split]:

@@ -6,7 +6,7 @@ from dataclasses import dataclass
 
 from laminar.io.commit.output import open_output
 from laminar.io.commit.tables import open_table
-from laminar.io.location import shown
+from laminar.io.location import display_name
 from laminar.io.memory_budget import FIXED_PART_BYTES, beyond_pages
 from laminar.io.schema import selected, unpack_schema, without
 from laminar.repartition.planner.appending import with_existing_order
@@ -60,7 +60,7 @@ def preview(spec: JobSpec) -> Preview:
         schema={field.name: str(field.type) for field in schema},
         folders=spec.writing.partition_by,
         partitions=spec.partitions,
-        output=shown(spec.out),
+        output=display_name(spec.out),
         workers=spec.workers,
         memory_bytes=spec.workers * (spec.memory_limit_bytes + FIXED_PART_BYTES),
         least_memory_limit_bytes=spec.least_memory_bytes + beyond_pages(plan.layout.unit_bytes),

@@ -15,7 +15,7 @@ import pyarrow.types as pat
 
 from laminar.errors import UnsupportedKeyError
 from laminar.io.dialects.logical_types import is_variant
-from laminar.io.location import shown
+from laminar.io.location import display_name
 from laminar.io.nested import walk
 from laminar.io.read.plan import Plan
 from laminar.io.schema import selected, unpack_schema
@@ -118,7 +118,7 @@ def _check_names(alike: list[pa.Field[Any]]) -> None:
 def _location(out: Path | str) -> str:
     if isinstance(out, Path):
         return f"file:{os.path.abspath(out)}"
-    scheme, _, path = shown(out).partition("://")
+    scheme, _, path = display_name(out).partition("://")
     scheme, path = scheme.lower(), unquote(path).rstrip("/")  # a Hadoop path is not encoded
     if scheme == "az" and not (place := azure_place(out)).endpoint:  # Hadoop lacks the scheme
         return f"abfss://{place.container}@{place.account}.dfs{DOMAIN}/{place.path}"

@@ -20,7 +20,7 @@ from laminar.io.target import File
 from laminar.io.write.part_files import PartFiles
 from laminar.io.write.partition_output import PartitionOutput, Written
 from laminar.io.write.write_queue import Flusher, Outputs
-from laminar.io.write.writers import SAMPLE_ROWS, Encoding, Room, dictionary_columns
+from laminar.io.write.writers import SAMPLE_ROWS, Encoding, WriterBudget, dictionary_columns
 from laminar.repartition.placement import owned
 from laminar.repartition.protocol import Assignment
 from laminar.repartition.spec import JobSpec
@@ -57,14 +57,14 @@ class FileSink:
         self._flusher = Flusher(
             self._open_output, self._threads, slices=not job.spec.writing.arranges
         )
-        self._room = self._new_room()
+        self._writer_budget = self._new_writer_budget()
         self._finishing = False
         self._borrowed = False
         """Whether held rows use memory that is budgeted for the encoder."""
         self._begun = set(job.begun)
         """Partitions that have a finished file."""
         self._generation = 0
-        """The generation of the current files; incremented by every save."""
+        """The generation of the current files; incremented by every checkpoint."""
         self._closing = anyio.Semaphore(1)
         """Held while the files of a generation are being finished."""
 
@@ -94,8 +94,8 @@ class FileSink:
         holding.add(batch, runs)
         holding.limit_bytes = self._budget.holding_bytes
         # Flush early, unless that shortens sorted runs or a long job fills its footers.
-        has_room = 4 * self._room.footers_bytes > 3 * self._budget.footers_bytes
-        if runs and has_room and not self._job.spec.writing.arranges:
+        is_mostly_free = 4 * self._writer_budget.footers_bytes > 3 * self._budget.footers_bytes
+        if runs and is_mostly_free and not self._job.spec.writing.arranges:
             self._rows_seen += batch.num_rows
             self._bytes_seen += holding.size_bytes - before
             group = max(ROW_GROUP_BYTES_MIN, ROW_GROUP_ROWS * self._bytes_seen // self._rows_seen)
@@ -117,7 +117,7 @@ class FileSink:
             await self._flusher.wait_idle()
             self._borrowed = False
 
-    async def save(
+    async def checkpoint(
         self, tasks: TaskGroup, begun: Callable[[], None], done: Callable[[tuple[File, ...]], None]
     ) -> None:
         """Finish the current files in the background; later rows go to new ones."""
@@ -127,7 +127,7 @@ class FileSink:
         outputs = await self._flusher.take_outputs()
         self._begun |= outputs.keys()
         self._generation += 1
-        self._room = self._new_room()
+        self._writer_budget = self._new_writer_budget()
 
         async def close() -> None:
             done(await self._close(outputs))
@@ -161,20 +161,24 @@ class FileSink:
 
     def _name(self, partition: int) -> str:
         """The name of the current file, unique across processes and generations."""
-        job, life = self._job, self._job.lives[self._number]
-        later = f"{life:02x}{self._generation:04x}" if life > 1 or self._generation else ""
+        job, incarnation = self._job, self._job.incarnations[self._number]
+        later = (
+            f"{incarnation:02x}{self._generation:04x}"
+            if incarnation > 1 or self._generation
+            else ""
+        )
         if partition in self._shared:
             partition = self._shared[partition]
-            later = f"{life:02x}{self._generation:04x}{self._number:02x}"
+            later = f"{incarnation:02x}{self._generation:04x}{self._number:02x}"
         return part_name(partition, job.run_id + later, job.spec.output_format, job.spec.hash)
 
-    def _new_room(self) -> Room:
+    def _new_writer_budget(self) -> WriterBudget:
         holding = self._budget.holding_bytes
-        return Room(self._budget.footers_bytes, holding // self._threads, holding // 2)
+        return WriterBudget(self._budget.footers_bytes, holding // self._threads, holding // 2)
 
     def _open_output(self, partition: int) -> PartitionOutput:
         name, options = self._name(partition), self._job.spec.writing
-        return PartitionOutput(self._files, name, self._encoding, self._room, options)
+        return PartitionOutput(self._files, name, self._encoding, self._writer_budget, options)
 
 
 def encoding_of(spec: JobSpec, layout: Layout) -> Encoding:

@@ -47,14 +47,14 @@ class FunctionSink:
         plan: ComputePlan,
         budget: Budget,
         files: PartFiles,
-        say: Callable[[FromWorker], None],
+        send: Callable[[FromWorker], None],
     ) -> None:
         self.busy = False
         self.rows_written = 0
         self._spec = job.spec
         self._function = function
         self._query = plan.query
-        self._say = say
+        self._send = send
         self._partitions = owned(number, job.spec.partitions, job.spec.workers)
         # Nothing is encoded during the shuffle, so the buffers get that share as well.
         self._pool = BufferPool(2 * budget.holding_bytes, files.scratch)
@@ -62,7 +62,9 @@ class FunctionSink:
             FunctionInput(name, spec, one, plan.hash, self._pool)
             for (name, spec), one in zip(job.spec.input_specs.items(), plan.inputs, strict=True)
         ]
-        self._writer = ResultWriter(job.spec, f"{job.run_id}{job.lives[number]:02x}", files, budget)
+        self._writer = ResultWriter(
+            job.spec, f"{job.run_id}{job.incarnations[number]:02x}", files, budget
+        )
         self._loaded = anyio.Event()
         self._held: list[Callable[[], None]] = []
         self._warnings: list[str] = []
@@ -95,11 +97,11 @@ class FunctionSink:
             call = await _in_thread(self._prepare, function, kept)
             for partition in self._partitions:
                 size = await _in_thread(self._check, partition)
-                self._say(Computing(partition, tuple(self._warnings)))
+                self._send(Computing(partition, tuple(self._warnings)))
                 self._warnings.clear()
                 result = await _in_thread(self._compute, function, call, partition, size)
                 self.rows_written += result.rows
-                self._say(result)
+                self._send(result)
         return await _in_thread(self._writer.finish)
 
     def _prepare(self, function: Callable[..., object], kept: ExitStack) -> Call:

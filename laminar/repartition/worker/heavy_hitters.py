@@ -48,9 +48,9 @@ class HeavyHitters:
 
     def top(self) -> dict[str, int]:
         """The most frequent keys, as text, and their rows in the sample."""
-        return {self._shown(key): rows for key, rows in self._counts.most_common(8)}
+        return {self._format_key(key): rows for key, rows in self._counts.most_common(8)}
 
-    def _shown(self, key: tuple[Any, ...]) -> str:
+    def _format_key(self, key: tuple[Any, ...]) -> str:
         parts = (
             f"{name} = {'null' if value is None else value}"
             for name, value in zip(self._columns, key, strict=True)

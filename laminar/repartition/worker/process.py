@@ -39,8 +39,8 @@ from laminar.repartition.protocol import (
     AnyMessage,
     Assignment,
     FromWorker,
+    Identity,
     LinkFailing,
-    Membership,
     Planned,
     PlanRequest,
     Ready,
@@ -49,7 +49,7 @@ from laminar.repartition.protocol import (
     failure_of,
 )
 from laminar.repartition.worker.fabric import node_name, worker_number
-from laminar.repartition.worker.tasks import Worker
+from laminar.repartition.worker.tasks import ShuffleWorker
 from laminar.shuffle.receiver import ShuffleReceiver
 from laminar.shuffle.sender import ShuffleSender
 
@@ -73,15 +73,15 @@ def shuffle_config(run_id: str, key: str, budget: Budget) -> ShuffleConfig:
     )
 
 
-def admitted(source: BinaryIO) -> Membership:
+def admitted(source: BinaryIO) -> Identity:
     """Read the coordinator's first message."""
     message = decode(source.readline() or leave(0))
-    if not isinstance(message, Membership):
-        raise WorkerError(f"{type(message).__name__} before Membership")
+    if not isinstance(message, Identity):
+        raise WorkerError(f"{type(message).__name__} before Identity")
     return message
 
 
-def say(out: BinaryIO, message: FromWorker) -> None:
+def write_message(out: BinaryIO, message: FromWorker) -> None:
     """Send a message to the coordinator, in one small write that is atomic on a pipe."""
     out.write(encode(message))
     out.flush()
@@ -90,7 +90,7 @@ def say(out: BinaryIO, message: FromWorker) -> None:
 def report_link(out: BinaryIO, peer: NodeId, reason: str, lost: bool) -> None:
     """Report a failing link. The fabric reports a loss, since it knows the peer's incarnation."""
     if not lost:
-        say(out, LinkFailing(worker_number(peer), reason))
+        write_message(out, LinkFailing(worker_number(peer), reason))
 
 
 def listen(
@@ -113,19 +113,21 @@ async def serve(number: int, run_id: str, budget: Budget) -> None:
     try:
         # Blocking is safe: nothing else runs yet. Slow imports are complete before the reply.
         network = WorkerNetwork.read(source) or leave(0)
-        membership = admitted(source)
-        node, life = node_name(number), membership.life
+        identity = admitted(source)
+        node, incarnation = node_name(number), identity.incarnation
         config = network.configure(shuffle_config(run_id, network.key, budget), node)
         async with (
             BlockingPortal() as portal,
-            ShuffleReceiver.bind(node, network.listen, config=config, incarnation=life) as receiver,
-            ShuffleSender(node, config=config, incarnation=life) as sender,
+            ShuffleReceiver.bind(
+                node, network.listen, config=config, incarnation=incarnation
+            ) as receiver,
+            ShuffleSender(node, config=config, incarnation=incarnation) as sender,
             anyio.create_task_group() as tasks,
         ):
             tasks.start_soon(report_links, sender, partial(report_link, out))
             arguments = (source, portal, send)
             threading.Thread(target=listen, args=arguments, daemon=True).start()
-            say(out, Ready(receiver.local_addr))
+            write_message(out, Ready(receiver.local_addr))
             try:
                 await work(number, sender, receiver, messages, out)
             except (Exception, BaseExceptionGroup) as error:  # noqa: BLE001 - reported by fail
@@ -145,7 +147,7 @@ async def work(
     async for message in messages:
         if isinstance(message, PlanRequest) and (compute := message.spec.compute):
             plan = partial(plan_compute, message.spec, compute, cautious=message.whole_csv)
-            say(out, await anyio.to_thread.run_sync(plan))
+            write_message(out, await anyio.to_thread.run_sync(plan))
         elif isinstance(message, PlanRequest):
             if message.files:
                 await anyio.to_thread.run_sync(part_files(message.place).check, message.files)
@@ -153,11 +155,13 @@ async def work(
             planning = partial(
                 make_plan, message.spec, whole_csv=message.whole_csv, resumed=resumed
             )
-            say(out, Planned(await anyio.to_thread.run_sync(planning)))
+            write_message(out, Planned(await anyio.to_thread.run_sync(planning)))
         elif isinstance(message, Assignment):
             if isinstance(message.place, Path):
                 check_shared(message.place)
-            await Worker(number, message, partial(say, out)).run(sender, receiver, messages)
+            await ShuffleWorker(number, message, partial(write_message, out)).run(
+                sender, receiver, messages
+            )
 
 
 def check_shared(folder: Path) -> None:
@@ -176,10 +180,10 @@ def fail(error: BaseException, out: BinaryIO) -> NoReturn:
     """Report the error and exit. Threads may still be reading or writing."""
     cause = root_cause(error)
     if isinstance(cause, LaminarError | MemoryError):
-        say(out, failure_of(cause))
+        write_message(out, failure_of(cause))
     elif isinstance(cause, pa.ArrowException | ArithmeticError | UnicodeError):
         # The data caused it, so a replacement worker would fail in the same way.
-        say(out, failure_of(InputError(f"cannot process the input: {reason(cause)}")))
+        write_message(out, failure_of(InputError(f"cannot process the input: {reason(cause)}")))
     else:
         traceback.print_exception(cause)  # a bug: the traceback is the only report
     leave(1)

@@ -18,7 +18,7 @@ from laminar.io.target import File
 from laminar.io.write.derived import derive
 from laminar.io.write.part_files import PartFiles
 from laminar.io.write.partition_output import PartitionOutput, Written
-from laminar.io.write.writers import SAMPLE_ROWS, Room, dictionary_columns
+from laminar.io.write.writers import SAMPLE_ROWS, WriterBudget, dictionary_columns
 from laminar.repartition.planner.result_layout import result_layout
 from laminar.repartition.protocol import Computed
 from laminar.repartition.spec import JobSpec
@@ -35,7 +35,9 @@ class ResultWriter:
         self._spec = spec
         self._run_id = run_id
         self._files = files
-        self._room = Room(budget.footers_bytes, budget.holding_bytes, budget.holding_bytes)
+        self._writer_budget = WriterBudget(
+            budget.footers_bytes, budget.holding_bytes, budget.holding_bytes
+        )
         self._group_bytes = min(ROW_GROUP_BYTES_MAX, budget.holding_bytes // 4)
         self._layouts: dict[tuple[str, ...], tuple[Layout, tuple[str, ...]]] = {}
         self._written: dict[int, tuple[Written, ...]] = {}
@@ -61,7 +63,7 @@ class ResultWriter:
         dictionaries = dictionary_columns(group.slice(0, SAMPLE_ROWS)) if group else ()
         encoding = replace(encoding_of(spec, layout), dictionaries=dictionaries)
         name = part_name(partition, self._run_id, spec.output_format)
-        output = PartitionOutput(self._files, name, encoding, self._room, spec.writing)
+        output = PartitionOutput(self._files, name, encoding, self._writer_budget, spec.writing)
         while group:
             if spec.writing.arranges:
                 output.write(group.combine_chunks())  # each batch becomes a sorted run

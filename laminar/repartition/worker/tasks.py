@@ -34,20 +34,20 @@ from laminar.repartition.planner.split_reader import SplitReader
 from laminar.repartition.protocol import (
     AnyMessage,
     Assignment,
+    CheckpointCompleted,
+    CheckpointStarted,
     Done,
     Finished,
     Forgot,
     FromWorker,
-    Progress,
     Readmitted,
     Received,
-    Saved,
-    Saving,
     Unreachable,
     Work,
+    WorkerProgress,
     packed,
 )
-from laminar.repartition.scheduler import Finish, Forget, Readmit, Recall, Save
+from laminar.repartition.scheduler import Finish, Forget, Readmit, Recall, TakeCheckpoint
 from laminar.repartition.worker.arrivals import Arrivals
 from laminar.repartition.worker.collector import Collector
 from laminar.repartition.worker.cpu_load import CpuLoad
@@ -75,7 +75,7 @@ LIBRARY_BYTES = FIXED_PART_BYTES // 2
 """Resident without any rows. Ignoring it would release pages in every report at a small limit."""
 
 
-class Worker:
+class ShuffleWorker:
     """The state of one worker from its assignment on."""
 
     def __init__(self, number: int, job: Assignment, send: Callable[[FromWorker], None]) -> None:
@@ -123,7 +123,7 @@ class Worker:
         self._unsent_ends: dict[int, list[ReadEnd]] = defaultdict(list)
         """By receiver."""
         self._finishing = self._finished = False
-        self._save_asked = False
+        self._checkpoint_requested = False
 
     async def run(
         self,
@@ -135,7 +135,7 @@ class Worker:
 
         Raises a :class:`~laminar.errors.LaminarError` if the job fails.
         """
-        peers = list(zip(self._job.addresses, self._job.lives, strict=True))
+        peers = list(zip(self._job.addresses, self._job.incarnations, strict=True))
         fabric = Fabric(sender, receiver, peers, self._report_unreachable)
         assign, works = anyio.create_memory_object_stream[Work](math.inf)
         async with anyio.create_task_group() as self._tasks:
@@ -154,10 +154,10 @@ class Worker:
                 elif isinstance(message, Recall):
                     self._recall(message)
                 elif isinstance(message, Readmit):
-                    fabric.readmit(message.back, message.life, message.address)
-                    self._send(Readmitted(message.back, message.life))
-                elif isinstance(message, Save):
-                    self._save_asked = True
+                    fabric.readmit(message.back, message.incarnation, message.address)
+                    self._send(Readmitted(message.back, message.incarnation))
+                elif isinstance(message, TakeCheckpoint):
+                    self._checkpoint_requested = True
                 elif isinstance(message, Finish):
                     self._tasks.start_soon(self._finish, fabric)
 
@@ -248,16 +248,20 @@ class Worker:
             elif self._arrivals.add(sender, delivery):
                 self._sink.hold(delivery.source, delivery.batch, delivery.runs)
                 await self._sink.drain()
-            if self._save_asked and isinstance(self._sink, FileSink):
-                await self._sink.save(self._tasks, self._saving, lambda it: self._send(Saved(it)))
+            if self._checkpoint_requested and isinstance(self._sink, FileSink):
+                await self._sink.checkpoint(
+                    self._tasks,
+                    self._checkpoint_started,
+                    lambda it: self._send(CheckpointCompleted(it)),
+                )
 
-    def _saving(self) -> None:
-        self._save_asked = False
-        self._send(Saving(tuple(self._arrivals)))
+    def _checkpoint_started(self) -> None:
+        self._checkpoint_requested = False
+        self._send(CheckpointStarted(tuple(self._arrivals)))
 
     async def _finish(self, fabric: Fabric) -> None:
         """Write the remaining rows after all input has arrived."""
-        self._save_asked, self._finishing = False, True
+        self._checkpoint_requested, self._finishing = False, True
         files = await self._sink.finish()
         finished = Finished(files, *self._totals.sampled())
         self._finished = True
@@ -291,9 +295,9 @@ class Worker:
             return "computing" if self._job.compute else "writing"
         return "receiving"
 
-    def _progress(self, fabric: Fabric) -> Progress:
+    def _progress(self, fabric: Fabric) -> WorkerProgress:
         sent, unencoded, waited_s = fabric.traffic()
-        return Progress(
+        return WorkerProgress(
             state=self._state(),
             rows_read=self._totals.rows,
             bytes_read=round(self._totals.file_bytes),

@@ -18,7 +18,7 @@ import pyarrow as pa
 from laminar.config import Compression
 from laminar.errors import BatchTooLargeError, ProtocolError
 from laminar.partition.gather import gather_rows, no_rows
-from laminar.shuffle.arrow.compaction import dragging_columns, trim
+from laminar.shuffle.arrow.compaction import columns_to_trim, trim
 from laminar.shuffle.arrow.decompression_limit import inflated_bytes
 from laminar.shuffle.arrow.ipc_limits import UNREADABLE, check_carried
 from laminar.shuffle.arrow.known_schema import KnownSchema
@@ -170,7 +170,7 @@ class BatchEncoder:
         """About how much smaller ``compression`` made the last body."""
         self._sink = _Sink()
         self._known = KnownSchema(pa.schema([]))
-        self._dragging: list[int] = []
+        self._untrimmed: list[int] = []
         self._writer: pa.ipc.RecordBatchStreamWriter | None = None
 
     def encode(self, batch: pa.RecordBatch) -> EncodedBatch:
@@ -185,7 +185,7 @@ class BatchEncoder:
         if writer is None or starts:
             writer = self._open(batch.schema)
         # In an empty batch, any column may retain the offsets of its parent.
-        columns = self._dragging if batch.num_rows else range(batch.num_columns)
+        columns = self._untrimmed if batch.num_rows else range(batch.num_columns)
         self._writer = None  # a partial write must restart the stream
         try:
             batch = trim(batch, columns) if columns else batch
@@ -213,7 +213,7 @@ class BatchEncoder:
     def _open(self, schema: pa.Schema) -> pa.ipc.RecordBatchStreamWriter:
         check_carried(schema)
         self._known = KnownSchema(schema)
-        self._dragging = dragging_columns(schema)
+        self._untrimmed = columns_to_trim(schema)
         return pa.ipc.new_stream(_file(self._sink, "w"), schema, options=self._options)
 
 
@@ -403,9 +403,9 @@ def split_rows(batch: pa.RecordBatch, target_bytes: int, limit_bytes: int) -> It
     if size <= target_bytes:
         yield Piece(batch, size)
         return
-    dragging = dragging_columns(batch.schema)
-    if dragging:
-        batch = trim(batch, dragging)
+    untrimmed = columns_to_trim(batch.schema)
+    if untrimmed:
+        batch = trim(batch, untrimmed)
         size = size_of(batch)
     wide_bytes = min(target_bytes * batch.num_columns // FRAME_COLUMNS, limit_bytes // 2)
     pieces = min(-(-size // max(target_bytes, wide_bytes)), batch.num_rows)
@@ -419,7 +419,7 @@ def split_rows(batch: pa.RecordBatch, target_bytes: int, limit_bytes: int) -> It
         return
     rows = -(-batch.num_rows // pieces)
     for offset in range(0, batch.num_rows, rows):
-        piece = trim(batch.slice(offset, rows), dragging)
+        piece = trim(batch.slice(offset, rows), untrimmed)
         size = size_of(piece)
         if size > limit_bytes:
             # Its rows differ in size: cut it again, finer.

@@ -36,10 +36,10 @@ _SMALL_BYTES: Final = 64
 def trim(batch: pa.RecordBatch, columns: Iterable[int] | None = None) -> pa.RecordBatch:
     """Rewrite the columns of ``batch`` that would be serialized with more than their own rows.
 
-    ``columns`` are the indices of those that :func:`may_drag`, computed if omitted. Returns
-    ``batch`` itself if there is nothing to trim.
+    ``columns`` are the indices of those that :func:`may_need_trimming`, computed if omitted.
+    Returns ``batch`` itself if there is nothing to trim.
     """
-    for index in dragging_columns(batch.schema) if columns is None else columns:
+    for index in columns_to_trim(batch.schema) if columns is None else columns:
         column = batch.column(index)
         rewritten = _trimmed(column)
         if rewritten is not column:
@@ -50,7 +50,7 @@ def trim(batch: pa.RecordBatch, columns: Iterable[int] | None = None) -> pa.Reco
 def _trimmed(column: pa.Array[Any]) -> pa.Array[Any]:
     if is_view(column.type) and len(column):
         return compact(column)
-    return gather(column, np.arange(len(column))) if _drags(column) else column
+    return gather(column, np.arange(len(column))) if _needs_trimming(column) else column
 
 
 def unpin(batch: pa.RecordBatch) -> pa.RecordBatch:
@@ -79,7 +79,7 @@ def _held_bytes(column: pa.Array[Any]) -> int:
 
 
 def _own_bytes(column: pa.Array[Any]) -> int:
-    if not may_drag(column.type) and not pat.is_dictionary(column.type):
+    if not may_need_trimming(column.type) and not pat.is_dictionary(column.type):
         return int(column.nbytes)
     alone = trim(pa.RecordBatch.from_arrays([column], [""]))
     return int(pa.ipc.get_record_batch_size(alone))
@@ -104,37 +104,37 @@ def _copied(column: pa.Array[Any]) -> pa.Array[Any]:
     return gather(column, np.arange(len(column)))
 
 
-def dragging_columns(schema: pa.Schema) -> list[int]:
+def columns_to_trim(schema: pa.Schema) -> list[int]:
     """The columns of ``schema`` that :func:`trim` must look at."""
-    return [index for index, field in enumerate(schema) if may_drag(field.type)]
+    return [index for index, field in enumerate(schema) if may_need_trimming(field.type)]
 
 
-def may_drag(kind: pa.DataType) -> bool:
+def may_need_trimming(kind: pa.DataType) -> bool:
     """Whether slices of ``kind`` with rows may be written with more than those rows."""
     if isinstance(kind, pa.BaseExtensionType):
-        return may_drag(kind.storage_type)
+        return may_need_trimming(kind.storage_type)
     return is_view(kind) or (kind.num_fields > 0 and not pat.is_dictionary(kind))
 
 
-def _drags(array: Any) -> bool:
+def _needs_trimming(array: Any) -> bool:
     """Whether ``array`` would be written with clearly more than its rows refer to."""
     kind = array.type
     if isinstance(kind, pa.BaseExtensionType):
-        return _drags(array.storage)
+        return _needs_trimming(array.storage)
     if len(array) == 0:
         held = 0 if pat.is_dictionary(kind) else array.get_total_buffer_size()
         return bool(held > _SMALL_BYTES)
-    if not may_drag(kind):
+    if not may_need_trimming(kind):
         return False
     if is_view(kind):
         return is_loose_view(array)
     if pat.is_list_view(kind) or pat.is_large_list_view(kind):
         items = array.values
-        return int(used_items(array).sum()) * 10 < len(items) * 9 or _drags(items)
+        return int(used_items(array).sum()) * 10 < len(items) * 9 or _needs_trimming(items)
     if pat.is_union(kind) and kind.mode == "dense":
         children = [array.field(index) for index in range(kind.num_fields)]
-        return sum(map(len, children)) > len(array) or any(map(_drags, children))
-    return any(map(_drags, _children(array)))
+        return sum(map(len, children)) > len(array) or any(map(_needs_trimming, children))
+    return any(map(_needs_trimming, _children(array)))
 
 
 def _children(array: Any) -> list[Any]:

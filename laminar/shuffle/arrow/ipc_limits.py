@@ -20,12 +20,12 @@ UNREADABLE = (21, 22)
 def check_carried(schema: pa.Schema) -> None:
     """Raise :class:`SchemaError` if a column of ``schema`` would not round-trip."""
     for field in schema:
-        why = _obstacle(field.type)
+        why = _unsupported_reason(field.type)
         if why:
             raise SchemaError(f"column {field.name!r} ({field.type}) cannot be sent: {why}")
 
 
-def _obstacle(kind: Any) -> str:
+def _unsupported_reason(kind: Any) -> str:
     """The reason why ``kind`` does not round-trip; empty if it does."""
     if kind.id in UNREADABLE:
         return "pyarrow cannot read such a column; cast it to month_day_nano_interval"
@@ -46,4 +46,4 @@ def _obstacle(kind: Any) -> str:
         names = (kind.key_field.name, kind.item_field.name)
         if names != ("key", "value"):
             return f"Arrow IPC requires the map field names 'key' and 'value', not {names}; cast it"
-    return next(filter(None, map(_obstacle, inner)), "")
+    return next(filter(None, map(_unsupported_reason, inner)), "")

@@ -60,7 +60,7 @@ class _Shrinkage:
         self._weight += weight
         self._remaining += share * weight
 
-    def fade(self, factor: float) -> None:
+    def decay(self, factor: float) -> None:
         self._weight *= factor
         self._remaining *= factor
 
@@ -105,8 +105,8 @@ class CompressionRule:
         filling = self._demand >= self._capacity * (STOP_LOAD if self._hold_s > 0 else START_LOAD)
         self._hold_s = HOLD_S if filling else self._hold_s - elapsed_s
         factor = exp(-size / MEMORY_BYTES)
-        self._narrowing.fade(factor)
-        self._zstd.fade(factor)
+        self._narrowing.decay(factor)
+        self._zstd.decay(factor)
         self.level = self._fastest() if self._hold_s > 0 else Level.PLAIN
         return self.level if size >= self._capacity * FIXED_COST_S else Level.PLAIN
 

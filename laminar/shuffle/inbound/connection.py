@@ -11,7 +11,7 @@ import anyio
 from laminar.errors import ProtocolError, StreamBrokenError, StreamClosedError, StreamError
 from laminar.net.stream import ByteStream
 from laminar.shuffle.inbound.session import InboundSession
-from laminar.wire.close_frame import RECEIVER_DONE, close_frame, tell
+from laminar.wire.close_frame import RECEIVER_DONE, close_frame, send_close_frame
 from laminar.wire.frames import FrameDecoder
 from laminar.wire.messages import Close
 from laminar.wire.watchdog import Watchdog
@@ -52,9 +52,9 @@ class InboundConnection:
             self._sleeps.set()
             self._sleeps = None
 
-    def say_goodbye(self) -> None:
+    def send_close(self) -> None:
         """Send all pending credit, then CLOSE."""
-        self.session.owe_all()
+        self.session.schedule_all_credit()
         self._closing = True
         self.wake()
 
@@ -70,7 +70,7 @@ class InboundConnection:
     async def run(self, decoder: FrameDecoder, drops: Counter[str]) -> Outcome:
         """Run the connection until it ends; return the outcome, and count drops in ``drops``."""
         try:
-            outcome = await self._converse(decoder)
+            outcome = await self._read_frames(decoder)
         except Exception as error:  # noqa: BLE001 - reported to the consumers, and logged
             _log.exception("the connection of peer %s failed unexpectedly", self.session.peer)
             outcome = ProtocolError("internal", repr(error))
@@ -79,12 +79,12 @@ class InboundConnection:
         if isinstance(outcome, ProtocolError):
             drops[outcome.reason] += 1
             if not self._writing:
-                await tell(self._stream, close_frame(str(outcome)))
+                await send_close_frame(self._stream, close_frame(str(outcome)))
         return outcome
 
     # -- its tasks -----------------------------------------------------------------------
 
-    async def _converse(self, decoder: FrameDecoder) -> Outcome:
+    async def _read_frames(self, decoder: FrameDecoder) -> Outcome:
         outcome: Outcome
         async with anyio.create_task_group() as tasks:
             tasks.start_soon(self._write)
@@ -113,7 +113,7 @@ class InboundConnection:
                 raise StreamClosedError("superseded by a newer connection from the peer")
             if count == 0:
                 raise StreamBrokenError(f"peer {session.peer} closed the connection")
-            watchdog.heard()
+            watchdog.record_receive()
             close = session.on_frames(decoder.received(count))
             if close is not None:
                 return close

@@ -44,7 +44,7 @@ class _Gone(NamedTuple):
     channels: frozenset[str]
     peer: NodeId
     news: RemoteError | Close
-    life: int
+    incarnation: int
     """The incarnation that ended; 0 if unknown."""
 
 
@@ -259,8 +259,8 @@ class Inbox:
             except RemoteError as error:
                 if not envelopes:
                     raise
-                told_next = _Gone(frozenset(), label(item).peer, error, life=0)
-                self._queue.appendleft(told_next)
+                marker = _Gone(frozenset(), label(item).peer, error, incarnation=0)
+                self._queue.appendleft(marker)
                 break
             if envelope is not None:
                 envelopes.append(envelope)
@@ -355,7 +355,7 @@ class Inbox:
             self._touched.add(channel)
         if not self._queue:
             self._report_all()
-        elif channel.session.owing:
+        elif channel.session.credit_due:
             # Yield before the next message, so that credit is sent and the sender can continue.
             self.slice.end()
         return channel.session.peer, message
@@ -371,7 +371,7 @@ class Inbox:
         """Return all pending credit once the consumer has caught up, so that no sender stalls."""
         for channel in self._touched:
             if channel.window.unreported:
-                channel.session.owe_credit(channel)
+                channel.session.schedule_credit(channel)
         self._touched.clear()
         self._last_touched = None
 
@@ -381,7 +381,7 @@ def _is_earlier(item: _Queued, peer: NodeId, incarnation: int) -> bool:
     if isinstance(item, _Arrived):
         session = item.channel.session
         return session.peer == peer and session.incarnation < incarnation
-    return isinstance(item, _Gone) and item.peer == peer and item.life < incarnation
+    return isinstance(item, _Gone) and item.peer == peer and item.incarnation < incarnation
 
 
 def _take_other(item: _Local | _Gone | _Read) -> Envelope | None:
@@ -430,7 +430,7 @@ def free(item: Item) -> Item:
         origin.lane.take(origin.size)
     else:
         _consume(origin)
-        origin.channel.session.owe_credit(origin.channel)
+        origin.channel.session.schedule_credit(origin.channel)
     return item._replace(consumed=True)
 
 
@@ -465,5 +465,5 @@ def _take_read(item: _Read) -> Envelope | None:
         return None  # it was closed meanwhile
     if not item.consumed:
         _consume(origin)
-        channel.session.owe_credit(channel)
+        channel.session.schedule_credit(channel)
     return channel.session.peer, item.message

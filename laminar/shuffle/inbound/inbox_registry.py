@@ -90,7 +90,7 @@ class Inboxes:
             if channel in session.channels:
                 inbox.put_fingerprint(session.channels[channel])
             for other in session.channels:
-                self._tell_ahead(session, other)
+                self._notify_newer_epoch(session, other)
         return inbox
 
     def close_exchange(
@@ -106,7 +106,7 @@ class Inboxes:
             if channel in session.channels:
                 session.channels[channel].close(self._epochs.over(channel))
 
-    def tell_closed(self, peer: NodeId, channel: str, error: RemoteError) -> None:
+    def notify_closed(self, peer: NodeId, channel: str, error: RemoteError) -> None:
         """Notify a consumer that expects ``peer`` that it will send nothing on ``channel``."""
         if self.expects(peer, channel):
             self._claimed[channel].put_gone([channel], peer, error)
@@ -141,10 +141,10 @@ class Inboxes:
         inbox = self.of(channel)
         if session.incarnation < inbox.expected.get(session.peer, 0):
             raise ChannelClosedError(_too_late(session.peer))
-        self._tell_ahead(session, channel)
+        self._notify_newer_epoch(session, channel)
         return inbox
 
-    def _tell_ahead(self, session: InboundSession, channel: str) -> None:
+    def _notify_newer_epoch(self, session: InboundSession, channel: str) -> None:
         """Notify the current epoch's consumer if the peer abandoned it for that of ``channel``.
 
         A peer that finished the current epoch still has its channel here; one that aborted does
@@ -157,22 +157,22 @@ class Inboxes:
         own, peer = channel_of(name, current), session.peer
         if own not in session.channels:
             why = f"peer {peer} is in epoch {epoch} of exchange {name!r}: epoch {current} has ended"
-            self.tell_closed(peer, own, ChannelClosedError(why, peer=peer))
+            self.notify_closed(peer, own, ChannelClosedError(why, peer=peer))
 
     # -- peers that are gone -------------------------------------------------------------
 
-    def awaiting(self, peer: NodeId, life: int) -> frozenset[str]:
-        """The channels whose consumers expect incarnation ``life``, opened by it or not."""
+    def awaiting(self, peer: NodeId, incarnation: int) -> frozenset[str]:
+        """The channels whose consumers expect incarnation ``incarnation``, opened by it or not."""
         return frozenset(
             name
             for name, inbox in self._claimed.items()
-            if peer in inbox.expected and inbox.expected[peer] <= life
+            if peer in inbox.expected and inbox.expected[peer] <= incarnation
         )
 
-    def tell(self, session: InboundSession, news: RemoteError | Close) -> None:
+    def notify_ended(self, session: InboundSession, cause: RemoteError | Close) -> None:
         """Notify the affected consumers that ``session`` has ended."""
-        peer, life = session.peer, session.incarnation
-        awaiting = self.awaiting(peer, life)
+        peer, incarnation = session.peer, session.incarnation
+        awaiting = self.awaiting(peer, incarnation)
         if session.awaiting is not None:  # later consumers expect the next incarnation
             awaiting &= session.awaiting
         missed: dict[Inbox, list[str]] = {}
@@ -182,18 +182,18 @@ class Inboxes:
         for name in sorted(awaiting - session.channels.keys()):
             missed.setdefault(self.of(name), []).append(name)
         for inbox, names in missed.items():
-            inbox.put_gone(names, peer, news, life)
+            inbox.put_gone(names, peer, cause, incarnation)
 
-    def tell_dead(
-        self, peer: NodeId, life: int, session: InboundSession | None, error: RemoteError
+    def notify_dead(
+        self, peer: NodeId, incarnation: int, session: InboundSession | None, error: RemoteError
     ) -> None:
-        """Report the death of incarnation ``life`` on expected channels that it never opened.
+        """Report the death of ``incarnation`` on expected channels that it never opened.
 
         Opened channels are reported when ``session`` ends, unless the peer reconnects.
         """
         opened = session.channels.keys() if session is not None else ()
-        for name in sorted(self.awaiting(peer, life).difference(opened)):
-            self._claimed[name].put_gone([name], peer, error, life)
+        for name in sorted(self.awaiting(peer, incarnation).difference(opened)):
+            self._claimed[name].put_gone([name], peer, error, incarnation)
 
 
 def _too_late(peer: NodeId) -> str:

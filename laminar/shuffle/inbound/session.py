@@ -122,7 +122,7 @@ class InboundChannel:
             self.closed = self.closed or reason
             self.mailbox = None
             self.window.consume_all()
-        self.session.owe_credit(self)
+        self.session.schedule_credit(self)
 
     @property
     def frames(self) -> int:
@@ -137,7 +137,7 @@ class InboundChannel:
         """
         kind, flags, _, sequence, body = frame
         if not ahead and self.window.consume(len(body) if kind == Kind.DATA else 0):
-            self.session.owe_credit(self)
+            self.session.schedule_credit(self)
         if kind == Kind.DATA:
             self.batches += 1
             if flags:
@@ -203,7 +203,7 @@ class InboundSession:
         """The round of the first connection, by which the peer identifies this session."""
         self.channels: dict[str, InboundChannel] = {}
         self.connections = 0
-        self.spoke = False
+        self.has_sent = False
         """Whether the peer has sent any frame after a handshake."""
         self.begun = False
         """Whether the peer has opened any channel."""
@@ -212,11 +212,11 @@ class InboundSession:
         broke. Consumers that start waiting later are unaffected by the loss of this session."""
         self.duplicates = 0
         """Duplicate frames dropped after a reconnection."""
-        self.wake: Callable[[], None] = _nobody
+        self.wake: Callable[[], None] = _no_op
         """Tells the driver of the current connection that :meth:`take` has something."""
         self._mailbox_of = mailbox_of
         self._by_number: dict[int, InboundChannel] = {}
-        self.owing: dict[str, InboundChannel] = {}
+        self.credit_due: dict[str, InboundChannel] = {}
         """Channels for which a CREDIT or STOP frame is due."""
         self._losses: list[bytes] = []
         """RESET frames to send, for channels in the opposite direction."""
@@ -251,7 +251,7 @@ class InboundSession:
         for channel in self.channels.values():
             channel.stop_sent = False
         self.awaiting = None
-        self.owing.clear()
+        self.credit_due.clear()
         self._resets.clear()
         self._losses.clear()
         self._pong = None
@@ -275,7 +275,7 @@ class InboundSession:
 
         Raises :class:`~laminar.errors.ProtocolError`.
         """
-        self._channel(number).window.check_room(length)
+        self._channel(number).window.check_credit(length)
 
     def on_frames(self, frames: Iterable[Frame]) -> Close | None:
         """Process frames of the current connection; return ``Close`` if the peer sent one.
@@ -324,7 +324,7 @@ class InboundSession:
         return frame._replace(body=cast(Body, body))
 
     def _on_connection_frame(self, frame: Frame) -> Close | None:
-        self.spoke = True
+        self.has_sent = True
         body = frame.body_bytes()
         if frame.kind == Kind.OPEN:
             self._open(frame.channel, control.decode_channel_name(body), frame.sequence)
@@ -358,7 +358,7 @@ class InboundSession:
             raise ProtocolError("channel", f"channel {name!r} was opened twice")
         self._by_number[number] = channel
         if channel.closed or channel.window.unreported:  # consumed between the welcome and now
-            self.owe_credit(channel)
+            self.schedule_credit(channel)
 
     def _new_channel(self, name: str, consumed: int) -> InboundChannel:
         channel = InboundChannel(self, name, None, consumed)
@@ -412,22 +412,22 @@ class InboundSession:
 
     # -- what the user takes -------------------------------------------------------------
 
-    def owe_all(self) -> None:
+    def schedule_all_credit(self) -> None:
         """Schedule all unreported credit, before the connection closes."""
         for channel in self._by_number.values():
             if channel.window.unreported:
-                self.owe_credit(channel)
+                self.schedule_credit(channel)
 
-    def owe_credit(self, channel: InboundChannel) -> None:
+    def schedule_credit(self, channel: InboundChannel) -> None:
         """Schedule a report of the consumer's position on ``channel``."""
-        self.owing[channel.name] = channel
+        self.credit_due[channel.name] = channel
         self.wake()
 
     @property
     def has_work(self) -> bool:
         """Whether :meth:`take` would return something."""
         due = self._pong is not None or self._rate is not None
-        return bool(self.owing or self._resets or self._losses or self._ping or due)
+        return bool(self.credit_due or self._resets or self._losses or self._ping or due)
 
     def take(self) -> list[bytes]:
         """The replies to send now."""
@@ -442,7 +442,7 @@ class InboundSession:
             replies.append(encode_frame(Kind.RATE, sequence=self._rate))
             self._rate = None
         for number, channel in self._by_number.items():
-            if channel.name not in self.owing:
+            if channel.name not in self.credit_due:
                 continue
             if not channel.closed:
                 sequence = channel.window.report()
@@ -450,7 +450,7 @@ class InboundSession:
             elif not channel.stop_sent:
                 channel.stop_sent = True
                 replies.append(_stop(number, channel.closed))
-        self.owing.clear()
+        self.credit_due.clear()
         replies += [_stop(number, "") for number in self._resets]
         self._resets.clear()
         return replies
@@ -460,5 +460,5 @@ def _stop(number: int, reason: str) -> bytes:
     return encode_frame(Kind.STOP, control.encode_close(Close(reason)), channel=number)
 
 
-def _nobody() -> None:
+def _no_op() -> None:
     """Do nothing: without a connection, pending credit is reported in the next WELCOME."""

@@ -39,7 +39,7 @@ class SharedPiece:
         self.position = position
         self._batch = batch
         self._body = body
-        self._standing_alone = body if body.starts else None
+        self._self_contained = body if body.starts else None
         self._config = config
         self._compressible: dict[bool, CompressibleBody] = {}
 
@@ -51,10 +51,10 @@ class SharedPiece:
         stream, number = self.position
         if last is not None and last[0] is stream and last[1] == number - 1:
             return self._body
-        if self._standing_alone is None:
+        if self._self_contained is None:
             encoder = BatchEncoder(self._config.max_frame_bytes, self._config.ipc_compression)
-            self._standing_alone = encoder.encode(self._batch)
-        return self._standing_alone
+            self._self_contained = encoder.encode(self._batch)
+        return self._self_contained
 
     def compressible(self, body: EncodedBatch) -> CompressibleBody:
         """A result of :meth:`body_after`, as one object for all connections to compress."""

@@ -86,7 +86,7 @@ class OutboundChannel:
         self._row_bits = 0
         """Bits per row of that schema; 0 if rows vary in width."""
         self._known = KnownSchema(_NO_SCHEMA)
-        self._company_bytes_max = 0
+        self._coalesced_bytes_max = 0
         """Maximum total size of coalesced batches of that schema."""
         self._join_bytes_max = 0
         """Maximum size of a single batch that is coalesced."""
@@ -119,9 +119,9 @@ class OutboundChannel:
         """Bytes of data queued here and not yet consumed."""
         return self.window.retained_bytes + self._pending_bytes
 
-    def has_room(self, size: int) -> bool:
+    def has_capacity(self, size: int) -> bool:
         """Whether a batch of ``size`` bytes may be queued now; always true if no data is queued."""
-        return self.window.has_room(size, self._pending_bytes)
+        return self.window.has_capacity(size, self._pending_bytes)
 
     def check_schema(self, schema: pa.Schema) -> bool:
         """Whether ``schema`` is that of the last batch.
@@ -148,8 +148,8 @@ class OutboundChannel:
             self._known = KnownSchema(schema)
             self._schema = schema
             self._row_bits = fixed_row_bits(schema)
-            self._company_bytes_max = self._limit_company(batch)
-            self._join_bytes_max = min(self._config.coalesce_bytes, self._company_bytes_max)
+            self._coalesced_bytes_max = self._coalescing_limit(batch)
+            self._join_bytes_max = min(self._config.coalesce_bytes, self._coalesced_bytes_max)
         if size > self._join_bytes_max or prefix:
             self._push_batch(batch, 1, prefix)
             return
@@ -157,10 +157,10 @@ class OutboundChannel:
         self._pending.append(batch)
         self._pending_bytes = size + BATCH_OVERHEAD_BYTES
         self._pending_bytes_max = min(
-            self._company_bytes_max, window.window_bytes - window.retained_bytes
+            self._coalesced_bytes_max, window.window_bytes - window.retained_bytes
         )
 
-    def _limit_company(self, batch: pa.RecordBatch) -> int:
+    def _coalescing_limit(self, batch: pa.RecordBatch) -> int:
         """The coalescing limit: the result must fit a frame, as no caller would see an error.
 
         The size of dictionaries is known only after encoding, so a batch with any is never
@@ -169,8 +169,8 @@ class OutboundChannel:
         if self._known.subtle or has_dictionaries(batch.schema):
             return -1
         # Concatenation can add bytes: a validity bitmap for all rows, if only some parts have one.
-        room = (self._config.max_frame_bytes - overhead_bytes(batch)) // 2
-        return min(self._config.target_frame_bytes, room)
+        available = (self._config.max_frame_bytes - overhead_bytes(batch)) // 2
+        return min(self._config.target_frame_bytes, available)
 
     def shared_size(self, piece: SharedPiece) -> int:
         """Bytes that ``piece``, of a batch that other channels carry too, would take here.

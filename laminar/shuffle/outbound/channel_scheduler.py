@@ -82,8 +82,8 @@ class ChannelScheduler:
         if self.rule is not None and not self._subscribed:
             self._subscribed = True
             buffers.append(encode_frame(Kind.RATE))
-        room = bytes_max
-        while self._ready and room > 0:
+        available = bytes_max
+        while self._ready and available > 0:
             channel = self._ready.popleft()
             channel.scheduled = False
             if channels.get(channel.name) is not channel:
@@ -94,9 +94,9 @@ class ChannelScheduler:
                 channel.fingerprint_due = False
                 body = control.encode_fingerprint(channel.fingerprint)
                 buffers.append(encode_frame(Kind.FINGERPRINT, body, channel=channel.number))
-            turn_bytes = min(room, TURN_BYTES) if self._ready else room
+            turn_bytes = min(available, TURN_BYTES) if self._ready else available
             taken, more = self._take_turn(channel, turn_bytes, buffers, now)
-            room -= taken
+            available -= taken
             if more:
                 self.add(channel)
 

@@ -148,7 +148,7 @@ class ChannelTable:
         if channel.released and channel.finished:
             self._reset(channel)
 
-    def begin_anew(self, error: RemoteError, lost: Callable[[OutboundChannel], bool]) -> None:
+    def reset(self, error: RemoteError, lost: Callable[[OutboundChannel], bool]) -> None:
         """Handle the loss of the peer's session state: fail the ``lost`` channels with ``error``.
 
         The others stay open. Names of closed channels may be reused.

@@ -93,7 +93,7 @@ class Link:
         """How long the previous connection lasted, if it broke."""
         self._stalled_s = 0.0
         """How long the previous connection was stalled, if that ended it."""
-        self._newest_life = 0
+        self._newest_incarnation = 0
         """The highest incarnation reported for the peer."""
         self._lifetime: anyio.CancelScope | None = None
         """The scope of the current connection, if any; cancelled to force a reconnection."""
@@ -107,7 +107,7 @@ class Link:
         """Whether new messages are rejected."""
         self._closing = False
         """Whether the connection is the last one."""
-        self._fruitless = 0
+        self._unused_connections = 0
         """Connections in a row that carried nothing, either way, after the handshake."""
 
     @property
@@ -121,9 +121,9 @@ class Link:
         return self.watchdog is not None and (self.watchdog.stalled or self._budget.failing)
 
     @property
-    def trouble(self) -> str:
+    def last_error(self) -> str:
         """Why the last attempt to connect failed, or the last connection ended."""
-        return self.connector.trouble
+        return self.connector.last_error
 
     # -- the callers' side ---------------------------------------------------------------
 
@@ -160,19 +160,19 @@ class Link:
             stall = SendStall(channel.name, self.session.peer, self._config.stall_warning_s)
             with blocked(channel):
                 while not offer():
-                    await stall.wait(self._progress, self._obstacle)
+                    await stall.wait(self._progress, self._blocking_failure)
                     self._check_open(channel)
         self.wake_writer()
 
-    def _obstacle(self) -> str:
+    def _blocking_failure(self) -> str:
         """The network failure that keeps a sender waiting, if any."""
         if self.stalled:
             return self.connector.ends.describe(None, "the network is dropping its data")
-        return "" if self.alive else self.trouble
+        return "" if self.alive else self.last_error
 
     def _check_open(self, channel: OutboundChannel) -> None:
         if channel.over is not None:
-            self.session.losses.told(channel.name, channel.over)
+            self.session.losses.mark_reported(channel.name, channel.over)
             raise channel.over
         if self._draining or self.closed:
             raise self._closed_error()
@@ -283,16 +283,18 @@ class Link:
                 self._check_progress(zip(before, sent, strict=True), stalled_s)
                 self._note_connected()
                 await self._serve(stream, decoder)
-            if self._fruitless > 1:  # the first retry is immediate: its Welcome may show progress
-                await anyio.sleep(self.connector.pause_s(self._fruitless - 2))
+            if (
+                self._unused_connections > 1
+            ):  # the first retry is immediate: its Welcome may show progress
+                await anyio.sleep(self.connector.pause_s(self._unused_connections - 2))
 
     def _check_progress(
         self, sent: Iterable[tuple[OutboundChannel, int]], stalled_s: float
     ) -> None:
         """Raise if connections keep losing all their data; ``sent`` is from before the Welcome."""
-        lasted_s, self._broken_after_s = self._broken_after_s, None
+        duration_s, self._broken_after_s = self._broken_after_s, None
         rewound = any(channel.window.first_unsent < position for channel, position in sent)
-        if lasted_s is None or not rewound or self.session.over:
+        if duration_s is None or not rewound or self.session.over:
             self._budget.renew()
             return
         if self.session.advanced:
@@ -300,14 +302,14 @@ class Link:
         if stalled_s and not self._budget.failing:
             self._budget.spend(stalled_s)  # it worked until then
         elif not self.session.advanced:
-            self._budget.spend(lasted_s)
+            self._budget.spend(duration_s)
         if self._budget.exceeded:
             raise self.connector.give_up(self._config.reconnect_timeout_s)
 
     def _note_connected(self) -> None:
         self.connections += 1
         self.alive = True
-        self._fruitless = 1 if self.session.advanced else self._fruitless + 1
+        self._unused_connections = 1 if self.session.advanced else self._unused_connections + 1
         over = self.session.over
         if over is not None:
             restarted = isinstance(over, PeerRestartedError)
@@ -317,9 +319,9 @@ class Link:
     def _report_losses(self, channels: Iterable[OutboundChannel], error: RemoteError) -> None:
         """Report those of ``channels`` that ``error`` has failed, as no send may follow."""
         lost = [channel for channel in channels if channel.over is error]
-        unattended = [repr(channel.name) for channel in lost if not channel.waiting]
-        if unattended and not self._draining:
-            _log.warning("data on %s may not have arrived: %s", ", ".join(unattended), error)
+        unawaited = [repr(channel.name) for channel in lost if not channel.waiting]
+        if unawaited and not self._draining:
+            _log.warning("data on %s may not have arrived: %s", ", ".join(unawaited), error)
         for channel in lost:
             if not channel.released:
                 self._on_loss(channel.name, error, channel.window.consumed)
@@ -330,20 +332,20 @@ class Link:
             if channel.used:
                 self._on_undelivered(name, error)
 
-    def _abandon(self, error: RemoteError, unharmed: PeerState) -> None:
+    def _abandon(self, error: RemoteError, state_without_loss: PeerState) -> None:
         """Abandon the session, and report the loss on the affected channels.
 
-        ``unharmed`` is the peer state to report if nothing was outstanding.
+        ``state_without_loss`` is the peer state to report if nothing was outstanding.
         """
         error.peer = self.session.peer
         self.alive = self.connector.failing = False
-        self.connector.trouble = str(error)
+        self.connector.last_error = str(error)
         if error is self.connector.timed_out:
             self.report_undelivered(error)
         channels = list(self.session.channels.values())
         lost = self.session.abandon(error)
         self._report_losses(channels, error)
-        self._note(PeerState.LOST if lost else unharmed, str(error))
+        self._note(PeerState.LOST if lost else state_without_loss, str(error))
         self._made_progress()
 
     def take_no_more(self) -> None:
@@ -363,17 +365,17 @@ class Link:
     def follow(self, addr: str) -> None:
         """Drop a connection to any address but ``addr``; the next attempt resolves it again."""
         if addr != self.connector.addr:
-            self._begin_anew()
+            self._restart_connection()
 
     def peer_restarted(self, incarnation: int) -> None:
         """Drop a connection to an incarnation of the peer older than ``incarnation``."""
-        if incarnation <= self._newest_life:
+        if incarnation <= self._newest_incarnation:
             return
-        self._newest_life = incarnation
+        self._newest_incarnation = incarnation
         if self.session.peer_incarnation < incarnation:
-            self._begin_anew()
+            self._restart_connection()
 
-    def _begin_anew(self) -> None:
+    def _restart_connection(self) -> None:
         """Cancel the connection or connection attempt, because its target is stale."""
         if self._lifetime is not None:
             self.session.detach()  # now, so that later frames do not count as exposed
@@ -396,15 +398,15 @@ class Link:
                 with anyio.move_on_after(lifetime_s) as self._lifetime:
                     while True:
                         await self._receive(stream, decoder)
-                        watchdog.heard()
-                        self._fruitless = 0
+                        watchdog.record_receive()
+                        self._unused_connections = 0
                 self._note_disconnected("the connection reached its age or byte limit")
             except StreamError as error:
                 self._broken_after_s = anyio.current_time() - began
                 self._stalled_s = watchdog.stalled_s
                 self._note_disconnected(watchdog.explain(error, self.connector.ends))
                 if watchdog.large_packets_dropped:
-                    _log.warning("reconnecting: %s", self.trouble)
+                    _log.warning("reconnecting: %s", self.last_error)
             except RemoteError as error:
                 failure = error
             finally:
@@ -419,7 +421,7 @@ class Link:
 
     def _note_disconnected(self, why: str) -> None:
         """Only this connection is gone: the session resumes on the next one."""
-        self.connector.trouble = why
+        self.connector.last_error = why
         self._note(PeerState.DISCONNECTED, why)
 
     def _on_frame(self, frame: Frame) -> None:

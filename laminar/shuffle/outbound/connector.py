@@ -29,7 +29,7 @@ from laminar.net.tls import certified
 from laminar.shuffle.outbound.session import OutboundSession, State
 from laminar.wire.control import TOO_OLD
 from laminar.wire.dial_budget import DialBudget
-from laminar.wire.dialler import attempt, handshaking, trouble
+from laminar.wire.dialler import attempt, describe_failure, handshaking
 from laminar.wire.frames import PREFACE, FrameDecoder, encode_preface
 from laminar.wire.messages import NONCE_BYTES
 
@@ -54,7 +54,7 @@ class Connector:
     ) -> None:
         self.addr = ""
         """The address of the latest attempt."""
-        self.trouble = ""
+        self.last_error = ""
         """Why the last attempt failed, or the last connection ended."""
         self.failing = False
         """Whether it is dialling and its last attempt failed."""
@@ -80,7 +80,7 @@ class Connector:
 
     def restart(self) -> None:
         """Cancel the current attempt and renew the budget, because the target is stale."""
-        if self._attempt is not None and (self._session.met or self.failing):
+        if self._attempt is not None and (self._session.is_established or self.failing):
             self._attempt.cancel()
 
     async def connect(self, stalled_s: float = 0.0) -> Connected | None:
@@ -100,7 +100,7 @@ class Connector:
         error = self.give_up(exceeded_s)
         if self._session.outstanding:
             raise error
-        if self._session.waits_for_peer and not self._session.met:
+        if self._session.waits_for_peer and not self._session.is_established:
             _log.warning("%s", error)  # a channel is open, but no send has failed yet
         self.failing = False
         return None
@@ -112,8 +112,8 @@ class Connector:
 
     def give_up(self, after_s: float) -> RemoteError:
         """The error for a peer that was not reached in ``after_s``."""
-        peer, why = self._session.peer, f"after {after_s:g} s of trying: {self.trouble}"
-        if self._session.met:
+        peer, why = self._session.peer, f"after {after_s:g} s of trying: {self.last_error}"
+        if self._session.is_established:
             self.timed_out = PeerLostError(f"peer {peer} is lost {why}")
         else:
             self.timed_out = PeerUnreachableError(f"peer {peer} is unreachable {why}")
@@ -142,12 +142,12 @@ class Connector:
     def _note_failure(self, error: Exception, budget: DialBudget, *, resolved: bool) -> None:
         """Record a failed attempt; only unexpected errors are logged."""
         if resolved:
-            why = trouble(error, budget, self.ends)
+            why = describe_failure(error, budget, self.ends)
         else:
             why = f"cannot look up its address: {str(error) or repr(error)}"
-        if not isinstance(error, LaminarError | TimeoutError) and why != self.trouble:
+        if not isinstance(error, LaminarError | TimeoutError) and why != self.last_error:
             _log.warning("cannot connect to %s", self._session.peer, exc_info=error)
-        self.trouble = why
+        self.last_error = why
         self.failing = not budget.accepted and isinstance(
             error, StreamError | ProtocolError | TimeoutError
         )
@@ -156,7 +156,7 @@ class Connector:
         """Connect and perform the handshake, once."""
         session = self._session
         stream = await self._network.connect(self.addr)
-        if not session.met:
+        if not session.is_established:
             session.incarnation = self._incarnation()
         try:
             with handshaking(stream, budget):

@@ -11,9 +11,9 @@ def statistics_of(link: Link, now: float) -> LinkStatistics:
     session = link.session
     return LinkStatistics(
         alive=link.alive,
-        silent_s=None if link.watchdog is None else now - link.watchdog.heard_at(now),
+        silent_s=None if link.watchdog is None else now - link.watchdog.received_at(now),
         connections=link.connections,
-        trouble=link.trouble,
+        trouble=link.last_error,
         frames_sent=session.scheduler.frames_sent,
         bytes_sent=session.scheduler.bytes_sent,
         bytes_unencoded=session.scheduler.bytes_unencoded,

@@ -48,7 +48,7 @@ class LossReports:
         """Discard the report for ``channel``, which has no users left."""
         self._due.pop(channel, None)
 
-    def told(self, channel: str, error: LaminarError) -> None:
+    def mark_reported(self, channel: str, error: LaminarError) -> None:
         """Mark ``error`` as reported, because a pending call on ``channel`` is raising it."""
         if self._due.get(channel) is error:
             del self._due[channel]

@@ -90,7 +90,7 @@ class OutboundSession:
         self._by_number = self._table.by_number
         self._pong: int | None = None
         self._ping = False
-        self._life: tuple[Incarnation, int] | None = None
+        self._peer_session: tuple[Incarnation, int] | None = None
         """The peer's incarnation, and the round in which its side of this session began."""
         self._flush_wanted = 0
         self._flush_sent = 0
@@ -98,7 +98,7 @@ class OutboundSession:
         self._goodbye = b""
         self._introduction: ClientHandshake | None = None
         self._proof = b""
-        self.said_goodbye = False
+        self.close_sent = False
         """Whether ``Close`` was handed to the connection: nothing follows."""
 
     # -- what the user sends -------------------------------------------------------------
@@ -149,7 +149,7 @@ class OutboundSession:
         elif isinstance(message, SharedData):
             queued = self._offer_shared(channel, message)
         else:
-            queued = channel.window.has_control_room()
+            queued = channel.window.has_control_capacity()
             if queued:
                 channel.push_message(message)
         if queued and not channel.scheduled:
@@ -161,7 +161,7 @@ class OutboundSession:
             return False  # from another library: the driver converts it to record batches
         size = size_of(message.batch)
         if size <= self._piece_bytes:
-            if not channel.has_room(size):
+            if not channel.has_capacity(size):
                 return False
             channel.push_batch(message.batch, size, message.vnode)
             return True
@@ -176,7 +176,7 @@ class OutboundSession:
         size = channel.shared_size(first) + sum(piece.size for piece in rest)
         if rest and channel.used_bytes + size > channel.window.window_bytes:
             return False
-        if not channel.has_room(size):
+        if not channel.has_capacity(size):
             return False
         for piece in message.pieces:
             channel.push_shared(piece)
@@ -188,7 +188,7 @@ class OutboundSession:
 
     def offer_piece(self, channel: OutboundChannel, piece: Piece, vnode: int | None = None) -> bool:
         """Queue one of the :meth:`pieces` of a batch, if there is room."""
-        if not channel.has_room(piece.size):
+        if not channel.has_capacity(piece.size):
             return False
         channel.push_batch(*piece, vnode)
         self.scheduler.add(channel)
@@ -196,7 +196,7 @@ class OutboundSession:
 
     def offer_shared_piece(self, channel: OutboundChannel, piece: SharedPiece) -> bool:
         """Queue one piece of a shared batch, if there is room."""
-        if not channel.has_room(channel.shared_size(piece)):
+        if not channel.has_capacity(channel.shared_size(piece)):
             return False
         channel.push_shared(piece)
         self.scheduler.add(channel)
@@ -264,13 +264,13 @@ class OutboundSession:
     def hello(self, nonce: bytes = b"") -> bytes:
         """Start a new connection, and return its HELLO frame.
 
-        This starts a new session unless the peer has :attr:`met` this one, so that a session that
+        This starts a new session unless this one :attr:`is_established`, so that a session that
         lost data is never mistaken for a resumed one.
 
         ``nonce`` must be random and never reused; it is not needed without keys.
         """
         self.round += 1
-        if not self.met:
+        if not self.is_established:
             self._number = self.round
         self.state = State.GREETING
         hello = Hello(
@@ -295,14 +295,14 @@ class OutboundSession:
         return proof
 
     @property
-    def met(self) -> bool:
+    def is_established(self) -> bool:
         """Whether the peer has completed a handshake since the session began or was abandoned."""
-        return self._life is not None
+        return self._peer_session is not None
 
     @property
     def peer_incarnation(self) -> int:
         """The peer's incarnation at the last handshake; 0 if there was none."""
-        return 0 if self._life is None else self._life[0]
+        return 0 if self._peer_session is None else self._peer_session[0]
 
     def detach(self) -> None:
         """The connection is gone; what it did not deliver waits for the next one."""
@@ -310,7 +310,7 @@ class OutboundSession:
             for channel in self.channels.values():
                 channel.disconnected()
         self.state = State.DETACHED
-        self.said_goodbye = False
+        self.close_sent = False
         self._pong, self._ping, self._proof = None, False, b""
 
     def on_frame(self, frame: Frame) -> None:
@@ -361,7 +361,7 @@ class OutboundSession:
 
     def _on_welcome(self, welcome: Welcome) -> None:
         self._check_identity(welcome.node)
-        self._meet(welcome.incarnation, welcome.since)
+        self._check_peer_session(welcome.incarnation, welcome.since)
         received = {name: sequence for name, (sequence, _) in welcome.channels.items()}
         self.advanced = any(now > self._received.get(name, 0) for name, now in received.items())
         self._received = received
@@ -380,11 +380,11 @@ class OutboundSession:
         self._flush_sent = self.flushed
         self.state = State.OPEN
 
-    def _meet(self, incarnation: Incarnation, since: int) -> None:
+    def _check_peer_session(self, incarnation: Incarnation, since: int) -> None:
         """Detect whether the peer restarted or lost the session, and fail the exposed channels."""
-        before, self._life = self._life, (incarnation, since)
+        before, self._peer_session = self._peer_session, (incarnation, since)
         self.over = None
-        if before is None or before == self._life:
+        if before is None or before == self._peer_session:
             return
         if before[0] == incarnation:
             self.over = PeerLostError(
@@ -397,7 +397,7 @@ class OutboundSession:
             )
         if any(channel.exposed for channel in self.channels.values()):
             self.lost = self.over
-        self._table.begin_anew(self.over, lambda channel: channel.exposed)
+        self._table.reset(self.over, lambda channel: channel.exposed)
 
     def abandon(self, error: RemoteError) -> bool:
         """Abandon the peer, failing unconsumed data with ``error``; return whether there was any.
@@ -409,8 +409,8 @@ class OutboundSession:
         if outstanding:
             self.lost = error
             self.flushed = self._flush_wanted
-        self._table.begin_anew(error, lambda channel: channel.used)
-        self._life = None
+        self._table.reset(error, lambda channel: channel.used)
+        self._peer_session = None
         return outstanding
 
     def confirms_delivery(self, credit: Frame) -> bool:
@@ -445,19 +445,19 @@ class OutboundSession:
             or self._ping
             or self._pong is not None
             or self._flush_sent < self._flush_wanted
-            or (self._goodbye and not self.said_goodbye)
+            or (self._goodbye and not self.close_sent)
         )
 
     def take(self, bytes_max: int, now: float = 0.0) -> list[Outgoing]:
         """The next buffers to send, about ``bytes_max`` in all; empty when there is nothing."""
-        buffers: list[Outgoing] = self._take_signs_of_life()
+        buffers: list[Outgoing] = self._take_keepalives()
         for name, failure in self._table.take_resets().items():
             buffers.append(encode_frame(Kind.RESET, control.encode_reset(name, failure)))
         self.scheduler.take(bytes_max, self.channels, buffers, now)
         self._take_requests(buffers)
         return join_small(buffers)
 
-    def _take_signs_of_life(self) -> list[Outgoing]:
+    def _take_keepalives(self) -> list[Outgoing]:
         signs: list[Outgoing] = []
         if self._pong is not None:
             signs.append(encode_frame(Kind.PONG, sequence=self._pong))
@@ -474,8 +474,8 @@ class OutboundSession:
         ):
             self._flush_sent = self._flush_wanted
             buffers.append(encode_frame(Kind.PING, sequence=self._flush_sent))
-        if self._goodbye and not self.said_goodbye and self._all_sent():
-            self.said_goodbye = True
+        if self._goodbye and not self.close_sent and self._all_sent():
+            self.close_sent = True
             buffers.append(self._goodbye)
 
     def _all_sent(self) -> bool:

@@ -21,13 +21,13 @@ class SendStall:
         self._what = channel, after_s, peer
         self._deadline = anyio.current_time() + after_s
 
-    async def wait(self, progress: anyio.Event, trouble: Callable[[], str] = str) -> None:
-        """Wait for ``progress``; ``trouble`` describes a broken connection, or is empty."""
+    async def wait(self, progress: anyio.Event, describe_failure: Callable[[], str] = str) -> None:
+        """Wait for ``progress``; ``describe_failure`` is empty unless the connection is broken."""
         with anyio.CancelScope(deadline=self._deadline):
             await progress.wait()
             return
         self._deadline = inf
-        cause = trouble() or (
+        cause = describe_failure() or (
             "its consumer is slow, is aligning a checkpoint, or has not started. Sending "
             "everything before receiving deadlocks: receive in another task or thread, or use "
             "node.shuffle()"

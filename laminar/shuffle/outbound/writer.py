@@ -46,7 +46,7 @@ class Writer:
         session, adaptive = self._session, self._session.scheduler.rule is not None
         bytes_max = session.scheduler.bytes_sent + self._config.connection_bytes_max
         try:
-            while not session.said_goodbye:
+            while not session.close_sent:
                 buffers = await self._take_compressed() if adaptive else self._take_plain()
                 if buffers:
                     await stream.send_vectored(buffers)

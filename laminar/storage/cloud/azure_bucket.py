@@ -39,7 +39,7 @@ class AzureBucket:
     def __init__(self, uri: str, *, known: bool) -> None:
         place = azure_place(uri)
         self._prefix = place.path and place.path + "/"
-        self._shown = f"az://{place.container}/{place.path}".rstrip("/")
+        self._display_name = f"az://{place.container}/{place.path}".rstrip("/")
         if not known:
             first = _connect(place, FIRST_RETRIES, FIRST_TIMEOUT_S)
             with self._failing():
@@ -47,7 +47,7 @@ class AzureBucket:
         self._container = _connect(place, RETRIES, TIMEOUT_S)
 
     def __str__(self) -> str:
-        return self._shown
+        return self._display_name
 
     def names(self) -> Iterator[str]:
         """See :meth:`laminar.storage.cloud.bucket.Bucket.names`."""
@@ -122,7 +122,7 @@ class AzureBucket:
         try:
             yield
         except AzureError as error:
-            where = self._shown if name is None else f"{self._shown}/{name}"
+            where = self._display_name if name is None else f"{self._display_name}/{name}"
             raise StoreError(f"{where}: {_reason(error)}") from error
 
 

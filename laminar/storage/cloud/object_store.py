@@ -46,18 +46,18 @@ class ObjectStore:
         self._api: Any = obstore
         self._exists: type[Exception] = AlreadyExistsError
         self._failed: tuple[type[Exception], ...] = (BaseError, OSError)
-        self._shown = without_secrets(str(bucket)).rstrip("/")
+        self._display_name = without_secrets(str(bucket)).rstrip("/")
         if isinstance(bucket, str):
             try:
                 bucket = open_obstore(bucket)
             except BaseError as error:
                 raise ConfigError(
-                    f"{self._shown} is not a valid store: {_first_line(error)}"
+                    f"{self._display_name} is not a valid store: {_first_line(error)}"
                 ) from error
         self._bucket: Any = bucket
 
     def __str__(self) -> str:
-        return self._shown
+        return self._display_name
 
     def create(self, name: str, data: Data | Sequence[Data]) -> None:
         """See :meth:`laminar.storage.store.Store.create`."""

@@ -56,7 +56,7 @@ class S3Bucket:
         parts = urlsplit(uri)
         self._bucket = parts.netloc.rpartition("@")[2]
         prefix = unquote(parts.path).strip("/")
-        self._shown = f"{parts.scheme}://{self._bucket}/{prefix}".rstrip("/")
+        self._display_name = f"{parts.scheme}://{self._bucket}/{prefix}".rstrip("/")
         self._prefix = prefix and prefix + "/"
         try:
             if not known:
@@ -64,10 +64,10 @@ class S3Bucket:
                 self._call(first.list_objects_v2, Prefix=self._prefix, MaxKeys=1)
             self._client = self._connect(parts, _config(ATTEMPTS, TIMEOUT_S))
         except (BotoCoreError, ValueError) as error:
-            raise StoreError(f"{self._shown}: {_reason(error)}") from error
+            raise StoreError(f"{self._display_name}: {_reason(error)}") from error
 
     def __str__(self) -> str:
-        return self._shown
+        return self._display_name
 
     def names(self) -> Iterator[str]:
         """See :meth:`laminar.storage.cloud.bucket.Bucket.names`."""
@@ -186,7 +186,7 @@ class S3Bucket:
         try:
             return call(Bucket=self._bucket, **options)
         except (BotoCoreError, ClientError) as error:
-            where = self._shown if name is None else f"{self._shown}/{name}"
+            where = self._display_name if name is None else f"{self._display_name}/{name}"
             raise StoreError(f"{where}: {_reason(error)}") from error
 
 
@@ -228,8 +228,8 @@ def _is_gone(error: BaseException | None) -> bool:
 def _reason(error: Exception) -> str:
     """A one-line description of ``error``."""
     if isinstance(error, ClientError):
-        told = error.response["Error"]
-        return REASONS.get(told["Code"]) or f"{told.get('Message') or told['Code']}"
+        details = error.response["Error"]
+        return REASONS.get(details["Code"]) or f"{details.get('Message') or details['Code']}"
     if isinstance(error, exceptions.NoCredentialsError):
         return "no credentials: set AWS_PROFILE, or AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY"
     if isinstance(error, exceptions.ConnectionError | exceptions.HTTPClientError):

@@ -7,7 +7,16 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from laminar.cluster.etcd.layout import Layout
-from laminar.cluster.etcd.messages import Change, News, Page, integer, news, page, parse, text
+from laminar.cluster.etcd.messages import (
+    Change,
+    Page,
+    WatchResponse,
+    integer,
+    page,
+    parse,
+    parse_watch_response,
+    text,
+)
 from laminar.errors import KvRefusedError, ProtocolError
 
 LAYOUT = Layout("/l")
@@ -36,8 +45,8 @@ def test_a_page():
 
 def test_what_is_left_out_has_its_default():
     assert page({"header": {"cluster_id": "7"}}, LAYOUT) == Page(7, 0, (), None, 0)
-    wanted = News(0, 0, created=False, ended=False, partial=False, changes=(), strange=0)
-    assert news({}, LAYOUT) == wanted
+    wanted = WatchResponse(0, 0, created=False, ended=False, partial=False, changes=(), strange=0)
+    assert parse_watch_response({}, LAYOUT) == wanted
 
 
 def test_news_name_the_revision_up_to_which_all_is_told():
@@ -46,11 +55,15 @@ def test_news_name_the_revision_up_to_which_all_is_told():
         {"type": "DELETE", "kv": entry(b"/l/a/gone", revision=9)},
         {"kv": entry(b"/l/strange", b"1", 10)},
     ]
-    told = news({"result": {"header": HEADER, "events": events, "fragment": True}}, LAYOUT)
+    told = parse_watch_response(
+        {"result": {"header": HEADER, "events": events, "fragment": True}}, LAYOUT
+    )
     changes = (Change(("a", "k"), "1", 8), Change(("a", "gone"), None, 9))
-    assert (told.changes, told.revision, told.partial, told.strange) == (changes, 10, True, 1)
-    assert news({"result": {"header": HEADER}}, LAYOUT).revision == 12
-    ended = news({"result": {"header": HEADER, "canceled": True, "compact_revision": "3"}}, LAYOUT)
+    assert (told.changes, told.revision, told.partial, told.unrecognized) == (changes, 10, True, 1)
+    assert parse_watch_response({"result": {"header": HEADER}}, LAYOUT).revision == 12
+    ended = parse_watch_response(
+        {"result": {"header": HEADER, "canceled": True, "compact_revision": "3"}}, LAYOUT
+    )
     assert ended.ended
 
 
@@ -94,7 +107,7 @@ TREES = st.recursive(
 @settings(max_examples=50)
 @given(st.dictionaries(NAMES, TREES, max_size=6))
 def test_any_object_is_read_or_refused(message):
-    for read in (page, news):
+    for read in (page, parse_watch_response):
         try:
             read(message, LAYOUT)
         except ProtocolError as error:

@@ -3,7 +3,7 @@
 from hypothesis import given
 from hypothesis import strategies as st
 
-from laminar.cluster.etcd.messages import Change, News
+from laminar.cluster.etcd.messages import Change, WatchResponse
 from laminar.cluster.etcd.view import EtcdView
 
 CELLS = [("a", "x"), ("a", "y"), ("b", "x")]
@@ -74,7 +74,9 @@ class Watched:
         if not created and not changes and self.position != self.store.revision:
             revision = self.position
         self.view.watched(
-            News(self.store.identity, revision, created, ended, partial, changes, strange=0)
+            WatchResponse(
+                self.store.identity, revision, created, ended, partial, changes, strange=0
+            )
         )
 
 
@@ -165,12 +167,12 @@ def test_a_watch_that_ends_or_begins_too_late_has_everything_read_anew():
     store.change(("a", "x"), "1")
     watched.connect()
     assert watched.view.revision == 2
-    watched.view.watched(News(1, 2, True, False, False, (), 0))
+    watched.view.watched(WatchResponse(1, 2, True, False, False, (), 0))
     assert watched.view.revision == 2
-    watched.view.watched(News(1, 1, True, False, False, (), 0))
+    watched.view.watched(WatchResponse(1, 1, True, False, False, (), 0))
     assert watched.view.revision is None
     watched.connect()
-    watched.view.watched(News(1, 2, False, True, False, (), 0))
+    watched.view.watched(WatchResponse(1, 2, False, True, False, (), 0))
     assert watched.view.revision is None
 
 

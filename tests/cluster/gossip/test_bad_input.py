@@ -18,7 +18,7 @@ from laminar.config import DatagramConfig, GossipConfig
 from laminar.model import NodeId
 from laminar.net.udp import UdpNetwork
 from laminar.security import datagram_seal
-from laminar.security.datagram_seal import LIFE_BYTES, DatagramSealer
+from laminar.security.datagram_seal import SALT_BYTES, DatagramSealer
 from laminar.security.keyring import Keyring, key_id
 from tests.wiring import eventually, limited
 
@@ -39,7 +39,7 @@ class Sender:
         self.heartbeat = 0
 
     def other(self, cluster=CLUSTER, key=KEY, node="p"):
-        life = next(self.lives).to_bytes(LIFE_BYTES, "big")
+        life = next(self.lives).to_bytes(SALT_BYTES, "big")
         return DatagramSealer(cluster, NodeId(node), life, Keyring([key]) if key else None)
 
     def payload(self, node="p"):
@@ -55,7 +55,7 @@ class Sender:
 
     def by_a_holder_of_the_key(self, inside):
         """A datagram with a right seal around whatever is inside."""
-        life = next(self.lives).to_bytes(LIFE_BYTES, "big")
+        life = next(self.lives).to_bytes(SALT_BYTES, "big")
         header = struct.pack("<B4s8s12sQ", 1, self.sealer._cluster_id, key_id(KEY), life, 0)
         cipher, nonce = datagram_seal._cipher(KEY, life, 0)
         return header + cipher.encrypt(nonce, inside, header + CLUSTER.encode())
@@ -187,7 +187,7 @@ class Node:
 
     def __init__(self):
         ring = Keyring([KEY])
-        self.sealer = DatagramSealer(CLUSTER, NodeId("n"), bytes(LIFE_BYTES), ring, DATAGRAMS)
+        self.sealer = DatagramSealer(CLUSTER, NodeId("n"), bytes(SALT_BYTES), ring, DATAGRAMS)
         self.core = GossipCore(
             NodeId("n"),
             "10.0.0.1:1",

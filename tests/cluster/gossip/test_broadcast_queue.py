@@ -22,7 +22,7 @@ def test_what_is_new_is_told_a_few_times_with_a_pause():
 
 def test_news_that_come_fast_wait_for_the_pause():
     queue = BroadcastQueue(1.0)
-    queue.lives("a")
+    queue.queue_heartbeat("a")
     queue.take(100.0)
     queue.changed("b", 0)
     assert queue.due == queue.next_at == 100.0 + 1 / PAUSES
@@ -41,20 +41,20 @@ def test_what_changes_again_is_told_from_where_it_began():
 
 def test_that_a_node_lives_is_told_without_its_changes():
     queue = BroadcastQueue(1.0)
-    queue.lives("a")
+    queue.queue_heartbeat("a")
     assert queue.take(100.0) == ({"a": None}, [])
 
 
 def test_who_lives_is_no_longer_silent():
     queue = BroadcastQueue(1.0)
-    queue.silent("a")
-    queue.silent("b")
-    queue.lives("a")
+    queue.queue_unresponsive("a")
+    queue.queue_unresponsive("b")
+    queue.queue_heartbeat("a")
     assert queue.take(100.0) == ({"a": None}, ["b"])
 
 
 def test_who_does_not_answer_is_told_once():
     queue = BroadcastQueue(1.0)
-    queue.silent("a")
+    queue.queue_unresponsive("a")
     assert queue.take(100.0) == ({}, ["a"])
     assert len(queue) == 0

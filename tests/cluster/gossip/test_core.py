@@ -21,7 +21,7 @@ from laminar.cluster.kv import KEY_LENGTH_MAX, KvEvent
 from laminar.config import DatagramConfig, GossipConfig
 from laminar.errors import ConfigError
 from laminar.model import NodeId
-from laminar.security.datagram_seal import LIFE_BYTES, DatagramSealer
+from laminar.security.datagram_seal import SALT_BYTES, DatagramSealer
 
 NOW = 1000.0
 WALL_NS = 1_700_000_000 * 10**9
@@ -76,7 +76,7 @@ class Node:
 
     def __init__(self, config=None, name="n", incarnation=WALL_NS):
         sealer = DatagramSealer(
-            "test", NodeId(name), name.encode().ljust(LIFE_BYTES), None, DATAGRAMS
+            "test", NodeId(name), name.encode().ljust(SALT_BYTES), None, DATAGRAMS
         )
         self.config = config or GossipConfig(interval_s=1.0)
         self.core = GossipCore(
@@ -369,13 +369,13 @@ def test_only_so_many_of_the_forgotten_are_remembered():
 def test_a_goodbye_is_known_once_there_is_one_and_somebody_tells_it():
     node, peer = Node(), Peer()
     node.hear(peer, peer.say(Kind.ACK, node.core._own.digest))
-    assert not node.core.is_goodbye_known
+    assert not node.core.is_leave_acknowledged
     before = node.core._own.digest
     node.core.leave(node.now)
     node.hear(peer, peer.say(Kind.ACK, before))
-    assert not node.core.is_goodbye_known
+    assert not node.core.is_leave_acknowledged
     node.hear(peer, peer.say(Kind.ACK, node.core._own.digest))
-    assert node.core.is_goodbye_known
+    assert node.core.is_leave_acknowledged
 
 
 # -- lies ---------------------------------------------------------------------------------------

@@ -42,9 +42,9 @@ def test_a_lookup_that_fails_changes_nothing_and_is_tried_again(cache):
 
 
 def test_of_several_addresses_each_comes_first_in_its_turn(cache):
-    cache.heard(NAME, ADDR)
+    cache.record_source(NAME, ADDR)
     assert cache.known(NAME) == (ADDR,)
-    cache.heard(NAME, OTHER)  # DNS has not heard of its move yet
+    cache.record_source(NAME, OTHER)  # DNS has not heard of its move yet
     assert {cache.look_up(NAME, 0.0)[0] for _ in range(2)} == {ADDR, OTHER}
     assert sorted(cache.look_up(NAME, 0.0)) == [ADDR, OTHER]
 

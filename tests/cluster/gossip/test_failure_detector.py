@@ -7,7 +7,7 @@ from laminar.cluster.gossip.failure_detector import PINGS_MAX
 from laminar.cluster.gossip.local_health import LocalHealth
 from laminar.cluster.gossip.member import MemberState
 from laminar.cluster.gossip.messages import Digest, Heartbeats, Hint, Item, Kind
-from laminar.cluster.gossip.pending_pings import IN_VAIN_MIN, REPEATS
+from laminar.cluster.gossip.pending_pings import REPEATS, TIMEOUTS_MIN
 from laminar.config import GossipConfig
 from tests.cluster.gossip.test_core import WALL_NS, Node, Peer, delta_of, join
 
@@ -84,7 +84,7 @@ def test_others_are_told_of_who_does_not_answer():
     told = [(at, hint) for at, out in sent for hint in other.hints([out])]
     assert {hint for _, hint in told} == {Hint("p", WALL_NS, peer.heartbeat)}
     asked = [at for at, out in sent if peer.to_me([out], Kind.SYN)]
-    assert told[0][0] == pytest.approx(asked[0] + IN_VAIN_MIN / REPEATS)
+    assert told[0][0] == pytest.approx(asked[0] + TIMEOUTS_MIN / REPEATS)
     assert node.state("q") is MemberState.ALIVE
 
 
@@ -407,9 +407,9 @@ def test_who_leaves_is_in_a_hurry():
     assert len([1 for _, out in sent if peer.to_me([out], Kind.SYN)]) >= LEAVING_ROUNDS - 2
     first = peer.to_me([sent[0][1]])[0]
     assert first.deltas or first.digests[0].max_version == 2
-    assert not node.core.is_goodbye_known
+    assert not node.core.is_leave_acknowledged
     node.hear(peer, peer.say(Kind.SYN_ACK, node.core._own.digest))
-    assert node.core.is_goodbye_known
+    assert node.core.is_leave_acknowledged
 
 
 def test_a_digest_of_a_dead_node_is_not_passed_on():
@@ -488,7 +488,7 @@ def test_a_node_whose_every_tick_is_late_becomes_patient():
             node.now = node.core.due + late_s
             node.core.on_tick(node.now, node.rng)
             assert node.now < began + 500
-        took.append(node.core.health.listened(node.now) - began)
+        took.append(node.core.health.uptime(node.now) - began)
         assert node.core.statistics().health_score == (LocalHealth.SCORE_MAX if late_s else 0)
     assert took[1] > 3 * took[0]
 

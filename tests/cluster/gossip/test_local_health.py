@@ -9,11 +9,11 @@ from laminar.cluster.gossip.local_health import LocalHealth
 def test_lateness_stops_the_clock_of_silences():
     health = LocalHealth(0.0, 1.0)
     health.tick(1.0, 2.0)
-    assert health.listened(1.5) == 1.5
+    assert health.uptime(1.5) == 1.5
     health.tick(101.0, 102.0)
     assert health.latest_s == 99.0
-    assert health.listened(101.0) == 2.5
-    assert health.listened(101.5) == 3.0
+    assert health.uptime(101.0) == 2.5
+    assert health.uptime(101.5) == 3.0
     assert health.at(3.0) == 101.5
     assert health.stretch == 2.0
     health.tick(102.0, 103.0)
@@ -22,7 +22,7 @@ def test_lateness_stops_the_clock_of_silences():
 
 def test_while_no_tick_comes_the_clock_rests():
     health = LocalHealth(0.0, 1.0)
-    assert health.listened(50.0) == 1.5
+    assert health.uptime(50.0) == 1.5
 
 
 @given(st.lists(st.floats(0.0, 10.0), max_size=50))
@@ -31,8 +31,8 @@ def test_the_clock_never_goes_back_and_never_overtakes(pauses):
     for pause in pauses:
         now += pause
         for heard in (
-            health.listened(now),
-            (health.tick(now, now + 1.0), health.listened(now))[1],
+            health.uptime(now),
+            (health.tick(now, now + 1.0), health.uptime(now))[1],
         ):
             assert before - 1e-9 <= heard <= now + 1e-9
             before = heard

@@ -30,7 +30,7 @@ def partners_of(names=NAMES, own=OWN, fanout=3):
     view.write(ADDR_KEY, addr_of(own), 0.0, None)
     for name in names:
         if name != own:
-            other = view.meet(Digest(name, 1, 0, 0, 0), 0.0, 0.0, rng)
+            other = view.merge_digest(Digest(name, 1, 0, 0, 0), 0.0, 0.0, rng)
             other.keys.set(ADDR_KEY, addr_of(name), 0.0)
             view.become(other, MemberState.ALIVE, 0.0)
     return PeerSelection(config, view), view

@@ -5,9 +5,9 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from laminar.cluster.gossip.pending_pings import (
-    IN_VAIN_MAX,
-    IN_VAIN_MIN,
     REPEATS,
+    TIMEOUTS_MAX,
+    TIMEOUTS_MIN,
     WEIGHT,
     PendingPings,
 )
@@ -22,10 +22,10 @@ def test_a_ping_is_repeated_until_it_is_answered():
     assert pings.take_due(10.1) == []
     ((node, ping),) = pings.take_due(pings.due)
     assert node == "a"
-    assert not pings.in_vain(ping)
+    assert not pings.has_failed(ping)
     pings.again(ping, 10.25, LATE, 1.0)
     assert pings.due == 10.5
-    assert pings.in_vain(ping)
+    assert pings.has_failed(ping)
     assert ping.since == 10.0
     pings.answered("a")
     assert "a" not in pings
@@ -36,13 +36,13 @@ def test_asking_twice_does_not_begin_anew():
     pings = PendingPings(1.0)
     pings.asked("a", 10.0, 1.0)
     pings.asked("a", 10.2, 1.0)
-    assert pings.ask_now("a", 10.2).since == 10.0
+    assert pings.schedule_now("a", 10.2).since == 10.0
     assert pings.due == 10.25
 
 
 def test_the_last_ping_ends_with_the_patience():
     pings = PendingPings(1.0)
-    ping = pings.ask_now("a", 10.0)
+    ping = pings.schedule_now("a", 10.0)
     assert pings.take_due(10.0) == [("a", ping)]
     pings.again(ping, 10.0, 10.1, 1.0)
     assert pings.due == 10.1
@@ -58,24 +58,24 @@ def test_who_is_slow_itself_waits_longer():
 
 def test_only_pings_that_were_asked_count():
     pings = PendingPings(1.0)
-    pings.ask_now("a", 10.0)
+    pings.schedule_now("a", 10.0)
     pings.asked("b", 10.0, 1.0)
     pings.take_due(20.0)
-    assert pings.in_vain_total == 1
+    assert pings.timeouts_total == 1
 
 
 @given(st.floats(0.0, 0.9))
 def test_where_much_is_lost_more_have_to_be_in_vain(loss):
     pings = PendingPings(1.0)
     for number in range(400):
-        ping = pings.ask_now("a", 0.0)
+        ping = pings.schedule_now("a", 0.0)
         ping.asked = 1 + sum(1 for step in range(8) if (number * 8 + step) % 100 < loss * 100)
         pings.answered("a")
-    ping = pings.ask_now("b", 0.0)
-    ping.asked = IN_VAIN_MIN
-    assert pings.in_vain(ping) is (pings.extra_intervals == 0)
-    ping.asked = IN_VAIN_MAX
-    assert pings.in_vain(ping)
+    ping = pings.schedule_now("b", 0.0)
+    ping.asked = TIMEOUTS_MIN
+    assert pings.has_failed(ping) is (pings.extra_intervals == 0)
+    ping.asked = TIMEOUTS_MAX
+    assert pings.has_failed(ping)
     if loss > 0.3:
         assert pings.extra_intervals > 0
 
@@ -83,17 +83,17 @@ def test_where_much_is_lost_more_have_to_be_in_vain(loss):
 def test_what_is_asked_in_vain_of_the_dead_does_not_count_as_lost():
     pings = PendingPings(1.0)
     for _ in range(100):
-        pings.ask_now("a", 0.0).asked = 20
+        pings.schedule_now("a", 0.0).asked = 20
         pings.drop("a")
     assert pings.extra_intervals == 0
 
 
 def test_loss_is_forgotten():
     pings = PendingPings(1.0)
-    pings.ask_now("a", 0.0).asked = 50
+    pings.schedule_now("a", 0.0).asked = 50
     pings.answered("a")
-    assert pings.extra_intervals == pytest.approx((IN_VAIN_MAX - IN_VAIN_MIN) / REPEATS)
+    assert pings.extra_intervals == pytest.approx((TIMEOUTS_MAX - TIMEOUTS_MIN) / REPEATS)
     for _ in range(int(5 / WEIGHT)):
-        pings.ask_now("a", 0.0).asked = 1
+        pings.schedule_now("a", 0.0).asked = 1
         pings.answered("a")
     assert pings.extra_intervals == 0

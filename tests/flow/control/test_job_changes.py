@@ -44,7 +44,7 @@ class Runs:
             id=self.checkpoint,
             epoch=1,
             coordinator="",
-            life="",
+            incarnation="",
             nodes=(),
             vnodes=1,
             positions=positions or {},

@@ -7,7 +7,7 @@ import pytest
 from laminar.io.memory_budget import MIB
 from laminar.io.write.long_values import exceeds
 from laminar.io.write.part_files import part_files
-from laminar.io.write.writers import Encoding, Room, open_partition
+from laminar.io.write.writers import Encoding, WriterBudget, open_partition
 
 
 @pytest.mark.parametrize("seed", range(6))
@@ -16,7 +16,10 @@ def test_open_files_retain_no_more_than_their_budget(tmp_path, seed, nested):
     rng, budget = random.Random(seed), 16 * MIB
     kind = pa.list_(pa.binary()) if nested else pa.binary()
     schema = pa.schema([("k", pa.int64()), ("v", kind)])
-    room, encoding = Room(MIB, 64 * MIB, budget), Encoding(schema, schema, "parquet", "snappy", ())
+    room, encoding = (
+        WriterBudget(MIB, 64 * MIB, budget),
+        Encoding(schema, schema, "parquet", "snappy", ()),
+    )
     files = [open_partition(part_files(tmp_path).create(name), encoding, room) for name in "abcd"]
     before, written = pa.total_allocated_bytes(), {file: [] for file in files}
     for file in rng.choices(files, k=6):

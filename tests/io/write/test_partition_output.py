@@ -10,7 +10,7 @@ from laminar.io.output_options import OutputOptions
 from laminar.io.schema import without
 from laminar.io.write.part_files import FolderFiles
 from laminar.io.write.partition_output import PartitionOutput
-from laminar.io.write.writers import Encoding, Room
+from laminar.io.write.writers import Encoding, WriterBudget
 
 ROWS = 12_000
 PARTS = 6
@@ -35,7 +35,7 @@ def written(folder, rows, options, *, last=True, room_bytes=1 << 20, output_form
     kept = without(rows.schema, options.partition_by)
     encoding = Encoding(kept, kept, output_format, "none", order=options.order)
     output = PartitionOutput(
-        FolderFiles(folder), NAME, encoding, Room(1 << 20, room_bytes), options
+        FolderFiles(folder), NAME, encoding, WriterBudget(1 << 20, room_bytes), options
     )
     step = ROWS // PARTS
     for start in range(0, ROWS, step):
@@ -107,6 +107,6 @@ def test_a_partition_without_rows(rows, tmp_path):
     ):
         encoding = Encoding(rows.schema, rows.schema, "parquet", "none")
         output = PartitionOutput(
-            FolderFiles(tmp_path), NAME, encoding, Room(1 << 20, 1 << 20), options
+            FolderFiles(tmp_path), NAME, encoding, WriterBudget(1 << 20, 1 << 20), options
         )
         assert [file.name for file in output.close()] == names

@@ -10,13 +10,13 @@ from laminar.io.write.part_files import FolderFile, part_files
 from laminar.io.write.writers import (
     FOOTER_BYTES_PER_COLUMN,
     Encoding,
-    Room,
+    WriterBudget,
     check_writable,
     dictionary_columns,
     open_partition,
 )
 
-ROOM = Room(footers_bytes=1 << 20, row_group_bytes=1 << 20)
+ROOM = WriterBudget(footers_bytes=1 << 20, row_group_bytes=1 << 20)
 
 FIELDS = {
     "string_view": pa.field("c", pa.string_view()),
@@ -80,7 +80,7 @@ def test_text_held_as_dictionaries_comes_back_as_text(tmp_path):
     physical = physical_schema(logical, ["s", "t"])
     encoding = Encoding(logical, physical, "parquet", "snappy")
     file = open_partition(
-        part_files(tmp_path).create("part"), encoding, Room(1 << 20, row_group_bytes=1)
+        part_files(tmp_path).create("part"), encoding, WriterBudget(1 << 20, row_group_bytes=1)
     )
     for values in (["a", None, "b"], ["c", "a", "c"]):
         text = pa.array(values)
@@ -208,7 +208,7 @@ def test_a_path_that_cannot_be_written_is_named(output_format, tmp_path):
 def test_small_row_groups_and_too_many_are_spilled(tmp_path, sizes, footers, group_bytes, last):
     """All rows come out in order, and what writers remember has its limit."""
     schema = pa.schema([("x", pa.int64()), ("s", pa.dictionary(pa.int32(), pa.string()))])
-    room = Room(footers_bytes=footers, row_group_bytes=group_bytes)
+    room = WriterBudget(footers_bytes=footers, row_group_bytes=group_bytes)
     encoding = Encoding(schema, schema, "parquet", "snappy", ("s",))
     file = open_partition(part_files(tmp_path).create("part"), encoding, room, tmp_path)
     start = 0

@@ -4,13 +4,15 @@ from pathlib import Path
 import pytest
 
 from laminar.repartition.coordinator.activity import run_activity
-from laminar.repartition.protocol import Progress, packed
+from laminar.repartition.protocol import WorkerProgress, packed
 from laminar.repartition.spec import JobSpec
 from laminar.repartition.summary import Snapshot
 
 SPEC = JobSpec(inputs=("a", "b"), by=("id",), out=Path("out"), partitions=4, workers=3)
-ONE = Progress("reading", 600, 7_000, 9, 200, 50, 60, 70, packed({0: 5, 3: 1}), packed({1: 2.5}))
-TWO = Progress("writing", 0, 0, 0, 0, 7, 0, 0, packed({1: 8, 3: 2}), packed({0: 0.5}))
+ONE = WorkerProgress(
+    "reading", 600, 7_000, 9, 200, 50, 60, 70, packed({0: 5, 3: 1}), packed({1: 2.5})
+)
+TWO = WorkerProgress("writing", 0, 0, 0, 0, 7, 0, 0, packed({1: 8, 3: 2}), packed({0: 0.5}))
 NOW = Snapshot(
     "shuffling", 10.0, 1000, 20_000, 2, (ONE, TWO, None), (7, 8, 9), (0.0, 6.0, 0.0), losses=("x",)
 )

@@ -14,7 +14,7 @@ from laminar.hosting.network import WorkerNetwork
 from laminar.io.memory_budget import divide
 from laminar.repartition.protocol import (
     Failure,
-    Membership,
+    Identity,
     PlanRequest,
     Ready,
     decode,
@@ -47,7 +47,7 @@ def end_of_worker(error):
         env=environment(),
     ) as process:
         # Its standard input stays open: a thread of the worker is reading it when it ends.
-        process.stdin.write(NETWORK.encode() + encode(Membership()) + encode(REQUEST))
+        process.stdin.write(NETWORK.encode() + encode(Identity()) + encode(REQUEST))
         process.stdin.flush()
         said = [decode(line) for line in process.stdout]
         last_words = process.stderr.read().decode()

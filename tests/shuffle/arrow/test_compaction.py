@@ -10,8 +10,8 @@ from laminar.partition.gather import no_rows
 from laminar.shuffle.arrow.compaction import (
     PINNED_TIMES_MAX,
     SLACK_BYTES,
-    dragging_columns,
-    may_drag,
+    columns_to_trim,
+    may_need_trimming,
     trim,
     unpin,
 )
@@ -107,9 +107,12 @@ def test_a_dictionary_is_shared():
 
 
 def test_types_are_looked_at_only_where_they_may_drag():
-    assert [kind for kind in FLAT if may_drag(kind)] == [pa.string_view(), pa.binary_view()]
+    assert [kind for kind in FLAT if may_need_trimming(kind)] == [
+        pa.string_view(),
+        pa.binary_view(),
+    ]
     schema = pa.schema([("a", pa.string()), ("b", pa.string_view()), ("c", pa.list_(pa.int8()))])
-    assert dragging_columns(schema) == [1, 2]
+    assert columns_to_trim(schema) == [1, 2]
 
 
 @given(TYPES | st.sampled_from(EXTENSIONS) | st.sampled_from(FLAT))

@@ -249,7 +249,7 @@ class TestResume:
         channel = receiver.session.channels["x"]
         assert receiver.connect().channels["x"][1] == 0
         receiver.boxes["x"].take()
-        receiver.session.owe_credit(channel)
+        receiver.session.schedule_credit(channel)
         assert receiver.credits() == {}
         receiver(open_(4))
         assert receiver.credits() == {4: 1}
@@ -260,7 +260,7 @@ class TestResume:
         receiver(open_(), watermark(1))
         receiver.connect()
         receiver.boxes["x"].take()
-        receiver.session.owe_credit(receiver.session.channels["x"])
+        receiver.session.schedule_credit(receiver.session.channels["x"])
         assert receiver.session.take() == []
         assert not receiver.session.has_work
 

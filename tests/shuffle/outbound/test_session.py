@@ -792,7 +792,7 @@ class TestGoodbye:
         frames = taken(out)
         assert kinds(frames) == [Kind.OPEN, Kind.DATA, Kind.PING, Kind.CLOSE]
         assert control.decode_close(frames[-1].body) == Close("done")
-        assert out.said_goodbye
+        assert out.close_sent
         assert taken(out) == []
         assert not out.has_work
 
@@ -801,7 +801,7 @@ class TestGoodbye:
         out.request_close("done")
         taken(out)
         connect(out)
-        assert not out.said_goodbye
+        assert not out.close_sent
         assert kinds(taken(out)) == [Kind.CLOSE]
 
 

@@ -11,7 +11,7 @@ from typing import Any, Final, NamedTuple
 import pyarrow as pa
 import pyarrow.compute as pc
 
-from laminar.io.location import is_uri, shown
+from laminar.io.location import display_name, is_uri
 from laminar.io.read.text.csv_types import ANY_NUMBER, DATE_ORDERS, Types, fitting
 
 SAMPLE_ROWS: Final = 1_000
@@ -54,7 +54,7 @@ def options_for(
         if (option := _option_for(name, text, kinds))
     ]
     starts = list(islice(lines, max((row + 1 for _, _, _, row in found), default=0)))
-    file = shown(file) if is_uri(file) else file
+    file = display_name(file) if is_uri(file) else file
     return {
         name: Hint(option, f"{file}: line {starts[row]:,} has {text[row].as_py()[:40]!r}")
         for name, option, text, row in found

@@ -173,8 +173,8 @@ class ColumnTypes:
                 plain = pc.replace_substring_regex(plain, *OTHER_FORMS[kind])
             return _respelled(plain, kind).cast(kind)
         except pa.ArrowInvalid as error:
-            said = _WITH_POINT.sub(lambda it: it[0].translate(_AS_IN_THE_FILE), str(error))
-            raise pa.ArrowInvalid(f"cannot convert column {name!r} to {kind}: {said}") from error
+            message = _WITH_POINT.sub(lambda it: it[0].translate(_AS_IN_THE_FILE), str(error))
+            raise pa.ArrowInvalid(f"cannot convert column {name!r} to {kind}: {message}") from error
 
     def _plain(self, text: Any) -> Any:
         """Normalise a column according to the options: empty fields, dates and number formats."""

@@ -39,7 +39,7 @@ def paths_of(schema: pa.Schema) -> set[FieldPath]:
     return {path for path, _ in walk(schema)}
 
 
-def census(text: bytes) -> tuple[set[FieldPath], int]:
+def count_fields(text: bytes) -> tuple[set[FieldPath], int]:
     """The fields of the objects in ``text``, and the most that one of them has."""
     paths: set[FieldPath] = set()
 

@@ -169,7 +169,7 @@ class JsonReader:
 
     def _check_fields(self, text: bytes, known: Collection[FieldPath]) -> None:
         if self._file.rules.current:
-            paths, widest = json_fields.census(text)
+            paths, widest = json_fields.count_fields(text)
             self._widest = max(self._widest, widest)
             json_fields.check(paths.union(known), self._widest)
 

@@ -63,10 +63,10 @@ class RowFilter:
         try:
             self._bound = self._bind()
         except SqlError as error:
-            if not self._suits_polars():
+            if not self._polars_supports():
                 raise ConfigError(f"{_option(where)}: {error}") from error
             self.notes = (f"--where is evaluated by polars, without skipping row groups: {error}",)
-        self._legacy = legacy and self._suits_polars()
+        self._legacy = legacy and self._polars_supports()
 
     def __call__(self, batch: pa.RecordBatch, name: str = "the input") -> pa.RecordBatch:
         """The matching rows, in order.
@@ -119,7 +119,7 @@ class RowFilter:
             return False
         return bool(node["right"].get("literal", {}).get("kind") == "STRING")
 
-    def _suits_polars(self) -> bool:
+    def _polars_supports(self) -> bool:
         if not polars_columns(self._where):
             return False
         try:

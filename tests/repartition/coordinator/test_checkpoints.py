@@ -6,10 +6,10 @@ import pytest
 
 from laminar.io.read.plan import Layout, Plan
 from laminar.io.target import File
-from laminar.repartition.coordinator.saves import SHARE, Saves, next_save_s
+from laminar.repartition.coordinator.checkpoints import SHARE, ResumeCheckpoints, next_checkpoint_s
 from laminar.repartition.manifest import Manifest
 from laminar.repartition.protocol import PlanRequest
-from laminar.repartition.scheduler import Received, Save, Scheduler
+from laminar.repartition.scheduler import Received, Scheduler, TakeCheckpoint
 from laminar.repartition.spec import JobSpec
 
 
@@ -17,7 +17,7 @@ def test_files_get_larger_the_longer_a_run_takes():
     times, now_s = [], 120.0
     while now_s < 10 * 3600:
         times.append(now_s)
-        now_s = next_save_s(now_s, 120.0)
+        now_s = next_checkpoint_s(now_s, 120.0)
     gaps = [later - earlier for earlier, later in pairwise(times)]
     assert gaps == sorted(gaps)
     assert gaps[0] == 120.0
@@ -38,12 +38,12 @@ async def test_a_manifest_is_written_when_it_is_time_and_all_have_saved(tmp_path
     scheduler = Scheduler(2, 1)
     scheduler.begin()
     manifests = []
-    saves = Saves(PlanRequest(spec), time.perf_counter(), manifests.append)
-    assert await saves.next(plan, scheduler, files) == ([(0, Save())] if saved else [])
+    saves = ResumeCheckpoints(PlanRequest(spec), time.perf_counter(), manifests.append)
+    assert await saves.next(plan, scheduler, files) == ([(0, TakeCheckpoint())] if saved else [])
     assert await saves.next(plan, scheduler, files) == []
     assert manifests == []
-    scheduler.saving(0, [(0, {0: 7})])
-    scheduler.saved(0)
+    scheduler.checkpoint_started(0, [(0, {0: 7})])
+    scheduler.checkpoint_completed(0)
     assert await saves.next(plan, scheduler, files) == []
     assert len(manifests) == saved
     assert saves.rows == (7 if saved else 0)

@@ -1,4 +1,4 @@
-"""Resume checkpoints (saves): the workers of a long run periodically finish their files.
+"""Resume checkpoints: the workers of a long run periodically finish their files.
 
 Invariant: a manifest lists only durable files, and accounts for every row in them.
 """
@@ -21,17 +21,17 @@ from laminar.repartition.protocol import PlanRequest
 from laminar.repartition.scheduler import Order, Scheduler
 
 SHARE: Final = 1 / 16
-"""Minimum interval between saves, as a fraction of the elapsed time. Files grow as a run gets
+"""Minimum interval between checkpoints, as a fraction of the elapsed time. Files grow as a run gets
 longer, and a failure loses at most about this fraction of the work."""
 
 
-def next_save_s(now_s: float, every_s: float) -> float:
-    """The time of the save after one at ``now_s``, both in seconds since the run started."""
+def next_checkpoint_s(now_s: float, every_s: float) -> float:
+    """The time of the checkpoint after one at ``now_s``, both in seconds since the run started."""
     return now_s + max(every_s, now_s * SHARE)
 
 
-class Saves:
-    """Schedules the saves of a run.
+class ResumeCheckpoints:
+    """Schedules the resume checkpoints of a run.
 
     ``started`` is its start time by ``time.perf_counter``; ``save`` stores a manifest.
     """
@@ -42,22 +42,22 @@ class Saves:
         self._request = request
         self._save = save
         self._started = started
-        self._due_s = request.spec.save_every_s if request.spec.has_saves else math.inf
-        self._under_way = False
+        self._due_s = request.spec.save_every_s if request.spec.has_checkpoints else math.inf
+        self._in_progress = False
 
     async def next(
         self, plan: Plan, scheduler: Scheduler, files: Mapping[str, File]
     ) -> list[Order]:
-        """Return save orders when a save is due; write the manifest once all workers have saved.
+        """Start a checkpoint if one is due; write the manifest once all workers have completed it.
 
         Raises :class:`~laminar.errors.OutputError` if the manifest cannot be written.
         """
         now_s = time.perf_counter() - self._started
         if self._due_s <= now_s:
-            self._due_s, self._under_way = math.inf, True
-            return scheduler.save()
-        if self._under_way and scheduler.all_saved:
-            self._under_way = False
+            self._due_s, self._in_progress = math.inf, True
+            return scheduler.start_checkpoint()
+        if self._in_progress and scheduler.checkpoint_complete:
+            self._in_progress = False
             if files:
                 request = replace(self._request, files=tuple(files.values()))
                 manifest = Manifest.of(request, plan, scheduler.in_files, scheduler.rows)
@@ -68,5 +68,5 @@ class Saves:
                     self.rows = before
                     raise
             now_s = time.perf_counter() - self._started
-            self._due_s = next_save_s(now_s, self._request.spec.save_every_s)
+            self._due_s = next_checkpoint_s(now_s, self._request.spec.save_every_s)
         return []
