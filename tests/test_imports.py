@@ -1,7 +1,10 @@
-"""What must not be imported: each would cost every process half a second or more."""
+"""The import graph has no cycle, and no process pays for a library that it does not use."""
 
 import subprocess
 import sys
+from graphlib import TopologicalSorter
+
+import grimp
 
 PARTITION_A_BATCH = """
 import sys
@@ -14,6 +17,13 @@ batch = pa.RecordBatch.from_arrays([keys, nulls], names=["key", "text"])
 parts = HashPartitioner(["key"], ["a", "b"], vnodes=16).split(batch)
 print(sum(part.num_rows for _, part in parts), "pandas" in sys.modules, "polars" in sys.modules)
 """
+
+
+def test_modules_have_no_import_cycle() -> None:
+    """Imports inside functions and for type checking count, too."""
+    graph = grimp.build_graph("laminar", cache_dir=None)
+    imports = {name: graph.find_modules_directly_imported_by(name) for name in graph.modules}
+    assert len(list(TopologicalSorter(imports).static_order())) > 600
 
 
 def test_partitioning_integers_imports_neither_pandas_nor_polars() -> None:

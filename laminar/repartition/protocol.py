@@ -63,6 +63,7 @@ from laminar.io.memory_budget import OUT_OF_MEMORY
 from laminar.io.read.plan import Division, Layout, Plan, Rules, Split, pack
 from laminar.io.target import File
 from laminar.partition.hash_names import HashName
+from laminar.repartition.map_sql.plan import QueryPlan
 from laminar.repartition.scheduler import (
     Counts,
     Finish,
@@ -136,18 +137,6 @@ class InputPlan:
     """If not, it is broadcast or already partitioned, and each worker reads what it needs."""
     select: tuple[str, ...] | None = None
     """The columns that a query needs, if they are fewer than the user selected."""
-
-
-@dataclass(frozen=True, slots=True)
-class QueryPlan:
-    """How workers run the query of ``laminar map``."""
-
-    time_zone: str = "UTC"
-    schema: str = ""
-    """The packed schema of the result; empty if it is known only once the query has run."""
-    origins: tuple[tuple[str, int] | None, ...] = ()
-    """For each result column that keeps its type: its input, and its position there."""
-    warnings: tuple[str, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)

@@ -6,17 +6,40 @@ import zlib
 from collections import deque
 from collections.abc import Sequence
 from math import inf
-from typing import TYPE_CHECKING
+from random import Random
+from typing import Protocol
 
 import anyio
 from anyio.lowlevel import checkpoint
 
 from laminar.errors import StreamBrokenError, StreamClosedError
 from laminar.net.stream import SendBuffer
+from laminar.testing.faults import Fault, Faults
 from laminar.testing.pipe import Pipe
+from laminar.testing.trace import TraceValue
 
-if TYPE_CHECKING:
-    from laminar.testing.network import SimulatedHost
+
+class _Network(Protocol):
+    """What a connection needs of :class:`~laminar.testing.network.SimulatedNetwork`."""
+
+    rng: Random
+    faults: Faults
+
+    def note(self, fault: Fault) -> None: ...
+    def trace(self, *what: TraceValue) -> None: ...
+    def unbind(self, addr: str) -> None: ...
+    def forget(self, stream: SimulatedStream) -> None: ...
+
+
+class _Host(Protocol):
+    """What a connection needs of :class:`~laminar.testing.network.SimulatedHost`."""
+
+    name: str
+    paused: bool
+
+    @property
+    def network(self) -> _Network: ...
+    def standing_still(self, *, busy: bool) -> bool: ...
 
 
 class SimulatedStream:
@@ -26,7 +49,7 @@ class SimulatedStream:
     :meth:`SimulatedListener.accept`.
     """
 
-    def __init__(self, name: str, host: SimulatedHost, outgoing: Pipe, incoming: Pipe) -> None:
+    def __init__(self, name: str, host: _Host, outgoing: Pipe, incoming: Pipe) -> None:
         self.name = name
         """The connection number and this end's host, for the trace."""
         self.host = host
@@ -188,7 +211,7 @@ async def _wait(event: anyio.Event, deadline: float) -> None:
 class SimulatedListener:
     """Accepts the connections of one address: a :class:`~laminar.net.stream.Listener`."""
 
-    def __init__(self, host: SimulatedHost, addr: str) -> None:
+    def __init__(self, host: _Host, addr: str) -> None:
         self._host = host
         self._addr = addr
         self._backlog: deque[SimulatedStream] = deque()

@@ -20,7 +20,7 @@ from laminar.io.read.discovery import find_sources
 from laminar.io.read.sources import locate
 from laminar.repartition.coordinator.job import run_job
 from laminar.repartition.spec import JobSpec
-from laminar.storage.cloud.bucket import open_bucket
+from laminar.storage.cloud.buckets import open_bucket
 from laminar.storage.opening import open_store
 from tests.repartition.stopping import stop_at_the_first_save
 from tests.repartition.test_recovery import Killer

@@ -23,7 +23,8 @@ from laminar.io.commit.replacement import Removal
 from laminar.io.location import display_name
 from laminar.io.naming import MANIFEST, SUCCESS, UNFINISHED, is_part, partition_of
 from laminar.io.target import File, upload_of
-from laminar.storage.cloud.bucket import Bucket, open_bucket
+from laminar.storage.cloud.bucket import Bucket
+from laminar.storage.cloud.buckets import open_bucket
 
 T = TypeVar("T")
 

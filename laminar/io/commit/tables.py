@@ -24,7 +24,7 @@ from laminar.io.library_errors import library_reason
 from laminar.io.naming import IN_A_TABLE
 from laminar.io.output_options import ICEBERG, OutputOptions
 from laminar.io.target import File, Target
-from laminar.storage.cloud.bucket import open_bucket
+from laminar.storage.cloud.buckets import open_bucket
 
 if TYPE_CHECKING:
     import pyarrow as pa

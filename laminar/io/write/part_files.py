@@ -20,7 +20,8 @@ from laminar.errors import OutputError, ResumeError, StoreError
 from laminar.io.location import display_name
 from laminar.io.read.sources import fingerprint, reason
 from laminar.io.target import RESTART_REMEDY, File, receipt_of, upload_of
-from laminar.storage.cloud.bucket import Bucket, Upload, open_bucket, part_sizes
+from laminar.storage.cloud.bucket import Bucket, Upload, part_sizes
+from laminar.storage.cloud.buckets import open_bucket
 
 T = TypeVar("T")
 

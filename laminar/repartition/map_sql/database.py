@@ -15,7 +15,7 @@ from laminar.io.read.where.sql import identifier, literal
 from laminar.io.schema import conform, unpack_schema
 from laminar.partition.gather import no_rows
 from laminar.repartition.map_sql.column_types import readable, restored
-from laminar.repartition.protocol import QueryPlan
+from laminar.repartition.map_sql.plan import QueryPlan
 from laminar.shuffle.arrow.codec import empty_batch, size_of
 
 BATCH_ROWS: Final = 16_384

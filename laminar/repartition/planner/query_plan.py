@@ -20,11 +20,11 @@ from laminar.repartition.function import Query, user_code
 from laminar.repartition.map_sql.column_types import restored
 from laminar.repartition.map_sql.crossings import Inspection
 from laminar.repartition.map_sql.database import Database
+from laminar.repartition.map_sql.plan import QueryPlan
 from laminar.repartition.map_sql.relations import Column, Origin, positional
 from laminar.repartition.map_sql.syntax import Parser
 from laminar.repartition.map_sql.used_columns import used_columns
 from laminar.repartition.planner.result_layout import check_result_types, result_layout
-from laminar.repartition.protocol import QueryPlan
 from laminar.repartition.spec import JobSpec
 from laminar.shuffle.arrow.codec import empty_batch
 

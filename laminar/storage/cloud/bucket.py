@@ -14,15 +14,12 @@ from itertools import count, repeat
 from typing import IO, Final, Protocol
 from urllib.parse import urlsplit
 
-from laminar.errors import ConfigError
-from laminar.redaction import with_escaped_password
 from laminar.storage.cloud.aws_settings import ENDPOINT, aws_settings
-from laminar.storage.cloud.azure_account import SCHEMES as AZURE_SCHEMES
 
 PART_BYTES: Final = 8 << 20
 """Services require at least 5 MiB for every part but the last, and allow at most 10,000 parts."""
 
-PARTS_ALIKE: Final = 1_000
+PARTS_PER_SIZE: Final = 1_000
 """The part size grows after each run of this many parts, which allows objects of 430 GiB."""
 
 
@@ -35,7 +32,7 @@ def part_sizes(uri: str) -> Iterator[int]:
     host = urlsplit(aws_settings(uri).get(ENDPOINT, "")).hostname or ""
     if host.endswith(".r2.cloudflarestorage.com"):
         return repeat(R2_PART_BYTES)
-    return (PART_BYTES * (1 + number // PARTS_ALIKE) for number in count(1))
+    return (PART_BYTES * (1 + number // PARTS_PER_SIZE) for number in count(1))
 
 
 @dataclass(frozen=True, slots=True)
@@ -82,32 +79,3 @@ class Bucket(Protocol):
 
     def uploads(self) -> Iterator[Upload]:
         """List the uploads that were neither completed nor aborted."""
-
-
-def open_bucket(uri: str, *, known: bool = False) -> Bucket:
-    """Open the bucket of an ``s3://bucket/prefix``, ``gs://`` or ``az://`` URI.
-
-    Checks that the bucket exists, unless ``known`` is set. Raises
-    :class:`~laminar.errors.ConfigError` for another scheme or a missing package, and
-    :class:`~laminar.errors.StoreError`, within seconds, if the bucket is missing or inaccessible.
-    """
-    uri, scheme = with_escaped_password(uri), uri.partition("://")[0].lower()
-    extra = "azure" if scheme in AZURE_SCHEMES else "objects"
-    try:
-        if scheme in ("s3", "s3a"):
-            from laminar.storage.cloud.s3_bucket import S3Bucket
-
-            return S3Bucket(uri, known=known)
-        if scheme in ("gs", "gcs"):
-            from laminar.storage.cloud.gcs_bucket import GcsBucket
-
-            return GcsBucket(uri, known=known)
-        if scheme in AZURE_SCHEMES:
-            from laminar.storage.cloud.azure_bucket import AzureBucket
-
-            return AzureBucket(uri, known=known)
-    except ImportError as error:
-        raise ConfigError(
-            f"{uri} requires {error.name}: pip install 'laminar-fabric[{extra}]'"
-        ) from error
-    raise ConfigError(f"{uri}: unsupported URI scheme for output")

@@ -6,7 +6,7 @@ import pytest
 
 from laminar.errors import ConfigError, StoreError
 from laminar.storage.cloud.azure_account import azure_place
-from laminar.storage.cloud.bucket import open_bucket
+from laminar.storage.cloud.buckets import open_bucket
 from tests.storage import azurite
 
 

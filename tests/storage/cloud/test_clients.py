@@ -9,7 +9,7 @@ import pytest
 
 from laminar.errors import StoreError
 from laminar.storage.cloud.azure_account import arrow_options, azure_place
-from laminar.storage.cloud.bucket import open_bucket
+from laminar.storage.cloud.buckets import open_bucket
 from laminar.storage.cloud.clients import delta_options, iceberg_properties, open_obstore
 from laminar.storage.cloud.object_store import ObjectStore
 from tests.storage import azurite

@@ -13,7 +13,7 @@ from laminar.io.output_options import OutputOptions
 from laminar.storage.cloud import clients
 from laminar.storage.cloud.aws_session import new_session
 from laminar.storage.cloud.aws_settings import ENDPOINT, aws_settings
-from laminar.storage.cloud.bucket import open_bucket
+from laminar.storage.cloud.buckets import open_bucket
 from tests.iceberg_catalog import catalog
 from tests.storage.aws_profiles import only_profile
 

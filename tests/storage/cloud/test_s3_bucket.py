@@ -9,7 +9,8 @@ import google.oauth2.credentials
 import pytest
 
 from laminar.errors import ConfigError, StoreError
-from laminar.storage.cloud.bucket import PART_BYTES, Upload, open_bucket, part_sizes
+from laminar.storage.cloud.bucket import PART_BYTES, Upload, part_sizes
+from laminar.storage.cloud.buckets import open_bucket
 from tests.storage import moto_server
 
 pytestmark = moto_server.missing
