@@ -16,13 +16,15 @@ from urllib.parse import quote, unquote
 from confluent_kafka import Consumer, KafkaError, KafkaException, Producer
 from confluent_kafka.admin import AdminClient
 
+from laminar.backoff import backoff_s
 from laminar.errors import ConfigError, JobError
 
 _log = logging.getLogger(__name__)
 
 REQUEST_TIMEOUT_S: Final = 20.0
 WARNING_INTERVAL_S: Final = 30.0
-BACKOFF_S_MAX: Final = 5.0
+BACKOFF_S: Final = (0.1, 5.0)
+"""The first and the longest pause between attempts."""
 
 _SECRET_SETTING: Final = re.compile(
     r"password|passphrase|secret|token$|key\.pem|ssl_key|user\.info|proxy|(jaas|bearer)\.config"
@@ -135,12 +137,13 @@ class Outage:
 
     def __init__(self, service: object, timeout_s: float | None, kind: type[JobError]) -> None:
         self._service, self._timeout_s, self._kind = service, timeout_s, kind
+        self._rng = random.Random()
         self.reset()
 
     def reset(self) -> None:
         """The service has responded."""
         self._since = self._warn_at = time.monotonic()
-        self._backoff_s = 0.1
+        self._attempt = 0
 
     def failed(self, reason: object) -> None:
         """An attempt has failed."""
@@ -157,8 +160,8 @@ class Outage:
     def back_off(self, reason: object) -> None:
         """Like :meth:`failed`, then sleep. The jitter separates workers that fence each other."""
         self.failed(reason)
-        time.sleep(random.uniform(0, self._backoff_s))
-        self._backoff_s = min(2 * self._backoff_s, BACKOFF_S_MAX)
+        time.sleep(backoff_s(self._attempt, *BACKOFF_S, self._rng))
+        self._attempt += 1
 
 
 def is_transient(error: Any) -> bool:

@@ -18,6 +18,7 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import TYPE_CHECKING, Final, Protocol
 
+from laminar.backoff import backoff_s
 from laminar.errors import ConfigError, LaminarError, OutputError
 from laminar.io.commit.replacement import LiveFile, Removal
 from laminar.io.library_errors import library_reason
@@ -114,10 +115,11 @@ def open_table(target: Target) -> Table | None:
 
 def commit_with_retries(attempt: Callable[[], bool]) -> bool:
     """Call ``attempt`` until it has committed; False if other writers have won every time."""
+    rng = random.Random()
     for number in range(COMMIT_ATTEMPTS_MAX):
         if attempt():
             return True
-        time.sleep(random.uniform(0, min(2, 0.02 * 2**number)))
+        time.sleep(backoff_s(number, 0.02, 2.0, rng))
     return False
 
 

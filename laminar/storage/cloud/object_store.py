@@ -7,6 +7,7 @@ put or delete that got no response, as it cannot know that this is safe; this mo
 
 from __future__ import annotations
 
+import random
 import re
 import time
 from collections.abc import Callable, Iterator, Sequence
@@ -15,13 +16,16 @@ from typing import Any, Final
 
 import pyarrow as pa
 
+from laminar.backoff import backoff_s
 from laminar.errors import ConfigError, CorruptObjectError, NotFoundError, StoreError
 from laminar.redaction import without_secrets
 from laminar.storage.cloud.clients import open_obstore
 from laminar.storage.store import Data, check_name, check_same, parts_of
 
-RETRY_PAUSES_S: Final = (0.0, 0.05, 0.1, 0.2, 0.4, 0.8, 1.6, 3.2)
-"""The delay before each attempt of a conditional put or a delete."""
+ATTEMPTS_MAX: Final = 8
+"""Of a conditional put or a delete."""
+BACKOFF_S: Final = (0.1, 3.2)
+"""The first and the longest pause between attempts."""
 
 _NO_RESPONSE: Final = re.compile(r"HttpError \{\s*kind: (Interrupted|Timeout|Unknown)\b")
 """``obstore`` has one exception class for these and all other failures."""
@@ -67,16 +71,17 @@ class ObjectStore:
     def _retry(self, action: str, name: str, attempt: Callable[[], bool]) -> None:
         """Call the idempotent ``attempt`` again while it returns False or gets no response."""
         with self._failing_as(action, name):
-            for number, pause_s in enumerate(RETRY_PAUSES_S, 1):
-                time.sleep(pause_s)
+            for number in range(ATTEMPTS_MAX):
+                if number:
+                    time.sleep(backoff_s(number - 1, *BACKOFF_S, random.Random()))
                 try:
                     if attempt():
                         return
                 except self._failed as error:
-                    if number == len(RETRY_PAUSES_S) or not _NO_RESPONSE.search(str(error)):
+                    if number + 1 == ATTEMPTS_MAX or not _NO_RESPONSE.search(str(error)):
                         raise
         raise StoreError(
-            f"cannot {action} {self}/{name}: {len(RETRY_PAUSES_S)} attempts conflicted with "
+            f"cannot {action} {self}/{name}: {ATTEMPTS_MAX} attempts conflicted with "
             "concurrent requests; check that only one job uses this store"
         )
 

@@ -27,7 +27,8 @@ def server():
 
 @pytest.fixture
 def three_attempts(monkeypatch):
-    monkeypatch.setattr("laminar.storage.cloud.object_store.RETRY_PAUSES_S", (0, 0, 0))
+    monkeypatch.setattr("laminar.storage.cloud.object_store.BACKOFF_S", (0, 0))
+    monkeypatch.setattr("laminar.storage.cloud.object_store.ATTEMPTS_MAX", 3)
 
 
 def bucket_of(server, **options):
@@ -87,7 +88,8 @@ def test_a_conflicting_put_is_retried(server, three_attempts):
 @pytest.mark.parametrize("seed", range(3))
 @pytest.mark.parametrize("check", STORE_CHECKS, ids=lambda check: check.__name__)
 def test_reset_connections_do_not_change_results(check, seed, server, monkeypatch):
-    monkeypatch.setattr("laminar.storage.cloud.object_store.RETRY_PAUSES_S", (0,) * 40)
+    monkeypatch.setattr("laminar.storage.cloud.object_store.BACKOFF_S", (0, 0))
+    monkeypatch.setattr("laminar.storage.cloud.object_store.ATTEMPTS_MAX", 40)
     server.resets = random.Random(seed).choices(["before", "after", None, None], k=30)
     check(ObjectStore(bucket_of(server, retry_config=NO_BACKOFF)))
 
