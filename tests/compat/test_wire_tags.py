@@ -7,7 +7,7 @@ import pytest
 from laminar.hosting import messages as hosting
 from laminar.query import protocol as query
 from laminar.repartition import protocol as repartition
-from laminar.repartition.scheduler import Readmit
+from laminar.repartition.scheduler import Readmit, TakeCheckpoint
 
 
 def test_agent_messages_keep_their_tags():
@@ -27,7 +27,7 @@ def test_every_worker_message_has_one_tag(protocol, union):
     ("message", "line"),
     [
         (repartition.Identity(2), b'{"is":"Membership","life":2}'),
-        (repartition.Save(), b'{"is":"Save"}'),
+        (TakeCheckpoint(), b'{"is":"Save"}'),
         (repartition.CheckpointCompleted(()), b'{"is":"Saved","files":[]}'),
         (Readmit(1, 2, "a:1"), b'{"is":"Readmit","back":1,"life":2,"address":"a:1"}'),
         (

@@ -7,7 +7,7 @@ import anyio
 import pytest
 
 from laminar.io.naming import MANIFEST
-from laminar.repartition.coordinator import saves
+from laminar.repartition.coordinator import checkpoints
 from laminar.repartition.coordinator.job import run_job
 from laminar.repartition.manifest import Manifest
 from tests.wiring import TEST_LIMIT_S
@@ -33,7 +33,7 @@ async def stop_at_the_first_save(spec):
     ):
         await anyio.Path(folder, "sitecustomize.py").write_text(SLOW)
         patch.setenv("PYTHONPATH", folder)
-        patch.setattr(saves, "SHARE", 0)
+        patch.setattr(checkpoints, "SHARE", 0)
         await run_job(spec, lambda snapshot: snapshot.rows_saved and scope.cancel())
     assert scope.cancelled_caught
 
