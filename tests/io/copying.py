@@ -26,9 +26,9 @@ def copy(source, out, *, select=None, whole=False, output_format="parquet", **wr
     plan = make_plan(spec, whole_csv=whole)
     reader, files = SplitReader(spec, plan.layout), part_files(out)
     batches = [batch for split in plan.splits for batch in reader.batches(split)]
-    encoding, room = encoding_of(spec, plan.layout), WriterBudget(1 << 20, 1 << 24)
+    encoding, budget = encoding_of(spec, plan.layout), WriterBudget(1 << 20, 1 << 24)
     out.mkdir(parents=True)
-    output = PartitionOutput(files, f"0.{output_format}", encoding, room, spec.writing)
+    output = PartitionOutput(files, f"0.{output_format}", encoding, budget, spec.writing)
     for batch in batches:
         output.write(pa.Table.from_batches([batch]))
     written = [File(one.name, 0, one.rows, one.size_bytes, "") for one in output.close()]

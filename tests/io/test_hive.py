@@ -22,7 +22,7 @@ from tests.io.copying import copy
         ("s3://bucket/day=1/p.parquet?region=x/day=2/y", (("day", "1"),)),
     ],
 )
-def test_keys_are_in_the_names_of_folders(name, keys):
+def test_keys_are_parsed_from_folder_names(name, keys):
     assert keys_of(name) == keys
 
 
@@ -47,19 +47,19 @@ def test_types_are_inferred_from_all_values():
         assert types_of(*values) == [pa.string()]
 
 
-def test_values_are_columns():
+def test_a_value_becomes_a_constant_column():
     assert column("07", pa.int32(), 2).to_pylist() == [7, 7]
     assert column("x", pa.string(), 1).to_pylist() == ["x"]
     assert column(None, pa.int32(), 2).equals(pa.nulls(2, pa.int32()))
 
 
-def test_files_in_folders_of_other_keys_are_refused():
+def test_files_with_different_partition_keys_are_refused():
     files = [("a/d=1/x", (("d", "1"),)), ("a/x", ())]
     with pytest.raises(InputError, match="d=… in the first, none in the second"):
         columns_of(files)
 
 
-def test_the_columns_are_those_of_pyarrow(tmp_path):
+def test_partition_columns_equal_pyarrow(tmp_path):
     for day, country in ((1, "us"), (2, "f r")):
         path = tmp_path / f"day={day}" / f"c={country.replace(' ', '%20')}" / "p.parquet"
         path.parent.mkdir(parents=True)
@@ -88,7 +88,7 @@ NASTY = [
 ]
 
 
-def test_what_is_written_is_read_again():
+def test_folder_names_round_trip():
     rows = pa.record_batch(
         {"c": pa.array([text for text in NASTY for _ in range(2)]), "_n": [7] * 2 * len(NASTY)}
     )
@@ -100,7 +100,7 @@ def test_what_is_written_is_read_again():
     assert found[0][0] == "c=us/%5Fn=7/"
 
 
-def test_folders_of_all_types():
+def test_folder_names_are_formatted_by_type():
     columns = {
         "day": pa.array([19_000, 19_000, None], pa.date32()),
         "flag": [True, True, False],
@@ -114,7 +114,7 @@ def test_folders_of_all_types():
     assert list(folders(pa.record_batch(columns), [])) == [("", 0, 3)]
 
 
-def test_columns_that_make_no_folders_are_refused():
+def test_invalid_partition_columns_are_refused():
     schema = pa.schema(
         {"x": pa.float64(), "b": pa.binary(), "xs": pa.list_(pa.int8()), "i": pa.int8()}
     )

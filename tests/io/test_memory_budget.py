@@ -19,8 +19,8 @@ from laminar.repartition.worker.process import shuffle_config
 
 
 @given(st.integers(MEMORY_LIMIT_BYTES_MIN, 1 << 40), st.integers(1, 32), st.integers(0, 1 << 38))
-def test_the_parts_fit_whatever_the_input_is_like(limit, workers, unit_bytes):
-    """``unit_bytes`` is what the format wants in memory at once; planning refuses too much."""
+def test_the_budget_fits_the_limit_for_any_input(limit, workers, unit_bytes):
+    """``unit_bytes`` is what the format must hold in memory at once; planning bounds it."""
     limit += beyond_pages(unit_bytes)
     budget = divide(limit, workers, unit_bytes, partitions=4 * workers)
     reading = READING_BATCHES * budget.batch_bytes
@@ -52,7 +52,7 @@ def test_several_readers_take_no_more_memory_than_one(limit, unit_bytes, pages, 
 
 
 @given(st.integers(MEMORY_LIMIT_BYTES_MIN, 1 << 40), st.integers(1, WORKERS_MAX))
-def test_the_parts_make_sense(limit, workers):
+def test_frames_fit_the_window_and_batches_have_a_minimum_size(limit, workers):
     budget = divide(limit, workers)
     assert (
         0
@@ -64,7 +64,7 @@ def test_the_parts_make_sense(limit, workers):
 
 @given(st.integers(1, SHUFFLE_WORKERS_MAX), st.integers(0, 1 << 34))
 def test_the_windows_of_many_workers_fit_and_can_be_configured(workers, more):
-    """Frames for small windows were smaller than what senders join, which is refused."""
+    """A frame limit below the size to which senders coalesce is refused."""
     limit = max(MEMORY_LIMIT_BYTES_MIN, workers * PEER_BYTES_MIN) + more
     config = shuffle_config("12ab", "00" * 16, divide(limit, workers))
     assert (2 * (workers - 1) + 1) * config.window_bytes <= limit // 8
@@ -72,7 +72,7 @@ def test_the_windows_of_many_workers_fit_and_can_be_configured(workers, more):
 
 
 @given(st.floats(0, 1e9))
-def test_batches_are_cut_by_the_size_of_rows(row_bytes):
+def test_rows_per_batch_follow_the_row_size(row_bytes):
     budget = divide(512 * MIB, 2)
     rows = budget.batch_rows(row_bytes)
     assert rows == 1 or rows * row_bytes <= budget.batch_bytes

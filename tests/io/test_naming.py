@@ -23,7 +23,7 @@ def test_parts_are_recognised():
     assert partition_of("day=3/part-00007-1a2b.parquet") == 7
 
 
-def test_one_of_several_files_is_recognised_and_in_order():
+def test_numbered_parts_are_recognised_and_sort_in_order():
     names = [numbered(part_name(7, "1a2b", "arrow"), number) for number in (0, 9, 10, 123_456)]
     assert names[0] == "part-00007-1a2b-00000.arrow"
     assert names == sorted(names)
@@ -43,12 +43,12 @@ def test_one_of_several_files_is_recognised_and_in_order():
         "backup/part-00000-1a2b.parquet",
     ],
 )
-def test_other_names_are_not_ours(name):
+def test_foreign_names_are_not_parts(name):
     assert not is_part(name)
 
 
 @pytest.mark.parametrize("out", [None, "out", "a.b", "x.laminar-staging-7-00"])
-def test_hidden_names_tell_their_process(out):
+def test_hidden_names_contain_their_pid(out):
     name = hidden_name(out, "staging", 42, "00ff")
     assert name.startswith(".")
     assert hidden_pid(name, out, "staging") == 42

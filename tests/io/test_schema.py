@@ -35,7 +35,7 @@ from laminar.io.schema import (
         (pa.dictionary(pa.int64(), pa.string()), pa.dictionary(pa.int64(), pa.string())),
     ],
 )
-def test_physical_types(logical, physical):
+def test_logical_types_map_to_physical_types(logical, physical):
     assert physical_type(logical) == physical
 
 
@@ -68,7 +68,7 @@ def test_conform_decodes_dictionaries():
     assert conform(batch, schema).to_pylist() == batch.to_pylist()
 
 
-def test_nulls_where_the_schema_forbids_them_are_not_passed_on():
+def test_conform_refuses_nulls_in_a_required_column():
     batch = pa.record_batch({"x": pa.array(["a", None])})
     with pytest.raises(pa.ArrowInvalid, match="'x' is not nullable, but contains nulls"):
         conform(batch, pa.schema([pa.field("x", pa.string(), nullable=False)]))
@@ -83,7 +83,7 @@ def test_columns_are_arranged_by_name():
     assert arranged(batch, wanted).to_pylist() == [{"a": 7, "b": "x", "new": None}]
 
 
-def test_keys_must_be_one_column_each():
+def test_key_columns_must_exist_and_be_unambiguous():
     twice = pa.schema([("a", pa.int64()), ("b", pa.int64()), ("b", pa.int64())])
     check_columns(twice, ["a"], "file")
     with pytest.raises(InputError, match="file has no column 'x'; it has: a, b, b"):

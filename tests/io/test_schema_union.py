@@ -9,7 +9,7 @@ BASE = pa.schema([("a", pa.int64()), ("b", pa.string())])
 
 
 @pytest.mark.parametrize(
-    ("other", "said"),
+    ("other", "message"),
     [
         (pa.schema([("a", pa.int64()), ("c", pa.string())]), "column 'b' is only in the first"),
         (pa.schema([("a", pa.string()), ("b", pa.string())]), "'a' is int64 in the first, string"),
@@ -17,14 +17,14 @@ BASE = pa.schema([("a", pa.int64()), ("b", pa.string())])
         (BASE.append(pa.field("c", pa.int8())), "column 'c' is only in the second"),
     ],
 )
-def test_different_schemas_name_the_files_and_the_difference(other, said):
+def test_different_schemas_name_the_files_and_the_difference(other, message):
     with pytest.raises(InputError) as refused:
         common_schema([("one", BASE), ("two", BASE), ("three", other), ("four", BASE)])
     assert "one and three have different schemas" in str(refused.value)
-    assert said in str(refused.value)
+    assert message in str(refused.value)
 
 
-def test_files_that_lack_columns_are_united_by_name():
+def test_schemas_with_missing_columns_are_merged_by_name():
     one = pa.schema([pa.field("a", pa.int32(), nullable=False), ("b", pa.null())], {"from": "one"})
     two = pa.schema([pa.field("c", pa.int8(), nullable=False), ("a", pa.int64())])
     three = pa.schema([("b", pa.string()), ("a", pa.int32())])
@@ -39,7 +39,7 @@ def test_files_that_lack_columns_are_united_by_name():
     )
 
 
-def test_the_order_and_nullability_may_differ_unasked():
+def test_column_order_and_nullability_may_differ_by_default():
     other = pa.schema([("b", pa.string()), pa.field("a", pa.int64(), nullable=False)])
     assert common_schema([("one", BASE), ("two", other)]) == BASE
     assert common_schema([("two", other), ("one", BASE)]).field("a").nullable
@@ -75,7 +75,7 @@ def test_the_order_and_nullability_may_differ_unasked():
         (pa.struct([("x", pa.int8())]), pa.struct([("x", pa.string())]), None),
     ],
 )
-def test_types_that_hold_the_values_of_both(one, other, both):
+def test_the_common_type_holds_the_values_of_both(one, other, both):
     assert wider(one, other) == both
     assert (wider(other, one) is None) == (both is None)
     if both is not None:
@@ -84,7 +84,7 @@ def test_types_that_hold_the_values_of_both(one, other, both):
             assert conform(pa.record_batch({"x": pa.nulls(3, kind)}), schema).schema == schema
 
 
-def test_an_integer_that_no_float_holds_is_not_changed():
+def test_an_integer_that_a_float_would_round_is_refused():
     batch = pa.record_batch({"id": [2**53 + 1]})
     with pytest.raises(
         pa.ArrowInvalid,
@@ -93,7 +93,7 @@ def test_an_integer_that_no_float_holds_is_not_changed():
         conform(batch, pa.schema([("id", pa.float64())]))
 
 
-def test_columns_of_one_name_are_not_guessed():
+def test_duplicate_column_names_cannot_be_merged_by_name():
     twice = pa.schema([("a", pa.int64()), ("a", pa.int64())])
     assert common_schema([("one", twice), ("two", twice)]) == twice
     with pytest.raises(InputError, match="two has duplicate column names,"):

@@ -72,7 +72,7 @@ class Folder:
         for name in ("rename", "replace", "link", "unlink", "rmdir"):
             patch.setattr(os, name, partial(self._call, steps, getattr(os, name)))
         patch.setattr(fcntl, "flock", partial(self._lock, fcntl.flock))
-        self.waits = threading.Event()
+        self.blocked = threading.Event()
 
     def _call(self, steps, function, *arguments, **options):
         if not steps(partial(function, *arguments, **options)):
@@ -82,10 +82,10 @@ class Folder:
         try:
             flock(descriptor, operation | fcntl.LOCK_NB)
         except BlockingIOError:
-            self.waits.set()
+            self.blocked.set()
             flock(descriptor, operation)
 
-    def renew(self):
+    def new_target(self):
         self.place = str(self._root / secrets.token_hex(4))
 
     def read(self):
@@ -101,9 +101,9 @@ class Bucket:
         self._service.environment(patch)
         patch.setattr(self._service, "intercept", steps)
         patch.setattr("botocore.endpoint.time", SimpleNamespace(sleep=lambda seconds: None))
-        self.waits = threading.Event()
+        self.blocked = threading.Event()
 
-    def renew(self):
+    def new_target(self):
         self.place = f"s3://lake/{secrets.token_hex(4)}"
 
     def read(self):
@@ -118,8 +118,8 @@ class Bucket:
 class Delta(Bucket):
     """In a bucket, where ``deltalake`` itself repeats requests."""
 
-    def renew(self):
-        super().renew()
+    def new_target(self):
+        super().new_target()
         self.table = f"delta:{self.place}"
         self._options = {"storage_options": {"aws_allow_http": "true"}}
 
@@ -141,19 +141,19 @@ class Iceberg:
         commit, write = kind.commit_table, kind._write_metadata
 
         def committing(*arguments):
-            answers = []
-            if steps(lambda: answers.append(commit(*arguments))):
-                return answers[0]
+            responses = []
+            if steps(lambda: responses.append(commit(*arguments))):
+                return responses[0]
             return self.after_loss(partial(commit, *arguments))
 
         patch.setattr(kind, "commit_table", committing)
         patch.setattr(kind, "_write_metadata", lambda _, *a, **k: steps(partial(write, *a, **k)))
-        self.waits = threading.Event()
+        self.blocked = threading.Event()
 
     def after_loss(self, commit):
         return commit()
 
-    def renew(self):
+    def new_target(self):
         self._name = f"shop.t{secrets.token_hex(4)}"
         self.place, self.table = str(self._root / self._name), f"iceberg:lake.{self._name}"
         self._catalog.create_table(self._name, SCHEMA).update_spec().add_identity("p").commit()

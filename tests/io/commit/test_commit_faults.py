@@ -30,12 +30,12 @@ __all__ = ["catalog"]
 pytestmark = moto_server.missing
 
 MODELS = {
-    "create": lambda there, ids: there + ids,
-    "append": lambda there, ids: there + ids,
-    "stream": lambda there, ids: there + ids,
-    "overwrite": lambda there, ids: ids,
-    "replace_rows": lambda there, ids: ids,
-    "replace_partitions": lambda there, ids: [it for it in there if it % 2] + ids,
+    "create": lambda existing, ids: existing + ids,
+    "append": lambda existing, ids: existing + ids,
+    "stream": lambda existing, ids: existing + ids,
+    "overwrite": lambda existing, ids: ids,
+    "replace_rows": lambda existing, ids: ids,
+    "replace_partitions": lambda existing, ids: [it for it in existing if it % 2] + ids,
 }
 OURS = [2, 4]
 FAULTS = {  # whether the response is lost, and the rows of a concurrent writer
@@ -101,29 +101,29 @@ def prepare(store, mode, ids, state):
 def run_with_fault(store, steps, number, mode, fault, state):
     """Whether our commit and that of the concurrent writer succeeded; None after the last step."""
     is_lost, theirs = FAULTS[fault]
-    store.renew()
+    store.new_target()
     if mode != "create":
         if store.table:
             store.append(BEFORE)
         else:
             prepare(store, "stream" if mode == "stream" else "create", BEFORE, state)()
     if store.table and mode != "stream":
-        rival = partial(store.append, theirs)
+        concurrent = partial(store.append, theirs)
         ours = prepare(store, mode, OURS, state)
     else:
         with pytest.MonkeyPatch.context() as patch:  # both begin before either has uploads
             patch.setattr("laminar.io.commit.output_bucket.BucketOutput._clear", lambda _: None)
             ours = prepare(store, mode, OURS, state)
-            rival = theirs and prepare(store, rival_mode(store, mode), theirs, state)
+            concurrent = theirs and prepare(store, concurrent_mode(store, mode), theirs, state)
     with ThreadPoolExecutor(1) as thread:
-        rivals = []
+        futures = []
 
         def interfere():
             """Run the other writer until it has finished, or waits for our lock."""
-            store.waits.clear()
-            rivals.append(thread.submit(succeeds, rival))
-            rivals[0].add_done_callback(lambda _: store.waits.set())
-            store.waits.wait()
+            store.blocked.clear()
+            futures.append(thread.submit(succeeds, concurrent))
+            futures[0].add_done_callback(lambda _: store.blocked.set())
+            store.blocked.wait()
 
         def inject(apply):
             try:
@@ -140,10 +140,10 @@ def run_with_fault(store, steps, number, mode, fault, state):
         is_ours_done = succeeds(ours)
         is_hit = steps.is_hit
         steps.arm(-1, None)
-        return (is_ours_done, any(it.result() for it in rivals)) if is_hit else None
+        return (is_ours_done, any(it.result() for it in futures)) if is_hit else None
 
 
-def rival_mode(store, mode):
+def concurrent_mode(store, mode):
     return "append" if mode == "replace_partitions" or (store.table and mode != "stream") else mode
 
 
@@ -156,22 +156,22 @@ def test_each_row_is_committed_once(kind, mode, fault, request, tmp_path):
         if done is None:
             break
         is_ours_done, is_theirs_done = done
-        is_additive = rival_mode(store, mode) in ("append", "stream")
+        is_additive = concurrent_mode(store, mode) in ("append", "stream")
         if theirs is None or mode in ("append", "stream"):
             assert is_ours_done, f"step {number}"
         if mode == "replace_partitions" and theirs == [11]:
-            assert is_ours_done, f"step {number}: the other writer left our partition alone"
+            assert is_ours_done, f"step {number}: the other writer did not touch our partition"
         if theirs and is_additive:
             assert is_theirs_done, f"step {number}"
         if mode == "create" and not store.table:
             assert not all(done), f"step {number}"
-        commits = [(mode, OURS)] * is_ours_done + [(rival_mode(store, mode), theirs)] * done[1]
+        commits = [(mode, OURS)] * is_ours_done + [(concurrent_mode(store, mode), theirs)] * done[1]
         serial = []
         # A replacement must not remove rows that were added after it began.
         for order in [commits] if is_additive else permutations(commits):
             ids = [] if mode == "create" else BEFORE
-            for how, added in order:
-                ids = MODELS[how](ids, added)
+            for commit_mode, added in order:
+                ids = MODELS[commit_mode](ids, added)
             serial.append(sorted(ids))
         assert readable_ids(store) in serial, f"step {number}: {done}"
     assert number > 0

@@ -74,7 +74,7 @@ def test_struct_fields_are_matched_by_name_and_checked(append, lake):
         ([{"a": 1, "A": 2}], "Delta ignores case"),
     ],
 )
-def test_a_new_table_is_refused_before_writing(append, lake, values, message):
+def test_an_unsupported_schema_is_refused_before_any_file_is_written(append, lake, values, message):
     with pytest.raises(OutputError, match=message):
         append({"x": values})
     assert not list(lake.rglob("*.parquet"))
@@ -87,7 +87,7 @@ def test_nested_invariants_are_refused(append, lake):
         append({"s": [{"a": -1}]})
 
 
-def test_append_only_and_varchar(append, lake):
+def test_append_only_and_varchar_constraints_are_enforced(append, lake):
     field = pa.field("x", pa.string(), metadata={"__CHAR_VARCHAR_TYPE_STRING": "varchar(2)"})
     create(lake, field, configuration={"delta.appendOnly": "true"})
     append({"x": ["éé"]})
@@ -118,7 +118,7 @@ def test_the_output_must_be_inside_the_table(monkeypatch, place, inside, outside
         table.check_folder(outside)
 
 
-def test_the_log_has_true_bounds_and_null_counts(append, lake):
+def test_the_log_has_correct_bounds_and_null_counts(append, lake):
     large = Decimal("12345678901234567890.12")
     columns = {
         "s": [{"a": 5}, None, {"a": -5}],

@@ -1,4 +1,4 @@
-"""Outputs in a bucket: what readers see of them, and when."""
+"""Staging and publishing of outputs in a bucket."""
 
 import pyarrow as pa
 import pyarrow.parquet as pq
@@ -48,7 +48,7 @@ def written(output, *names, content=b"rows"):
     return [File(name, 0, 1, len(content), receipts[name]) for name in names]
 
 
-def test_files_show_when_they_are_published(service, out):
+def test_files_become_visible_when_published(service, out):
     content = bytes(range(256)) * (PART_BYTES // 256 + 1)
     with output(out) as new:
         files = written(new, NEW, content=content)
@@ -66,7 +66,7 @@ def test_a_failed_run_leaves_nothing(service, out):
     assert service.uploads(out) == []
 
 
-def test_what_a_killed_run_has_left_is_removed_by_the_next_one(service, out):
+def test_leftovers_of_a_killed_run_are_removed_by_the_next_run(service, out):
     written(output(out).__enter__(), NEW, OLD)
     service.client.create_multipart_upload(Bucket="lake", Key=out + "theirs")
     assert len(service.uploads(out)) == 3
@@ -76,7 +76,7 @@ def test_what_a_killed_run_has_left_is_removed_by_the_next_one(service, out):
     assert service.objects(out) == [SUCCESS, NEW]
 
 
-def test_an_earlier_output_goes_when_the_new_one_is_there(service, out):
+def test_overwrite_removes_the_old_output_only_on_publish(service, out):
     with output(out) as new:
         new.publish(written(new, OLD))
     with pytest.raises(OutputError, match=r"s3://lake/.* exists and is not empty"), output(out):
@@ -88,14 +88,14 @@ def test_an_earlier_output_goes_when_the_new_one_is_there(service, out):
     assert service.objects(out) == [SUCCESS, NEW]
 
 
-def test_what_is_not_ours_is_never_replaced(service, out):
+def test_foreign_objects_are_never_replaced(service, out):
     service.client.put_object(Bucket="lake", Key=out + "day=3/theirs.parquet")
     with pytest.raises(OutputError, match=r"holds 'day=3/theirs\.parquet'"):
         output(out, overwrite=True).__enter__()
     assert service.objects(out) == ["day=3/theirs.parquet"]
 
 
-def test_when_one_file_cannot_be_shown_none_is(service, out):
+def test_a_failure_to_publish_one_file_rolls_back_all(service, out):
     with output(out) as new:
         new.publish(written(new, OLD))
     with output(out, overwrite=True) as new:
@@ -109,9 +109,7 @@ def test_when_one_file_cannot_be_shown_none_is(service, out):
     assert service.uploads(out) == []
 
 
-def test_a_run_that_is_killed_while_it_publishes_leaves_what_nobody_can_read(
-    service, out, monkeypatch
-):
+def test_a_run_killed_while_publishing_leaves_an_unreadable_output(service, out, monkeypatch):
     with output(out) as new:
         files = written(new, NEW)
         monkeypatch.setattr(new, "_clear", lambda: 1 / 0)
@@ -127,7 +125,7 @@ def test_a_run_that_is_killed_while_it_publishes_leaves_what_nobody_can_read(
     assert service.objects(out) == [SUCCESS, OLD]
 
 
-def test_what_a_lost_worker_had_begun_is_aborted(service, out):
+def test_unfinished_files_of_a_lost_worker_are_aborted(service, out):
     with output(out) as new:
         files = written(new, NEW, "part-00001-12ab.parquet", "part-00002-12ab.parquet")
         new.delete_begun(range(0, 3, 2), {NEW})
@@ -140,7 +138,7 @@ def test_what_a_lost_worker_had_begun_is_aborted(service, out):
     assert not service.uploads(out)
 
 
-def test_a_saved_run_is_resumed_by_another_one(service, out):
+def test_a_checkpointed_run_is_resumed(service, out):
     with output(out) as new:
         files = written(new, OLD)
         new.save(b"manifest")
@@ -158,22 +156,22 @@ def test_a_saved_run_is_resumed_by_another_one(service, out):
 
 
 def test_many_open_files_take_little_memory(service, out):
-    """What waits for a part to be full is on the disk: of a thousand files, gigabytes."""
+    """Partial upload parts are buffered on disk: for a thousand files they take gigabytes."""
     with output(out) as new:
         files = part_files(new.place)
         names = [f"part-{number:05}-12ab.parquet" for number in range(100)]
-        begun = [files.create(name) for name in names]
+        open_files = [files.create(name) for name in names]
         megabyte = bytes(1 << 20)
         before = rss_bytes()
-        for file in begun:
+        for file in open_files:
             with file.open() as sink:
                 sink.write(megabyte)
         assert rss_bytes() - before < 25 << 20
-        assert {file.finish() for file in begun} == {len(megabyte)}
+        assert {file.finish() for file in open_files} == {len(megabyte)}
         assert len(files.receipts(names)) == len(names)
 
 
-def test_a_full_disk_is_named(service, out, monkeypatch):
+def test_a_full_disk_is_reported(service, out, monkeypatch):
     with output(out) as new, open("/dev/full", "wb", buffering=0) as full:
         monkeypatch.setattr(part_files_module, "TemporaryFile", lambda: full)
         with pytest.raises(
@@ -182,7 +180,7 @@ def test_a_full_disk_is_named(service, out, monkeypatch):
             written(new, NEW)
 
 
-def test_a_service_that_fails_ends_the_writing(service, out, monkeypatch):
+def test_a_service_error_fails_the_write(service, out, monkeypatch):
     monkeypatch.setattr("laminar.storage.cloud.s3_bucket.ATTEMPTS", 1)
     with output(out) as new:
         service.refuse(100, "POST .*uploads")
@@ -205,9 +203,7 @@ def test_a_failed_run_keeps_the_marker_of_a_killed_one(service, out):
     assert service.objects(out) == killed
 
 
-def test_a_run_withdraws_its_files_if_another_one_publishes_at_the_same_time(
-    service, out, monkeypatch
-):
+def test_a_run_rolls_back_if_another_run_publishes_concurrently(service, out, monkeypatch):
     def publish_first(apply):
         service.intercept = None
         for name in (OLD, SUCCESS):

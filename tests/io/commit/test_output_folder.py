@@ -27,7 +27,7 @@ def staged(out, *, overwrite=False, run_id="12ab", resume=False):
     return Staging(out, run_id, overwrite=overwrite, resume=resume)
 
 
-def test_nothing_shows_before_publishing(tmp_path):
+def test_nothing_is_visible_before_publishing(tmp_path):
     out = tmp_path / "out"
     with staged(out) as staging:
         (staging.place / "part").write_text("x")
@@ -38,14 +38,14 @@ def test_nothing_shows_before_publishing(tmp_path):
     assert listing(tmp_path) == ["out"]
 
 
-def test_without_publishing_nothing_stays(tmp_path):
+def test_an_unpublished_output_leaves_no_files(tmp_path):
     out = tmp_path / "a" / "b" / "out"
     with staged(out) as staging:
         (staging.place / "part").write_text("x")
     assert listing(tmp_path) == []
 
 
-def test_an_empty_folder_may_be_there(tmp_path):
+def test_an_existing_empty_folder_is_accepted(tmp_path):
     out = tmp_path / "out"
     out.mkdir()
     with staged(out) as staging:
@@ -55,7 +55,7 @@ def test_an_empty_folder_may_be_there(tmp_path):
 
 
 @pytest.mark.parametrize("overwrite", [False, True])
-def test_an_old_output_is_replaced_only_when_asked(tmp_path, overwrite):
+def test_an_old_output_is_replaced_only_with_overwrite(tmp_path, overwrite):
     out = tmp_path / "out"
     out.mkdir()
     (out / OLD).write_text("x")
@@ -72,7 +72,7 @@ def test_an_old_output_is_replaced_only_when_asked(tmp_path, overwrite):
     assert listing(tmp_path) == ["out"]
 
 
-def test_an_output_that_appeared_meanwhile_is_not_replaced(tmp_path):
+def test_a_concurrently_created_output_is_not_replaced(tmp_path):
     out = tmp_path / "out"
     with staged(out) as staging:
         out.mkdir()
@@ -83,7 +83,7 @@ def test_an_output_that_appeared_meanwhile_is_not_replaced(tmp_path):
     assert listing(tmp_path) == ["out"]
 
 
-def test_a_failed_publishing_brings_the_old_output_back(tmp_path, monkeypatch):
+def test_a_failed_publish_restores_the_old_output(tmp_path, monkeypatch):
     out = tmp_path / "out"
     out.mkdir()
     (out / OLD).write_text("x")
@@ -104,7 +104,7 @@ def test_a_failed_publishing_brings_the_old_output_back(tmp_path, monkeypatch):
     assert listing(tmp_path) == ["out"]
 
 
-def test_a_file_in_the_way(tmp_path):
+def test_a_file_at_the_output_path_is_refused(tmp_path):
     out = tmp_path / "out"
     out.write_text("x")
     for overwrite in (False, True):
@@ -140,7 +140,7 @@ def test_a_link_is_followed(tmp_path):
 
 
 @pytest.mark.parametrize(
-    "theirs",
+    "foreign",
     [
         "precious.txt",
         "part-00000.parquet",
@@ -149,20 +149,20 @@ def test_a_link_is_followed(tmp_path):
         ".hidden",
     ],
 )
-def test_what_is_no_output_of_ours_is_never_replaced(tmp_path, theirs):
+def test_foreign_files_are_never_replaced(tmp_path, foreign):
     out = tmp_path / "out"
     out.mkdir()
-    for name in (OLD, theirs):
+    for name in (OLD, foreign):
         (out / name).write_text("x")
     with (
-        pytest.raises(OutputError, match=r"cannot replace .*: it holds '" + theirs),
+        pytest.raises(OutputError, match=r"cannot replace .*: it holds '" + foreign),
         staged(out, overwrite=True),
     ):
         pass
-    assert set(listing(out)) == {OLD, theirs}
+    assert set(listing(out)) == {OLD, foreign}
 
 
-def test_nor_are_folders_and_links_that_are_named_like_parts(tmp_path):
+def test_folders_and_links_named_like_parts_are_never_replaced(tmp_path):
     for make in (Path.mkdir, lambda path: path.symlink_to(tmp_path)):
         out = tmp_path / make.__name__
         out.mkdir()
@@ -171,7 +171,7 @@ def test_nor_are_folders_and_links_that_are_named_like_parts(tmp_path):
             pass
 
 
-def test_what_appears_in_an_old_output_at_the_last_moment_survives(tmp_path, monkeypatch):
+def test_a_file_added_to_the_old_output_during_publish_is_kept(tmp_path, monkeypatch):
     out = tmp_path / "out"
     out.mkdir()
     (out / OLD).write_text("x")
@@ -186,7 +186,7 @@ def test_what_appears_in_an_old_output_at_the_last_moment_survives(tmp_path, mon
 
 
 @pytest.mark.parametrize("place", [".", "here", "/"])
-def test_the_current_folder_and_those_above_are_never_an_output(tmp_path, monkeypatch, place):
+def test_the_current_folder_and_its_parents_are_refused_as_output(tmp_path, monkeypatch, place):
     (tmp_path / "here" / "below").mkdir(parents=True)
     monkeypatch.chdir(tmp_path / "here")
     with (
@@ -200,7 +200,7 @@ def test_the_current_folder_and_those_above_are_never_an_output(tmp_path, monkey
         pass
 
 
-def test_an_old_output_that_may_not_be_deleted_is_refused_at_the_start(tmp_path, monkeypatch):
+def test_an_undeletable_old_output_is_refused_at_the_start(tmp_path, monkeypatch):
     out = tmp_path / "out"
     out.mkdir()
     (out / OLD).write_text("x")
@@ -216,7 +216,7 @@ def test_an_old_output_that_may_not_be_deleted_is_refused_at_the_start(tmp_path,
 
 
 @pytest.fixture
-def fixed(tmp_path, monkeypatch):
+def mount_point(tmp_path, monkeypatch):
     """An output folder that cannot be renamed, like a mount point."""
     out = tmp_path / "out"
     out.mkdir()
@@ -233,40 +233,40 @@ def fixed(tmp_path, monkeypatch):
 
 
 @pytest.mark.parametrize("overwrite", [False, True])
-def test_a_folder_that_cannot_be_renamed_is_filled(fixed, tmp_path, overwrite):
+def test_a_mount_point_is_published_in_place(mount_point, tmp_path, overwrite):
     if overwrite:
-        (fixed / OLD).write_text("x")
-        (fixed / f".laminar-old-{os.getpid()}-77").mkdir()
-        (fixed / f".laminar-old-{os.getpid()}-77" / OLD).write_text("x")
-    kept = listing(fixed)
-    with staged(fixed, overwrite=overwrite) as staging:
+        (mount_point / OLD).write_text("x")
+        (mount_point / f".laminar-old-{os.getpid()}-77").mkdir()
+        (mount_point / f".laminar-old-{os.getpid()}-77" / OLD).write_text("x")
+    kept = listing(mount_point)
+    with staged(mount_point, overwrite=overwrite) as staging:
         (staging.place / NEW).write_text("x")
         assert listing(tmp_path) == ["out"]
-        assert listing(fixed) == sorted([staging.place.name, *kept])
+        assert listing(mount_point) == sorted([staging.place.name, *kept])
         assert staging.publish() == ()
-    assert listing(fixed) == [NEW]
+    assert listing(mount_point) == [NEW]
     assert listing(tmp_path) == ["out"]
 
 
-def test_a_failed_run_leaves_such_a_folder_as_it_was(fixed):
-    (fixed / OLD).write_text("x")
-    with staged(fixed, overwrite=True) as staging:
+def test_a_failed_run_leaves_a_mount_point_unchanged(mount_point):
+    (mount_point / OLD).write_text("x")
+    with staged(mount_point, overwrite=True) as staging:
         (staging.place / NEW).write_text("x")
-    assert listing(fixed) == [OLD]
+    assert listing(mount_point) == [OLD]
 
 
-def test_leftovers_in_such_a_folder(fixed):
+def test_leftovers_of_dead_runs_in_a_mount_point_are_removed(mount_point):
     dead = subprocess.Popen([sys.executable, "-c", ""])
     dead.wait()
-    for pid in (dead.pid, os.getpid(), os.getppid()):  # our own number: of a container before
-        (fixed / f".laminar-staging-{pid}-00ff").mkdir()
-    with staged(fixed) as staging:
+    for pid in (dead.pid, os.getpid(), os.getppid()):  # our pid: from an earlier container
+        (mount_point / f".laminar-staging-{pid}-00ff").mkdir()
+    with staged(mount_point) as staging:
         (staging.place / NEW).write_text("x")
         staging.publish()
-    assert listing(fixed) == [f".laminar-staging-{os.getppid()}-00ff", NEW]
+    assert listing(mount_point) == [f".laminar-staging-{os.getppid()}-00ff", NEW]
 
 
-def moves_until(monkeypatch, name, error):
+def fail_rename_to(monkeypatch, name, error):
     rename = os.rename
 
     def stop(source, target):
@@ -277,49 +277,49 @@ def moves_until(monkeypatch, name, error):
     monkeypatch.setattr(os, "rename", stop)
 
 
-def test_a_failed_filling_puts_everything_back(fixed, monkeypatch):
-    (fixed / OLD).write_text("x")
-    moves_until(monkeypatch, "part-00001-12ab.parquet", OSError(5, "Input/output error"))
-    with staged(fixed, overwrite=True) as staging:
+def test_a_failed_in_place_publish_is_rolled_back(mount_point, monkeypatch):
+    (mount_point / OLD).write_text("x")
+    fail_rename_to(monkeypatch, "part-00001-12ab.parquet", OSError(5, "Input/output error"))
+    with staged(mount_point, overwrite=True) as staging:
         for number in range(3):
             (staging.place / f"part-{number:05}-12ab.parquet").write_text("x")
         with pytest.raises(OutputError, match="Input/output error"):
             staging.publish()
-    assert listing(fixed) == [OLD]
+    assert listing(mount_point) == [OLD]
 
 
-def test_a_filling_that_was_killed_does_not_look_whole(fixed, monkeypatch):
+def test_a_killed_in_place_publish_leaves_an_unreadable_output(mount_point, monkeypatch):
     class Killed(BaseException):
         pass
 
     table = pa.table({"x": [1]})
-    (fixed / OLD).write_text("x")
-    staging = staged(fixed, overwrite=True).__enter__()
+    (mount_point / OLD).write_text("x")
+    staging = staged(mount_point, overwrite=True).__enter__()
     for number in range(2):
         pq.write_table(table, staging.place / f"part-{number:05}-12ab.parquet")
     with monkeypatch.context() as patch:
-        moves_until(patch, "part-00001-12ab.parquet", Killed())
+        fail_rename_to(patch, "part-00001-12ab.parquet", Killed())
         with pytest.raises(Killed):
             staging.publish()
-    assert [name for name in listing(fixed) if not name.startswith(".")] == [
+    assert [name for name in listing(mount_point) if not name.startswith(".")] == [
         NEW,
         "part-unfinished.parquet",
     ]
     with pytest.raises(pa.ArrowInvalid, match="part-unfinished"):
-        ds.dataset(fixed).to_table()
-    with pytest.raises(OutputError, match="incomplete output of a killed run"), staged(fixed):
+        ds.dataset(mount_point).to_table()
+    with pytest.raises(OutputError, match="incomplete output of a killed run"), staged(mount_point):
         pass
-    with staged(fixed, overwrite=True, run_id="34cd") as staging:
+    with staged(mount_point, overwrite=True, run_id="34cd") as staging:
         (staging.place / "part-00000-34cd.parquet").write_text("x")
         staging.publish()
-    assert listing(fixed) == ["part-00000-34cd.parquet"]
+    assert listing(mount_point) == ["part-00000-34cd.parquet"]
 
 
 @pytest.mark.parametrize("place", ["beside", "inside"])
-def test_what_a_stopped_run_has_finished_is_resumed_or_thrown_away_on_request(request, place):
+def test_a_stopped_run_requires_resume_and_keeps_its_finished_files(request, place):
     out = request.getfixturevalue("tmp_path") / "out"
     if place == "inside":
-        request.getfixturevalue("fixed")
+        request.getfixturevalue("mount_point")
     with staged(out) as staging:
         (staging.place / NEW).write_text("x")
         (staging.place / MANIFEST).write_text("x")
@@ -335,7 +335,7 @@ def test_what_a_stopped_run_has_finished_is_resumed_or_thrown_away_on_request(re
     assert listing(out) == [NEW, "part-00001-34cd.parquet"]
 
 
-def test_begin_anew_where_a_run_was_stopped(tmp_path):
+def test_overwrite_discards_the_checkpoint_of_a_stopped_run(tmp_path):
     for run_id in ("12ab", "34cd"):
         with staged(tmp_path / "out", overwrite=True, run_id=run_id) as staging:
             assert not staging.resumed
@@ -344,18 +344,18 @@ def test_begin_anew_where_a_run_was_stopped(tmp_path):
     assert len(listing(tmp_path)) == 1
 
 
-def test_folders_that_can_be_renamed(tmp_path, monkeypatch):
+def test_a_folder_is_fixed_if_its_parent_is_not_writable(tmp_path, monkeypatch):
     assert not outputs.is_fixed(tmp_path)
     monkeypatch.setattr(os, "access", lambda path, mode: path != tmp_path.parent)
     assert outputs.is_fixed(tmp_path)
 
 
 @pytest.mark.skipif(sys.platform != "linux", reason="where this is a mount point")
-def test_mount_points_are_known():
+def test_mount_points_are_detected():
     assert outputs.is_fixed(Path("/proc"))
 
 
-def test_two_runs_of_one_process_append_at_the_same_time(tmp_path):
+def test_two_runs_of_one_process_append_concurrently(tmp_path):
     out = tmp_path / "out"
     with (
         Staging(out, "00ff", overwrite=False, append=True) as first,
@@ -374,7 +374,7 @@ def test_an_append_restores_the_output_that_a_killed_run_had_moved_aside(tmp_pat
     (out / OLD).write_text("x")
     killed = Staging(out, "34cd", overwrite=False, append=True).__enter__()
     with monkeypatch.context() as patch:
-        moves_until(patch, "out", KeyboardInterrupt())
+        fail_rename_to(patch, "out", KeyboardInterrupt())
         with pytest.raises(KeyboardInterrupt):
             killed.publish()
     with Staging(out, "12ab", overwrite=False, append=True) as staging:

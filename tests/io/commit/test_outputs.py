@@ -5,7 +5,7 @@ from laminar.io.commit.outputs import delete_begun, files_in
 from laminar.io.naming import MANIFEST
 
 
-def test_what_a_lost_worker_has_begun_is_deleted(tmp_path):
+def test_unfinished_files_of_a_lost_worker_are_deleted(tmp_path):
     names = [f"part-{partition:05}-{run}.parquet" for partition in range(4) for run in ("1a", "2b")]
     names += [f"day=3/c=us/{name}" for name in names]
     (tmp_path / "day=3" / "c=us").mkdir(parents=True)

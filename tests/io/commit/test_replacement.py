@@ -91,7 +91,7 @@ def lake(tmp_path):
     return tmp_path / "lake"
 
 
-def test_replace_rows_reports_what_it_removes(lake):
+def test_replace_rows_reports_the_removed_rows(lake):
     options = {"table": f"delta:{lake}", "replace_rows": True}
     summary = laminar.run_shuffle(lake / "day=1", out=lake / "new", **OPTIONS, **options)
     assert summary.notes[-2:] == (
@@ -190,7 +190,7 @@ def test_floating_point_iceberg_partitions_are_not_replaced(catalog, tmp_path):
         copy(source, tmp_path / "out", table="iceberg:lake.shop.t", replace_partitions=True)
 
 
-def test_files_of_an_earlier_iceberg_spec(catalog, tmp_path):
+def test_files_of_an_earlier_iceberg_spec_are_replaced_only_if_it_is_finer(catalog, tmp_path):
     rows = pa.table({"id": [1, 2, 3], "a": [1, 1, 2], "b": [1, 2, 1]})
     table = catalog.create_table("shop.t", rows.schema)
     options = {"table": "iceberg:lake.shop.t", "replace_partitions": True}
@@ -217,7 +217,9 @@ def test_files_of_an_earlier_iceberg_spec(catalog, tmp_path):
         ("month", "day", None),
     ],
 )
-def test_files_of_an_earlier_time_unit(before, after, kept, catalog, tmp_path):
+def test_files_of_an_earlier_time_unit_are_replaced_only_if_it_is_finer(
+    before, after, kept, catalog, tmp_path
+):
     times = ["1969-12-31T23", "1969-12-31T00", "1969-12-30T23", "1969-11-30T23", "1970-01-01", None]
     rows = pa.table({"id": range(1, 7), "at": pa.array(times).cast(pa.timestamp("us"))})
     table = catalog.create_table("shop.t", rows.schema)
@@ -306,7 +308,7 @@ def test_a_partition_of_a_folder_is_compacted_in_place(tmp_path):
         ({"partition_by": "day", "out": "s3://b/x"}, "partitions requires a local folder.*--table"),
     ],
 )
-def test_options_that_cannot_replace_partitions(options, why):
+def test_options_that_conflict_with_replace_partitions_are_refused(options, why):
     with pytest.raises(ConfigError, match=why):
         laminar.run_shuffle("in", by="id", replace_partitions=True, **{"out": "out", **options})
 
@@ -325,7 +327,9 @@ def test_options_that_cannot_replace_partitions(options, why):
         ("truncate[10]", pa.decimal128(9, 2), [Decimal("1.11"), Decimal("1.21")]),
     ],
 )
-def test_iceberg_partitions_of_every_transform(transform, kind, values, catalog, tmp_path):
+def test_iceberg_partitions_of_every_transform_are_replaced(
+    transform, kind, values, catalog, tmp_path
+):
     rows = pa.table({"id": [1, 2], "x": pa.array(values, kind)})
     table = catalog.create_table("shop.t", rows.schema)
     table.update_spec().add_field("x", transform, "p").commit()

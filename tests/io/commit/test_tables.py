@@ -34,14 +34,14 @@ def job(out, table, data="x.parquet", by="id", **options):
 
 
 def add(rows, spec, table=None):
-    """What a run of a job does at its end, of one file."""
+    """Commit one file to the table, as a run does at its end."""
     spec.out.mkdir()
     pq.write_table(rows, spec.out / "a b%.parquet")
     file = File("a b%.parquet", 0, len(rows), (spec.out / "a b%.parquet").stat().st_size, "")
     add_output(table or open_table(spec.target), spec.target, [file], pack_schema(rows.schema))
 
 
-def test_a_delta_table_is_made_and_rewritten(orders, lake, multiset):
+def test_a_delta_table_is_created_and_rewritten(orders, lake, multiset):
     table, options = f"delta:{lake}", {"by": "id", "partitions": 2, "workers": 1}
     new = {"partition_by": "status", "table": table}
     laminar.run_shuffle(orders, out=lake / "1", **options, **new)
@@ -53,7 +53,7 @@ def test_a_delta_table_is_made_and_rewritten(orders, lake, multiset):
     assert DeltaTable(str(lake)).metadata().partition_columns == ["status"]
 
 
-def test_a_table_is_not_added_to_itself(orders, lake):
+def test_a_table_is_not_appended_to_itself(orders, lake):
     table, options = f"delta:{lake}", {"by": "id", "partitions": 2, "workers": 1}
     laminar.run_shuffle(orders, out=lake / "1", **options, table=table)
     with pytest.raises(OutputError, match="is inside the input"):
@@ -62,7 +62,7 @@ def test_a_table_is_not_added_to_itself(orders, lake):
         laminar.run_shuffle(orders, out=lake / "1", **options, overwrite=True)
 
 
-def test_transactions_beside_others(lake):
+def test_a_concurrent_commit_conflicts_with_replace_rows_but_not_with_append(lake):
     rows = pa.table({"id": [1, 2]})
     add(rows, job(lake / "1", f"delta:{lake}"))
     late = {one: job(lake / one, f"delta:{lake}", replace_rows=one == "3") for one in ("2", "3")}
@@ -91,8 +91,8 @@ def test_rows_get_the_types_of_the_table(lake):
     )
     with pytest.raises(OutputError, match=r"'late' is duration\[s\], which Delta tables do not"):
         plan(rows.append_column("late", pa.array([1], pa.duration("s"))), lake)
-    there = pa.schema([("id", pa.int64()), ("at", pa.timestamp("us")), ("note", pa.string())])
-    DeltaTable.create(str(lake), there)
+    existing = pa.schema([("id", pa.int64()), ("at", pa.timestamp("us")), ("note", pa.string())])
+    DeltaTable.create(str(lake), existing)
     found = unpack_schema(plan(rows, lake).layout.schema)
     assert found.types == [pa.int64(), pa.timestamp("us")]
     with pytest.raises(OutputError, match=r"column 'at' is string, and timestamp\[us\] in delta:"):
@@ -102,19 +102,19 @@ def test_rows_get_the_types_of_the_table(lake):
 
 
 @pytest.mark.parametrize("make", [pa.decimal32, pa.decimal64, pa.decimal256])
-def test_decimals_get_the_width_that_tables_have(lake, make):
+def test_decimals_are_stored_as_decimal128(lake, make):
     rows = pa.table({"id": pa.array([1], make(9, 2))})
     assert unpack_schema(plan(rows, lake).layout.schema).types == [pa.decimal128(9, 2)]
 
 
-def test_whole_numbers_of_a_csv_suit_a_column_of_floats(lake):
+def test_csv_integers_are_accepted_for_a_float_column(lake):
     DeltaTable.create(str(lake), pa.schema([("id", pa.int64()), ("x", pa.float64())]))
     (lake.parent / "x.csv").write_text("id,x\n1,7\n2,12.50\n")
     laminar.run_shuffle(lake.parent / "x.csv", by="id", out=lake / "1", table=f"delta:{lake}")
     assert pa.table(DeltaTable(str(lake)).scan()).sort_by("id")["x"].to_pylist() == [7.0, 12.5]
 
 
-def test_what_a_delta_table_does_not_take(lake):
+def test_incompatible_delta_targets_are_refused(lake):
     rows = pa.table({"id": [1], "day": [2]})
     write_deltalake(str(lake), rows, partition_by=["day"])
     with pytest.raises(OutputError, match=r"is partitioned by \['day'\]"):
@@ -126,7 +126,7 @@ def test_what_a_delta_table_does_not_take(lake):
         open_table(job(lake.parent / "out", f"delta:{lake}2").target)
 
 
-def test_options_that_tables_do_not_have(lake):
+def test_invalid_table_options_are_refused(lake):
     for table in ("lake", "delta:", "iceberg:orders", "hudi:x"):
         with pytest.raises(
             ConfigError, match="--table must be delta:FOLDER, delta:URI or iceberg:"
@@ -138,7 +138,7 @@ def test_options_that_tables_do_not_have(lake):
         job(lake / "1", f"delta:{lake}", append=True)
 
 
-def test_an_iceberg_table_in_and_out(orders, lake, multiset, catalog):
+def test_an_iceberg_table_is_rewritten_and_conflicts_are_refused(orders, lake, multiset, catalog):
     source = catalog.create_table("shop.orders", orders.schema)
     source.append(orders)
     source.delete("id < 100")

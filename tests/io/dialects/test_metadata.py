@@ -34,7 +34,7 @@ def test_the_spark_schema_follows_the_columns(add, source, out):
 
 
 @pytest.mark.parametrize("method", ["parquet", "feather"])
-def test_a_named_range_index_stays_with_its_rows(source, out, method):
+def test_a_named_range_index_stays_aligned_with_its_rows(source, out, method):
     frame = pd.DataFrame({"id": range(60)}, pd.RangeIndex(200, 80, -2, name="row"))
     pieces = {"row_group_size" if method == "parquet" else "chunksize": 7}
     for n, part in enumerate((frame[:30], frame[30:])):
@@ -65,7 +65,7 @@ def geo(**column):
     return {"geo": json.dumps({"version": "1.1.0", "primary_column": "g", "columns": columns})}
 
 
-def test_geoparquet(add, source, out):
+def test_geoparquet_metadata_is_merged_and_checked(add, source, out):
     add({"g": [b""]}, geo(geometry_types=["Point"], bbox=[0, 0, 1, 1]))
     add({"g": [b""]}, geo(geometry_types=["Polygon"], bbox=[5, 5, 6, 6]))
     assert "bbox of the input files is dropped" in copy(source, out)
@@ -86,7 +86,7 @@ def test_appended_rows_must_not_contradict_the_output(add, source, out):
         copy(source, out, append=True, partition_by=("p",))
 
 
-def test_other_entries_are_kept_if_true_of_all_files(add, source, out):
+def test_other_entries_are_kept_if_all_files_agree(add, source, out):
     for n in "12":
         field = pa.field("x", pa.int64(), metadata={"PARQUET:field_id": n, "unit": "m"})
         add(

@@ -96,7 +96,7 @@ def test_indices_are_widened_only_where_they_overflow(add, source, out, output_f
     assert found["same"].type.index_type == pa.int8()
 
 
-def test_ordered_categories_that_differ(add, source, out):
+def test_differing_ordered_categories_become_unordered_or_are_refused(add, source, out):
     add({"c": categorical(["low", "high"], True)})
     add({"c": categorical(["low", "mid", "high"], True)})
     with pytest.raises(InputError, match="cannot sort by column 'c'"):
@@ -117,7 +117,7 @@ def test_a_polars_enum_sorts_in_its_declared_order(source, out):
     assert pl.read_parquet(out)["c"].to_list() == order
 
 
-def test_a_duckdb_enum_with_unused_values(source, out):
+def test_a_duckdb_enum_with_unused_values_is_preserved(source, out):
     rows = duckdb.sql("select 1 id, unnest(['c', 'd', 'e'])::enum('a', 'b', 'c', 'd', 'e') x")
     rows.to_parquet(f"{source}/0.parquet")
     copy(source, out)

@@ -1,4 +1,4 @@
-"""What the generated tests of the readers share."""
+"""Shared helpers of the generated reader tests."""
 
 import pytest
 
@@ -9,7 +9,7 @@ from tests.io.test_input_options import read
 
 
 def read_as_job(*inputs, **options):
-    """The rows sorted by ``id``, and the notes. Like a job, it restarts once if a sample misled."""
+    """The rows by ``id``, and the notes. Like a job, it restarts once if inference was wrong."""
     try:
         table, plan = read(*inputs, **options)
     except ColumnTypeError:

@@ -27,7 +27,7 @@ def test_distinct_folders_have_distinct_values(tmp_path, texts, values):
     assert read(tmp_path)[0]["k"].to_pylist() == values
 
 
-def test_folder_types(tmp_path):
+def test_folder_types_override_inference_and_are_checked(tmp_path):
     make(tmp_path, "a=007/b=300")
     table, _ = read(tmp_path, folder_types={"a": "bigint", "b": "text"}, where="a = 7")
     assert table.to_pylist() == [{"id": 0, "a": 7, "b": "300"}]

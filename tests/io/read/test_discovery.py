@@ -39,12 +39,12 @@ def tree(tmp_path, monkeypatch):
         "a/*/../x.csv",
     ],
 )
-def test_the_same_as_the_standard_library(tree, pattern):
+def test_globs_match_like_the_standard_library(tree, pattern):
     for given in (pattern, str(tree / pattern)):
         assert sorted(matching(given)) == sorted(set(glob.glob(given, recursive=True)))
 
 
-def test_links_that_lead_back_are_not_followed(tree):
+def test_symlink_cycles_are_not_followed(tree):
     (tree / "a" / "again").symlink_to(tree)
     (tree / "a" / "other").symlink_to(tree / "c d")
     assert matching("a/**/*.csv") == matching("a") == ["a/x.csv", "a/b/y.csv", "a/other/[1].csv"]

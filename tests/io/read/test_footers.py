@@ -8,13 +8,13 @@ from laminar.io.read.discovery import find_sources
 from laminar.io.read.footers import inspect
 
 
-def look(path):
+def inspect_path(path):
     return inspect(find_sources([str(path)])[0])
 
 
-def test_parquet(orders, write, tmp_path):
+def test_parquet_footer_gives_schema_row_groups_and_sizes(orders, write, tmp_path):
     path = write(orders, tmp_path / "x.parquet", row_group_size=600)
-    facts = look(path)
+    facts = inspect_path(path)
     assert facts.schema.equals(orders.schema)
     assert [(piece.index, piece.rows) for piece in facts.pieces] == [
         (0, 600),
@@ -27,23 +27,23 @@ def test_parquet(orders, write, tmp_path):
     assert 20 < facts.row_bytes < 200
 
 
-def test_text_without_a_dictionary_is_not_taken_for_one(orders, write, tmp_path):
+def test_plain_encoded_text_is_not_low_cardinality(orders, write, tmp_path):
     path = write(orders, tmp_path / "x.parquet", use_dictionary=False)
-    assert look(path).low_cardinality == frozenset()
+    assert inspect_path(path).low_cardinality == frozenset()
 
 
-def test_a_file_without_rows(orders, write, tmp_path):
-    facts = look(write(orders.slice(0, 0), tmp_path / "x.parquet"))
+def test_a_file_without_rows_has_a_schema_and_no_pieces(orders, write, tmp_path):
+    facts = inspect_path(write(orders.slice(0, 0), tmp_path / "x.parquet"))
     assert facts.pieces == ()
     assert facts.schema.equals(orders.schema)
 
 
-def test_arrow_files_and_streams(orders, write, tmp_path):
+def test_arrow_files_split_by_batch_and_streams_do_not(orders, write, tmp_path):
     path = write(orders, tmp_path / "x.arrow", max_chunksize=500)
-    assert [piece.index for piece in look(path).pieces] == [0, 1, 2, 3]
+    assert [piece.index for piece in inspect_path(path).pieces] == [0, 1, 2, 3]
     with pa.ipc.new_stream(tmp_path / "y.arrow", orders.schema) as writer:
         writer.write_table(orders)
-    facts = look(tmp_path / "y.arrow")
+    facts = inspect_path(tmp_path / "y.arrow")
     assert len(facts.pieces) == 1
     assert facts.schema == orders.schema
 
@@ -54,11 +54,11 @@ def test_csv_types_are_inferred(tmp_path):
     (tmp_path / "y.csv.gz").write_bytes(gzip.compress(text))
     for name in ("x.csv", "y.csv.gz"):
         types = [pa.int64(), pa.string(), pa.string(), pa.timestamp("ms")]
-        assert look(tmp_path / name).schema.types == types
+        assert inspect_path(tmp_path / name).schema.types == types
 
 
 @pytest.mark.parametrize(
-    ("name", "content", "said"),
+    ("name", "content", "message"),
     [
         ("x.parquet", b"hello, this is not Parquet", "not readable as Parquet"),
         ("x.parquet", b"", "not readable as Parquet"),
@@ -73,18 +73,18 @@ def test_csv_types_are_inferred(tmp_path):
         ("x.csv.gz", b"not gzip at all", "not readable as CSV"),
     ],
 )
-def test_what_cannot_be_read_is_said_in_one_line(tmp_path, name, content, said):
+def test_an_unreadable_file_gives_a_one_line_error(tmp_path, name, content, message):
     path = tmp_path / name
     path.write_bytes(content)
     with pytest.raises(InputError) as refused:
-        look(path)
-    assert said in str(refused.value)
+        inspect_path(path)
+    assert message in str(refused.value)
     assert str(path) in str(refused.value)
     assert "\n" not in str(refused.value)
 
 
-def test_a_truncated_parquet_file(orders, write, tmp_path):
+def test_a_truncated_parquet_file_is_refused(orders, write, tmp_path):
     path = write(orders, tmp_path / "x.parquet")
     path.write_bytes(path.read_bytes()[:-100])
     with pytest.raises(InputError, match="not readable as Parquet"):
-        look(path)
+        inspect_path(path)

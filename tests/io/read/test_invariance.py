@@ -79,7 +79,9 @@ def read_as_flow(folder):
 
 @seeds(8, 300)
 @pytest.mark.parametrize("extension", ["csv", "jsonl"])
-def test_text_files(tmp_path, monkeypatch, extension, seed):
+def test_text_types_and_values_are_independent_of_order_and_block_size(
+    tmp_path, monkeypatch, extension, seed
+):
     random = Random(seed)
     types, texts, values = generate(CSV_COLUMNS if extension == "csv" else JSON_COLUMNS, random)
     header, lines = ",".join(types) + "\n", [",".join(row.values()) + "\n" for row in texts]
@@ -116,7 +118,7 @@ FAMILIES = [
 
 
 @seeds(len(FAMILIES), 400)
-def test_typed_files(tmp_path, seed):
+def test_the_merged_schema_is_independent_of_file_order(tmp_path, seed):
     random = Random(seed)
     value, family = FAMILIES[seed % len(FAMILIES)]
     kinds = random.sample(family, min(3, len(family)))

@@ -69,7 +69,7 @@ def test_folder_above_the_data_set_does_not_replace_a_column(tmp_path):
 
 
 @pytest.mark.parametrize("extension", ["parquet", "arrow", "csv"])
-def test_job_chooses_among_spellings(tmp_path, extension):
+def test_the_job_selects_the_letter_case_of_column_names(tmp_path, extension):
     write(tmp_path / f"day=1/a.{extension}", [{"id": 1, "Name": "a", "Day": 1}])
     write(tmp_path / f"day=2/a.{extension}", [{"ID": 2, "name": "b", "Day": 2}])
     table, _ = read(tmp_path, by="ID", select=("ID", "Name", "Day"))
@@ -78,7 +78,7 @@ def test_job_chooses_among_spellings(tmp_path, extension):
     assert table.to_pydict() == {"day": [1, 2], "id": [1, None], "ID": [None, 2]}
 
 
-def test_names_of_one_file_stay_apart(tmp_path):
+def test_names_that_differ_in_case_within_one_file_stay_distinct(tmp_path):
     write(tmp_path / "a.parquet", [{"id": 1, "x": 1, "X": 2}])
     write(tmp_path / "b.parquet", [{"id": 2, "X": 3}])
     assert [it["X"] for it in read_as_job(tmp_path, union_by_name=True)[1]] == [2, 3]
@@ -102,7 +102,7 @@ def test_delta_log_decides_partition_values_and_letter_case(tmp_path):
     assert read_as_job(tmp_path)[1] == [{"id": 1, "s": {"x": 2}, "day": 3}]
 
 
-def test_delta_commits_after_a_stale_checkpoint_hint_count(tmp_path):
+def test_delta_commits_after_a_stale_checkpoint_hint_are_read(tmp_path):
     hint, texts = tmp_path / "_delta_log/_last_checkpoint", []
     for number in range(3):
         write_deltalake(tmp_path, pa.table({"id": [number]}), mode="overwrite")

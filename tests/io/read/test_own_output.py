@@ -49,7 +49,7 @@ def columns(schema):
 
 
 @seeds(len(KEYS), 10 * len(KEYS))
-def test_partition_folders(tmp_path, seed):
+def test_partition_columns_round_trip(tmp_path, seed):
     random = Random(seed)
     chosen = {"k": KEYS[seed % len(KEYS)], "_é =": random.choice(KEYS), "v": random.choice(KEYS)}
     rows = pa.table(
@@ -92,7 +92,7 @@ def test_output_of_a_stream_is_read_by_every_reader(tmp_path, rows):
     assert query("select * from t order by id", out, workers=1).to_pylist() == rows
 
 
-def test_recorded_type_yields_to_an_option_and_to_other_folders(tmp_path, rows):
+def test_recorded_type_is_overridden_by_an_option_or_by_a_mismatching_folder(tmp_path, rows):
     out = tmp_path / "out"
     copy(tmp_path / "in.parquet", out, partition_by=("state", "paid"))
     assert [it["state"] for it in read_as_job(out, folder_types={"state": "int"})[1]] == [1, 6]
@@ -100,7 +100,7 @@ def test_recorded_type_yields_to_an_option_and_to_other_folders(tmp_path, rows):
     assert [it["paid"] for it in read_as_job(out)[1]] == ["true", "unknown"]
 
 
-def test_folder_and_column_that_differ_in_letter_case_stay_apart(tmp_path):
+def test_folder_and_column_that_differ_in_letter_case_stay_distinct(tmp_path):
     rows = pa.table({"id": [1], "Day": [5], "day": [1]})
     pq.write_table(rows, tmp_path / "in.parquet")
     copy(tmp_path / "in.parquet", tmp_path / "out", partition_by=("day",))

@@ -7,7 +7,7 @@ from laminar.io.read.pages import Pages, page_header, pages_of
 
 @pytest.mark.parametrize("options", [{}, {"write_page_checksum": True}, {"compression": "none"}])
 @pytest.mark.parametrize("version", ["1.0", "2.0"])
-def test_the_headers_of_pages_tell_their_size(tmp_path, options, version):
+def test_page_headers_give_page_sizes(tmp_path, options, version):
     values = [f"{i:04}" * 300_000 for i in range(5)]
     path = tmp_path / "x.parquet"
     table = pa.table({"long": values * 3, "few": [1, 2, 3] * 5})
@@ -22,7 +22,7 @@ def test_the_headers_of_pages_tell_their_size(tmp_path, options, version):
             page_header(file, group.column(0).data_page_offset + 1)
 
 
-def test_what_stays_while_a_chunk_is_read():
+def test_held_and_peak_bytes_follow_the_page_sizes():
     assert Pages(dictionary_bytes=10, data_bytes=1).held_bytes == 20
     assert Pages(dictionary_bytes=0, data_bytes=10).held_bytes == 10
     assert Pages(dictionary_bytes=0, data_bytes=10).peak_bytes == 20

@@ -5,7 +5,7 @@ from laminar.io.read.plan import PACKED_MAX, Split, pack
 
 
 @given(st.lists(st.integers(0, 100), max_size=600), st.integers(1, 4))
-def test_small_splits_are_read_together_and_none_is_lost(sizes, workers):
+def test_small_splits_are_packed_and_none_is_lost(sizes, workers):
     splits = [Split(str(i), "csv", (0,), None, size, "") for i, size in enumerate(sizes)]
     packs = list(pack(splits, workers))
     assert [split for of in packs for split in of] == splits

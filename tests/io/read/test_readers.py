@@ -40,7 +40,7 @@ def read(path, *, dictionary_columns=(), budget=SMALL, logical=None):
 
 
 @pytest.mark.parametrize("suffix", ["parquet", "arrow", "csv"])
-def test_every_row_in_order(orders, write, tmp_path, suffix):
+def test_every_row_is_read_in_order(orders, write, tmp_path, suffix):
     path = write(orders, tmp_path / f"x.{suffix}")
     table, batches = read(path)
     expected = orders.column("id").to_pylist()
@@ -59,8 +59,10 @@ def test_batches_are_no_larger_than_planned(orders, write, tmp_path):
 
 @given(st.integers(1, 60_000), st.booleans())
 @settings(suppress_health_check=[HealthCheck.function_scoped_fixture], max_examples=20)
-def test_columns_whose_pages_do_not_fit_together(orders, tmp_path, pages_bytes, in_groups):
-    """Read one after the other, they make the same rows."""
+def test_columns_whose_pages_exceed_the_budget_together_are_read(
+    orders, tmp_path, pages_bytes, in_groups
+):
+    """Reading the columns sequentially gives the same rows."""
     nested = orders.append_column("nested", pa.array([[{"x": i}] * (i % 3) for i in range(2_000)]))
     path = tmp_path / "x.parquet"
     pq.write_table(nested, path, row_group_size=700 if in_groups else None)
@@ -79,14 +81,14 @@ def test_a_record_batch_larger_than_memory_is_read_in_windows(tmp_path):
     del batch
     facts = inspect(find_sources([str(path)])[0])
     reader = Reader(facts.schema, facts.schema, facts.row_bytes, divide(64 * MIB, 2))
-    before, most, read_rows = rss_bytes(), 0, 0
+    before, peak, read_rows = rss_bytes(), 0, 0
     for split in arrange([facts], 2):
         for window in reader.batches(split):
             read_rows += int(window["id"][0].as_py() == read_rows) * window.num_rows
             window["day"].sum()
-            most = max(most, rss_bytes())
+            peak = max(peak, rss_bytes())
     assert read_rows == rows
-    assert most - before < 32 * MIB  # of 128
+    assert peak - before < 32 * MIB  # of 128
 
 
 def test_chosen_columns_are_read_as_dictionaries(orders, write, tmp_path):
@@ -95,7 +97,7 @@ def test_chosen_columns_are_read_as_dictionaries(orders, write, tmp_path):
     assert table.column("status").cast(pa.string()).equals(orders.column("status"))
 
 
-def test_views_are_held_as_text(orders, write, tmp_path):
+def test_string_views_are_read_as_strings(orders, write, tmp_path):
     viewed = orders.set_column(2, "note", orders["note"].cast(pa.string_view()))
     table, _ = read(write(viewed, tmp_path / "x.parquet"))
     assert table.column("note").equals(orders.column("note"))
@@ -114,7 +116,7 @@ def test_a_damaged_page_is_an_input_error(orders, write, tmp_path):
     assert "\n" not in str(refused.value)
 
 
-def test_damaged_offsets_of_an_arrow_file_are_found(write, tmp_path):
+def test_damaged_offsets_of_an_arrow_file_are_detected(write, tmp_path):
     path = write(pa.table({"s": ["abc", "def", "ghi"]}), tmp_path / "x.arrow")
     data = path.read_bytes()
     offsets = b"".join(i.to_bytes(4, "little") for i in (0, 3, 6, 9))
@@ -125,7 +127,7 @@ def test_damaged_offsets_of_an_arrow_file_are_found(write, tmp_path):
         read(path)
 
 
-def test_a_csv_that_is_not_what_its_sample_was_is_not_changed(tmp_path):
+def test_a_csv_value_that_contradicts_the_inferred_type_is_an_error(tmp_path):
     path = tmp_path / "x.csv"
     path.write_text("id\n" + "1\n" * 600_000 + "02\n")
     with pytest.raises(ColumnTypeError, match="column 'id' was inferred as int64, but a later"):
@@ -141,7 +143,7 @@ def truncate(path, data):
 
 
 def replace(path, data):
-    """By one of the same size and time, as `cp -p` and rsync leave it."""
+    """Replace with a file of the same size and mtime, as `cp -p` and rsync leave it."""
     time = path.stat().st_mtime_ns
     path.rename(path.with_suffix(".old"))
     path.write_bytes(data)
@@ -160,10 +162,10 @@ def overwrite(path, data):
 @pytest.mark.parametrize("change", [append, truncate, replace, overwrite])
 @pytest.mark.parametrize("suffix", ["parquet", "arrow", "csv"])
 @pytest.mark.parametrize("batches_before", [0, 1])
-def test_a_file_that_changes_after_planning_is_named(
+def test_a_file_that_changes_after_planning_is_an_input_error(
     orders, write, tmp_path, suffix, change, batches_before
 ):
-    """Whether it is open already or not, and never with all of its rows as if nothing was."""
+    """Whether or not the file is already open, the read never completes silently."""
     path = write(orders, tmp_path / f"x.{suffix}")
     for name in (str(path), f"file://{path}"):
         facts = inspect(find_sources([name])[0])
@@ -179,7 +181,7 @@ def test_a_file_that_changes_after_planning_is_named(
         path.write_bytes(data)
 
 
-def test_a_file_that_vanished_is_an_input_error(orders, write, tmp_path):
+def test_a_deleted_file_is_an_input_error(orders, write, tmp_path):
     path = write(orders, tmp_path / "x.parquet")
     facts = inspect(find_sources([str(path)])[0])
     path.unlink()

@@ -64,7 +64,7 @@ def test_files_of_unknown_kinds_are_counted(tree):
         find_sources([str(tree / "data" / "export")])
 
 
-def test_globs(tree):
+def test_globs_are_expanded(tree):
     assert names(find_sources([str(tree / "data" / "[ab].*")]), tree) == [
         "data/a.parquet",
         "data/b.parquet",
@@ -72,26 +72,26 @@ def test_globs(tree):
     assert names(find_sources([str(tree / "**" / "*.ARROW")]), tree) == ["other/e.ARROW"]
 
 
-def test_a_file_named_like_a_glob_is_that_file(tree):
+def test_a_file_named_like_a_glob_is_matched_literally(tree):
     (tree / "x[1].parquet").write_bytes(b"")
     assert len(find_sources([str(tree / "x[1].parquet")])) == 1
 
 
-def test_a_pipe_is_not_waited_for(tree):
+def test_a_named_pipe_is_refused_without_blocking(tree):
     os.mkfifo(tree / "data" / "pipe.csv")
     for given in (tree / "data" / "pipe.csv", tree / "data", f"file://{tree}/data/pipe.csv"):
         with pytest.raises(InputError, match=r"pipe\.csv.*(not a regular file|Not a directory)"):
             find_sources([str(given)])
 
 
-def test_a_name_that_is_not_utf8_is_shown(tree):
+def test_a_non_utf8_file_name_is_refused(tree):
     (tree / "data" / os.fsdecode(b"\xff.csv")).write_text("a\n1\n")
     for given in ("data", "data/*.csv"):
         with pytest.raises(InputError, match=r"xff\.csv.*the name is not UTF-8.*rename it"):
             find_sources([str(tree / given)])
 
 
-def test_a_glob_does_not_skip_what_it_cannot_read(tree, monkeypatch):
+def test_a_glob_fails_on_an_unreadable_folder(tree, monkeypatch):
     scandir = os.scandir
 
     def refuse(folder):
@@ -111,7 +111,7 @@ def test_a_file_named_twice_is_read_once(tree):
     assert names(find_sources(given), tree) == ["data/a.parquet", "data/b.parquet"]
 
 
-def test_uris(tree):
+def test_uris_are_expanded_like_local_paths(tree):
     assert is_uri("s3://bucket/x")
     assert not is_uri("C:/x")
     folder = f"file://{tree}/data"
@@ -125,7 +125,7 @@ def test_uris(tree):
 
 
 @pytest.mark.parametrize(
-    ("given", "said"),
+    ("given", "message"),
     [
         ("{}/nothing.parquet", "No such file"),
         ("{}/data/readme.txt", "unknown file format"),
@@ -134,31 +134,31 @@ def test_uris(tree):
         ("nonsense://{}/x.parquet", "invalid or unsupported URI"),
     ],
 )
-def test_what_is_not_there_is_named(tree, given, said):
+def test_a_missing_or_invalid_input_is_named_in_the_error(tree, given, message):
     given = given.format(tree)
     with pytest.raises(InputError) as refused:
         find_sources([given])
-    assert said in str(refused.value)
+    assert message in str(refused.value)
     assert given in str(refused.value)
     assert "\n" not in str(refused.value)
 
 
-def test_a_storage_that_does_not_answer_is_not_waited_for(monkeypatch):
+def test_unresponsive_storage_times_out(monkeypatch):
     released = threading.Event()
 
-    class Silent:
+    class Unresponsive:
         def get_file_info(self, path):
             released.wait(20)
 
-    monkeypatch.setattr(listing, "locate", lambda uri: (Silent(), uri))
+    monkeypatch.setattr(listing, "locate", lambda uri: (Unresponsive(), uri))
     monkeypatch.setattr(listing, "FIRST_ANSWER_S", 0.01)
     with pytest.raises(InputError, match=r"s3://bucket/x\.csv: no response within 0\.01 s"):
         find_sources(["s3://bucket/x.csv"])
     released.set()
 
 
-def test_a_storage_that_cannot_be_reached_is_named_with_the_reason(monkeypatch):
-    """Google's library would go on for a quarter of an hour."""
+def test_unreachable_storage_is_reported_with_the_cause(monkeypatch):
+    """Google's library would retry for 15 minutes."""
     monkeypatch.setattr(listing, "FIRST_RETRIES_S", 1)
     given = "gs://anonymous@bucket/x.csv?scheme=http&endpoint_override=127.0.0.1:1"
     with pytest.raises(InputError, match=r"x\.csv.*Could not connect to server$"):

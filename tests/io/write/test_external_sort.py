@@ -1,4 +1,4 @@
-"""Sorting in little memory, compared with another engine that sorts in one piece."""
+"""External sort in bounded memory, compared with DuckDB's in-memory sort."""
 
 import datetime
 import decimal
@@ -27,11 +27,11 @@ from laminar.io.write.external_sort import check_sortable, in_order, merged
         ("ts NULLS last", SortKey("ts")),
     ],
 )
-def test_keys_as_in_sql(text, key):
+def test_sort_keys_are_parsed_as_in_sql(text, key):
     assert SortKey.parse(text) == key
 
 
-def test_a_key_has_a_column():
+def test_an_empty_sort_key_is_refused():
     with pytest.raises(ConfigError, match="--sort-by must name one or more columns"):
         SortKey.parse(" ")
 
@@ -83,15 +83,14 @@ def test_runs_are_merged_in_the_order_of_duckdb(rows, keys, runs, memory_bytes):
     )
     names = [key.column for key in keys]
     expected = duckdb.from_arrow(table).order(by)
-    shown = expected.select(*names).fetchall()
+    expected_rows = expected.select(*names).fetchall()
     assert repr(found.select(names).to_pylist()).replace("-0.0", "0.0") == repr(
-        [dict(zip(names, row, strict=True)) for row in shown]
+        [dict(zip(names, row, strict=True)) for row in expected_rows]
     ).replace("-0.0", "0.0")
     assert sorted(found["row"].to_pylist()) == list(range(len(rows)))
 
 
-def test_merging_holds_little_of_runs_in_any_order():
-    """Runs that follow one another, and runs that all span everything."""
+def test_merged_batches_are_bounded_for_disjoint_and_overlapping_runs():
     rows = 20_000
     for values in (np.arange(rows), np.random.default_rng(1).permutation(rows)):
         runs = [

@@ -16,11 +16,14 @@ def test_open_files_retain_no_more_than_their_budget(tmp_path, seed, nested):
     rng, budget = random.Random(seed), 16 * MIB
     kind = pa.list_(pa.binary()) if nested else pa.binary()
     schema = pa.schema([("k", pa.int64()), ("v", kind)])
-    room, encoding = (
+    writer_budget, encoding = (
         WriterBudget(MIB, 64 * MIB, budget),
         Encoding(schema, schema, "parquet", "snappy", ()),
     )
-    files = [open_partition(part_files(tmp_path).create(name), encoding, room) for name in "abcd"]
+    files = [
+        open_partition(part_files(tmp_path).create(name), encoding, writer_budget)
+        for name in "abcd"
+    ]
     before, written = pa.total_allocated_bytes(), {file: [] for file in files}
     for file in rng.choices(files, k=6):
         count, size = rng.choice([(1, 7 * MIB), (1, 5 * MIB), (300, 30_000), (5000, 100)])

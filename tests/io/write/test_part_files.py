@@ -12,7 +12,7 @@ NAMES = ["part-0", "day=3/hour=2/part-1"]
 
 
 def written(files):
-    """Files with something in them, which their writer has finished."""
+    """Write and finish non-empty files."""
     for name in NAMES:
         file = files.create(name)
         with file.open() as opened:
@@ -20,7 +20,7 @@ def written(files):
         assert file.finish() == 4
 
 
-def test_a_receipt_means_that_the_file_and_its_name_are_on_the_disk(tmp_path, monkeypatch):
+def test_a_receipt_means_that_the_file_and_its_folders_are_synced(tmp_path, monkeypatch):
     synced = []
     monkeypatch.setattr(module, "sync_file", synced.append)
     monkeypatch.setattr(module, "sync_folder", synced.append)
@@ -43,7 +43,7 @@ def test_writeback_covers_each_byte_once_in_large_ranges(tmp_path, monkeypatch):
     assert ranges == [(0, 2 * step), (2 * step, 4 * step)]
 
 
-def test_a_disk_that_fails_late_is_no_finished_file(tmp_path, monkeypatch):
+def test_a_failed_fsync_gives_no_receipt(tmp_path, monkeypatch):
     def fail(path):
         raise OSError(errno.ENOSPC, "No space left on device")
 

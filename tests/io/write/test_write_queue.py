@@ -123,7 +123,7 @@ async def test_outputs_are_prefetched_a_bounded_distance_before_they_are_closed(
     assert max(ahead) == PREFETCHED_OUTPUTS + 1
 
 
-async def test_a_failure_ends_the_tasks():
+async def test_a_write_error_fails_the_task_group():
     class Failing(RecordingFile):
         def write(self, rows, *, last):
             raise OutputError("cannot write")
@@ -142,8 +142,8 @@ async def test_a_failure_ends_the_tasks():
 
 
 @pytest.mark.parametrize("steps", range(6))
-async def test_a_full_disk_is_the_cause_whatever_else_breaks(monkeypatch, steps):
-    """Also for one who hands over more just when the writing has ended."""
+async def test_a_full_disk_is_the_root_cause_despite_follow_up_errors(monkeypatch, steps):
+    """Also if a producer submits more rows just as the writer fails."""
 
     async def at_once(call, **_):
         await checkpoint()

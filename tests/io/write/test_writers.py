@@ -16,7 +16,7 @@ from laminar.io.write.writers import (
     open_partition,
 )
 
-ROOM = WriterBudget(footers_bytes=1 << 20, row_group_bytes=1 << 20)
+BUDGET = WriterBudget(footers_bytes=1 << 20, row_group_bytes=1 << 20)
 
 FIELDS = {
     "string_view": pa.field("c", pa.string_view()),
@@ -48,7 +48,7 @@ def read_back(path, output_format):
 
 @pytest.mark.parametrize("output_format", ["parquet", "arrow"])
 @pytest.mark.parametrize("field", FIELDS.values(), ids=FIELDS.keys())
-def test_the_schema_comes_back_as_it_was(field, output_format, tmp_path):
+def test_the_schema_round_trips(field, output_format, tmp_path):
     nulls_of_fixed_size = output_format == "parquet" and pa.types.is_fixed_size_list(field.type)
     if nulls_of_fixed_size and pa.cpp_version_info.major < 26:
         pytest.skip("pyarrow 25 cannot read a null list of fixed size from Parquet")
@@ -63,7 +63,7 @@ def test_the_schema_comes_back_as_it_was(field, output_format, tmp_path):
     file = open_partition(
         part_files(tmp_path).create("part"),
         Encoding(logical, physical, output_format, "none"),
-        ROOM,
+        BUDGET,
     )
     file.write(pa.Table.from_batches([rows]))
     file.write(pa.Table.from_batches([rows, rows]))
@@ -75,7 +75,7 @@ def test_the_schema_comes_back_as_it_was(field, output_format, tmp_path):
     assert size_bytes == (tmp_path / "part").stat().st_size
 
 
-def test_text_held_as_dictionaries_comes_back_as_text(tmp_path):
+def test_dictionary_encoded_text_is_read_back_as_text(tmp_path):
     logical = pa.schema([("s", pa.string_view()), ("t", pa.string())])
     physical = physical_schema(logical, ["s", "t"])
     encoding = Encoding(logical, physical, "parquet", "snappy")
@@ -101,7 +101,7 @@ def test_dictionaries_of_an_arrow_file_grow(tmp_path):
     file = open_partition(
         part_files(tmp_path).create("part"),
         Encoding(logical, physical, "arrow", "lz4"),
-        ROOM,
+        BUDGET,
     )
     for values in (["a", "b"], ["c", "b"], ["d", None]):
         column = pa.array(values).dictionary_encode()
@@ -116,7 +116,7 @@ def test_dictionaries_of_an_arrow_file_grow(tmp_path):
 def test_a_partition_without_rows_is_a_file_with_the_schema(output_format, tmp_path):
     logical = pa.schema([("s", pa.string_view())])
     encoding = Encoding(logical, physical_schema(logical, ["s"]), output_format, "none")
-    open_partition(part_files(tmp_path).create("part"), encoding, ROOM).close()
+    open_partition(part_files(tmp_path).create("part"), encoding, BUDGET).close()
     schema, table = read_back(tmp_path / "part", output_format)
     assert schema == logical
     assert table.num_rows == 0
@@ -136,7 +136,7 @@ def test_only_columns_that_repeat_get_a_dictionary():
     assert dictionary_columns(rows) == ("few", "encoded")
 
 
-def test_whole_numbers_without_a_dictionary_are_written_as_differences(tmp_path):
+def test_integers_without_a_dictionary_are_delta_encoded(tmp_path):
     rows = pa.table(
         {
             "id": pa.array([7, None, -(2**63), 2**63 - 1]),
@@ -149,48 +149,48 @@ def test_whole_numbers_without_a_dictionary_are_written_as_differences(tmp_path)
         }
     )
     encoding = Encoding(rows.schema, rows.schema, "parquet", "snappy", dictionaries=("few",))
-    file = open_partition(part_files(tmp_path).create("part"), encoding, ROOM)
+    file = open_partition(part_files(tmp_path).create("part"), encoding, BUDGET)
     file.write(rows, last=True)
     file.close()
     assert pq.read_table(tmp_path / "part").equals(rows)
     group = pq.read_metadata(tmp_path / "part").row_group(0)
     chunks = [group.column(i) for i in range(group.num_columns)]
-    different = {c.path_in_schema for c in chunks if "DELTA_BINARY_PACKED" in c.encodings}
-    assert different == {"id", "count", "day", "price"}
+    delta_encoded = {c.path_in_schema for c in chunks if "DELTA_BINARY_PACKED" in c.encodings}
+    assert delta_encoded == {"id", "count", "day", "price"}
 
 
-def test_columns_that_share_a_name_are_written_alike(tmp_path):
+def test_columns_that_share_a_name_or_path_round_trip(tmp_path):
     """Encodings go by name, and by path: a dot in a name looks like a struct."""
     columns = [pa.array([1, 2]), pa.array(["x", "y"]), pa.array([3, 4]), pa.array([{"b": "z"}] * 2)]
     rows = pa.Table.from_arrays(columns, ["a", "a", "s.b", "s"])
     encoding = Encoding(rows.schema, rows.schema, "parquet", "snappy", dictionaries=())
-    file = open_partition(part_files(tmp_path).create("part"), encoding, ROOM)
+    file = open_partition(part_files(tmp_path).create("part"), encoding, BUDGET)
     file.write(rows, last=True)
     file.close()
     group = pq.ParquetFile(tmp_path / "part").read()
     assert group.columns == rows.columns
 
 
-def test_what_a_format_cannot_keep_is_noted():
+def test_a_type_that_the_format_changes_is_noted():
     schema = pa.schema([("t", pa.timestamp("s"))])
     notes = check_writable(schema, [], "parquet", "snappy")
     assert notes == ("column 't': timestamp[s] becomes timestamp[ms] in parquet",)
 
 
-def test_what_a_format_cannot_hold_is_refused():
+def test_a_type_that_the_format_lacks_is_refused():
     schema = pa.schema([("t", pa.month_day_nano_interval())])
     with pytest.raises(OutputError, match="cannot write this schema as parquet"):
         check_writable(schema, [], "parquet", "snappy")
 
 
 @pytest.mark.parametrize("output_format", ["parquet", "arrow"])
-def test_a_path_that_cannot_be_written_is_named(output_format, tmp_path):
+def test_an_unwritable_path_is_named_in_the_error(output_format, tmp_path):
     logical = pa.schema([("x", pa.int64())])
     path = tmp_path / "missing" / "part"
     file = open_partition(
         FolderFile(path, lambda: None),
         Encoding(logical, logical, output_format, "none"),
-        ROOM,
+        BUDGET,
     )
     with pytest.raises(OutputError) as refused:
         file.write(pa.table({"x": [1]}), last=True)
@@ -205,12 +205,14 @@ def test_a_path_that_cannot_be_written_is_named(output_format, tmp_path):
     st.booleans(),
 )
 @settings(suppress_health_check=[HealthCheck.function_scoped_fixture], max_examples=30)
-def test_small_row_groups_and_too_many_are_spilled(tmp_path, sizes, footers, group_bytes, last):
-    """All rows come out in order, and what writers remember has its limit."""
+def test_spilling_keeps_row_order_and_bounds_the_row_group_count(
+    tmp_path, sizes, footers, group_bytes, last
+):
+    """All rows are written in order, and the footer metadata stays within its budget."""
     schema = pa.schema([("x", pa.int64()), ("s", pa.dictionary(pa.int32(), pa.string()))])
-    room = WriterBudget(footers_bytes=footers, row_group_bytes=group_bytes)
+    budget = WriterBudget(footers_bytes=footers, row_group_bytes=group_bytes)
     encoding = Encoding(schema, schema, "parquet", "snappy", ("s",))
-    file = open_partition(part_files(tmp_path).create("part"), encoding, room, tmp_path)
+    file = open_partition(part_files(tmp_path).create("part"), encoding, budget, tmp_path)
     start = 0
     for i, rows in enumerate(sizes):
         numbers = pa.array(range(start, start + rows))

@@ -13,7 +13,7 @@ from tests.io.test_input_options import read
 
 
 def test_the_rows_of_the_newest_version_are_read(orders, tmp_path):
-    """Of a table that has lost rows, grown a column, and folders with names like numbers."""
+    """The table has deleted rows, an added column, and partition values that look numeric."""
     path = str(tmp_path / "table")
     rows = orders.append_column("shop", pc.if_else(pc.less(orders["id"], 200), "007", "a b/%"))
     write_deltalake(path, rows.slice(0, 1_500), partition_by=["shop"])

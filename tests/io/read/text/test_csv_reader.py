@@ -31,7 +31,7 @@ def rows_of(path, block_bytes, **options):
 )
 @example([["x" * 5_000], [""], ["1"]], csv.QUOTE_MINIMAL, 16)
 @example([["x\r\n" * 4]] * 8, csv.QUOTE_ALL, 50)  # blocks end within these line breaks
-def test_every_record_that_python_writes(tmp_path_factory, rows, quoting, block_bytes):
+def test_records_written_by_python_round_trip(tmp_path_factory, rows, quoting, block_bytes):
     """Also when none fits a block, and with line breaks in fields wherever a block ends."""
     text = io.StringIO(newline="")
     writer = csv.writer(text, quoting=quoting)
@@ -75,7 +75,7 @@ def test_malformed_text_is_refused_like_python_at_any_block_size(tmp_path_factor
 
 
 @pytest.mark.parametrize("value", ["x" * 200, '"' + "x\n" * 100])
-def test_record_limit(tmp_path, value):
+def test_a_record_above_the_size_limit_is_refused(tmp_path, value):
     (tmp_path / "x.csv").write_text(f"a,b\n1,{'x' * 97}\n2,{value}\n")
     with pytest.raises(InputError, match=r"line 3: .*longer than .*--memory-limit"):
         rows_of(tmp_path / "x.csv", 16, record_bytes_max=100)

@@ -63,7 +63,7 @@ TEXT = pa.string()
         (["NA", None], TEXT),
     ],
 )
-def test_only_a_type_that_keeps_every_text(values, kind):
+def test_only_a_lossless_type_is_inferred(values, kind):
     assert fitting(pa.array(values, TEXT))[0] == kind
 
 
@@ -87,14 +87,14 @@ def test_a_refused_value_is_shown_as_it_is_in_the_file():
         columns.typed("x", pa.array(["2.26,21"]), pa.decimal128(12, 2))
 
 
-def test_times_are_kept_in_finer_units_and_given_types_in_any_form():
+def test_timestamps_widen_to_finer_units_and_explicit_types_accept_any_format():
     text = pa.array(["2026-01-14 10:00:00.123"])
     assert typed(text, pa.timestamp("us")).cast(pa.string()).to_pylist() == [f"{text[0]}000"]
     columns = ColumnTypes(CsvOptions(types={"x": "date"}))
     assert str(columns.typed("x", pa.array(["14.01.2026"]), pa.date32())[0]) == "2026-01-14"
 
 
-def test_thousands_marks_are_of_decimal_commas():
+def test_dots_are_thousands_separators_with_a_decimal_comma():
     columns = ColumnTypes(CsvOptions(decimal_comma=True))
 
     def kind(*values):
@@ -106,7 +106,7 @@ def test_thousands_marks_are_of_decimal_commas():
     assert kind("1.23,5") == kind("0.123") == kind("1.234.5") == TEXT
 
 
-def test_numbers_beside_floats_are_written_in_any_way():
+def test_any_number_accepts_only_lossless_floats():
     for values in (["7", "1.50", None], ["12.50"], ["100.0"], ["-0.5"]):
         found = typed(pa.array(values, TEXT), ANY_NUMBER).to_pylist()
         assert found == [value and float(value) for value in values]
@@ -114,7 +114,7 @@ def test_numbers_beside_floats_are_written_in_any_way():
         assert typed(pa.array(["1", value]), ANY_NUMBER) is None
 
 
-def test_files_agree_on_a_type_that_fits_in_all():
+def test_files_get_a_common_type_that_fits_all():
     a = fitting(pa.array(["1.25"]))
     b = fitting(pa.array(["1.50"]))
     c = fitting(pa.array(["2"]))
@@ -128,7 +128,7 @@ def test_files_agree_on_a_type_that_fits_in_all():
 
 
 def printed(value):
-    """As Python, SQL and Germans print it."""
+    """The value's texts in Python, SQL and German formats."""
     if isinstance(value, datetime.datetime):
         precisions = ("seconds", "milliseconds", "microseconds")
         texts = [value.replace(tzinfo=None).isoformat(sep, p) for sep in " T" for p in precisions]
@@ -140,9 +140,9 @@ def printed(value):
 
 @given(st.lists(texts | st.none(), min_size=1, max_size=5))
 @example(["1e15", "0.00001"])
-def test_what_has_a_type_is_printed_as_it_was_written(values):
+def test_typed_values_round_trip_to_their_text(values):
     column = pa.array(values, TEXT)
-    for kind in fitting(column, rules=Rules.RELEASE_0_1) or ():  # later ones also respell
+    for kind in fitting(column, rules=Rules.RELEASE_0_1) or ():  # later rules normalize
         kept = typed(column, kind).to_pylist()
         if kind == TEXT:
             assert kept == [value or "" for value in values]

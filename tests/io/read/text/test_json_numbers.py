@@ -73,7 +73,7 @@ def amounts(tmp_path):
     return tmp_path
 
 
-def test_column_that_another_format_has_as_double_is_rounded_with_a_note(amounts):
+def test_column_that_is_double_in_another_file_is_rounded_with_a_note(amounts):
     pq.write_table(pa.table({"id": [2], "v": [1.5]}), amounts / "b.parquet")
     table, plan = read(amounts)
     assert table["v"].to_pylist() == [99999999999999.98, 1.5]

@@ -63,7 +63,7 @@ def test_values_are_unchanged_at_any_block_size(tmp_path_factory, rows, block_by
     ],
     ids=str,
 )
-def test_python_accepts_and_refuses_what_arrow_does(kind, unexpected):
+def test_the_python_parser_agrees_with_arrow(kind, unexpected):
     def outcome(parse, *arguments, **options):
         try:
             return parse(*arguments, **options)

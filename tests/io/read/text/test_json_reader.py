@@ -34,7 +34,7 @@ def test_pieces_have_every_line_once(tmp_path_factory, lines, end, piece_bytes, 
     assert [line for line in found if line.strip()] == [line for line in lines if line.strip()]
 
 
-def test_files_are_read_in_pieces_with_their_values_as_they_are(tmp_path, monkeypatch):
+def test_files_are_read_in_pieces_with_unchanged_values(tmp_path, monkeypatch):
     monkeypatch.setattr(json_blocks, "PIECE_BYTES", 1_000)
     monkeypatch.setattr(text_samples, "PIECE_BYTES", 1_000)
     rows = [
@@ -51,7 +51,7 @@ def test_files_are_read_in_pieces_with_their_values_as_they_are(tmp_path, monkey
     assert rows_of(only) == [(298,), (299,)]
 
 
-def test_later_lines_may_have_more(tmp_path, monkeypatch):
+def test_a_schema_change_after_the_sample_requires_full_inference(tmp_path, monkeypatch):
     monkeypatch.setattr(footers, "SAMPLE_BYTES", 10)
     (tmp_path / "a.jsonl").write_text('{"id": 1}\n{"id": 2.5, "name": "b"}\n')
     with pytest.raises(ColumnTypeError, match=r"a\.jsonl: line 2 does not match the first lines"):
@@ -59,7 +59,7 @@ def test_later_lines_may_have_more(tmp_path, monkeypatch):
     assert rows_of(read(tmp_path, whole_csv=True)[0]) == [(1.0, None), (2.5, "b")]
 
 
-def test_selected_columns_keep_what_later_lines_add(tmp_path, monkeypatch):
+def test_selected_columns_keep_fields_that_later_lines_add(tmp_path, monkeypatch):
     monkeypatch.setattr(footers, "SAMPLE_BYTES", 10)
     (tmp_path / "a.jsonl").write_text(
         '{"id": 1, "x": {"y": 1}}\n{"id": 2, "x": {"z": 2}, "w": 3}\n'
@@ -73,7 +73,7 @@ def test_selected_columns_keep_what_later_lines_add(tmp_path, monkeypatch):
     ]
 
 
-def test_files_of_other_formats_join(tmp_path):
+def test_json_schemas_merge_with_other_formats(tmp_path):
     pq.write_table(pa.table({"id": pa.array([1], pa.int32()), "x": ["a"]}), tmp_path / "a.parquet")
     (tmp_path / "b.jsonl").write_text('{"x": "b", "id": 5000000000}\n')
     (tmp_path / "c.csv").write_text("id,x\n3,7\n")
@@ -81,7 +81,7 @@ def test_files_of_other_formats_join(tmp_path):
 
 
 @pytest.mark.parametrize(
-    ("line", "said"),
+    ("line", "message"),
     [
         (f'{{"id": {10**40 + 1}}}', f"'id' .* cannot represent the integer {10**40 + 1}"),
         ('{"id": 1, "x": {"y": [NaN, 9007199254740993]}}', "'x' .* integer 9007199254740993"),
@@ -91,9 +91,9 @@ def test_files_of_other_formats_join(tmp_path):
         ("", "no JSON objects"),
     ],
 )
-def test_what_cannot_be_read_unchanged_is_refused(tmp_path, line, said):
+def test_invalid_or_lossy_input_is_refused(tmp_path, line, message):
     (tmp_path / "x.jsonl").write_text(line)
-    with pytest.raises(InputError, match=said):
+    with pytest.raises(InputError, match=message):
         read(tmp_path)
 
 
@@ -105,7 +105,7 @@ def test_an_integer_that_would_be_rounded_is_refused_with_its_line(tmp_path, int
         read(tmp_path)
 
 
-def test_large_numbers_that_are_floats_are_no_mistake(tmp_path):
+def test_large_floats_and_integers_in_separate_columns_are_accepted(tmp_path):
     (tmp_path / "x.jsonl").write_text(line := '{"x": 1e300, "id": 9007199254740993}')
     assert read(tmp_path)[0].to_pylist() == [json.loads(line)]
 
@@ -132,7 +132,7 @@ def test_array_is_streamed_at_any_block_size(tmp_path, indent):
 
 
 @pytest.mark.parametrize("start", ['{"a": 1}\n', '[{"a": 1},\n'])
-def test_record_limit(tmp_path, start):
+def test_a_record_above_the_size_limit_is_refused(tmp_path, start):
     (tmp_path / "x.jsonl").write_text(start + json.dumps({"a": "x" * 200}))
     with pytest.raises(InputError, match=r"line 2: .*longer than .*--memory-limit"):
         list(blocks_of(TextFile(str(tmp_path / "x.jsonl"), 16, record_bytes_max=100)))

@@ -1,4 +1,4 @@
-"""What a filter keeps is what DuckDB keeps, for every type that conditions are written for."""
+"""A filter keeps the same rows as DuckDB, for every type that conditions support."""
 
 import datetime
 import decimal
@@ -87,27 +87,29 @@ CONDITIONS = [
 ]
 
 
-def groups_of(path, kept, constants=()):
+def groups_of(path, row_filter, constants=()):
     """The row groups that may have rows, as planning finds them."""
     with pq.ParquetFile(path) as file:
         groups = [file.metadata.row_group(i) for i in range(file.num_row_groups)]
-    return kept.possible([(ranges_of(group, kept.columns), constants) for group in groups])
+    return row_filter.possible(
+        [(ranges_of(group, row_filter.columns), constants) for group in groups]
+    )
 
 
 @pytest.mark.parametrize("where", CONDITIONS)
-def test_the_rows_that_duckdb_keeps(table, tmp_path, where):
-    """Also when only those row groups are read that may have some, by their statistics."""
+def test_filtered_rows_equal_duckdb(table, tmp_path, where):
+    """Also with row groups pruned by their statistics."""
     plain = table.set_column(8, "category", table["category"].cast(pa.string()))
     duckdb.sql("set TimeZone = 'UTC'")
     expected = duckdb.from_arrow(plain).filter(f"({where}\n)").project("i").fetchall()
     path = tmp_path / "x.parquet"
     pq.write_table(table, path, row_group_size=50)
-    kept = RowFilter(where, table.schema, "x")
+    row_filter = RowFilter(where, table.schema, "x")
     physical = physical_schema(table.schema, ["country"])
     with pq.ParquetFile(path) as file:
         batches = [
-            kept(conform(batch, physical))
-            for group in sorted(groups_of(path, kept))
+            row_filter(conform(batch, physical))
+            for group in sorted(groups_of(path, row_filter))
             for batch in file.iter_batches(20, [group])
         ]
     assert [(i,) for batch in batches for i in batch["i"].to_pylist()] == sorted(expected)
@@ -128,24 +130,26 @@ def test_the_rows_that_duckdb_keeps(table, tmp_path, where):
         ("day is null", set(range(20))),
     ],
 )
-def test_row_groups_without_such_rows_are_not_read(table, tmp_path, where, groups):
+def test_row_groups_without_matching_rows_are_pruned(table, tmp_path, where, groups):
     pq.write_table(table, tmp_path / "x.parquet", row_group_size=50)
     assert groups_of(tmp_path / "x.parquet", RowFilter(where, table.schema, "x")) == groups
 
 
-def test_times_in_a_zone(table, tmp_path):
+def test_pruning_and_filtering_use_the_time_zone_of_the_column(table, tmp_path):
     """Text is a time in the column's zone."""
     zone = pa.timestamp("us", "Europe/Berlin")
     table = pa.table({"ts": table["utc"].cast(zone), "i": table["i"]})
     pq.write_table(table, tmp_path / "x.parquet", row_group_size=50)
-    kept = RowFilter("ts < '2024-01-03 03:00:00'", table.schema, "x")
-    assert 0 in groups_of(tmp_path / "x.parquet", kept)
-    assert kept(table.to_batches()[0])["i"].to_pylist() == [i for i in range(50) if i % 7 != 3]
+    row_filter = RowFilter("ts < '2024-01-03 03:00:00'", table.schema, "x")
+    assert 0 in groups_of(tmp_path / "x.parquet", row_filter)
+    assert row_filter(table.to_batches()[0])["i"].to_pylist() == [
+        i for i in range(50) if i % 7 != 3
+    ]
 
 
-def test_what_folders_say_counts(table):
+def test_partition_values_are_used_for_pruning(table):
     schema = table.schema.append(pa.field("year", pa.int32())).append(pa.field("c", pa.string()))
-    kept = RowFilter("year = 2024 and c is null and i < 100", schema, "x")
+    row_filter = RowFilter("year = 2024 and c is null and i < 100", schema, "x")
     pieces = [
         ({"i": (0, 50, False)}, (("year", "2024"), ("c", None))),
         ({"i": (500, 550, False)}, (("year", "2024"), ("c", None))),
@@ -153,11 +157,11 @@ def test_what_folders_say_counts(table):
         ({}, (("year", "2023"), ("c", None))),
         ({}, (("year", "2024"), ("c", "x"))),
     ]
-    assert kept.possible(pieces) == {0, 2}
+    assert row_filter.possible(pieces) == {0, 2}
 
 
 @pytest.mark.parametrize(
-    ("where", "said"),
+    ("where", "message"),
     [
         ("i >", "syntax error"),
         ("i = 1; drop table x", "syntax error"),
@@ -180,11 +184,11 @@ def test_what_folders_say_counts(table):
         ("i = 1 as x", ""),
     ],
 )
-def test_what_is_no_condition_on_a_row_is_refused_in_one_line(table, where, said):
+def test_an_invalid_condition_gives_a_one_line_error(table, where, message):
     with pytest.raises(ConfigError) as refused:
         RowFilter(where, table.schema, "x")
     assert f"--where {where}" in str(refused.value)
-    assert said in str(refused.value)
+    assert message in str(refused.value)
     assert "\n" not in str(refused.value)
 
 
@@ -239,10 +243,10 @@ def test_random_conditions_give_duckdbs_rows_or_a_refusal(table, tmp_path, count
     for seed in range(count):
         where = condition(random.Random(seed), seed % 3)
         try:
-            kept = RowFilter(where, table.schema, "x")
-            groups = sorted(groups_of(tmp_path / "x.parquet", kept))
+            row_filter = RowFilter(where, table.schema, "x")
+            groups = sorted(groups_of(tmp_path / "x.parquet", row_filter))
             rows = pa.concat_tables([table[:0], *(table.slice(50 * at, 50) for at in groups)])
-            batches = map(kept, rows.combine_chunks().to_batches(400))
+            batches = map(row_filter, rows.combine_chunks().to_batches(400))
             found = [(i,) for batch in batches for i in batch["i"].to_pylist()]
             expected = oracle.execute(f"select i from t where {where} order by i").fetchall()
         except (ConfigError, InputError, duckdb.Error):
@@ -285,7 +289,7 @@ def test_overflow_is_refused_and_the_remedy_works():
     assert matches("q::HUGEINT * q > 1000000000", q=values) == 1
 
 
-def test_long_and_deep_conditions():
+def test_long_conditions_work_and_deep_ones_are_refused():
     assert matches(" or ".join(f"i = {2 * i}" for i in range(1000)), i=range(100)) == 50
     with pytest.raises(ConfigError, match=r"deep|depth"):
         matches("i" + " + 1" * 2000 + " > 0", i=[1])

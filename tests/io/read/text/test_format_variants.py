@@ -1,4 +1,4 @@
-"""Text as people save it gives the clean file's rows, or the line, the cause and the option."""
+"""Format variants give the canonical rows, or an error with the line, cause and option."""
 
 import datetime
 import json
@@ -63,7 +63,7 @@ def load(tmp_path):
         CLEAN.rstrip(),
     ],
 )
-def test_csv_form_gives_the_clean_rows(load, text):
+def test_csv_variant_gives_the_canonical_rows(load, text):
     assert load("csv", text)[0].to_pylist() == ROWS
 
 
@@ -79,7 +79,7 @@ def test_csv_form_gives_the_clean_rows(load, text):
         LINES.encode("utf-8-sig"),
     ],
 )
-def test_json_form_gives_the_clean_rows(load, text):
+def test_json_variant_gives_the_canonical_rows(load, text):
     assert load("jsonl", text)[0].to_pylist() == OBJECTS
 
 
@@ -119,12 +119,12 @@ def test_column_named_with_its_spaces_keeps_them(load):
     assert load("csv", "id, x\n1, a\n", by=" x")[0].to_pylist() == [{"id": 1, " x": " a"}]
 
 
-def test_quote_options(load):
+def test_escape_and_quote_options_apply(load):
     assert load("csv", 'id\n"a\\"b\\\\"\n', **csv(escape="\\"))[0]["id"][0].as_py() == 'a"b\\'
     assert load("csv", 'id\n"a\nb\n', **csv(quote=""))[0]["id"].to_pylist() == ['"a', "b"]
 
 
-def test_json_values_that_arrow_or_parquet_cannot_take_as_they_are(load):
+def test_json_nan_infinity_empty_objects_and_null_lists_are_read(load):
     table, plan = load("jsonl", '{"id": 1, "x": NaN, "y": -Infinity, "e": {}, "n": [null, null]}\n')
     (row,) = table.to_pylist()
     assert math.isnan(row.pop("x"))
@@ -161,7 +161,7 @@ def test_refusal_names_line_and_cause(load, extension, text, message):
 
 
 @pytest.mark.parametrize("form", ["%s", "[%s]"])
-def test_nesting_limit(load, form):
+def test_nesting_above_the_limit_is_refused(load, form):
     def nested(depth):
         return form % f'{{"id": "{"[" * 99}", "x": {"[" * (depth - 1)}1{"]" * (depth - 1)}}}'
 
@@ -171,7 +171,7 @@ def test_nesting_limit(load, form):
             load("jsonl", nested(depth))
 
 
-def test_value_that_keeps_a_column_of_numbers_from_a_type_is_noted(load):
+def test_value_that_prevents_a_numeric_type_is_noted(load):
     assert "values like 'Total'" in load("csv", CLEAN + "Total,,,5123.65,\n")[1].notes[0]
 
 
@@ -194,7 +194,7 @@ def test_empty_files_beside_others_are_skipped_with_a_note(tmp_path, extension, 
 
 
 @pytest.mark.parametrize(("nulls", "marker"), [((), "NA"), (("NA",), None)])
-def test_strict_nulls_tell_null_from_an_empty_string(load, nulls, marker):
+def test_strict_nulls_distinguish_null_from_an_empty_string(load, nulls, marker):
     text = 'id,s\n1,""\n"",\n,"NA"\n4,NA\n'
     table, _ = load("csv", text, **csv(strict_nulls=True, nulls=nulls))
     assert table.to_pydict() == {"id": [1, None, None, 4], "s": ["", None, "NA", marker]}
