@@ -36,7 +36,7 @@ def test_iceberg_buckets_equal_pyiceberg(name):
     assert found.tolist() == [bucket(value) or 0 for value in KEYS[name].to_pylist()]
 
 
-def test_iceberg_uuids_and_nanoseconds():
+def test_iceberg_buckets_of_uuids_and_nanoseconds_equal_pyiceberg():
     value, transform = uuid.UUID(int=2**127 + 5), BucketTransform(2**31 - 1).transform
     found = iceberg_buckets(pa.array([value.bytes], pa.uuid()), 2**31 - 1)
     assert found.tolist() == [transform(types.UUIDType())(value)]
@@ -45,12 +45,12 @@ def test_iceberg_uuids_and_nanoseconds():
 
 
 @pytest.mark.parametrize("texts", [[""], ["é"], ["abcde", "", "語"], ["a", "bcdefg"] * 9000])
-def test_spark_hashes_do_not_depend_on_the_place_in_the_buffer(texts):
+def test_spark_hashes_do_not_depend_on_the_buffer_offset(texts):
     padded = {text: spark_hashes([pa.array([text, "padding"])])[0] for text in set(texts)}
     assert spark_hashes([pa.array(texts)]).tolist() == [padded[text] for text in texts]
 
 
-def test_the_example_of_sparks_function_reference():
+def test_spark_hash_matches_the_documented_example():
     row = [pa.array(["Spark"]), pa.array([[123]], pa.list_(pa.int32())), pa.array([2], pa.int32())]
     assert spark_hashes(row).tolist() == [-1321691492]
 

@@ -49,7 +49,7 @@ def compare(ours, theirs):
         (CustomPartitioner(len, AB), CustomPartitioner(len, BA), "node order"),
     ],
 )
-def test_the_difference_is_named(ours, theirs, named):
+def test_a_mismatch_names_the_differing_field(ours, theirs, named):
     compare(ours, ours)
     with pytest.raises(PartitionerMismatchError, match=f"differ in {named}"):
         compare(ours, theirs)
@@ -103,7 +103,7 @@ def test_key_types_are_learned_from_values_only():
         agreement.learn(pa.record_batch({"k": [1.0]}))
 
 
-def test_partitioners_that_cannot_split_a_key_may_differ():
+def test_keyless_partitioners_are_compatible():
     keyless = [SinglePartitioner("a"), SinglePartitioner("b"), RoundRobinPartitioner(AB)]
     assert [fingerprint(each) for each in keyless] == [{"kind": "keyless"}] * 3
     assert fingerprint(BroadcastPartitioner(AB)) == {}

@@ -1,4 +1,4 @@
-"""Rows of any layout come out as they went in, of the same type, and alone."""
+"""Gathered rows of any layout keep their values and type, and retain no other rows."""
 
 from decimal import Decimal
 
@@ -104,7 +104,7 @@ def check(gathered, array, positions):
 @pytest.mark.parametrize("name", ARRAYS)
 @settings(max_examples=settings.default.max_examples // 3)
 @given(data=st.data())
-def test_rows_come_out_in_order_also_from_slices(name, data):
+def test_rows_are_gathered_in_order_also_from_slices(name, data):
     start = data.draw(st.integers(0, 7))
     array = ARRAYS[name].slice(start, data.draw(st.integers(0, 7 - start)))
     index = st.integers(0, max(0, len(array) - 1))
@@ -122,7 +122,7 @@ def test_parts_are_the_rows_between_cuts(name, cuts):
         check(part, ARRAYS[name], positions[start:stop])
 
 
-def test_plain_is_what_pyarrow_takes():
+def test_plain_types_are_those_that_pyarrow_take_supports():
     plain = {name for name, array in ARRAYS.items() if is_plain(array.type)}
     assert plain == PLAIN | {"extension"}
 
@@ -161,7 +161,7 @@ def test_a_part_of_short_views_holds_no_data():
 
 
 @pytest.mark.parametrize("name", ["list view", "struct of views", "large list view of views"])
-def test_nested_rows_leave_the_others_behind(name):
+def test_gathering_nested_rows_drops_unselected_data(name):
     many = pa.concat_arrays([ARRAYS[name]] * 100)
     assert gather(many, np.array([3])).get_total_buffer_size() < many.nbytes / 20
 
@@ -179,7 +179,7 @@ def test_empty_arrays_may_lack_their_buffers():
     assert len(gather(empty, np.array([], np.int64))) == 0
 
 
-def test_what_nulls_hide_is_left_behind():
+def test_data_under_null_views_is_dropped():
     views = pa.array(["x" * 20, None, "y" * 30], pa.string_view())
     words = np.frombuffer(views.buffers()[1], np.int32).copy()
     words[4:8] = [99, 0, 7, 12345]
@@ -195,7 +195,7 @@ def test_what_nulls_hide_is_left_behind():
     assert not np.frombuffer(window.buffers()[1], np.int32)[4:].any()
 
 
-def test_lists_under_a_null_are_left_behind():
+def test_items_under_null_lists_are_dropped():
     bits = pa.py_buffer(b"\x01")
     offsets = pa.py_buffer(np.array([0, 1, 3], np.int32))
     hiding = pa.Array.from_buffers(pa.list_(VIEWS.type), 2, [bits, offsets], children=[VIEWS])
@@ -210,12 +210,12 @@ def test_lists_under_a_null_are_left_behind():
     assert gathered.sizes.to_pylist() == [0, 1]
 
 
-def test_runs_stay_runs():
+def test_run_end_encoding_is_preserved():
     array = pa.RunEndEncodedArray.from_arrays(pa.array([500, 1000], pa.int32()), ["a", "b"])
     assert len(gather(array, np.arange(250, 750)).values) == 2
 
 
-def test_compact_keeps_what_is_compact_and_drops_what_is_not():
+def test_compact_returns_compact_arrays_unchanged_and_trims_slices():
     array = pa.array([f"row number {number:09}" for number in range(1000)], pa.string_view())
     assert compact(array) is array
     window = array.slice(990)
@@ -247,7 +247,7 @@ def outside(text):
     return len(text.encode()) > 12
 
 
-def test_views_whose_data_is_out_of_order_are_packed_anew():
+def test_views_whose_data_is_out_of_order_are_repacked():
     packed = pa.array([f"{number:020}" for number in range(100)], pa.string_view())
     shuffled = pa.Array.from_buffers(
         pa.string_view(),

@@ -1,4 +1,4 @@
-"""Every row once, at the one node of its key, in order, with the schema that went in."""
+"""Every row is routed once, in order and with its schema, to the node of its key."""
 
 from collections import Counter
 from itertools import pairwise
@@ -34,7 +34,7 @@ def partitioners(draw):
 
 
 @given(partitioners(), st.lists(KEYS, max_size=60))
-def test_every_row_once_and_in_order(partitioner, keys):
+def test_every_row_is_routed_once_and_in_order(partitioner, keys):
     batch = numbered(keys)
     vnodes = partitioner.vnodes(batch)
     rows = []
@@ -46,7 +46,7 @@ def test_every_row_once_and_in_order(partitioner, keys):
         here = part["row"].to_pylist()
         assert part["key"].to_pylist() == [keys[row] for row in here]
         assert (partitioner.placement[vnodes[here]] == index).all()
-        # In order of vnode, and within a vnode as they came.
+        # In order of vnode, and within a vnode in input order.
         assert here == sorted(here, key=lambda row: (vnodes[row], row))
         indices.append(index)
         rows += here
@@ -82,7 +82,7 @@ def test_vnodes_are_those_of_the_hash_contract():
     assert partitioner.vnodes(batch).tolist() == expected.tolist()
 
 
-def test_vnodes_are_placed_by_rendezvous_unless_told_otherwise():
+def test_vnodes_are_placed_by_rendezvous_by_default():
     nodes = ["a", "b", "c"]
     assert HashPartitioner(["key"], nodes).placement.tolist() == place(256, nodes).tolist()
     given_placement = np.arange(16) * 3 // 16
@@ -194,7 +194,7 @@ def test_a_part_has_no_more_runs_than_its_node_has_vnodes():
     ],
 )
 @pytest.mark.parametrize("rows", [0, 1])
-def test_keys_that_cannot_be_are_named(columns, message, rows):
+def test_invalid_key_columns_are_named_in_the_error(columns, message, rows):
     pairs = pa.array([[]], pa.map_(pa.string(), pa.int8()))
     arrays = [pa.array([1]), pa.array([1]), pairs, pa.array([1]), pa.array([1])]
     batch = pa.RecordBatch.from_arrays(arrays, names=["key", "row", "map", "key2", "key2"])

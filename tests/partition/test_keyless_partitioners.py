@@ -1,4 +1,4 @@
-"""In turn, to all, to one, or as a function says: every row, in order, with its schema."""
+"""Round-robin, broadcast, single and custom partitioners keep every row, its order and schema."""
 
 import numpy as np
 import pyarrow as pa
@@ -27,7 +27,7 @@ def rows_by_node(parts):
 
 
 @given(st.integers(0, 2), st.lists(st.integers(0, 10), max_size=6))
-def test_rows_go_round_over_batches(start, sizes):
+def test_round_robin_of_rows_continues_across_batches(start, sizes):
     partitioner = RoundRobinPartitioner(NODES, start=start)
     first = 0
     for size in sizes:
@@ -41,7 +41,7 @@ def test_rows_go_round_over_batches(start, sizes):
     assert partitioner.next == (start + first) % 3
 
 
-def test_batches_go_round_whole_and_empty_ones_do_not_count():
+def test_round_robin_of_batches_skips_empty_batches():
     partitioner = RoundRobinPartitioner(NODES, by="batches", start=2)
     batches = [numbered(0, 2), numbered(0, 0), numbered(2, 3), numbered(5, 1), numbered(6, 1)]
     found = [partitioner.split(batch) for batch in batches]
@@ -50,7 +50,7 @@ def test_batches_go_round_whole_and_empty_ones_do_not_count():
     assert partitioner.next == 0
 
 
-def test_one_that_starts_where_another_stopped_goes_on_as_it_would():
+def test_round_robin_resumes_from_its_position():
     first = RoundRobinPartitioner(NODES)
     first.split(numbered(0, 4))
     second = RoundRobinPartitioner(NODES, start=first.next)
@@ -59,7 +59,7 @@ def test_one_that_starts_where_another_stopped_goes_on_as_it_would():
 
 @given(kind=TYPES, rng=SEEDS)
 @settings(max_examples=40)
-def test_rows_of_any_type_can_be_dealt_out(kind, rng):
+def test_round_robin_accepts_any_type(kind, rng):
     batch = batch_of(pa.schema([pa.field("x", kind), ("row", pa.int64())]), 7, rng)
     batch = batch.set_column(1, "row", pa.array(range(7)))
     for index, part in RoundRobinPartitioner(NODES).split(batch):
@@ -70,13 +70,13 @@ def test_rows_of_any_type_can_be_dealt_out(kind, rng):
             assert part["x"].slice(place, 1).equals(batch["x"].slice(row, 1))
 
 
-def test_rows_without_columns_can_be_dealt_out():
+def test_round_robin_accepts_rows_without_columns():
     batch = numbered(0, 7).select([])
     parts = RoundRobinPartitioner(NODES).split(batch)
     assert [(index, part.num_rows) for index, part in parts] == [(0, 3), (1, 2), (2, 2)]
 
 
-def test_a_broadcast_is_the_same_batch_for_all():
+def test_broadcast_sends_the_same_batch_to_every_node():
     batch = numbered(0, 3)
     parts = BroadcastPartitioner(NODES).split(batch)
     assert [index for index, _ in parts] == [0, 1, 2]
@@ -84,7 +84,7 @@ def test_a_broadcast_is_the_same_batch_for_all():
     assert BroadcastPartitioner(NODES).split(numbered(0, 0)) == []
 
 
-def test_all_goes_to_one():
+def test_single_partitioner_sends_all_rows_to_one_node():
     batch = numbered(0, 3)
     partitioner = SinglePartitioner("b")
     assert partitioner.nodes == ("b",)
@@ -102,12 +102,12 @@ def test_all_goes_to_one():
     ],
     ids=["list", "numpy", "arrow", "chunked"],
 )
-def test_rows_go_where_the_function_says(indices):
+def test_custom_partitioner_routes_by_the_returned_indices(indices):
     partitioner = CustomPartitioner(lambda batch: indices, NODES)
     assert rows_by_node(partitioner.split(numbered(0, 4))) == {0: [1, 3], 2: [0, 2]}
 
 
-def test_the_function_is_not_asked_about_nothing():
+def test_custom_function_is_not_called_for_an_empty_batch():
     assert CustomPartitioner(lambda batch: 1 / 0, NODES).split(numbered(0, 0)) == []
 
 
@@ -124,7 +124,7 @@ def test_the_function_is_not_asked_about_nothing():
         (None, "but returned object"),
     ],
 )
-def test_what_the_function_returns_is_checked(indices, message):
+def test_custom_function_result_is_validated(indices, message):
     partitioner = CustomPartitioner(lambda batch: indices, NODES)
     with pytest.raises(ConfigError, match=message):
         partitioner.split(numbered(0, 4))
@@ -147,7 +147,7 @@ def test_arguments_are_checked(make, message):
         make()
 
 
-def test_any_schema_will_do():
+def test_any_schema_is_accepted():
     for partitioner in (
         RoundRobinPartitioner(NODES),
         BroadcastPartitioner(NODES),

@@ -1,4 +1,4 @@
-"""Rendezvous placement: golden, independent of order, and moving only what must move."""
+"""Rendezvous placement: golden, independent of order, and with minimal movement."""
 
 from hashlib import blake2b
 
@@ -59,7 +59,7 @@ def test_the_order_of_nodes_does_not_matter(vnodes, nodes, random):
 
 
 @given(counts, node_sets, st.data())
-def test_a_vnode_moves_only_to_the_node_that_came_or_from_the_one_that_left(vnodes, nodes, data):
+def test_a_vnode_moves_only_to_a_joining_or_from_a_leaving_node(vnodes, nodes, data):
     assume(len(nodes) > 1)
     changed = data.draw(st.sampled_from(nodes))
     with_it = owners(vnodes, nodes)
@@ -69,11 +69,11 @@ def test_a_vnode_moves_only_to_the_node_that_came_or_from_the_one_that_left(vnod
 
 
 @given(node_sets)
-def test_more_vnodes_leave_the_first_ones_where_they_are(nodes):
+def test_adding_vnodes_does_not_move_existing_ones(nodes):
     assert owners(300, nodes)[:100] == owners(100, nodes)
 
 
-def test_the_load_is_what_chance_gives():
+def test_the_load_is_uniform():
     counted = np.bincount(place(65_536, [f"node-{number}" for number in range(16)]))
     # 4096 each, with a deviation of 62.
     assert counted.min() > 3800

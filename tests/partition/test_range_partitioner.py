@@ -1,4 +1,4 @@
-"""Keys in ranges: below, between and above, equal ones together, in any layout."""
+"""Range partitioning routes keys by boundary and keeps equal keys together, in any layout."""
 
 import functools
 import math
@@ -39,7 +39,7 @@ def _place(value, nulls):
     orders=st.tuples(*[st.sampled_from(["ascending", "descending"])] * 2),
     nulls=st.sampled_from(["at_start", "at_end"]),
 )
-def test_a_row_is_at_the_node_of_its_range(rows, bounds, orders, nulls):
+def test_a_row_is_routed_to_the_node_of_its_range(rows, bounds, orders, nulls):
     sort_key = functools.cmp_to_key(lambda x, y: compare(x, y, orders, nulls))
     bounds = sorted(bounds, key=sort_key)
     table = {name: pa.array([row[n] for row in rows], pa.float64()) for n, name in enumerate("xy")}
@@ -90,14 +90,14 @@ def test_ranges_of_a_sample_are_even():
     assert np.array(first["x"]).min() > np.array(last["x"]).max()
 
 
-def test_a_frequent_key_leaves_the_others_to_the_other_nodes():
+def test_a_hot_key_gets_its_own_node_and_the_rest_is_balanced():
     values = [5] * 900 + list(range(10, 40)) * 3
     batch = pa.record_batch({"x": values})
     partitioner = RangePartitioner.from_sample([batch], ["x"], NODES)
     assert [part.num_rows for _, part in partitioner.split(batch)] == [900, 30, 30, 30]
 
 
-def test_boundaries_can_be_passed_on():
+def test_sampled_boundaries_can_be_reused():
     batch = pa.record_batch({"x": pa.array(["b", "a", None, "c"]).dictionary_encode()})
     one = RangePartitioner.from_sample([batch], ["x"], NODES)
     other = RangePartitioner(["x"], NODES, one.boundaries)
@@ -205,7 +205,7 @@ def test_a_sample_needs_rows():
     ],
 )
 @pytest.mark.parametrize("rows", [0, 1])
-def test_keys_that_cannot_be_are_named(batch, message, rows):
+def test_invalid_key_columns_are_named_in_the_error(batch, message, rows):
     batch = pa.record_batch(batch).slice(0, rows)
     partitioner = RangePartitioner(["x"], ("a", "b"), pa.record_batch({"x": [1]}))
     for call in (partitioner.split, lambda b: partitioner.check(b.schema)):

@@ -60,7 +60,7 @@ def test_a_distributed_query_equals_duckdb(text, tables, spilling):
 
 
 @pytest.mark.parametrize(("text", "reason"), IN_ONE_TASK.items())
-def test_what_serialization_would_change_runs_in_one_task(text, reason, tables):
+def test_a_plan_that_serialization_would_change_runs_in_one_task(text, reason, tables):
     outcome = run(text, tables)
     assert_same(outcome.table, datafusion_alone(text, tables), ordered=False)
     [note] = outcome.notes
@@ -75,7 +75,7 @@ def test_what_serialization_would_change_runs_in_one_task(text, reason, tables):
         ("(k || ' days')::interval", "a key of type month_day_nano_interval"),
     ],
 )
-def test_types_that_a_shuffle_cannot_take_run_in_one_task(key, reason, tables):
+def test_key_types_that_cannot_be_shuffled_run_in_one_task(key, reason, tables):
     text = f"select count(*) from uniform group by {key}"
     outcome = run(text, tables)
     assert_same(outcome.table, datafusion_alone(text, tables), ordered=False)
@@ -115,7 +115,7 @@ def shuffled_rows(text, inputs):
         "select k, sum(f.v) from facts f join dimension d using (k) where d.v < 5 group by k",
     ],
 )
-def test_a_small_build_side_spares_the_shuffle_of_the_probe_side(text, sized, monkeypatch):
+def test_a_small_build_side_avoids_the_shuffle_of_the_probe_side(text, sized, monkeypatch):
     monkeypatch.setattr(stages, "TINY_BYTES", -1)
     assert shuffled_rows(text, sized) < 12_000
     monkeypatch.setattr("laminar.query.engine.Memory.broadcast_bytes", 1000)

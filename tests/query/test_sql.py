@@ -260,7 +260,7 @@ def large(tmp_path_factory):
 
 @pytest.mark.nightly
 @pytest.mark.parametrize("seed", range(30))
-def test_a_worker_is_killed_at_a_random_moment(seed, large, tmp_path):
+def test_a_query_survives_a_worker_kill_at_a_random_moment(seed, large, tmp_path):
     (inputs, seconds), rng = large, random.Random(seed)
     moment = rng.uniform(0, seconds)
 

@@ -44,17 +44,17 @@ def without_memory(monkeypatch):
 
 def run(text, inputs, workers=3, **options):
     sources = {name: (str(path),) for name, path in inputs.items()}
-    with ExitStack() as kept:
+    with ExitStack() as stack:
         job = job_of(
             text,
             reading_inputs(sources, InputOptions(), **options),
             WorkerSize(workers, 1, 1 << 30),
-            kept,
+            stack,
             out=None,
             partitions=2 * workers + 1,
             writing=OutputOptions(),
         )
-        folders = [kept.enter_context(temporary_folder()) for _ in range(workers)]
+        folders = [stack.enter_context(temporary_folder()) for _ in range(workers)]
         return anyio.run(_run, job, plan_query(job), folders)
 
 
