@@ -1,4 +1,4 @@
-"""Runs that are stopped when they have saved some of their rows."""
+"""Runs that are stopped at their first checkpoint."""
 
 from pathlib import Path
 from tempfile import TemporaryDirectory
@@ -24,7 +24,7 @@ Reader.batches = slowly
 
 
 async def stop_at_the_first_save(spec):
-    """Its workers read slowly: a small input would be finished before."""
+    """Slows the readers down: a small input would finish before the first checkpoint."""
     with (
         TemporaryDirectory() as folder,
         pytest.MonkeyPatch.context() as patch,
@@ -39,6 +39,6 @@ async def stop_at_the_first_save(spec):
 
 
 def saved_file(beside: Path) -> Path:
-    """One that the manifest of a run into ``beside / "out"`` names; others were only begun."""
+    """A file in the manifest of the run into ``beside / "out"``; others may be unfinished."""
     (left,) = beside.glob(".out.laminar-staging-*")
     return left / Manifest.decode((left / MANIFEST).read_bytes(), left).files[0].name

@@ -1,4 +1,4 @@
-"""Whole runs from a bucket to a bucket, some of which are killed."""
+"""End-to-end runs from a bucket to a bucket, some of which are killed."""
 
 import re
 import signal
@@ -43,7 +43,7 @@ def service():
 
 @pytest.fixture
 def lake(service, monkeypatch, request, orders, write, tmp_path):
-    """A place in the bucket, with the orders in two files."""
+    """A prefix in the bucket, with the orders in two files."""
     service.environment(monkeypatch)
     place = re.sub(r"\W", "-", request.node.name)  # brackets are a pattern
     for number, rows in enumerate([orders.slice(0, 900), orders.slice(900)]):
@@ -60,7 +60,7 @@ def spec(lake, **changes):
 
 
 def check(lake, orders, multiset):
-    """What a reader finds is all there is, each key in one partition."""
+    """A reader finds every row once, and each key in one partition."""
     dataset = ds.dataset(f"{lake}/out", format="parquet")
     assert multiset(dataset.to_table()) == multiset(orders)
     places = {}
@@ -87,7 +87,7 @@ def kill_when(event, command):
         run.wait()
 
 
-async def test_from_a_bucket_to_a_bucket_with_a_busy_service(service, lake, orders, multiset):
+async def test_a_bucket_to_bucket_run_survives_throttling(service, lake, orders, multiset):
     service.refuse(10, "(GET|PUT|POST) /lake/.*(parquet|uploadId)")
     with anyio.fail_after(TEST_LIMIT_S):
         summary = await run_job(spec(lake))
@@ -110,7 +110,7 @@ def test_objects_are_read_whatever_their_names(service, lake):
 
 
 @pytest.mark.parametrize("table", [False, pytest.param(True, marks=pytest.mark.nightly)])
-def test_folders_of_values_are_read_as_they_were_written(lake, multiset, tmp_path, table):
+def test_partition_folders_round_trip(lake, multiset, tmp_path, table):
     rows = pa.table({"id": range(4), "c": ["a/b", "a%2Fb", "ü x", "10:00"]})
     options = {"by": "id", "workers": 1, "partitions": 1}
     delta = f"delta:{lake}/t" if table else None
@@ -119,7 +119,7 @@ def test_folders_of_values_are_read_as_they_were_written(lake, multiset, tmp_pat
     assert multiset((tmp_path / "back").iterdir()) == multiset(rows)
 
 
-def test_inputs_and_checkpoints_are_at_the_endpoint_of_the_profile(
+def test_inputs_and_checkpoints_use_the_endpoint_of_the_profile(
     service, lake, monkeypatch, tmp_path
 ):
     (tmp_path / "config").write_text(f"[profile p]\nendpoint_url = {service.url}\n")
@@ -129,7 +129,7 @@ def test_inputs_and_checkpoints_are_at_the_endpoint_of_the_profile(
     assert len(find_sources([f"{lake}/in"])) == len(open_store(f"{lake}/in").names()) == 2
 
 
-async def test_a_delta_table_in_a_bucket(lake, orders, multiset, monkeypatch):
+async def test_a_delta_table_is_written_to_a_bucket(lake, orders, multiset, monkeypatch):
     await run_job(spec(lake, writing=OutputOptions(table=f"delta:{lake}")))
     monkeypatch.setenv("AWS_ALLOW_HTTP", "true")
     assert multiset(pa.table(DeltaTable(lake).scan())) == multiset(orders)
@@ -144,9 +144,9 @@ async def test_a_delta_table_in_a_bucket(lake, orders, multiset, monkeypatch):
         "PUT .*/out/part-.*partNumber",
         pytest.param("POST .*/out/part-.*uploadId", marks=pytest.mark.nightly),
     ],
-    ids=["writes", "shows"],
+    ids=["writing", "publishing"],
 )
-async def test_a_killed_run_leaves_no_output_and_the_next_one_tidies(
+async def test_a_killed_run_leaves_no_output_and_the_next_run_cleans_up(
     service, lake, orders, multiset, moment
 ):
     service.hold(moment)
@@ -168,14 +168,14 @@ async def test_a_killed_run_leaves_no_output_and_the_next_one_tidies(
 
 
 @pytest.mark.nightly
-async def test_a_worker_is_lost_while_it_uploads(service, lake, orders, multiset):
-    # A partition of the victim's own: held up by nothing, it might finish before it is killed.
+async def test_a_worker_lost_during_an_upload_is_replaced(service, lake, orders, multiset):
+    # Block one of the victim's partitions, or it might finish before it is killed.
     service.hold("PUT .*/out/part-00000.*partNumber")
     killer = Killer((lambda _: service.held.is_set(), 0))
 
     def watch(snapshot):
         killer(snapshot)
-        if killer.struck:
+        if killer.killed:
             service.release()
 
     with anyio.fail_after(TEST_LIMIT_S):
@@ -209,7 +209,7 @@ async def test_from_azure_to_azure(orders, multiset, write, tmp_path, monkeypatc
     assert multiset(table) == multiset(orders)
 
 
-async def test_folders_by_value(service, lake, orders, multiset):
+async def test_partition_by_writes_one_folder_per_value(service, lake, orders, multiset):
     writing = OutputOptions(partition_by=("status",))
     for overwrite in (False, True):
         with anyio.fail_after(TEST_LIMIT_S):
@@ -220,12 +220,12 @@ async def test_folders_by_value(service, lake, orders, multiset):
     assert multiset(table.select(orders.column_names)) == multiset(orders)
 
 
-def test_the_function_writes_to_a_bucket(service, lake, orders, multiset):
+def test_run_shuffle_writes_to_a_bucket(service, lake, orders, multiset):
     laminar.run_shuffle(orders, by="id", out=f"{lake}/out", partitions=5, workers=1)
     check(lake, orders, multiset)
 
 
-async def test_what_is_wrong_is_said_in_a_line(service, lake, monkeypatch):
+async def test_invalid_locations_are_refused(service, lake, monkeypatch):
     with pytest.raises(OutputError, match=r"^cannot write to s3://no/x: there is no such bucket$"):
         await run_job(spec(lake, out="s3://no/x"))
     with pytest.raises(OutputError, match=r"the output folder s3://.* is inside the input"):
@@ -238,7 +238,7 @@ async def test_what_is_wrong_is_said_in_a_line(service, lake, monkeypatch):
 
 
 @pytest.mark.parametrize(
-    ("status", "code", "says"),
+    ("status", "code", "message"),
     [
         ("301 Moved Permanently", "PermanentRedirect", "another region. set AWS_REGION"),
         ("400 Bad Request", "AuthorizationHeaderMalformed", "another region. set AWS_REGION"),
@@ -246,10 +246,10 @@ async def test_what_is_wrong_is_said_in_a_line(service, lake, monkeypatch):
     ],
     ids=["moved", "other region", "denied"],
 )
-def test_a_refused_input_says_what_to_do(service, lake, status, code, says):
+def test_a_refused_input_is_reported_with_a_remedy(service, lake, status, code, message):
     service.refuse(inf, "", (status, f"<Error><Code>{code}</Code></Error>".encode()))
     for given in (f"{lake}/in", "s3://lake"):
-        with pytest.raises(InputError, match=f"^{given}: .*{says}.*$"):
+        with pytest.raises(InputError, match=f"^{given}: .*{message}.*$"):
             find_sources([given])
 
 
@@ -266,7 +266,7 @@ def run_command(lake):
 
 @pytest.mark.nightly
 @pytest.mark.timeout(360)  # the pauses between attempts are up to two minutes together
-def test_an_output_that_is_throttled_without_end_fails_in_a_line(service, lake):
+def test_a_permanently_throttled_output_fails_with_a_one_line_error(service, lake):
     service.refuse(inf, "PUT .*partNumber")
     done = run_command(lake)
     assert done.returncode == 1
@@ -291,7 +291,7 @@ def test_credentials_come_from_a_profile(service, lake, orders, multiset, monkey
 
 
 @gcs_server.missing
-def test_from_google_to_a_folder(orders, multiset, write, tmp_path):
+def test_from_gcs_to_a_folder(orders, multiset, write, tmp_path):
     write(orders[:900], tmp_path / "buckets/lake/in/a b.parquet")
     write(orders[900:], tmp_path / "buckets/lake/in/more/c.parquet")
     with gcs_server.serving(tmp_path / "buckets") as options:

@@ -24,7 +24,7 @@ RUN_LIMIT_S = 300.0
 
 @pytest.fixture(scope="module")
 def lineitem(tmp_path_factory):
-    """Makes TPC-H lineitem of a scale."""
+    """Generates TPC-H lineitem at a scale factor."""
 
     def make(scale):
         folder = tmp_path_factory.mktemp("lineitem")
@@ -50,77 +50,83 @@ def start(source, out, *options):
 
 
 def finish(process):
-    """The summary, and what was said beside it."""
-    printed, said = process.communicate(timeout=RUN_LIMIT_S)
-    assert process.returncode == 0, said
-    return json.loads(printed), said
+    """The summary and stderr."""
+    stdout, stderr = process.communicate(timeout=RUN_LIMIT_S)
+    assert process.returncode == 0, stderr
+    return json.loads(stdout), stderr
 
 
 def manifests(out):
-    """Of the run into ``out`` that is under way, or was."""
+    """The manifests of the running or killed run into ``out``."""
     return list(out.parent.glob(f".{out.name}.*/{MANIFEST}"))
 
 
-def kill_after(process, delay_s, rng, *, everything):
-    """Whom it hits is told, or nobody if the run was over."""
+def kill_after(process, delay_s, rng, *, kill_all):
+    """Returns the killed pids; none if the run had already ended."""
     try:
         process.wait(delay_s)
     except subprocess.TimeoutExpired:
         with suppress(psutil.NoSuchProcess):  # it has ended just now
             job = psutil.Process(process.pid)
             workers = job.children()  # none are left while it publishes
-            victims = [job, *workers] if everything else rng.sample(workers, min(1, len(workers)))
+            victims = [job, *workers] if kill_all else rng.sample(workers, min(1, len(workers)))
             for victim in victims:
-                with suppress(psutil.NoSuchProcess):  # a worker leaves when the job is gone
+                with suppress(psutil.NoSuchProcess):  # a worker exits with its driver
                     victim.kill()
             return [victim.pid for victim in victims]
     return []
 
 
-def check_kill(source, out, rng, usual_s, *, everything):
-    """One run with a kill; returns how long it took, and what was said of it."""
-    began = time.monotonic()
+def check_kill(source, out, rng, baseline_s, *, kill_all):
+    """One run with a kill; returns its duration and stderr."""
+    started = time.monotonic()
     process = start(source, out)
-    delay_s = rng.uniform(usual_s / 4, usual_s)
-    if everything:  # not before there is something to resume
+    delay_s = rng.uniform(baseline_s / 4, baseline_s)
+    if kill_all:  # not before there is something to resume
         while not manifests(out) and process.poll() is None:
             time.sleep(0.01)
         delay_s /= 8
-    hit = kill_after(process, delay_s, rng, everything=everything)
-    kept, said = [], ""
-    if everything and hit:
+    hit = kill_after(process, delay_s, rng, kill_all=kill_all)
+    kept, stderr = [], ""
+    if kill_all and hit:
         process.communicate()
         kept = manifests(out)
         process = start(source, out, "--resume") if not out.exists() else None
     if process is not None:
-        _, said = finish(process)
-    seconds = time.monotonic() - began
+        _, stderr = finish(process)
+    seconds = time.monotonic() - started
     command = [sys.executable, VERIFY, source, out, "--by", "l_orderkey"]
     checked = subprocess.run(command, check=False, capture_output=True, text=True)
     assert checked.returncode == 0, checked.stderr
     shutil.rmtree(out)
-    resumed = re.search(r"resumed: ([\d,]+) rows were already written", said)
+    resumed = re.search(r"resumed: ([\d,]+) rows were already written", stderr)
     assert bool(resumed) == bool(kept)
-    if hit and not everything:
-        assert f"(pid {hit[0]}) was killed by SIGKILL" in said or "lost and replaced" not in said
-        assert said.count("starting a replacement") <= 1  # the other one goes on
-    return seconds, said
+    if hit and not kill_all:
+        assert (
+            f"(pid {hit[0]}) was killed by SIGKILL" in stderr or "lost and replaced" not in stderr
+        )
+        assert stderr.count("starting a replacement") <= 1  # the other worker survives
+    return seconds, stderr
 
 
 def run_kills(source, folder, runs, seed, *, every=5):
-    """``runs`` of them; in one of ``every`` so many, all processes are killed. Returns the hits."""
+    """Kill a worker per run, or all processes once in ``every`` runs; counts the recoveries."""
     rng, hits = random.Random(seed), 0
-    began = time.monotonic()
+    started = time.monotonic()
     finish(start(source, folder / "undisturbed"))
-    usual_s = time.monotonic() - began
+    baseline_s = time.monotonic() - started
     for number in range(runs):
-        everything = number % every == every - 1
-        seconds, said = check_kill(
-            source, folder / f"out-{number}", rng, usual_s, everything=everything
+        kill_all = number % every == every - 1
+        seconds, stderr = check_kill(
+            source, folder / f"out-{number}", rng, baseline_s, kill_all=kill_all
         )
-        told = [line for line in said.splitlines() if "resumed" in line or "replaced" in line]
-        log.info("%d: %s, %.1f s %s", number, "all" if everything else "one", seconds, told[-1:])
-        hits += bool(told)
+        recoveries = [
+            line for line in stderr.splitlines() if "resumed" in line or "replaced" in line
+        ]
+        log.info(
+            "%d: %s, %.1f s %s", number, "all" if kill_all else "one", seconds, recoveries[-1:]
+        )
+        hits += bool(recoveries)
     return hits
 
 
@@ -131,4 +137,4 @@ def test_killed_runs_have_every_row_once(lineitem, tmp_path):
 @pytest.mark.nightly
 @pytest.mark.timeout(3600)
 def test_fifty_killed_runs_have_every_row_once(lineitem, tmp_path):
-    assert run_kills(lineitem(1), tmp_path, runs=50, seed=2) >= 25  # others come too late
+    assert run_kills(lineitem(1), tmp_path, runs=50, seed=2) >= 25  # other kills are late

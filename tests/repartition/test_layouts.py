@@ -1,4 +1,4 @@
-"""Whole runs with options for the files: sorted, in folders, of some size."""
+"""End-to-end runs with options for the files: sorted, in folders, of a target size."""
 
 import collections
 import re
@@ -34,8 +34,8 @@ def rows_of(relation):
     return collections.Counter(relation.project("id, status, note, price, day").fetchall())
 
 
-async def test_folders_come_back_as_they_were(orders, write, tmp_path):
-    """Also by this command, and when they replace an earlier output."""
+async def test_partition_folders_round_trip(orders, write, tmp_path):
+    """Also when Laminar reads them, and when they replace an earlier output."""
     source = write(orders, tmp_path / "in.parquet", row_group_size=100)
     writing = OutputOptions(partition_by=("status",), sort_by=("day",))
     for _ in range(2):
@@ -56,7 +56,7 @@ async def test_folders_come_back_as_they_were(orders, write, tmp_path):
         await run_job(spec(source, tmp_path / "a", writing, overwrite=True))
 
 
-async def test_a_hot_key_is_named_and_its_partition_written_by_all(tmp_path):
+async def test_a_hot_key_is_reported_and_split_across_workers_on_request(tmp_path):
     rows = 60_000
     ids = np.where(np.arange(rows) % 2, 7, np.arange(rows))
     table = pa.table({"id": ids, "row": np.arange(rows)})
@@ -91,7 +91,7 @@ APPENDED = OutputOptions(append=True)
 
 
 @pytest.mark.parametrize("folders", [(), ("status",)])
-async def test_files_are_added_to_an_earlier_output(orders, write, tmp_path, folders):
+async def test_files_are_appended_to_an_earlier_output(orders, write, tmp_path, folders):
     first, second = tmp_path / "1.parquet", tmp_path / "2.parquet"
     write(orders.slice(0, 900), first)
     write(orders.slice(900), second)
@@ -109,7 +109,7 @@ async def test_files_are_added_to_an_earlier_output(orders, write, tmp_path, fol
 
 @pytest.fixture(scope="module")
 def earlier(orders, tmp_path_factory):
-    """A run that has made an output, beside other inputs."""
+    """The options of a finished run, with other inputs next to its output."""
     folder = tmp_path_factory.mktemp("earlier")
     pq.write_table(orders, folder / "in.parquet")
     pq.write_table(orders.drop_columns("price"), folder / "other.parquet")
@@ -139,14 +139,14 @@ def earlier(orders, tmp_path_factory):
         ),
     ],
 )
-def test_what_does_not_fit_is_not_added(earlier, monkeypatch, changes, message):
+def test_an_incompatible_append_is_refused(earlier, monkeypatch, changes, message):
     monkeypatch.chdir(earlier["out"].parent)
     make_plan(spec(**earlier))
     with pytest.raises(OutputError, match=f"cannot append to .*{message}"):
         make_plan(spec(**{**earlier, **changes}))
 
 
-def test_a_dry_run_says_what_a_run_would_do(orders, write, tmp_path):
+def test_a_dry_run_previews_the_run(orders, write, tmp_path):
     source = write(orders, tmp_path / "in.parquet")
     writing = OutputOptions(partition_by=("status",))
     found = preview(spec(source, tmp_path / "new" / "out", writing))
@@ -168,7 +168,7 @@ def test_a_dry_run_says_what_a_run_would_do(orders, write, tmp_path):
 
 @pytest.mark.nightly
 async def test_a_partition_is_sorted_in_little_memory(tmp_path):
-    """One that is five times the limit: half of all rows have one key."""
+    """The partition is five times the limit: half of all rows have one key."""
     rows = 8_000_000
     rng = np.random.default_rng(3)
     columns = {name: rng.integers(0, 1 << 62, rows) for name in "abcdefgh"}

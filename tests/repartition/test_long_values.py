@@ -38,7 +38,7 @@ def check(tmp_path, rows, **options):
 @pytest.mark.parametrize(
     ("suffix", "keys", "short_rows"), [("csv", 1000, 3000), ("jsonl", 1, 3000), ("jsonl", 1000, 0)]
 )
-def test_records_near_the_limit(tmp_path, suffix, keys, short_rows):
+def test_memory_is_bounded_for_records_near_the_size_limit(tmp_path, suffix, keys, short_rows):
     rng, rows = random.Random(1), []
     (tmp_path / "in").mkdir()
     for number in range(8):
@@ -53,7 +53,7 @@ def test_records_near_the_limit(tmp_path, suffix, keys, short_rows):
     check(tmp_path, rows, partitions=16, threads=8)
 
 
-def test_documents_in_many_open_files(tmp_path):
+def test_memory_is_bounded_for_long_values_in_many_open_files(tmp_path):
     rng = random.Random(2)
     rows = [(number, text(rng, 20_000)) for number in range(20_000)]
     (tmp_path / "in").mkdir()

@@ -18,11 +18,11 @@ SPLITS = tuple(Split(f"{name}.parquet", "parquet", (0,), 10, 100, name) for name
 PLAN = Plan(Layout("schema", (), 12.5), SPLITS, 3, 30, 300, ())
 FILES = (File("part-00001-12ab.parquet", 1, 17, 1_000, "print"),)
 RECEIVED = (Received(bytearray([1, 0, 1]), {1: {0: 7, 14: 3}}), Received(bytearray(3)))
-WHOLE = Manifest.of(PlanRequest(SPEC, True, Path("left"), FILES), PLAN, RECEIVED, {0: 10, 2: 10})
+SAMPLE = Manifest.of(PlanRequest(SPEC, True, Path("left"), FILES), PLAN, RECEIVED, {0: 10, 2: 10})
 
 
-def test_it_comes_back_as_it_was_written():
-    assert Manifest.decode(WHOLE.encode(), "left") == WHOLE
+def test_a_manifest_round_trips():
+    assert Manifest.decode(SAMPLE.encode(), "left") == SAMPLE
 
 
 @pytest.mark.parametrize("version", [2, 3, 4, 5])
@@ -59,9 +59,9 @@ def test_every_option_and_file_field_has_an_identifier():
 
 
 @pytest.mark.parametrize("change", [lambda text: text[:-1], lambda text: text.replace(b"7", b"8")])
-def test_a_damaged_one_is_refused(change):
+def test_a_damaged_manifest_is_refused(change):
     with pytest.raises(OutputError, match=r"left/\.laminar-manifest is damaged"):
-        Manifest.decode(change(WHOLE.encode()), "left")
+        Manifest.decode(change(SAMPLE.encode()), "left")
 
 
 @pytest.mark.parametrize(
@@ -74,13 +74,13 @@ def test_a_damaged_one_is_refused(change):
         ({"workers": 3}, "--workers was 2 and is 3"),
     ],
 )
-def test_other_options_are_refused(change, reason):
+def test_changed_options_are_refused(change, reason):
     with pytest.raises(OutputError, match=reason):
-        WHOLE.check_options(dataclasses.replace(SPEC, **change))
+        SAMPLE.check_options(dataclasses.replace(SPEC, **change))
 
 
 def test_options_that_change_no_file_may_differ():
-    WHOLE.check_options(
+    SAMPLE.check_options(
         dataclasses.replace(SPEC, memory_limit_bytes=2 << 30, resume=True, compression="snappy")
     )
 
@@ -94,13 +94,13 @@ def test_options_that_change_no_file_may_differ():
         (SPLITS[::-1], "the input splits have changed"),
     ],
 )
-def test_other_inputs_are_refused(splits, reason):
-    WHOLE.check_plan(PLAN)
+def test_changed_inputs_are_refused(splits, reason):
+    SAMPLE.check_plan(PLAN)
     with pytest.raises(OutputError, match=reason):
-        WHOLE.check_plan(dataclasses.replace(PLAN, splits=splits))
+        SAMPLE.check_plan(dataclasses.replace(PLAN, splits=splits))
 
 
-def test_finished_files_have_to_be_there_as_they_were(tmp_path):
+def test_modified_or_missing_finished_files_are_refused(tmp_path):
     path = tmp_path / FILES[0].name
     path.write_text("some rows")
     files = [dataclasses.replace(FILES[0], receipt=fingerprint(str(path)))]

@@ -94,7 +94,7 @@ MESSAGES = [
 
 
 @pytest.mark.parametrize("message", MESSAGES, ids=lambda message: type(message).__name__)
-def test_messages_are_lines_and_come_back(message):
+def test_messages_round_trip_as_single_lines(message):
     line = encode(message)
     assert line.endswith(b"\n")
     assert line.count(b"\n") == 1
@@ -104,19 +104,19 @@ def test_messages_are_lines_and_come_back(message):
 @pytest.mark.parametrize(
     "line", [b"", b"hello\n", b"[]\n", b'{"is":"Nope"}\n', b'{"is":"Ready"}\n']
 )
-def test_anything_else_is_refused(line):
+def test_an_invalid_line_is_refused(line):
     with pytest.raises(WorkerError, match="invalid worker protocol message"):
         decode(line)
 
 
 @pytest.mark.parametrize("numbers", [{}, {3: 70, 12: 0.25}])
-def test_numbers_are_packed(numbers):
+def test_packed_numbers_round_trip(numbers):
     assert unpacked(packed(numbers)) == numbers
     assert unpacked("") == {}
 
 
 @pytest.mark.parametrize("kind", [InputError, OutputError, UnsupportedKeyError])
-def test_errors_of_the_user_come_through_as_they_are(kind):
+def test_user_errors_keep_their_type_and_message(kind):
     error = error_of(failure_of(kind("what happened")), "worker 3")
     assert type(error) is kind
     assert str(error) == "what happened"
@@ -128,16 +128,16 @@ def test_other_errors_name_the_worker():
     assert str(error) == "worker 3 (pid 7) failed: gone"
 
 
-def test_a_lack_of_memory_is_said_to_be_one():
+def test_a_memory_error_is_reported_as_out_of_memory():
     error = error_of(failure_of(pa.ArrowMemoryError("malloc of size 7 failed")), "worker 3 (pid 7)")
     assert str(error).startswith("worker 3 (pid 7) failed: out of memory (")
     assert str(error).endswith("malloc of size 7 failed")
     assert "out of memory" in str(error_of(failure_of(MemoryError()), "worker 3"))
 
 
-def test_paths_travel_as_utf8(monkeypatch):
+def test_paths_are_encoded_as_utf8(monkeypatch):
     ascii_path = Path("ключ".encode().decode("ascii", "surrogateescape"))
     monkeypatch.setattr(os, "fsencode", lambda p: str(p).encode("ascii", "surrogateescape"))
-    told = encode(Assignment(SPEC, LAYOUT, ascii_path, "12ab", ("",), (1,)))
+    encoded = encode(Assignment(SPEC, LAYOUT, ascii_path, "12ab", ("",), (1,)))
     monkeypatch.undo()
-    assert decode(told).place == Path("ключ")
+    assert decode(encoded).place == Path("ключ")

@@ -1,4 +1,4 @@
-"""Whole runs that lose workers, and go on."""
+"""End-to-end runs that recover from lost workers."""
 
 import os
 import signal
@@ -34,27 +34,27 @@ def spec(source, out, **changes):
 
 
 class Killer:
-    """Sends a signal to one worker after the other, each when its moment has come."""
+    """Sends a signal to workers in sequence, each when its trigger fires."""
 
-    def __init__(self, *strikes, sent=signal.SIGKILL):
-        self.strikes = list(strikes)
-        """(whether the moment has come, whom)"""
-        self.sent = sent
-        self.struck = []
+    def __init__(self, *kills, signum=signal.SIGKILL):
+        self.pending = list(kills)
+        """(trigger, worker) pairs."""
+        self.signum = signum
+        self.killed = []
         self.snapshots = []
 
     def __call__(self, snapshot):
         self.snapshots.append(snapshot)
-        if not self.strikes:
+        if not self.pending:
             return
-        moment, victim = self.strikes[0]
-        works = snapshot.phase == "starting" or snapshot.workers[victim] is not None
+        moment, victim = self.pending[0]
+        is_running = snapshot.phase == "starting" or snapshot.workers[victim] is not None
         pid = snapshot.pids[victim]
         name = f"worker {victim} (pid {pid})"
-        if works and moment(snapshot) and name not in self.struck:  # reports outlive a process
-            self.strikes.pop(0)
-            self.struck.append(name)
-            os.kill(pid, self.sent)
+        if is_running and moment(snapshot) and name not in self.killed:  # reports outlive a process
+            self.pending.pop(0)
+            self.killed.append(name)
+            os.kill(pid, self.signum)
 
 
 def at_the_start(snapshot):
@@ -62,7 +62,7 @@ def at_the_start(snapshot):
 
 
 def after(rows):
-    """When so many rows have been read."""
+    """When ``rows`` rows have been read."""
     return lambda snapshot: snapshot.phase == "shuffling" and snapshot.rows_read >= rows
 
 
@@ -74,11 +74,11 @@ def when_finished(number):
 async def check(killer, orders, source, out, multiset, **changes):
     with anyio.fail_after(TEST_LIMIT_S):
         summary = await run_job(spec(source, out, **changes), killer)
-    assert not killer.strikes
+    assert not killer.pending
     assert summary.rows == len(orders)
     assert multiset(out.iterdir()) == multiset(orders)
-    told = {line.partition(" was killed")[0] for line in killer.snapshots[-1].losses}
-    assert told <= set(killer.struck)  # the end of the last one may not have mattered any more
+    reported = {line.partition(" was killed")[0] for line in killer.snapshots[-1].losses}
+    assert reported <= set(killer.killed)  # the last kill may be too late to matter
     assert os.listdir(out.parent) in (["in.parquet", "out"], ["out", "in.parquet"])
     return summary
 
@@ -102,7 +102,7 @@ async def test_a_killed_worker_is_replaced(orders, source, multiset, tmp_path, m
         assert sum(killer.snapshots[-1].partition_rows.values()) == len(orders)
 
 
-async def test_what_is_read_again_is_filtered_as_before(orders, source, multiset, tmp_path):
+async def test_reread_splits_are_filtered_as_before(orders, source, multiset, tmp_path):
     wanted = duckdb.from_arrow(orders).filter("status <> 'open'").project("note, id")
     killer = Killer((after(400), 1))
     reading = InputOptions(select=("note", "id"), where="status <> 'open'")
@@ -116,7 +116,7 @@ async def test_the_only_worker_is_replaced(orders, source, multiset, tmp_path):
 
 @pytest.mark.parametrize("victim", [0, pytest.param(1, marks=pytest.mark.nightly)])
 async def test_a_lost_share_of_a_hot_partition_is_written_again(write, multiset, tmp_path, victim):
-    """And what others have written of it stays."""
+    """The shares of other workers are kept."""
     ids = [7 if row % 2 else row for row in range(40_000)]
     rows = pa.table({"id": ids, "row": range(40_000)})
     source = write(rows, tmp_path / "in.parquet", row_group_size=500)
@@ -126,33 +126,35 @@ async def test_a_lost_share_of_a_hot_partition_is_written_again(write, multiset,
     assert any("every worker writes a part of it" in note for note in summary.notes)
 
 
-async def test_several_are_lost_also_while_another_one_joins(orders, source, multiset, tmp_path):
+async def test_several_workers_are_lost_also_while_a_replacement_joins(
+    orders, source, multiset, tmp_path
+):
     killer = Killer((after(0), 0), (after(0), 1), (after(900), 2), (after(1_500), 1))
     await check(killer, orders, source, tmp_path / "out", multiset, workers=3)
 
 
-async def test_a_stopped_worker_is_shown_and_replaced(
+async def test_an_unresponsive_worker_is_reported_and_replaced(
     orders, source, multiset, tmp_path, monkeypatch
 ):
     timeouts = Timeouts(check_interval_s=0.25, warning_s=1.0, kill_s=3.0)
     monkeypatch.setattr(worker_slots, "TIMEOUTS", timeouts)
-    killer = Killer((after(0), 1), sent=signal.SIGSTOP)
+    killer = Killer((after(0), 1), signum=signal.SIGSTOP)
     with anyio.fail_after(TEST_LIMIT_S):
         await run_job(spec(source, tmp_path / "out"), killer)
     assert multiset((tmp_path / "out").iterdir()) == multiset(orders)
     assert (
         killer.snapshots[-1]
         .losses[0]
-        .startswith(f"{killer.struck[0]} has been unresponsive for 3 s")
+        .startswith(f"{killer.killed[0]} has been unresponsive for 3 s")
     )
     assert any(1.0 <= max(snapshot.silent_s) < 3.0 for snapshot in killer.snapshots)
 
 
-async def test_a_worker_that_is_lost_again_and_again_ends_the_run(source, tmp_path):
+async def test_a_repeatedly_lost_worker_fails_the_run(source, tmp_path):
     killer = Killer(*[(after(0), 0)] * 3)
     with anyio.fail_after(TEST_LIMIT_S), pytest.raises(WorkerError) as refused:
         await run_job(spec(source, tmp_path / "out", workers=1), killer)
-    assert str(refused.value).startswith(f"{killer.struck[-1]} was killed by SIGKILL")
+    assert str(refused.value).startswith(f"{killer.killed[-1]} was killed by SIGKILL")
     assert os.listdir(tmp_path) == ["in.parquet"]
 
 
@@ -168,7 +170,7 @@ Reader.batches = crash
 """
 
 
-async def test_a_file_that_crashes_whoever_reads_it_is_named(orders, write, tmp_path, monkeypatch):
+async def test_a_file_that_crashes_every_reader_is_named(orders, write, tmp_path, monkeypatch):
     for name in ("a", "poison", "z"):
         write(orders, tmp_path / "in" / f"{name}.parquet")
     (tmp_path / "sitecustomize.py").write_text(CRASHING)  # which every worker process runs first
@@ -179,7 +181,7 @@ async def test_a_file_that_crashes_whoever_reads_it_is_named(orders, write, tmp_
     assert f"every worker fails while reading {tmp_path}/in/poison.parquet (" in str(refused.value)
 
 
-async def test_who_has_finished_its_files_need_not_do_it_again(orders, source, multiset, tmp_path):
+async def test_a_run_survives_the_loss_of_a_finished_worker(orders, source, multiset, tmp_path):
     killer = Killer((when_finished(0), 0))
     await check(killer, orders, source, tmp_path / "out", multiset, workers=3)
 
@@ -198,10 +200,10 @@ Reader.batches = hang
 """
 
 
-async def test_the_splits_of_a_straggler_go_to_others(
+async def test_the_splits_of_a_straggler_are_reassigned(
     orders, source, multiset, tmp_path, monkeypatch
 ):
-    """Worker 1 sends a few rows, and then its storage never answers again."""
+    """Worker 1 sends a few rows, and then its storage hangs."""
     (tmp_path / "sitecustomize.py").write_text(HANGING)
     monkeypatch.setenv("PYTHONPATH", str(tmp_path))
     monkeypatch.setattr(stragglers, "OVERDUE_MIN_S", 0.5)

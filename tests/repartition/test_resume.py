@@ -1,4 +1,4 @@
-"""Runs that were stopped, and others that go on with what was finished."""
+"""Stopped runs resume from their checkpoint."""
 
 import hashlib
 import os
@@ -37,7 +37,7 @@ def rows(orders):
 
 @pytest.fixture
 async def stopped(rows, write, tmp_path):
-    """A folder with an input, and with what a run has left that was stopped half-way."""
+    """A folder with an input, and the checkpoint of a run that was stopped half-way."""
     return await stop_a_run(rows, write, tmp_path)
 
 
@@ -48,7 +48,7 @@ async def stop_a_run(rows, write, tmp_path, **changes):
     return tmp_path
 
 
-async def test_a_run_goes_on_with_what_was_finished(stopped, rows, multiset):
+async def test_a_run_resumes_from_its_checkpoint(stopped, rows, multiset):
     seen = []
     with anyio.fail_after(TEST_LIMIT_S):
         summary = await run_job(spec(stopped, resume=True), seen.append)
@@ -90,7 +90,7 @@ async def test_sorted_files_in_folders_are_resumed(rows, write, multiset, tmp_pa
         assert days == sorted(days)
 
 
-async def test_without_resume_it_is_not_thrown_away_unasked(stopped, rows, multiset):
+async def test_a_checkpoint_is_discarded_only_with_overwrite(stopped, rows, multiset):
     with pytest.raises(OutputError, match="--resume continues from there, --overwrite starts over"):
         await run_job(spec(stopped))
     with anyio.fail_after(TEST_LIMIT_S):
@@ -99,7 +99,7 @@ async def test_without_resume_it_is_not_thrown_away_unasked(stopped, rows, multi
     assert multiset((stopped / "out").iterdir()) == multiset(rows)
 
 
-async def test_what_does_not_fit_is_refused_and_stays(stopped):
+async def test_an_incompatible_resume_is_refused_and_keeps_the_checkpoint(stopped):
     with pytest.raises(ResumeError, match="--partitions was 5 and is 4"):
         await run_job(spec(stopped, resume=True, partitions=4))
     with pytest.raises(ResumeError, match="--where was not given and is id > 3"):
@@ -129,7 +129,7 @@ async def test_a_newer_manifest_is_refused_and_left_untouched(tmp_path):
     assert {path.name: path.read_bytes() for path in tmp_path.glob(".out*/*")} == files
 
 
-async def test_where_nothing_is_left_a_run_begins_anew(orders, write, multiset, tmp_path):
+async def test_resume_without_a_checkpoint_starts_from_scratch(orders, write, multiset, tmp_path):
     write(orders, tmp_path / "in" / "a.parquet")
     await run_job(spec(tmp_path, resume=True))
     assert multiset((tmp_path / "out").iterdir()) == multiset(orders)

@@ -1,4 +1,4 @@
-"""The function, as a notebook calls it: with a loop that runs, and frames of all kinds."""
+"""``run_shuffle`` as a notebook calls it: in a running event loop, with any kind of frame."""
 
 import asyncio
 import dataclasses
@@ -24,14 +24,14 @@ from laminar.repartition.run_shuffle import ArrowStream
 
 @pytest.fixture(autouse=True)
 def _temporary_files(tmp_path, monkeypatch):
-    """Nothing is left of them."""
+    """Checks that no temporary files remain."""
     (tmp_path / "tmp").mkdir()
     monkeypatch.setenv("TMPDIR", str(tmp_path / "tmp"))
     yield
     assert os.listdir(tmp_path / "tmp") == []
 
 
-def test_files_with_the_options_of_the_command(orders, write, multiset, tmp_path):
+def test_files_are_shuffled_with_select_and_where(orders, write, multiset, tmp_path):
     write(orders, tmp_path / "in" / "a.parquet")
     summary = laminar.run_shuffle(
         [tmp_path / "in"], by="id", out=tmp_path / "out", select=["id", "note"], where="id < 100"
@@ -53,15 +53,15 @@ def test_the_command_has_the_same_options():
         "csv_skip": "csv_skip_lines",
         "csv_null": "csv_nulls",
     }
-    of_terminals = {"command", "dashboard", "json", "quiet"}
-    options = vars(build_parser().parse_args(given)).keys() - of_terminals
-    of_csv = {f"csv_{field.name}" for field in dataclasses.fields(CsvOptions)}
+    cli_only = {"command", "dashboard", "json", "quiet"}
+    options = vars(build_parser().parse_args(given)).keys() - cli_only
+    csv_options = {f"csv_{field.name}" for field in dataclasses.fields(CsvOptions)}
     known = set(inspect.signature(laminar.run_shuffle).parameters)
     assert {other_names.get(name, name) for name in options} == known - {
         "csv",
         "on_progress",
         "staging",
-    } | of_csv
+    } | csv_options
     _, typed = typing.get_overloads(laminar.run_shuffle)
     assert set(inspect.signature(typed).parameters) == known
 
@@ -72,14 +72,14 @@ def test_a_dry_run_writes_nothing(orders, tmp_path):
     assert os.listdir(tmp_path) == ["tmp"]
 
 
-def test_what_is_said_of_a_cluster_when_there_is_none(orders, tmp_path):
+def test_invalid_cluster_options_are_refused(orders, tmp_path):
     with pytest.raises(ConfigError, match="--scheduler requires --on ray or --on dask"):
         laminar.run_shuffle(orders, by="id", out=tmp_path / "out", scheduler="tcp://a:8786")
     with pytest.raises(ConfigError, match="but this is a stream"):
         laminar.run_shuffle(orders, by="id", out=tmp_path / "out", on="dask")
 
 
-def test_the_layout_of_what_is_read_in_part(orders, write, tmp_path):
+def test_layout_options_combine_with_select_and_where(orders, write, tmp_path):
     write(orders, tmp_path / "in" / "a.parquet")
     options = {"partition_by": "status", "sort_by": "day desc", "split_hot_keys": True}
     wanted = {"select": ["day", "status"], "where": "id < 100"}
@@ -90,7 +90,7 @@ def test_the_layout_of_what_is_read_in_part(orders, write, tmp_path):
     assert sorted(found.fetchall()) == sorted(expected)
 
 
-def test_an_arrow_stream_while_a_loop_runs(orders, multiset, tmp_path):
+def test_an_arrow_stream_is_shuffled_inside_a_running_event_loop(orders, multiset, tmp_path):
     async def cell():
         return laminar.run_shuffle(
             pl.from_arrow(orders), by=["status"], out=tmp_path / "out", workers=1, partitions=2
@@ -100,30 +100,30 @@ def test_an_arrow_stream_while_a_loop_runs(orders, multiset, tmp_path):
     assert multiset((tmp_path / "out").iterdir()) == multiset(orders)
 
 
-def kept(data):
+def buffered(data):
     with stream_files(pa.RecordBatchReader.from_stream(data)) as folder:
         parts = [pa.ipc.open_stream(path).read_all() for path in sorted(folder.iterdir())]
     return pa.concat_tables(parts), len(parts)
 
 
-def test_frames_of_all_kinds(orders, monkeypatch):
+def test_arrow_polars_and_duckdb_data_is_buffered_unchanged(orders, monkeypatch):
     monkeypatch.setattr(module, "BATCH_BYTES", 5_000)
     monkeypatch.setattr(module, "FILE_BYTES_MIN", 20_000)
     for data in (orders, orders.to_reader(300), pl.from_arrow(orders), duckdb.from_arrow(orders)):
         assert isinstance(data, ArrowStream)
-        table, files = kept(data)
+        table, files = buffered(data)
         assert table.cast(orders.schema).equals(orders)
         assert files > 3
-    assert kept(orders.slice(0, 0))[0].schema == orders.schema
+    assert buffered(orders.slice(0, 0))[0].schema == orders.schema
 
 
-def test_pandas_keeps_an_index_but_no_range(orders, tmp_path):
+def test_a_pandas_index_is_kept_unless_it_is_a_range(orders, tmp_path):
     frame = orders.select(["status", "note"]).to_pandas()
-    assert kept(frame)[0].to_pandas().equals(frame)
+    assert buffered(frame)[0].to_pandas().equals(frame)
     laminar.run_shuffle(frame, by="note", out=tmp_path / "out", partitions=1, workers=1)
     assert pq.read_table(tmp_path / "out").schema.pandas_metadata["index_columns"] == []
     frame.index = pd.Index(orders["id"], name="key")
-    assert kept(frame)[0].to_pandas().index.equals(frame.index)
+    assert buffered(frame)[0].to_pandas().index.equals(frame.index)
 
 
 def test_ordered_categories_are_sorted_in_their_order(tmp_path):
@@ -143,9 +143,9 @@ def test_ordered_categories_are_sorted_in_their_order(tmp_path):
         laminar.run_shuffle(tmp_path / "*.parquet", **{**options, "out": "x"}, sort_by="size")
 
 
-def test_dictionaries_that_change_on_the_way():
+def test_dictionaries_may_change_between_batches():
     batches = [pa.record_batch({"x": pa.array(it).dictionary_encode()}) for it in (["a"], ["b"])]
-    table, _ = kept(pa.RecordBatchReader.from_batches(batches[0].schema, batches))
+    table, _ = buffered(pa.RecordBatchReader.from_batches(batches[0].schema, batches))
     assert table["x"].to_pylist() == ["a", "b"]
 
 
@@ -159,7 +159,7 @@ def test_an_error_of_the_stream_is_an_input_error(tmp_path):
         laminar.run_shuffle(reader, by="id", out=tmp_path / "out")
 
 
-def test_what_is_wrong_is_told_before_anything_is_written(orders, tmp_path, monkeypatch):
+def test_invalid_calls_are_refused_before_anything_is_written(orders, tmp_path, monkeypatch):
     given = {"out": tmp_path / "out"}
     with pytest.raises(InputError, match="the data has no column 'nope'; it has: id, status"):
         laminar.run_shuffle(orders, by="nope", **given)

@@ -52,7 +52,7 @@ def test_defaults_on_a_cluster(options, cores, expected):
     st.none() | st.integers(64 * MIB, 8 * GIB),
     st.integers(1, PARTITIONS_MAX),
 )
-def test_the_default_uses_the_cores_and_runs_what_one_process_per_core_runs(
+def test_the_default_uses_the_cores_and_needs_no_more_memory_than_a_process_per_core(
     cores, limit, partitions
 ):
     workers, threads, chosen = Sizing(None, None, limit, partitions).on_cluster(cores)

@@ -6,7 +6,7 @@ from laminar.repartition.spec import JobSpec
 from laminar.repartition.worker.heavy_hitters import SAMPLED_EVERY, HeavyHitters
 
 
-def test_the_sample_does_not_depend_on_how_batches_are_cut():
+def test_the_sample_does_not_depend_on_batch_boundaries():
     keys = [7 if row % 3 else row for row in range(100 * SAMPLED_EVERY)]
     whole = pa.record_batch({"a": keys, "b": ["x"] * len(keys)})
     found = []
@@ -20,7 +20,7 @@ def test_the_sample_does_not_depend_on_how_batches_are_cut():
     assert found[0]["a = 7, b = x"] == 66
 
 
-def test_of_many_keys_the_frequent_ones_are_remembered():
+def test_heavy_hitters_are_found_among_many_keys():
     sample = HeavyHitters(["k"])
     for start in range(20):
         keys = [-1 if row % 5 == 0 else start * 10_000 + row for row in range(1_000)]

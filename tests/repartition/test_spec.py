@@ -22,7 +22,7 @@ def test_defaults():
 
 
 @pytest.mark.parametrize(
-    ("changes", "said"),
+    ("changes", "message"),
     [
         ({"inputs": ()}, "at least one input"),
         ({"inputs": ("",)}, "at least one input"),
@@ -53,7 +53,7 @@ def test_defaults():
         ({"out": "hdfs://host/x"}, "local folder or an s3://"),
     ],
 )
-def test_nonsense_is_refused(changes, said):
+def test_invalid_options_are_refused(changes, message):
     with pytest.raises(ConfigError) as refused:
         spec(**changes)
-    assert said in str(refused.value)
+    assert message in str(refused.value)

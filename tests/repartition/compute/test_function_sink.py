@@ -71,7 +71,7 @@ async def test_none_writes_nothing(compute, rows, tmp_path):
     assert (len(results.by_partition), list(tmp_path.glob("out/*"))) == (3, [])
 
 
-async def test_guessed_types_of_empty_results_need_not_fit_the_output(compute, rows, tmp_path):
+async def test_inferred_types_of_empty_results_need_not_fit_the_output(compute, rows, tmp_path):
     def seven(rows):
         keys = [key for key in rows.read_all()["k"].to_pylist() if key == 7]
         return pd.DataFrame({"k": keys, "n": keys})  # floats when empty
@@ -104,12 +104,12 @@ async def test_output_options_apply_to_the_result(compute, rows, tmp_path):
         (Query("select error('late' || k) from rows"), "(?s)failed on partition 0.*late"),
     ],
 )
-async def test_invalid_results_are_named(compute, rows, function, why):
+async def test_invalid_results_raise_a_function_error(compute, rows, function, why):
     with pytest.raises(FunctionError, match=why):
         await compute(function, rows)
 
 
-async def test_a_broadcast_input_that_exceeds_the_memory_limit_is_named(compute, rows, tmp_path):
+async def test_a_broadcast_input_above_the_memory_limit_is_refused(compute, rows, tmp_path):
     batch = pa.record_batch({"k": [7] * 1000 + [8], "text": ["x" * 1000] * 1001})
     with pa.ipc.new_file(tmp_path / "big.arrow", batch.schema) as file:
         for _ in range(70):
@@ -255,8 +255,8 @@ async def test_repeated_text_counts_at_its_decoded_size(compute, rows, tmp_path)
 
 async def test_a_pandas_outer_join_keeps_its_types_as_the_error_advises(compute, rows, tmp_path):
     def join(rows, most):
-        left, right = (one.read_pandas(types_mapper=pd.ArrowDtype) for one in (rows, most))
-        return left.merge(right, how="left")
+        left, expected_rows = (one.read_pandas(types_mapper=pd.ArrowDtype) for one in (rows, most))
+        return left.merge(expected_rows, how="left")
 
     pq.write_table(pa.table({"k": range(19), "v": range(19)}), tmp_path / "most.parquet")
     await compute(join, rows | {"most": tmp_path / "most.parquet"})
@@ -300,19 +300,19 @@ def reader():
 @pytest.mark.parametrize("first", READS)
 def test_a_second_read_gives_the_rows_again_or_an_error(first):
     for second, read in READS.items():
-        rows, right = reader()
-        assert READS[first](rows).to_pylist() == right
+        rows, expected_rows = reader()
+        assert READS[first](rows).to_pylist() == expected_rows
         try:
             again = read(rows).to_pylist()
         except (FunctionError, duckdb.Error) as error:
-            again = right if second not in WHOLE and "already" in str(error) else error
-        assert again == right, second
+            again = expected_rows if second not in WHOLE and "already" in str(error) else error
+        assert again == expected_rows, second
 
 
 @pytest.mark.parametrize("read", READS)
 def test_a_read_continues_after_a_first_batch(read):
-    rows, right = reader()
-    assert next(rows).to_pylist() + READS[read](rows).to_pylist() == right
+    rows, expected_rows = reader()
+    assert next(rows).to_pylist() + READS[read](rows).to_pylist() == expected_rows
 
 
 async def test_an_input_that_was_read_can_be_returned(compute, rows, tmp_path):

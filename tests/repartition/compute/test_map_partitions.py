@@ -1,4 +1,4 @@
-"""Whole runs with worker processes."""
+"""End-to-end runs with worker processes."""
 
 import json
 import os
@@ -86,7 +86,7 @@ def test_without_out_the_result_is_a_stream(tmp_path, monkeypatch):
     assert not os.listdir(tmp_path)
 
 
-def test_an_exception_ends_the_run_with_its_traceback(inputs, tmp_path):
+def test_an_exception_fails_the_run_with_its_traceback(inputs, tmp_path):
     def broken(items):
         yield items
         raise ValueError("no good")
@@ -204,7 +204,7 @@ def test_results_follow_the_field_ids_and_buckets_of_an_iceberg_table(tmp_path, 
 
 @pytest.fixture(scope="module")
 def large(tmp_path_factory):
-    """Inputs that spill at the small limit, the right result, and the duration of a run."""
+    """Inputs that spill at the small limit, the expected result, and the duration of a run."""
     folder = tmp_path_factory.mktemp("large")
     inputs = write_inputs(folder, 200_000, note_bytes=512)
     summary = map_partitions(Query(ALL), inputs, by=KEYS, out=folder / "out", workers=2)
@@ -213,8 +213,8 @@ def large(tmp_path_factory):
 
 @pytest.mark.nightly
 @pytest.mark.parametrize("seed", range(30))
-def test_a_worker_is_killed_at_a_random_moment(large, tmp_path, seed):
-    inputs, right, seconds = large
+def test_a_run_survives_a_worker_kill_at_a_random_moment(large, tmp_path, seed):
+    inputs, expected_rows, seconds = large
     rng, seen, spills = random.Random(seed), [], seed % 2 == 1
 
     def kill():
@@ -242,6 +242,6 @@ def test_a_worker_is_killed_at_a_random_moment(large, tmp_path, seed):
             )
         finally:
             timer.cancel()
-        assert found(tmp_path / "out") == right
+        assert found(tmp_path / "out") == expected_rows
         assert (summary.bytes_spilled > 0) == spills
         assert os.listdir(tmp_path) == ["out"]

@@ -88,7 +88,9 @@ def test_the_command_warns_when_quiet_and_ignores_the_machines_zone_and_calendar
         (Query("from rows order by k"), 1, None),
     ],
 )
-async def test_only_an_unintended_crossing_warns(compute, rows, query, partitions, why):
+async def test_only_an_unintended_cross_partition_query_warns(
+    compute, rows, query, partitions, why
+):
     results = await compute(query, rows, partitions=partitions)
     assert [why in warning for warning in results.warnings] == ([True] if why else [])
 
@@ -132,8 +134,8 @@ async def test_types_follow_columns_through_joins_aliases_and_aggregates(compute
         min(other) as k, max(id::text) as id from rows join c using (k) group by c.k"""
     await compute(Query(sql), inputs)
     text = str(UUIDS[2].as_py())
-    right = pa.table({"longest": DURATIONS[2:], "k": UUIDS[:1], "id": [text]})
-    assert pq.read_table(tmp_path / "out") == right
+    expected_rows = pa.table({"longest": DURATIONS[2:], "k": UUIDS[:1], "id": [text]})
+    assert pq.read_table(tmp_path / "out") == expected_rows
 
 
 @pytest.mark.parametrize(

@@ -35,8 +35,8 @@ def database(tables):
 
 
 def partition(rows, key, number):
-    places = [sum(row[name] or 0 for name in key) % PARTITIONS for row in rows.to_pylist()]
-    return rows.filter([not key or place == number for place in places])
+    partitions = [sum(row[name] or 0 for name in key) % PARTITIONS for row in rows.to_pylist()]
+    return rows.filter([not key or place == number for place in partitions])
 
 
 @pytest.fixture(scope="module")
@@ -66,9 +66,9 @@ class Queries:
             return [f"{name}.{it}" for it in "kx"[: 1 + self.wide]]
         return [f"{self.pick(*tables)}.{self.pick(*'kxy')}" for _ in range(1 + self.wide)]
 
-    def match(self, left, right):
+    def match(self, left, expected):
         operator = self.pick(*["="] * 8, "is not distinct from", "is not distinct from", "<")
-        pairs = zip(self.key(left), self.key(right), strict=True)
+        pairs = zip(self.key(left), self.key(expected), strict=True)
         return f" {self.pick(*['and'] * 9, 'or')} ".join(f"({a} {operator} {b})" for a, b in pairs)
 
     def source(self, depth, ctes):
@@ -154,7 +154,7 @@ def rows_of(connection, sql):
         ),
     ],
 )
-def test_generated_queries(parser, keys, seeds):
+def test_generated_queries_without_findings_are_correct_per_partition(parser, keys, seeds):
     pruned, outcomes = {}, Counter()
     whole = database(TABLES)
     parts = [
@@ -164,7 +164,7 @@ def test_generated_queries(parser, keys, seeds):
     for seed in seeds:
         sql = Queries(random.Random(seed), keys is WIDE_KEYS).query(2)
         try:
-            right = rows_of(whole, sql)
+            expected = rows_of(whole, sql)
         except (duckdb.BinderException, duckdb.NotImplementedException):
             continue  # an ambiguous name, or operands of different widths
         used = used_columns(parser.parse(sql), {name: it.names for name, it in SCHEMAS.items()})
@@ -172,11 +172,11 @@ def test_generated_queries(parser, keys, seeds):
         if kept not in pruned:
             selections = zip(TABLES.items(), kept, strict=True)
             pruned[kept] = database({name: it.select(names) for (name, it), names in selections})
-        assert rows_of(pruned[kept], sql) == right, sql
+        assert rows_of(pruned[kept], sql) == expected, sql
         found = findings(parser, sql, keys)
         outcomes[bool(found)] += 1
         if not found:
-            assert sum((rows_of(part, sql) for part in parts), Counter()) == right, sql
+            assert sum((rows_of(part, sql) for part in parts), Counter()) == expected, sql
     assert min(outcomes[True], outcomes[False]) > len(seeds) // 5
 
 
@@ -291,6 +291,6 @@ def test_a_clause_that_crosses_partitions_is_named(parser, sql, clause):
         ("from query_table('t')", "kxyp", "kxyq"),
     ],
 )
-def test_the_columns_that_a_query_uses(parser, sql, t, u):
+def test_used_columns_are_detected(parser, sql, t, u):
     used = used_columns(parser.parse(sql), {name: SCHEMAS[name].names for name in "tu"})
     assert used == {"t": list(t), "u": list(u)}

@@ -18,7 +18,7 @@ NOW = Snapshot(
 )
 
 
-def test_what_a_run_shows():
+def test_activity_summarizes_a_snapshot():
     found = run_activity(SPEC, NOW)
     assert found.headline.title == "a … → out"
     assert (found.headline.read, found.headline.written) == (0.6, 0.2)
@@ -33,18 +33,18 @@ def test_what_a_run_shows():
     assert found.notes == ("x",)
 
 
-def test_whoever_looks_reads_no_password():
+def test_the_title_omits_credentials():
     spec = replace(
         SPEC, inputs=("s3://key:secret@lake/events?region=eu",), out="s3://me:word@lake/o"
     )
     assert run_activity(spec, NOW).headline.title == "s3://lake/events → s3://lake/o"
 
 
-def test_where_files_do_not_say_how_many_rows_they_have_bytes_count():
+def test_progress_uses_bytes_if_the_row_count_is_unknown():
     headline = run_activity(SPEC, replace(NOW, rows_total=None)).headline
     assert (headline.read, headline.written) == (0.35, None)
 
 
-def test_how_it_ended():
+def test_the_headline_shows_the_final_state():
     headline = run_activity(SPEC, NOW, "failed: no space").headline
     assert (headline.state, headline.ended, headline.left_s) == ("failed: no space", True, None)

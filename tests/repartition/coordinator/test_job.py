@@ -1,4 +1,4 @@
-"""Whole runs, with real processes and sockets; another engine compares what comes out."""
+"""End-to-end runs, with real processes and sockets; DuckDB checks the output."""
 
 import contextlib
 import datetime
@@ -39,7 +39,7 @@ def spec(source, out, **changes):
     return JobSpec(**{**given, "partitions": PARTITIONS, **changes})
 
 
-def check_whole(out, expected, by, multiset, schema=None):
+def check_output(out, expected, by, multiset, schema=None):
     """Every row once, in the partition of its key, in files with the schema of the input."""
     files = sorted(out.iterdir())
     assert [file.name[:11] for file in files] == [f"part-{i:05}-" for i in range(len(files))]
@@ -63,7 +63,7 @@ async def test_parquet_to_parquet(orders, write, multiset, tmp_path):
     seen = []
     job = spec(tmp_path / "in", tmp_path / "out", workers=2, threads=3)
     summary = await run_job(job, seen.append)
-    check_whole(tmp_path / "out", orders, ["id"], multiset)
+    check_output(tmp_path / "out", orders, ["id"], multiset)
     assert summary.rows == 2_000
     assert summary.bytes_shuffled > summary.bytes_sent > 10_000
     assert (summary.workers, summary.partitions) == (2, PARTITIONS)
@@ -78,17 +78,17 @@ async def test_parquet_to_parquet(orders, write, multiset, tmp_path):
 
 
 @pytest.mark.parametrize("suffix", ["arrow", "csv"])
-async def test_other_formats_in(orders, write, multiset, tmp_path, suffix):
+async def test_arrow_and_csv_inputs_are_shuffled(orders, write, multiset, tmp_path, suffix):
     table = orders
     if suffix == "csv":  # has no decimals, and no nulls in text
         note = orders["note"].fill_null("")
         table = orders.drop_columns(["price"]).set_column(2, "note", note)
     source = write(table, tmp_path / f"in.{suffix}")
     await run_job(spec(source, tmp_path / "out"))
-    check_whole(tmp_path / "out", table, ["id"], multiset)
+    check_output(tmp_path / "out", table, ["id"], multiset)
 
 
-async def test_arrow_out_with_views_and_dictionaries(orders, write, multiset, tmp_path):
+async def test_arrow_output_keeps_views_and_dictionaries(orders, write, multiset, tmp_path):
     table = orders.set_column(2, "note", orders["note"].cast(pa.string_view()))
     table = table.set_column(1, "status", orders["status"].dictionary_encode())
     source = write(table, tmp_path / "in.arrow", max_chunksize=300)
@@ -101,7 +101,7 @@ async def test_arrow_out_with_views_and_dictionaries(orders, write, multiset, tm
 
 
 @pytest.mark.parametrize("suffix", ["parquet", "arrow", "csv"])
-async def test_folders_with_keys_are_columns(write, multiset, tmp_path, suffix):
+async def test_partition_folders_become_columns(write, multiset, tmp_path, suffix):
     for day in (1, 2):
         for country in ("us", "__HIVE_DEFAULT_PARTITION__"):
             path = tmp_path / "in" / f"day={day}" / f"country={country}" / f"p.{suffix}"
@@ -115,20 +115,20 @@ async def test_folders_with_keys_are_columns(write, multiset, tmp_path, suffix):
             "country": ["us"] * 10 + [None] * 10,
         }
     )
-    check_whole(tmp_path / "out", expected, ["country", "id"], multiset)
+    check_output(tmp_path / "out", expected, ["country", "id"], multiset)
 
 
-async def test_csv_files_agree_by_name_and_on_types(multiset, tmp_path):
+async def test_csv_files_are_merged_by_name_with_common_types(multiset, tmp_path):
     (tmp_path / "a.csv").write_text("id,x,y\n1,1.5,1.5\n2,2.5,2.5\n")
     (tmp_path / "b.csv").write_text("y,x,id\n7,7.0,3\n8,8.5,4\n")
     await run_job(spec(tmp_path / "*.csv", tmp_path / "out"))
     expected = pa.table(
         {"id": [1, 2, 3, 4], "x": [1.5, 2.5, 7.0, 8.5], "y": ["1.5", "2.5", "7", "8"]}
     )
-    check_whole(tmp_path / "out", expected, ["id"], multiset)
+    check_output(tmp_path / "out", expected, ["id"], multiset)
 
 
-async def test_csv_files_join_others_whose_types_are_of_other_sizes(write, multiset, tmp_path):
+async def test_csv_files_merge_with_files_of_other_type_widths(write, multiset, tmp_path):
     at = datetime.datetime.fromisoformat("2026-01-01T10:00:00")
     schema = pa.schema(
         {
@@ -156,10 +156,10 @@ async def test_csv_files_join_others_whose_types_are_of_other_sizes(write, multi
             "text": ["a", "8"],
         }
     )
-    check_whole(tmp_path / "out", expected, ["id"], multiset)
+    check_output(tmp_path / "out", expected, ["id"], multiset)
 
 
-# What a column begins with, and what it has later.
+# The value of a column in the sample, and its two later values.
 NASTY = {
     "number": ("1", "7", "-7"),
     "ids": ("1", "12345678901234567890", "12345678901234567891"),
@@ -185,8 +185,8 @@ NASTY = {
 }
 
 
-async def test_csv_text_comes_out_as_it_went_in(tmp_path):
-    """Also where the first megabyte, from which types are guessed, has only harmless values."""
+async def test_csv_text_round_trips(tmp_path):
+    """Also where the first megabyte, from which types are inferred, has only harmless values."""
     source = tmp_path / "in.csv"
     first, *later = (
         ",".join(f'"{value}"' for value in row) for row in zip(*NASTY.values(), strict=True)
@@ -213,7 +213,7 @@ async def test_csv_text_comes_out_as_it_went_in(tmp_path):
     assert Counter(found.project(text).fetchall()) == Counter(wanted.project(text).fetchall())
 
 
-ODD = {
+UNCOMMON_TYPES = {
     "union": pa.UnionArray.from_sparse(
         pa.array([i % 2 for i in range(90)], pa.int8()),
         [pa.array(range(90)), pa.array([str(i) for i in range(90)])],
@@ -227,8 +227,8 @@ ODD = {
 }
 
 
-async def test_arrow_out_with_types_that_few_can_reorder(write, tmp_path):
-    table = pa.table({"id": [i % 9 for i in range(90)], **ODD})
+async def test_arrow_output_keeps_unions_run_ends_and_nested_views(write, tmp_path):
+    table = pa.table({"id": [i % 9 for i in range(90)], **UNCOMMON_TYPES})
     source = write(table, tmp_path / "in.arrow", max_chunksize=30)
     await run_job(spec(source, tmp_path / "out", output_format="arrow"))
     tables = [pa.ipc.open_file(path).read_all() for path in sorted((tmp_path / "out").iterdir())]
@@ -237,7 +237,7 @@ async def test_arrow_out_with_types_that_few_can_reorder(write, tmp_path):
     assert found == sorted(str(row) for row in table.to_pylist())
 
 
-async def test_text_of_parquet_to_arrow(orders, write, multiset, tmp_path):
+async def test_parquet_to_arrow_keeps_string_views(orders, write, multiset, tmp_path):
     viewed = orders.set_column(1, "status", orders["status"].cast(pa.string_view()))
     source = write(viewed, tmp_path / "in.parquet")
     await run_job(spec(source, tmp_path / "out", output_format="arrow"))
@@ -248,7 +248,7 @@ async def test_text_of_parquet_to_arrow(orders, write, multiset, tmp_path):
 
 @pytest.mark.nightly
 @pytest.mark.parametrize(("threads", "limit"), [(1, 64 << 20), (8, 64 << 20), (8, 128 << 20)])
-async def test_memory_is_bounded_whatever_the_input(write, tmp_path, threads, limit):
+async def test_memory_is_bounded_for_an_input_above_the_limit(write, tmp_path, threads, limit):
     rows = limit // 16  # in memory, four and a half times the limit
     rng = np.random.default_rng(3)
     columns = {name: rng.integers(0, 1 << 62, rows) for name in ("id", *"abcdefgh")}
@@ -284,7 +284,7 @@ async def test_memory_is_bounded_by_bytes_not_by_rows(write, tmp_path, make, suf
     assert summary.peak_rss_bytes <= limit + FIXED_PART_BYTES
 
 
-async def test_views_metadata_and_ids_are_kept(orders, write, multiset, tmp_path):
+async def test_views_metadata_and_field_ids_are_kept(orders, write, multiset, tmp_path):
     fields = [
         field.with_type(pa.string_view() if field.type == pa.string() else field.type)
         .with_metadata({"PARQUET:field_id": str(i + 1), "unit": "none"})
@@ -294,7 +294,7 @@ async def test_views_metadata_and_ids_are_kept(orders, write, multiset, tmp_path
     table = orders.cast(pa.schema(fields, metadata={"made": "by hand"}))
     source = write(table, tmp_path / "in.parquet")
     await run_job(spec(source, tmp_path / "out", compression="zstd"))
-    check_whole(tmp_path / "out", orders, ["id"], multiset, pq.read_schema(source))
+    check_output(tmp_path / "out", orders, ["id"], multiset, pq.read_schema(source))
     metadata = pq.read_metadata(next((tmp_path / "out").iterdir()))
     price = metadata.schema.column(3)
     assert (price.physical_type, price.name) == ("INT64", "price")
@@ -318,7 +318,7 @@ async def test_flights_by_text_keys_with_nulls(flights, write, multiset, tmp_pat
     expected = pq.read_table(source)
     by = ("tailnum", "carrier")
     await run_job(spec(source, tmp_path / "out", by=by, workers=3))
-    check_whole(tmp_path / "out", expected, by, multiset)
+    check_output(tmp_path / "out", expected, by, multiset)
 
 
 async def test_one_key_and_more_workers_than_partitions(orders, write, multiset, tmp_path):
@@ -330,7 +330,7 @@ async def test_one_key_and_more_workers_than_partitions(orders, write, multiset,
     assert multiset(files) == multiset(same)
 
 
-async def test_no_rows_at_all(orders, write, tmp_path):
+async def test_an_empty_input_gives_empty_files_with_the_schema(orders, write, tmp_path):
     source = write(orders.slice(0, 0), tmp_path / "in.parquet")
     summary = await run_job(spec(source, tmp_path / "out"))
     assert summary.rows == 0
@@ -339,10 +339,10 @@ async def test_no_rows_at_all(orders, write, tmp_path):
     assert all(pq.read_schema(file).equals(orders.schema) for file in files)
 
 
-async def test_a_uri(orders, write, multiset, tmp_path):
+async def test_an_input_uri_is_read(orders, write, multiset, tmp_path):
     source = write(orders, tmp_path / "in.parquet")
     await run_job(spec(f"file://{source}", tmp_path / "out"))
-    check_whole(tmp_path / "out", orders, ["id"], multiset)
+    check_output(tmp_path / "out", orders, ["id"], multiset)
 
 
 async def test_overwrite_replaces_the_old_output_at_the_end(orders, write, multiset, tmp_path):
@@ -356,7 +356,7 @@ async def test_overwrite_replaces_the_old_output_at_the_end(orders, write, multi
         await run_job(spec(source, out, by=("nope",), overwrite=True))
     assert os.listdir(out) == ["part-00000-00ff.parquet"]
     await run_job(spec(source, out, overwrite=True))
-    check_whole(out, orders, ["id"], multiset)
+    check_output(out, orders, ["id"], multiset)
 
 
 @pytest.fixture
@@ -371,7 +371,7 @@ def damaged(orders, write, tmp_path):
     return path
 
 
-async def test_a_worker_that_cannot_read_ends_the_job(damaged, tmp_path):
+async def test_a_read_error_in_a_worker_fails_the_job(damaged, tmp_path):
     with pytest.raises(InputError, match=r"in\.parquet: not readable as Parquet") as refused:
         await run_job(spec(damaged, tmp_path / "new" / "out", workers=2))
     assert "\n" not in str(refused.value)
@@ -393,7 +393,7 @@ async def test_an_input_replaced_during_the_run_is_not_published(orders, write, 
     assert os.listdir(tmp_path) == ["in.parquet"]
 
 
-async def test_a_stuck_worker_does_not_keep_a_cancelled_job(orders, write, tmp_path):
+async def test_a_stopped_worker_does_not_block_cancellation(orders, write, tmp_path):
     source = write(orders, tmp_path / "in.parquet")
     pids = []
     with anyio.CancelScope() as scope:
@@ -408,17 +408,17 @@ async def test_a_stuck_worker_does_not_keep_a_cancelled_job(orders, write, tmp_p
             await run_job(spec(source, tmp_path / "out"), stop)
     assert scope.cancelled_caught
     assert os.listdir(tmp_path) == ["in.parquet"]
-    assert not any(_runs(pid) for pid in pids)
+    assert not any(_is_alive(pid) for pid in pids)
 
 
-def _runs(pid):
+def _is_alive(pid):
     with contextlib.suppress(ProcessLookupError):
         os.kill(pid, 0)
         return True
     return False
 
 
-async def test_errors_are_of_this_package(tmp_path):
+async def test_a_missing_input_raises_a_laminar_error(tmp_path):
     with pytest.raises(LaminarError, match="No such file"):
         await run_job(spec(tmp_path / "nothing.parquet", tmp_path / "out"))
     assert os.listdir(tmp_path) == []

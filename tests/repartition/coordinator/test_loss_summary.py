@@ -6,7 +6,7 @@ from laminar.repartition.protocol import WorkerProgress
 SPLIT = Split("in.parquet", "parquet", (3, 4), 100, 5_000, "")
 
 
-def test_what_happened_and_what_it_cost():
+def test_the_summary_reports_losses_and_reread_splits():
     losses = Losses()
     losses.reads(0, [SPLIT])
     assert losses.notes() == ()
@@ -15,13 +15,13 @@ def test_what_happened_and_what_it_cost():
     losses.replaced(again=1)
     assert losses.notes() == ("a worker was lost and replaced; nothing was read again",)
     losses.reads(0, [SPLIT])
-    (told,) = losses.messages
-    assert told.endswith("SIGKILL; starting a replacement, 1 split is read again")
+    (message,) = losses.messages
+    assert message.endswith("SIGKILL; starting a replacement, 1 split is read again")
     assert losses.notes() == ("a worker was lost and replaced; recovery reread 1 split (100 rows)",)
     assert (losses.progress, losses.rows_again, losses.bytes_again) == ([last], 100, 5_000)
 
 
-def test_a_file_that_ends_its_readers_is_named():
+def test_a_file_that_crashes_its_readers_is_named():
     losses = Losses()
     losses.add("worker 1 (pid 7) was killed by SIGSEGV", None)
     assert str(losses.too_many_losses([SPLIT])) == (

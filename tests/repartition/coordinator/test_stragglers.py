@@ -8,7 +8,7 @@ SMALL, USUAL, LARGE = range(3)
 
 @pytest.fixture
 def stragglers():
-    """Worker 0 has shown that a usual split takes 20 s."""
+    """Worker 0 has read a usual split in 20 s."""
     timed = Stragglers([0, 1000, 50_000])
     timed.observe(0, [Read(0, USUAL, ())], 0)
     timed.done(0, 0, 20)
@@ -16,27 +16,27 @@ def stragglers():
 
 
 @pytest.mark.parametrize(("split", "limit_s"), [(SMALL, 10), (USUAL, 60), (LARGE, 3000)])
-def test_a_read_has_time_by_its_size(stragglers, split, limit_s):
+def test_the_read_deadline_scales_with_the_split_size(stragglers, split, limit_s):
     for now in (100, 105):
         stragglers.observe(1, [Read(1, split, ())], now)
     assert not stragglers.is_overdue(1, 99 + limit_s)
     assert stragglers.is_overdue(1, 101 + limit_s)
 
 
-def test_nobody_is_slow_before_anybody_has_finished_a_read():
+def test_no_read_is_overdue_before_the_first_one_completes():
     stragglers = Stragglers([1])
     stragglers.observe(0, [Read(0, 0, ())], 0)
     assert not stragglers.is_overdue(0, 1e9)
 
 
 @pytest.mark.parametrize("read", [[], [Read(2, USUAL, ())]])
-def test_the_next_process_in_a_place_does_not_inherit_the_time(stragglers, read):
+def test_a_replacement_worker_does_not_inherit_the_read_timer(stragglers, read):
     stragglers.observe(1, [Read(1, USUAL, ())], 0)
     stragglers.observe(1, read, 100)
     assert not stragglers.is_overdue(1, 101)
 
 
-def test_a_split_that_is_slow_for_its_second_reader_stays_there(stragglers):
+def test_a_recalled_split_is_not_recalled_again(stragglers):
     stragglers.observe(1, [Read(1, USUAL, ())], 0)
     stragglers.recalled(1)
     stragglers.observe(0, [Read(2, USUAL, ())], 100)

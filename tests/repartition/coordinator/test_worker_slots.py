@@ -24,7 +24,7 @@ def anyio_backend():
     return "asyncio"
 
 
-async def test_workers_report_where_they_listen_and_leave_when_let_go():
+async def test_workers_report_their_addresses_and_exit_on_stop():
     async with start_workers(LocalHost(2), 2, LIMIT, "00ff") as slots:
         addresses = {}
         for _ in range(2):
@@ -36,78 +36,78 @@ async def test_workers_report_where_they_listen_and_leave_when_let_go():
         assert [member.process.process.returncode for member in slots.members] == [0, 0]
 
 
-async def test_the_key_of_a_run_is_for_its_workers_only():
-    """Others on this machine can read command lines, and some can read environments."""
+async def test_the_run_key_is_required_and_not_exposed():
+    """Other users of this machine can read command lines, and some can read environments."""
     host = LocalHost(1)
     async with start_workers(host, 1, LIMIT, "00ff") as slots:
         member, ready = await slots.next_event()
         process = psutil.Process(member.process.pid)
         assert host.network.key not in " ".join(process.cmdline())
         assert host.network.key not in repr(process.environ())
-        stranger = await Raw.dial(ready.address)
-        with closing(stranger.stream):
-            await stranger.send(encode_preface(), hello("worker-1", cluster="laminar-shuffle-00ff"))
-            (goodbye,) = await stranger.frames()
-        assert "offers no key" in control.decode_close(goodbye.body_bytes()).reason
+        outsider = await Raw.dial(ready.address)
+        with closing(outsider.stream):
+            await outsider.send(encode_preface(), hello("worker-1", cluster="laminar-shuffle-00ff"))
+            (close_frame,) = await outsider.frames()
+        assert "offers no key" in control.decode_close(close_frame.body_bytes()).reason
 
 
-async def test_leaving_the_block_leaves_no_process():
+async def test_exiting_the_context_kills_all_workers():
     async with start_workers(LocalHost(2), 2, LIMIT, "00ff") as slots:
         members = slots.members
     assert [member.process.process.returncode for member in members] == [-signal.SIGKILL] * 2
 
 
-async def test_the_last_word_of_a_dead_worker_is_passed_on():
+async def test_the_exit_reason_includes_the_last_stderr_line():
     async with await anyio.open_process(
         [sys.executable, "-c", "import sys; sys.exit('the disk is on fire')"],
         stdin=subprocess.PIPE,
     ) as process:
-        how = await _end_of(ChildProcess("worker 4", process))
+        reason = await _exit_reason(ChildProcess("worker 4", process))
     text = f"worker 4 (pid {process.pid}) exited with code 1; last output: the disk is on fire"
-    assert how == text
+    assert reason == text
 
 
-async def test_the_likely_cause_of_a_death_is_named():
+async def test_the_exit_reason_names_the_likely_cause_of_a_crash():
     code = "import sys, os; print(*sys.argv[1:], sep='\\n', file=sys.stderr); os.abort()"
-    said = ["Fatal Python error: too bad", "Current thread:", "  <no Python frame>"]
+    stderr_lines = ["Fatal Python error: too bad", "Current thread:", "  <no Python frame>"]
     async with await anyio.open_process(
-        [sys.executable, "-c", code, *said], stdin=subprocess.PIPE
+        [sys.executable, "-c", code, *stderr_lines], stdin=subprocess.PIPE
     ) as process:
-        how = await _end_of(ChildProcess("worker 0", process))
-    assert "was killed by SIGABRT (probably out of memory" in how
-    assert how.endswith("; last output: Fatal Python error: too bad")
+        reason = await _exit_reason(ChildProcess("worker 0", process))
+    assert "was killed by SIGABRT (probably out of memory" in reason
+    assert reason.endswith("; last output: Fatal Python error: too bad")
 
 
-async def _end_of(child):
+async def _exit_reason(child):
     messages = []
     code = await child.follow(messages.append)
     assert messages == []
     return child.exit_reason(code)
 
 
-async def test_half_a_message_of_a_killed_worker_is_none():
+async def test_a_truncated_message_of_a_killed_worker_is_dropped():
     code = 'import os; os.write(1, b\'{"is":"Fini\'); os.kill(os.getpid(), 9)'
     async with await anyio.open_process([sys.executable, "-c", code]) as process:
-        assert "was killed by SIGKILL" in await _end_of(ChildProcess("worker 0", process))
+        assert "was killed by SIGKILL" in await _exit_reason(ChildProcess("worker 0", process))
 
 
-async def test_a_dead_worker_may_be_spoken_to():
-    """Its end is told once, as news."""
+async def test_writing_to_a_dead_worker_does_not_raise():
+    """Its exit is reported once, as an event."""
     async with await anyio.open_process([sys.executable, "-c", ""]) as process:
         await process.wait()
         member = ChildProcess("worker 0", process)
         for _ in range(1_000):
             await member.write(encode(Finish()))
-        assert await _end_of(member) == f"{member.name} exited with code 0"
+        assert await _exit_reason(member) == f"{member.name} exited with code 0"
 
 
-async def test_another_process_in_a_place_is_another_life():
+async def test_a_restarted_slot_has_a_new_incarnation():
     async with start_workers(LocalHost(2), 2, LIMIT, "00ff") as slots:
         first = slots.members[0]
         first.process.kill("was in the way")
-        while not isinstance((news := await slots.next_event())[1], Exited):
+        while not isinstance((event := await slots.next_event())[1], Exited):
             pass
-        assert (news[0], news[1].reason) == (first, f"{first.name} was in the way")
+        assert (event[0], event[1].reason) == (first, f"{first.name} was in the way")
         await slots.start(0)
         assert slots.members[0] is not first
         assert [member.incarnation for member in slots.members] == [2, 1]

@@ -92,7 +92,7 @@ def test_create_table_declares_only_the_order_that_spark_assumes(source):
 
 
 @pytest.mark.parametrize("name", ["laminar", "spark", "iceberg"])
-def test_file_names_tell_the_partition_and_the_hash(name):
+def test_file_names_encode_the_partition_and_the_hash(name):
     file = numbered(part_name(7, "1a2b", "parquet", name), 3)
     assert (partition_of(file), hash_of(file)) == (7, name)
 

@@ -56,7 +56,7 @@ def test_splits_hold_every_piece_once_in_order(files, workers):
 
 
 def test_the_plan_of_a_large_input_stays_small():
-    """The job's process has all splits: of 100 TB, pieces of 64 MiB were 1.6 million."""
+    """The driver holds all splits: 100 TB in pieces of 64 MiB would be 1.6 million."""
     files = [facts([128 << 20] * 80, f"{i}.parquet") for i in range(100)]
     assert len(list(arrange(files, 4))) <= 4 * SPLITS_PER_READER * SPLITS_TOGETHER * 2
 
@@ -65,26 +65,26 @@ def test_one_big_file_occupies_all_workers():
     assert len(list(arrange([facts([1 << 20] * 48)], 4))) >= 4 * 8
 
 
-def test_totals():
+def test_the_plan_totals_files_rows_and_bytes():
     plan = divide(spec(), [facts([100, 200], "a.parquet"), facts([300], "b.parquet")])
     assert (plan.files, plan.rows, plan.size_bytes) == (2, 11 + 21 + 31, 600)
     assert plan.notes == ()
 
 
-def test_a_run_too_large_to_be_saved_says_so():
+def test_a_run_too_large_to_checkpoint_gets_a_note():
     gib = 1 << 30
     large = spec(workers=1000, partitions=4001, memory_limit_bytes=8 * gib)
     assert "cannot be resumed" in divide(large, [facts([100])]).notes[0]
 
 
-def test_only_columns_that_are_dictionaries_everywhere_are_held_so():
+def test_only_non_key_columns_of_low_cardinality_in_all_files_are_dictionaries():
     files = [facts([1], "a", low={"text", "id"}), facts([1], "b", low={"text"})]
     assert divide(spec(), files).layout.dictionary_columns == ("text",)
     assert divide(spec(by=("text",)), files).layout.dictionary_columns == ()
     assert divide(spec(), [*files, facts([1], "c")]).layout.dictionary_columns == ()
 
 
-def test_what_does_not_fit_is_refused():
+def test_invalid_keys_and_conflicting_schemas_are_refused():
     with pytest.raises(InputError, match="no column 'nope'"):
         divide(spec(by=("nope",)), [facts([1])])
     with pytest.raises(InputError, match="different schemas"):
@@ -113,7 +113,7 @@ def test_input_and_output_must_not_overlap(orders, write, tmp_path):
         make_plan(spec(str(tmp_path / "in"), out=link / "out"))
 
 
-def test_what_does_not_fit_into_memory_is_refused_before_the_run(tmp_path):
+def test_a_page_or_batch_above_the_memory_limit_is_refused_before_the_run(tmp_path):
     """A page and a compressed batch can only be read whole."""
     text = pa.table({"id": range(96), "text": [f"{i:05}" * 200_000 for i in range(96)]})
     pq.write_table(text, tmp_path / "a.parquet")

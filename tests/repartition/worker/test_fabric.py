@@ -61,12 +61,12 @@ async def end_read(fabric, number, to):
 
 
 @asynccontextmanager
-async def worker(number, life=1):
+async def worker(number, incarnation=1):
     """The sender and receiver of a worker."""
     name = node_name(number)
     async with (
-        ShuffleReceiver.bind(name, incarnation=life) as receiver,
-        ShuffleSender(name, incarnation=life) as sender,
+        ShuffleReceiver.bind(name, incarnation=incarnation) as receiver,
+        ShuffleSender(name, incarnation=incarnation) as sender,
     ):
         yield sender, receiver
 
@@ -81,20 +81,23 @@ async def test_a_replacement_gets_only_the_reads_that_start_after_the_loss():
         here = node[1].local_addr
         async with worker(1) as leaving:
             peers = (here, 1), (leaving[1].local_addr, 1)
-            stays, goes = fabric(node, *peers), fabric(leaving, *peers)
-            await end_read(stays, 0, to=1)
-            assert await anext(aiter(goes)) == (0, ReadEnd(0, 0, 0))
-        with stays.receivers(Read(1, 0, (0, 1))) as one, stays.receivers(Read(2, 0, (1,))) as two:
-            stays.forget(1, reads=4)
+            survivor, lost = fabric(node, *peers), fabric(leaving, *peers)
+            await end_read(survivor, 0, to=1)
+            assert await anext(aiter(lost)) == (0, ReadEnd(0, 0, 0))
+        with (
+            survivor.receivers(Read(1, 0, (0, 1))) as one,
+            survivor.receivers(Read(2, 0, (1,))) as two,
+        ):
+            survivor.forget(1, reads=4)
             assert (one, two) == ({0}, set())
-        async with worker(1, life=2) as returning:
-            back = fabric(returning, (here, 1), (returning[1].local_addr, 2))
-            stays.readmit(1, 2, returning[1].local_addr)
+        async with worker(1, incarnation=2) as returning:
+            replacement = fabric(returning, (here, 1), (returning[1].local_addr, 2))
+            survivor.readmit(1, 2, returning[1].local_addr)
             for read in (3, 4):  # the first one was assigned before the loss
-                await end_read(stays, read, to=1)
-            assert await anext(aiter(back)) == (0, ReadEnd(4, 0, 0))
-            await end_read(back, 5, to=0)
-            assert await anext(aiter(stays)) == (1, ReadEnd(5, 0, 0))
+                await end_read(survivor, read, to=1)
+            assert await anext(aiter(replacement)) == (0, ReadEnd(4, 0, 0))
+            await end_read(replacement, 5, to=0)
+            assert await anext(aiter(survivor)) == (1, ReadEnd(5, 0, 0))
     assert reports == []
 
 
@@ -119,7 +122,7 @@ async def test_a_worker_that_leaves_unexpectedly_is_reported():
             pass
 
     async with worker(0) as node, anyio.create_task_group() as tasks:
-        async with worker(1, life=3) as leaving:
+        async with worker(1, incarnation=3) as leaving:
             peers = (node[1].local_addr, 1), (leaving[1].local_addr, 3)
             tasks.start_soon(receive, Fabric(*node, peers, report))
             await end_read(Fabric(*leaving, peers, report), 0, to=0)

@@ -36,7 +36,7 @@ ROWS = pa.table(
 
 
 async def copy(folder, limit=1 << 30, partitions=1, **options):
-    """Deal each batch out evenly; returns the layout and the files by partition."""
+    """Split each batch evenly; returns the layout and the files by partition."""
     out = folder / "out"
     spec = JobSpec(
         inputs=(str(folder / "in.parquet"),),
@@ -99,7 +99,9 @@ async def test_directly_decoded_columns_keep_types_and_values(
         (16, 10, 80_000),  # small row groups borrow half as much again
     ],
 )
-async def test_row_group_size(limit_mib, partitions, first_group, tmp_path):
+async def test_row_group_size_follows_the_memory_limit_and_partition_count(
+    limit_mib, partitions, first_group, tmp_path
+):
     pq.write_table(pa.table({"id": np.arange(1_200_000)}), tmp_path / "in.parquet", 100_000)
     _, files = await copy(tmp_path, limit_mib << 20, partitions)
     assert {pq.read_metadata(file).row_group(0).num_rows for file in files} == {first_group}

@@ -1,4 +1,4 @@
-"""A worker's end, in a process of its own, with a job's process played by the test."""
+"""How a worker process fails, with the test as its driver."""
 
 import subprocess
 import sys
@@ -37,8 +37,8 @@ NETWORK = WorkerNetwork("00" * 16)
 REQUEST = PlanRequest(JobSpec(inputs=("a.parquet",), by=("id",), out=Path("out")))
 
 
-def end_of_worker(error):
-    """What a worker says and how it ends when planning raises ``error``."""
+def run_failing_worker(error):
+    """A worker's exit code, messages and stderr when planning raises ``error``."""
     with subprocess.Popen(
         [sys.executable, "-P", "-c", BROKEN.format(error=error)],
         stdin=subprocess.PIPE,
@@ -49,29 +49,29 @@ def end_of_worker(error):
         # Its standard input stays open: a thread of the worker is reading it when it ends.
         process.stdin.write(NETWORK.encode() + encode(Identity()) + encode(REQUEST))
         process.stdin.flush()
-        said = [decode(line) for line in process.stdout]
-        last_words = process.stderr.read().decode()
-        return process.wait(20), said, last_words
+        messages = [decode(line) for line in process.stdout]
+        stderr = process.stderr.read().decode()
+        return process.wait(20), messages, stderr
 
 
-def test_a_lack_of_memory_is_reported():
-    code, said, _ = end_of_worker("MemoryError('malloc of size 7 failed')")
+def test_out_of_memory_is_reported():
+    code, messages, _ = run_failing_worker("MemoryError('malloc of size 7 failed')")
     assert code == 1
-    ready, failure = said
+    ready, failure = messages
     assert isinstance(ready, Ready)
     assert isinstance(failure, Failure)
     assert "out of memory" in failure.message
 
 
 @pytest.mark.parametrize("error", ["TypeError('a bug')", "RuntimeError('a bug')"])
-def test_the_last_word_about_a_bug_is_the_bug(error):
-    code, said, last_words = end_of_worker(error)
-    assert (code, [type(message) for message in said]) == (1, [Ready])
-    assert last_words.splitlines()[-1].endswith("Error: a bug")
+def test_an_unexpected_exception_is_the_last_stderr_line(error):
+    code, messages, stderr = run_failing_worker(error)
+    assert (code, [type(message) for message in messages]) == (1, [Ready])
+    assert stderr.splitlines()[-1].endswith("Error: a bug")
 
 
-def test_an_error_caused_by_the_data_is_reported_as_such():
-    code, (_, failure), _ = end_of_worker("UnicodeError('not text')")
+def test_an_error_caused_by_the_data_is_an_input_failure():
+    code, (_, failure), _ = run_failing_worker("UnicodeError('not text')")
     assert (code, failure) == (1, Failure("input", "cannot process the input: not text"))
 
 

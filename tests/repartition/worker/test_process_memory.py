@@ -12,9 +12,9 @@ print(peak_rss_bytes())
 """
 
 
-def test_the_peak_grows_with_what_is_touched():
+def test_peak_rss_grows_with_touched_memory():
     """In a process of its own: in this one, threads of other tests take and free memory."""
-    said = subprocess.check_output([sys.executable, "-c", PROGRAM])
-    before, held, peak = map(int, said.split())
+    output = subprocess.check_output([sys.executable, "-c", PROGRAM])
+    before, held, peak = map(int, output.split())
     assert before > MIB
     assert min(held, peak) >= before + 32 * MIB

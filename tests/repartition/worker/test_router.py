@@ -43,13 +43,13 @@ def _rows(hashing, part):
 
 
 @given(st.integers(1, 5), st.integers(1, 40), st.data())
-def test_rows_that_are_there_are_left_out_however_batches_are_cut(workers, partitions, data):
+def test_already_received_rows_are_skipped_at_any_batch_boundaries(workers, partitions, data):
     nodes = [f"n{i}" for i in range(workers)]
     placement = owners(partitions, workers)
     hashing = HashPartitioner(["k"], nodes, vnodes=partitions, placement=placement)
     whole = pa.record_batch({"k": np.arange(300) // 3})
-    there = data.draw(st.dictionaries(st.integers(0, partitions - 1), st.integers(0, 20)))
-    router = Router(Routes(hashing), Read(0, 0, (), there), 0)
+    received = data.draw(st.dictionaries(st.integers(0, partitions - 1), st.integers(0, 20)))
+    router = Router(Routes(hashing), Read(0, 0, (), received), 0)
     receivers = data.draw(st.sets(st.integers(0, workers - 1)))
     found = {}
     cuts = sorted({0, 300, *data.draw(st.lists(st.integers(0, 300), max_size=5))})
@@ -59,5 +59,5 @@ def test_rows_that_are_there_are_left_out_however_batches_are_cut(workers, parti
                 found.setdefault(partition, []).append(row["k"])
     for partition in range(partitions):
         rows = whole["k"].to_numpy()[hashing.vnodes(whole) == partition].tolist()
-        wanted = rows[there.get(partition, 0) :] if placement[partition] in receivers else []
+        wanted = rows[received.get(partition, 0) :] if placement[partition] in receivers else []
         assert found.get(partition, []) == wanted
