@@ -14,6 +14,7 @@ import numpy as np
 import numpy.typing as npt
 import pyarrow as pa
 
+from laminar.errors import ConfigError
 from laminar.partition.gather import Positions, gather_parts, gather_rows, is_plain
 from laminar.partition.partitioner import Parts
 
@@ -26,6 +27,8 @@ def split_by_node(
     batch: pa.RecordBatch, destinations: npt.NDArray[np.integer[Any]], nodes: int
 ) -> Parts:
     """The rows of ``batch`` by ``destinations``, an index below ``nodes`` for each row."""
+    if len(destinations) and not 0 <= destinations.min() <= destinations.max() < nodes:
+        raise ConfigError(f"a partitioner must give each row a node index from 0 to {nodes - 1}")
     ranks = destinations.astype(np.min_scalar_type(nodes), copy=False)
     return split_by_rank(batch, ranks, np.arange(nodes + 1))
 

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Iterator
-from typing import Literal, TypeAlias
+from typing import Literal, TypeAlias, assert_never
 
 import msgspec
 import pyarrow as pa
@@ -17,7 +17,7 @@ from laminar.flow.control.traits import target_of, traits_of
 from laminar.flow.execution_plan import Branch, Plan, Stage
 from laminar.flow.operators.aggregates import Aggregates
 from laminar.flow.operators.ranking import Ranking
-from laminar.flow.steps import Custom, Fold, Join, Reduction, Session, Window
+from laminar.flow.steps import Custom, Deduplicate, Fold, Join, Reduction, Session, Window
 from laminar.state.snapshot import Json
 
 Entry: TypeAlias = dict[str, Json]
@@ -155,7 +155,9 @@ def _reduction(reduction: Reduction) -> Entry:
         return {"op": "fold", "columns": _fields(reduction.state)}
     if isinstance(reduction, Ranking):
         return {"op": "top", "n": reduction.n, "order": reduction.order, "ties": reduction.ties}
-    return {"op": "deduplicate"}
+    if isinstance(reduction, Deduplicate):
+        return {"op": "deduplicate"}
+    assert_never(reduction)
 
 
 def _window(fold: Fold) -> Entry:

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from abc import ABC, abstractmethod
 from collections.abc import Callable
-from typing import Any, Final, TypeAlias
+from typing import Any, Final, TypeAlias, assert_never
 
 import numpy as np
 import pyarrow as pa
@@ -35,7 +35,7 @@ from laminar.flow.operators.grouping import (
     with_column,
 )
 from laminar.flow.operators.ranking import Ranking
-from laminar.flow.steps import Custom, Fold
+from laminar.flow.steps import Custom, Deduplicate, Fold
 from laminar.partition.gather import array_of, gather_rows, valid_rows
 from laminar.partition.partitioner import column_index
 from laminar.shuffle.arrow.codec import ArrowData, concat
@@ -242,7 +242,9 @@ def reducer_of(fold: Fold, states: States) -> Reducer:
         return CustomReducer(reduction, state)
     if isinstance(reduction, Ranking):
         return TopReducer(reduction, state)
-    return DeduplicateReducer(state)
+    if isinstance(reduction, Deduplicate):
+        return DeduplicateReducer(state)
+    assert_never(reduction)
 
 
 def matching(keys: pa.RecordBatch) -> Selection:

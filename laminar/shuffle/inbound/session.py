@@ -152,7 +152,9 @@ class InboundChannel:
                     "gap", f"barrier {sequence} claims to follow frame {last} on {self.name!r}"
                 )
             return Barrier(barrier, self.name)
-        return End(self.name)
+        if kind == Kind.END:
+            return End(self.name)
+        raise ProtocolError("kind", f"unexpected frame kind {kind} on {self.name!r}")
 
     def _decode(self, frame: Frame) -> Data:
         """Decode a DATA frame that has flags, unless :meth:`take` already has."""

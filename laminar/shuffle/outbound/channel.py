@@ -6,6 +6,7 @@ Pure; see :mod:`laminar.shuffle.outbound.session`.
 from __future__ import annotations
 
 from collections.abc import Mapping
+from typing import assert_never
 
 import pyarrow as pa
 
@@ -201,9 +202,11 @@ class OutboundChannel:
         elif isinstance(message, Barrier):
             body = control.encode_barrier(message.barrier, sequence - 1)
             frame = encode_frame(Kind.BARRIER, body, channel=self.number, sequence=sequence)
-        else:
+        elif isinstance(message, End):
             frame = encode_frame(Kind.END, channel=self.number, sequence=sequence)
             self.ended = True
+        else:
+            assert_never(message)
         window.push(0, len(frame), (frame,))
 
     def seal(self) -> None:
