@@ -1,7 +1,7 @@
-"""Arrow types, arrays and batches of any kind, for hypothesis.
+"""Hypothesis strategies for Arrow types, arrays and batches.
 
-Types are drawn by hypothesis, and shrink. Values come from a drawn seed: there are many of
-them, and which ones is rarely what matters.
+Types are drawn by hypothesis, and shrink. Values come from a drawn seed: there are many, and the
+exact ones rarely matter.
 """
 
 import ctypes
@@ -162,10 +162,10 @@ def imported(format_):
 
 
 INTERVALS = (imported(b"tiM"), imported(b"tiD"))
-"""Of months, and of days with milliseconds: pyarrow holds such columns, and none can touch them."""
+"""Month and day-time intervals: pyarrow can hold such columns, but Python cannot access them."""
 
 
-def _nested_anyhow(kinds):
+def _any_nesting(kinds):
     return st.one_of(
         st.builds(pa.list_, kinds),
         st.builds(lambda kind: pa.struct([("a", kind)]), kinds),
@@ -176,14 +176,14 @@ def _nested_anyhow(kinds):
     )
 
 
-LEGAL_TYPES = st.recursive(st.sampled_from(FLAT), _nested_anyhow, max_leaves=4) | st.recursive(
-    st.sampled_from(INTERVALS), _nested_anyhow, max_leaves=4
+LEGAL_TYPES = st.recursive(st.sampled_from(FLAT), _any_nesting, max_leaves=4) | st.recursive(
+    st.sampled_from(INTERVALS), _any_nesting, max_leaves=4
 )
 """Types that pyarrow has, whether Arrow IPC carries them or not."""
 
 
 def no_rows_of(kind):
-    """A batch without rows of one column ``x``, which need not be one that Python can touch."""
+    """An empty batch with one column ``x``, even of a type that Python cannot access."""
     return pa.RecordBatch.from_struct_array(pa.nulls(0, pa.struct([("x", kind)])))
 
 
@@ -193,7 +193,7 @@ TEXTS = ("", "a", "short", "twelve bytes", "longer than twelve bytes", "ünï€
 
 
 def array_of(kind, length, rng, *, nullable=True):
-    """An array of ``length`` values of ``kind``, sometimes a window on a longer one."""
+    """An array of ``length`` values of ``kind``, sometimes a slice of a longer one."""
     before, behind = (rng.choice([0, 0, 1, 5]) for _ in range(2))
     whole = _whole(kind, before + length + behind, rng, nullable)
     return whole.slice(before, length)
@@ -236,7 +236,7 @@ def _fixed(kind, length, rng, nullable):
 
 
 def _ticks(length, rng, bits, step):
-    """Days, seconds and the like, of which Python's classes have no fractions."""
+    """Temporal values that Python's classes represent exactly."""
     most = min(20_000, 86_399)
     ticks = [rng.randrange(most) * step for _ in range(length)]
     return np.array(ticks, f"i{bits // 8}").tobytes()
@@ -289,7 +289,7 @@ def _dictionary(kind, length, rng, nullable):
 def _lists(kind, length, rng, nullable):
     validity, nulls = _validity(length, rng, nullable)
     sizes = np.array([rng.choice([0, 1, 1, 2, 5]) for _ in range(length)], np.int64)
-    sizes[nulls] *= rng.randrange(2)  # there may be something under a null
+    sizes[nulls] *= rng.randrange(2)  # a null may cover child values
     stops = np.concatenate([[0], np.cumsum(sizes)])
     is_map = pat.is_map(kind)
     item = None if is_map else kind.value_field
@@ -418,7 +418,7 @@ def windows(draw, schemas=schemas(), rows=400):  # noqa: B008 - a strategy is a 
     return batch.slice(start, draw(st.integers(0, 20) | st.integers(0, rows)))
 
 
-# --- what they take --------------------------------------------------------------------------
+# -- sizes ------------------------------------------------------------------------------------
 
 
 def arrays_in(kind):
@@ -429,7 +429,7 @@ def arrays_in(kind):
 
 
 def referenced_bytes(array):
-    """Bytes that the rows of ``array`` refer to, each row by itself; no dictionaries."""
+    """Bytes that the rows of ``array`` refer to, counted per row; dictionaries are excluded."""
     kind, length = array.type, len(array)
     if isinstance(kind, pa.BaseExtensionType):
         return referenced_bytes(array.storage)

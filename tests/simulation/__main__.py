@@ -1,8 +1,8 @@
-"""Runs seeds of the fabric's simulator, and says how to repeat those that fail.
+"""Runs seeds of the fabric's simulator, and prints how to repeat those that fail.
 
 python -m tests.simulation 1234             one seed, with the end of its trace
-python -m tests.simulation 1000 51000       from the first, up to the second
-python -m tests.simulation 0 2000 --jobs 2  in so many processes
+python -m tests.simulation 1000 51000       a range; the end is excluded
+python -m tests.simulation 0 2000 --jobs 2  in two processes
 """
 
 import argparse
@@ -38,9 +38,9 @@ SHARES_MIN = {
     "compression": 0.03,
     "downgrade": 0.005,
 }
-"""In what share of the seeds each fault bites at the least."""
-SEEDS_ENOUGH = 2000
-"""So many show whether it does."""
+"""The minimum share of seeds in which each fault must trigger."""
+SEEDS_MIN = 2000
+"""The fewest seeds for which the shares are checked."""
 
 
 def main() -> int:
@@ -53,14 +53,14 @@ def main() -> int:
     parser.add_argument("end", type=int, nargs="?", help="the first one not to run")
     parser.add_argument("--jobs", type=int, default=1, help="processes (default: 1)")
     args = parser.parse_args()
-    logging.disable()  # what goes wrong here is meant to
+    logging.disable()  # the faults are intentional
     if args.end is None:
         return show(args.first)
     return run(args.first, args.end, args.jobs)
 
 
 def show(seed: int) -> int:
-    """Run one seed and tell all about it."""
+    """Run one seed and print its plan and outcome."""
     print(plan_of(seed))
     try:
         outcome = run_seed(seed)
@@ -73,39 +73,41 @@ def show(seed: int) -> int:
 
 
 def run(first: int, end: int, jobs: int) -> int:
-    """Run seeds ``first`` to ``end`` (excluded) and sum up."""
+    """Run seeds ``first`` to ``end`` (excluded) and print a summary."""
     fired: Counter[str] = Counter()
     failures = done = 0
     starts = range(first, end, CHUNK)
     with ProcessPoolExecutor(jobs, get_context("fork")) as pool:
         chunks = [pool.submit(chunk, start, min(start + CHUNK, end)) for start in starts]
         for finished in as_completed(chunks):
-            bitten, broken = finished.result()
-            fired += bitten
+            triggered, failed = finished.result()
+            fired += triggered
             done += CHUNK
-            for seed, why in broken:
+            for seed, reason in failed:
                 failures += 1
-                print(f"seed {seed}: {why}\n    repeat: python -m tests.simulation {seed}")
+                print(f"seed {seed}: {reason}\n    repeat: python -m tests.simulation {seed}")
             print(f"{min(done, end - first)} seeds, {failures} failed", file=sys.stderr)
-    print(f"seeds in which each fault bit: {dict(fired.most_common())}")
+    print(f"seeds in which each fault triggered: {dict(fired.most_common())}")
     print(f"{end - first} seeds from {first}: {failures} failed")
-    spared = [fault for fault, share in SHARES_MIN.items() if fired[fault] < share * (end - first)]
-    if spared and end - first >= SEEDS_ENOUGH:
-        print(f"bit too seldom: {', '.join(spared)}")
+    too_rare = [
+        fault for fault, share in SHARES_MIN.items() if fired[fault] < share * (end - first)
+    ]
+    if too_rare and end - first >= SEEDS_MIN:
+        print(f"triggered too rarely: {', '.join(too_rare)}")
         return 1
     return 1 if failures else 0
 
 
 def chunk(first: int, end: int) -> tuple[Counter[str], list[tuple[int, str]]]:
-    """Seeds in which each fault bit, and those that failed, with the reason."""
+    """The number of seeds that triggered each fault, and the failed seeds with their reasons."""
     fired: Counter[str] = Counter()
-    broken = []
+    failed = []
     for seed in range(first, end):
         try:
             fired.update(run_seed(seed).fired.keys())
         except Violation as violation:
-            broken.append((seed, str(violation)))
-    return fired, broken
+            failed.append((seed, str(violation)))
+    return fired, failed
 
 
 if __name__ == "__main__":

@@ -1,4 +1,4 @@
-"""A KV that fails for a while, and knows a peer that cannot be reached in any way."""
+"""A KV that fails intermittently, and has only invalid addresses for one peer."""
 
 from collections.abc import Callable
 
@@ -7,13 +7,13 @@ from laminar.cluster.memory import InMemoryKv
 from laminar.errors import KvUnavailableError
 
 BAD_PEER = "z"
-NONSENSE = ("worker\N{EN DASH}3:4000", "nowhere", "", ":1", "[::1", "z:1")
+BAD_ADDRESSES = ("worker\N{EN DASH}3:4000", "nowhere", "", ":1", "[::1", "z:1")
 
 
 class FlakyKv(InMemoryKv):
-    """Reads fail by chance until :attr:`calm`; of :data:`BAD_PEER` comes only nonsense."""
+    """Reads fail randomly until :meth:`heal`; addresses of :data:`BAD_PEER` are always invalid."""
 
-    def trouble(self, rng, chance: float, note: Callable[[str], None]) -> None:
+    def inject_errors(self, rng, chance: float, note: Callable[[str], None]) -> None:
         self._rng, self._chance, self._note = rng, chance, note
 
     async def read_from(self, node: str, key: str) -> str | None:
@@ -23,12 +23,12 @@ class FlakyKv(InMemoryKv):
         if node == BAD_PEER:
             self._note("bad_address")
             if self._rng.random() < 0.3:
-                raise ValueError("nobody expects this of a KV")
-            return self._rng.choice(NONSENSE)
+                raise ValueError("an unexpected KV error")
+            return self._rng.choice(BAD_ADDRESSES)
         if self._rng.random() < self._chance:
             self._note("kv_error")
-            raise KvUnavailableError("the KV is out")
+            raise KvUnavailableError("the KV is unavailable")
         return value
 
-    def calm(self) -> None:
+    def heal(self) -> None:
         self._chance = 0.0

@@ -1,7 +1,7 @@
-"""What was sent and what arrived, and what of it may never be.
+"""Records what was sent and received, and checks the delivery invariants.
 
-Every row says who sent it, on which channel, its running number there, the checkpoint interval
-it belongs to, and the generation: how often its sender has been told of a loss there before.
+Each row carries its sender, channel, sequence number, checkpoint interval and generation: the
+number of losses reported to its sender on that channel so far.
 """
 
 from collections import Counter
@@ -29,7 +29,7 @@ INTERVALS_MAX = 1 << 16
 
 
 class Violation(AssertionError):
-    """The fabric broke a promise."""
+    """The fabric violated an invariant."""
 
     def __init__(self, invariant: str, detail: str) -> None:
         super().__init__(f"{invariant}: {detail}")
@@ -52,49 +52,49 @@ class Lane:
     interval: int = 0
     optional: set[int] = field(default_factory=set)
     """Numbers of rows whose send was cancelled or failed: they may have arrived, or not."""
-    doubtful_intervals: set[int] = field(default_factory=set)
-    """Those whose barrier was in a send that was cancelled or failed."""
-    firm: dict[int, set[int]] = field(default_factory=dict)
-    """By generation: numbers of rows sent for certain."""
-    firm_controls: Counter[int] = field(default_factory=Counter)
-    """By generation: barriers, watermarks and ends sent for certain."""
+    uncertain_intervals: set[int] = field(default_factory=set)
+    """Intervals whose barrier was in a cancelled or failed send."""
+    required: dict[int, set[int]] = field(default_factory=dict)
+    """By generation: numbers of the rows that must arrive."""
+    required_controls: Counter[int] = field(default_factory=Counter)
+    """By generation: how many barriers, watermarks and ends must arrive."""
     excused_controls: int = 0
-    """How many of those a receiver may have taken with it."""
+    """How many of those may have been lost in a receiver crash."""
     # the receiver's side
     generation: int = -1
     last_number: int = -1
     seen_interval: int = 0
     seen: set[int] = field(default_factory=set)
-    """Numbers of the rows that came."""
+    """Numbers of the received rows."""
     seen_controls: Counter[int] = field(default_factory=Counter)
     ended: bool = False
-    told: bool = False
-    """Whether a loss was told since the last message."""
+    reported: bool = False
+    """Whether a loss was reported since the last message."""
     gap: bool = False
-    """Whether the next message may skip what a loss swallowed."""
+    """Whether the next message may skip lost rows."""
 
     @property
     def name(self) -> str:
         return f"{self.sender}->{self.receiver}/{self.channel}"
 
     def missing(self, generation: int) -> str:
-        """What of ``generation`` was sent for certain and did not come; empty when nothing."""
-        rows = len(self.firm.get(generation, set()) - self.seen)
-        controls = self.firm_controls[generation] - self.seen_controls[generation]
+        """Describe the required messages of ``generation`` that are missing; empty if none."""
+        rows = len(self.required.get(generation, set()) - self.seen)
+        controls = self.required_controls[generation] - self.seen_controls[generation]
         if not rows and 0 <= controls <= self.excused_controls:
             return ""
         return f"{self.name} lacks {rows} rows, {controls} controls"
 
 
 class Ledger:
-    """All lanes. ``fail`` is told of each broken promise."""
+    """All lanes. ``fail`` is called for each violation."""
 
     def __init__(self, fail: Callable[[str, str], None]) -> None:
         self.lanes: dict[tuple[str, str, str], Lane] = {}
         self.generations: dict[str, int] = {}
-        """By lane: how often its sender was told of a loss."""
+        """By lane: the number of losses reported to its sender."""
         self.alignments: dict[str, int] = {}
-        """By receiver: the newest checkpoint for which a barrier of all inputs came out."""
+        """By receiver: the newest aligned checkpoint."""
         self.marks: dict[str, int] = {}
         """By receiver: the newest watermark of all inputs."""
         self._fail = fail
@@ -109,18 +109,18 @@ class Ledger:
         return self.generations.setdefault(lane.name, 0)
 
     def lost(self, lane: Lane) -> None:
-        """The sender knows that something of ``lane`` is lost, or has lost its own memory."""
+        """Start a new generation: the sender learned of a loss on ``lane``, or restarted."""
         self.generations[lane.name] = self.generation(lane) + 1
 
     def crashed(self, lane: Lane) -> None:
-        """The receiver is gone, and with it what it had received and not consumed.
+        """The receiver crashed, losing what it had received but not consumed.
 
-        The sender may never hear of that. But what it sends from now on has to come, or it must.
+        The sender may never learn of that. But later messages must arrive or be reported lost.
         """
         generation = self.generation(lane)
-        lane.told = True
-        lane.firm[generation] = lane.firm.get(generation, set()) & lane.seen
-        lane.excused_controls = lane.firm_controls[generation] - lane.seen_controls[generation]
+        lane.reported = True
+        lane.required[generation] = lane.required.get(generation, set()) & lane.seen
+        lane.excused_controls = lane.required_controls[generation] - lane.seen_controls[generation]
 
     # -- the sender's side ---------------------------------------------------------------
 
@@ -151,18 +151,18 @@ class Ledger:
         )
 
     def watermark(self, lane: Lane) -> int:
-        """A timestamp that says where in the lane it was sent."""
+        """A timestamp that encodes its position in the lane."""
         past = self.generation(lane) * INTERVALS_MAX + lane.interval
         return past * NUMBERS_MAX + lane.next_number
 
     def sent(self, lane: Lane, generation: int, first: int) -> None:
-        """The rows of ``lane`` from number ``first`` on are on their way for certain."""
-        lane.firm.setdefault(generation, set()).update(range(first, lane.next_number))
+        """Require the rows of ``lane`` from number ``first`` on to arrive."""
+        lane.required.setdefault(generation, set()).update(range(first, lane.next_number))
 
-    def doubtful(self, lane: Lane, first: int, interval: int) -> None:
-        """What was made for ``lane`` since ``first`` and ``interval`` may arrive, in part."""
+    def uncertain(self, lane: Lane, first: int, interval: int) -> None:
+        """Make the messages of ``lane`` since ``first`` and ``interval`` optional."""
         lane.optional.update(range(first, lane.next_number))
-        lane.doubtful_intervals.update(range(interval + 1, lane.interval + 1))
+        lane.uncertain_intervals.update(range(interval + 1, lane.interval + 1))
 
     # -- the receiver's side -------------------------------------------------------------
 
@@ -190,17 +190,17 @@ class Ledger:
             lane.seen_controls[generation] += 1
 
     def aligned(self, receiver: str, barrier: CheckpointBarrier) -> None:
-        """A barrier of all inputs came out at ``receiver``."""
+        """An aligned barrier was emitted at ``receiver``."""
         for lane in self.lanes.values():
             if lane.receiver == receiver and not lane.ended:
                 self._cross(lane, barrier.checkpoint_id - 1, f"barrier {barrier.checkpoint_id}")
                 lane.seen_interval = barrier.checkpoint_id
         if barrier.checkpoint_id != self.alignments.get(receiver, 0) + 1:
-            self._fail("barrier", f"{receiver}: {barrier.checkpoint_id} came out of turn")
+            self._fail("barrier", f"{receiver}: {barrier.checkpoint_id} is out of order")
         self.alignments[receiver] = barrier.checkpoint_id
 
     def passed(self, receiver: str, timestamp: int) -> None:
-        """A watermark of all inputs came out at ``receiver``: rows are numbered from it on."""
+        """The combined watermark advanced at ``receiver``: no row may have a lower number."""
         if timestamp <= self.marks.get(receiver, -1):
             self._fail("watermark", f"{receiver}: {timestamp} after {self.marks[receiver]}")
         self.marks[receiver] = timestamp
@@ -230,9 +230,9 @@ class Ledger:
         lane.seen_controls[barrier.epoch] += 1
 
     def _cross(self, lane: Lane, interval: int, what: str) -> None:
-        """Go on in ``interval`` without its barrier: it must not have had to come."""
+        """Advance to ``interval``; any skipped barrier must have been optional."""
         passed = set(range(lane.seen_interval + 1, interval + 1))
-        excused = lane.gap or passed <= lane.doubtful_intervals
+        excused = lane.gap or passed <= lane.uncertain_intervals
         if interval < lane.seen_interval or not excused:
             self._fail(
                 "barrier", f"{lane.name}: {what} of interval {interval} in {lane.seen_interval}"
@@ -240,21 +240,21 @@ class Ledger:
         lane.seen_interval = interval
 
     def _enter(self, lane: Lane, generation: int) -> None:
-        """A message of ``generation`` came: never an older one, nor a new one without a word.
+        """Check a message's ``generation``: never older, and newer only after a reported loss.
 
-        The same one may go on after a loss was told here: there was none on this lane then.
+        The same generation may continue after a reported loss that did not affect this lane.
         """
         if generation < lane.generation:
             self._fail("generation", f"{lane.name}: {generation} after {lane.generation}")
         if generation > lane.generation:
-            if lane.generation >= 0 and not lane.told:
-                self._fail("told", f"{lane.name}: {generation} follows, but no loss was told")
+            if lane.generation >= 0 and not lane.reported:
+                self._fail("told", f"{lane.name}: {generation} follows, but no loss was reported")
             lane.gap = generation > 0
             lane.generation = generation
-        lane.told = False
+        lane.reported = False
 
     def _skip_to(self, lane: Lane, number: int) -> None:
-        """Rows up to ``number`` (excluded) did not come: they must not have had to."""
+        """Skip the rows up to ``number`` (excluded); they must have been optional."""
         if not lane.gap:
             for missing in range(lane.last_number + 1, number):
                 if missing not in lane.optional:

@@ -1,4 +1,4 @@
-"""Rows that say themselves where they go, so that a lane knows what it is to carry."""
+"""Rows that name their target node, so that the ledger knows what each lane carries."""
 
 import pyarrow as pa
 

@@ -1,4 +1,4 @@
-"""What a seed stands for: nodes, what they send, how they listen, and what goes wrong.
+"""Generates a seed's plan: nodes, flows, consumer behaviour and faults.
 
 Everything is drawn before the simulation begins, so that a plan can be printed.
 """
@@ -12,25 +12,25 @@ from laminar.testing.faults import Faults
 
 NAMES = ("a", "b", "c", "d")
 CHANNELS = ("default", "red", "blue")
-CALM_S = 3.0
-"""From then on nothing new goes wrong."""
+FAULTS_END_S = 3.0
+"""No new fault starts after this time."""
 
 RECONNECT_S = 20.0
-"""Longer than everything that goes wrong without a loss being meant."""
+"""Longer than any fault that is not meant to cause a loss."""
 
-Fate = Literal["lossless", "restart_sender", "restart_receiver", "loss"]
+Failure = Literal["lossless", "restart_sender", "restart_receiver", "loss"]
 Kind = Literal["rows", "cancelled", "barrier", "watermark"]
 Shape = Literal["flows", "serial", "exchange"]
 
 
 class Op(NamedTuple):
-    """One thing that a sender does."""
+    """One operation of a sender."""
 
     kind: Kind
     rows: int
     pad_bytes: int
     pause_s: float
-    """Beforehand."""
+    """The delay before it."""
 
 
 @dataclass
@@ -45,8 +45,8 @@ class Flow:
     """Whether its batches have a dictionary column."""
 
 
-class Trouble(NamedTuple):
-    """Something that goes wrong at a certain time between, or on, certain hosts."""
+class FaultEvent(NamedTuple):
+    """A scheduled fault on a host or between two hosts."""
 
     at_s: float
     kind: Literal["partition", "one_way_partition", "reset", "pause"]
@@ -59,27 +59,27 @@ class Trouble(NamedTuple):
 class Plan:
     seed: int
     shape: Shape
-    fate: Fate
+    failure: Failure
     nodes: tuple[str, ...]
     flows: list[Flow]
     configs: dict[str, ShuffleConfig]
     faults: Faults
-    troubles: list[Trouble]
+    fault_events: list[FaultEvent]
     victim: str
     """The node that restarts, or whose peers lose it."""
-    fate_at_s: float
-    fate_lasts_s: float
+    failure_at_s: float
+    failure_duration_s: float
     claimed: dict[str, tuple[str, ...]]
     """Channels that have an inbox of their own, by node."""
-    slowness_s: dict[str, float]
-    """How long consumers of a node rest now and then."""
+    consumer_delay_s: dict[str, float]
+    """By node: the maximum length of a consumer's occasional pauses."""
     drains: dict[str, bool]
-    """Whether they take what is there at once."""
-    quietly: bool
+    """By node: whether consumers also use ``drain_available``."""
+    restart_when_drained: bool
     """Whether a receiver restarts only when it has consumed all that was sent to it."""
     with_kv: bool
     kv_errors: float
-    """Chance that a look into the KV fails, while things go wrong."""
+    """The probability that a KV read fails while faults are active."""
     old_receivers: frozenset[tuple[str, int]] = frozenset()
     """The incarnations, by node and number, whose release cannot decompress."""
 
@@ -126,8 +126,8 @@ def _replace_by_old_release(plan: Plan, rng: random.Random) -> None:
     flow.ops += [Op("rows", 600, 10, rng.random() * 0.2) for _ in range(10)]
     for name in (flow.sender, flow.receiver):
         plan.configs[name] = replace(plan.configs[name], compression="auto", window_bytes=40_000)
-    plan.fate, plan.victim = "restart_receiver", flow.receiver
-    plan.fate_at_s, plan.fate_lasts_s = rng.uniform(1.0, 2.0), rng.random()
+    plan.failure, plan.victim = "restart_receiver", flow.receiver
+    plan.failure_at_s, plan.failure_duration_s = rng.uniform(1.0, 2.0), rng.random()
     plan.old_receivers |= {(flow.receiver, 1)}
 
 
@@ -135,32 +135,32 @@ def _uncompressed_plan(seed: int) -> Plan:
     rng = random.Random(f"plan {seed}")
     nodes = NAMES[: rng.choice([2, 2, 2, 3, 3, 4])]
     shape = rng.choice(("flows", "flows", "serial", "exchange"))
-    fate: Fate = "lossless"
+    failure: Failure = "lossless"
     if shape == "flows" and rng.random() < 0.5:
-        fate = rng.choice(("restart_sender", "restart_receiver", "restart_receiver", "loss"))
+        failure = rng.choice(("restart_sender", "restart_receiver", "restart_receiver", "loss"))
     flows = _flows(rng, nodes, shape)
     pairs = sorted({(flow.sender, flow.receiver) for flow in flows})
-    victim = rng.choice(pairs)[fate == "restart_receiver"]
+    victim = rng.choice(pairs)[failure == "restart_receiver"]
     return Plan(
         seed=seed,
         shape=shape,
-        fate=fate,
+        failure=failure,
         nodes=nodes,
         flows=flows,
         configs=_configs(rng, nodes),
         faults=_faults(rng),
-        troubles=_troubles(rng, pairs),
+        fault_events=_fault_events(rng, pairs),
         victim=victim,
-        fate_at_s=rng.uniform(0.02, 1.0),
-        fate_lasts_s=rng.choice(
+        failure_at_s=rng.uniform(0.02, 1.0),
+        failure_duration_s=rng.choice(
             (rng.uniform(0.0, 1.0), rng.uniform(RECONNECT_S - 2, RECONNECT_S + 6))
         ),
         claimed={
             name: tuple(channel for channel in CHANNELS if rng.random() < 0.3) for name in nodes
         },
-        slowness_s={name: rng.choice((0.0, 0.0, 0.01, 0.1)) for name in nodes},
+        consumer_delay_s={name: rng.choice((0.0, 0.0, 0.01, 0.1)) for name in nodes},
         drains={name: rng.random() < 0.3 for name in nodes},
-        quietly=rng.random() < 0.5,
+        restart_when_drained=rng.random() < 0.5,
         with_kv=rng.random() < 0.3,
         kv_errors=rng.choice((0.0, 0.5, 1.0)),
     )
@@ -183,13 +183,13 @@ def _flows(rng: random.Random, nodes: tuple[str, ...], shape: Shape) -> list[Flo
 
 def _ops(rng: random.Random, most: int) -> list[Op]:
     kinds: tuple[Kind, ...] = ("rows", "rows", "rows", "rows", "cancelled", "barrier", "watermark")
-    hurry = rng.choice((0.0, 0.02, 0.2))
+    pause_max_s = rng.choice((0.0, 0.02, 0.2))
     return [
         Op(
             kind=rng.choice(kinds),
             rows=rng.choice((1, 1, 2, 5, 12)),
             pad_bytes=rng.choice((0, 0, 10, 100)),
-            pause_s=rng.random() * hurry if rng.random() < 0.5 else 0.0,
+            pause_s=rng.random() * pause_max_s if rng.random() < 0.5 else 0.0,
         )
         for _ in range(rng.randint(2, most))
     ]
@@ -244,15 +244,15 @@ def _faults(rng: random.Random) -> Faults:
     )
 
 
-def _troubles(rng: random.Random, pairs: list[tuple[str, str]]) -> list[Trouble]:
+def _fault_events(rng: random.Random, pairs: list[tuple[str, str]]) -> list[FaultEvent]:
     kinds = ("partition", "one_way_partition", "reset", "reset", "pause")
-    troubles = []
+    fault_events = []
     for _ in range(rng.choice((0, 0, 1, 2, 4))):
         sender, receiver = rng.choice(pairs)
         if receiver == "*":
             receiver = rng.choice([name for name, _ in pairs if name != sender])
         ends = (sender, receiver) if rng.random() < 0.5 else (receiver, sender)
-        troubles.append(
-            Trouble(rng.uniform(0.0, 0.8), rng.choice(kinds), *ends, rng.uniform(0.02, 1.0))
+        fault_events.append(
+            FaultEvent(rng.uniform(0.0, 0.8), rng.choice(kinds), *ends, rng.uniform(0.02, 1.0))
         )
-    return sorted(troubles)
+    return sorted(fault_events)

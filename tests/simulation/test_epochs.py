@@ -1,7 +1,7 @@
-"""A job that begins a new epoch whenever anything goes wrong, over a network where much does.
+"""A job that starts a new epoch after each failure, on a faulty network.
 
-Nodes leave epochs half-way, and one is killed and comes back into the first one. Nothing of one
-epoch comes out in another, no node is left waiting, and nothing is kept of epochs that are over.
+Nodes abort epochs, and one is killed and restarts in the first epoch. No data crosses epochs, no
+node hangs, and no state of finished epochs leaks.
 """
 
 import random
@@ -28,12 +28,12 @@ NODES = ("a", "b", "c")
 CONFIG = ShuffleConfig(
     window_bytes=2000, target_frame_bytes=500, coalesce_bytes=1, reconnect_timeout_s=20
 )
-CALM_EPOCH = 6
-"""From this one on nobody leaves half-way."""
+STABLE_EPOCH = 6
+"""No node aborts this epoch or a later one."""
 
 
 def rows_in(epoch):
-    """In every other one there is so little that only those who wait can hear that it is over."""
+    """Even epochs have so few rows that only a waiting consumer can notice an abort."""
     return 20 if epoch % 2 else 1
 
 
@@ -44,7 +44,7 @@ class Job:
         self.addresses = {}
         self.completed = dict.fromkeys(NODES, 0)
         self.bound, self.done = anyio.Event(), anyio.Event()
-        self.lives = dict.fromkeys(NODES, 0)
+        self.incarnations = dict.fromkeys(NODES, 0)
         self.scopes = {}
 
     async def run(self):
@@ -53,17 +53,17 @@ class Job:
                 tasks.start_soon(self.node, name)
 
     async def node(self, name):
-        """All lives of a node; one of them is killed."""
+        """Run all incarnations of a node; node b is killed once."""
         if name == "b":
             with anyio.move_on_after(self.rng.uniform(0, 2)):
-                await self.live(name)
+                await self.run_incarnation(name)
             self.simulation.network.host(name).crash()
-        await self.live(name)
+        await self.run_incarnation(name)
 
-    async def live(self, name):
-        self.lives[name] += 1
+    async def run_incarnation(self, name):
+        self.incarnations[name] += 1
         how = {"config": CONFIG, "network": self.simulation.network.host(name)}
-        how["incarnation"] = self.lives[name]
+        how["incarnation"] = self.incarnations[name]
         addr = self.addresses.get(name, f"{name}:0")
         async with (
             ShuffleReceiver.bind(name, addr, rng=self.rng, **how) as receiver,
@@ -87,9 +87,9 @@ class Job:
                 )
                 with suppress(LaminarError, BaseExceptionGroup), self.scopes[name]:
                     async with exchange:
-                        if await self.take_part(exchange, name):
+                        if await self.participate(exchange, name):
                             self.completed[name] = epoch
-                if min(self.completed.values()) >= CALM_EPOCH:
+                if min(self.completed.values()) >= STABLE_EPOCH:
                     self.done.set()
                     for scope in self.scopes.values():  # some may be in a later epoch already
                         scope.cancel()
@@ -98,9 +98,9 @@ class Job:
             ends = sender.statistics(), receiver.statistics()
             assert not [peer for end in ends for peer in end.peers.values() if peer.channels]
 
-    async def take_part(self, exchange, name):
-        """Whether all that the others sent in this epoch has come."""
-        leaves = exchange.epoch < CALM_EPOCH and self.rng.random() < 0.4
+    async def participate(self, exchange, name):
+        """Run one epoch; return whether all its rows were received."""
+        leaves = exchange.epoch < STABLE_EPOCH and self.rng.random() < 0.4
         seen = []
         with anyio.move_on_after(self.rng.random() if leaves else float("inf")) as scope:
             async with anyio.create_task_group() as tasks:
@@ -132,17 +132,17 @@ def run_seeds(count):
         run_seed(seed)
 
 
-def test_epochs_never_mix_and_nobody_is_left_behind():
+def test_epochs_never_mix_and_no_node_hangs():
     run_seeds(3)
 
 
 BUGS = {
-    "an epoch that is over is still listened to": (
+    "a finished epoch still accepts data": (
         EpochTable.over,
         "name, epoch = split_epoch(channel)",
         'return ""',
     ),
-    "who leaves half-way tells nobody": (
+    "an aborted channel is not reset": (
         ChannelTable._reset,
         "if channel.known:",
         "if False:",
@@ -150,8 +150,8 @@ BUGS = {
 }
 
 
-@pytest.mark.parametrize("place", BUGS.values(), ids=BUGS.keys())
-def test_a_planted_bug_is_found(monkeypatch, place):
-    plant(monkeypatch, *place)
+@pytest.mark.parametrize("patch", BUGS.values(), ids=BUGS.keys())
+def test_a_planted_bug_is_found(monkeypatch, patch):
+    plant(monkeypatch, *patch)
     with pytest.raises((BaseExceptionGroup, SimulationHungError)):
         run_seeds(20)

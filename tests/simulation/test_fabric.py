@@ -1,7 +1,7 @@
-"""The fabric under everything that goes wrong at once; each seed is a run of its own.
+"""The fabric under all faults at once; each seed is one run.
 
-``make simulate`` runs many more, and sees to it that every fault bites.
-``python -m tests.simulation SEED`` repeats one.
+``make simulate`` runs many more, and checks that every fault triggers. ``python -m tests.simulation
+SEED`` repeats one.
 """
 
 import os
@@ -17,7 +17,7 @@ CHUNK = 5
 
 
 @pytest.mark.parametrize("first", range(0, SEEDS, CHUNK))
-def test_every_promise_is_kept(first):
+def test_invariants_hold(first):
     for seed in range(first, first + CHUNK):
         run_seed(seed)
 
@@ -28,7 +28,7 @@ print(*(run_seed(seed).digest for seed in (0, 1, 0, 1)))
 """
 
 
-def test_a_seed_runs_the_same_way_every_time_and_in_every_process():
+def test_seed_is_deterministic_across_runs_and_processes():
     digests = set()
     for hash_seed in ("0", "1"):
         done = subprocess.run(

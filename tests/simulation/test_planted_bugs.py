@@ -1,4 +1,4 @@
-"""The simulator finds what it is there for: bugs planted in the production code."""
+"""The simulator detects bugs planted in the production code."""
 
 import inspect
 import sys
@@ -21,7 +21,7 @@ from tests.simulation.ledger import Violation
 from tests.simulation.world import run_seed
 
 SEEDS = range(2000)
-"""In which each of these has to be found."""
+"""Each bug must be found within these seeds."""
 
 BUGS = {
     "replay skips a frame": (
@@ -41,7 +41,7 @@ BUGS = {
         ],
         {"once", "barrier", "order", "memory", "credit"},
     ),
-    "an old connection is heard after it was superseded": (
+    "an old connection is still read after it was superseded": (
         [(ShuffleReceiver._take, "superseded.supersede()", "pass")],
         {"honest peers", "loss", "once"},
     ),
@@ -59,7 +59,7 @@ BUGS = {
         ],
         {"memory", "honest peers"},
     ),
-    "a barrier or watermark overtakes rows that wait for company": (
+    "a barrier or watermark overtakes rows pending coalescing": (
         [(OutboundChannel.push_message, "if self._pending:", "if False:")],
         {"barrier", "loss"},  # a watermark that overtakes rows looks like a loss of them
     ),
@@ -67,7 +67,7 @@ BUGS = {
         [(InboundSession._open, "if channel.closed or channel.window.unreported:", "if False:")],
         {"hang"},
     ),
-    "a loss is told twice": (
+    "a loss is reported twice": (
         [
             (
                 Inboxes.notify_ended,
@@ -77,11 +77,11 @@ BUGS = {
         ],
         {"told"},
     ),
-    "a peer that restarted is not told of": (
+    "a peer restart is not reported": (
         [(ShuffleReceiver._take, "if ended is not None and ended.begun:", "if False:")],
         {"told", "generation"},
     ),
-    "the next life of a peer gets what the last one may have had": (
+    "a new incarnation gets frames that the last one may have received": (
         [
             (
                 OutboundSession._check_peer_session,
@@ -91,7 +91,7 @@ BUGS = {
         ],
         {"once", "honest peers", "told", "barrier", "order", "loss"},
     ),
-    "who sends on a channel is not told that something of it was lost": (
+    "a loss is not reported to the channel's sender": (
         [(ChannelTable.reset, "self.losses.add(channel.name, error)", "pass")],
         {"loss", "barrier", "told"},
     ),
@@ -99,7 +99,7 @@ BUGS = {
         [(Connector._try_to_connect, "except Exception as error:", "except StreamError as error:")],
         {"crash", "told"},
     ),
-    "the aligner lets a barrier out before the last input has delivered it": (
+    "the aligner emits a barrier before the last input has delivered it": (
         [(BarrierAligner._complete, "< len(self._live)", "< len(self._live) - 1")],
         {"barrier"},
     ),
@@ -134,20 +134,22 @@ BUGS = {
 }
 
 
-def plant(monkeypatch, function, healthy: str, sick: str) -> None:
-    """Replace a piece of the text of a production method."""
+def plant(monkeypatch, function, original: str, buggy: str) -> None:
+    """Replace a snippet in the source of a production method."""
     source = textwrap.dedent(inspect.getsource(function))
-    assert source.count(healthy) == 1, f"{function.__qualname__} has changed; plant it anew"
+    assert source.count(original) == 1, (
+        f"{function.__qualname__} has changed; update the planted bug"
+    )
     owner_name, name = function.__qualname__.split(".")
     module = sys.modules[function.__module__]
     planted: dict[str, object] = {}
-    code = "from __future__ import annotations\n" + source.replace(healthy, sick)
+    code = "from __future__ import annotations\n" + source.replace(original, buggy)
     exec(compile(code, f"<{function.__qualname__}, with a bug>", "exec"), vars(module), planted)
     monkeypatch.setattr(vars(module)[owner_name], name, planted[name])
 
 
 def broken_invariant(seed: int) -> str | None:
-    """By which promise ``seed`` shows that something is wrong."""
+    """The invariant that ``seed`` violates, if any."""
     try:
         run_seed(seed)
     except Violation as violation:
@@ -155,18 +157,18 @@ def broken_invariant(seed: int) -> str | None:
     return None
 
 
-@pytest.mark.parametrize(("places", "_"), BUGS.values(), ids=BUGS.keys())
-def test_a_bug_can_still_be_planted(monkeypatch, places, _):
-    """Whoever changes its place hears of it now, not at night."""
-    for place in places:
-        plant(monkeypatch, *place)
+@pytest.mark.parametrize(("patches", "_"), BUGS.values(), ids=BUGS.keys())
+def test_a_bug_can_still_be_planted(monkeypatch, patches, _):
+    """Detects a stale snippet in every run, not only nightly."""
+    for patch in patches:
+        plant(monkeypatch, *patch)
 
 
 @pytest.mark.nightly
-@pytest.mark.parametrize(("places", "invariants"), BUGS.values(), ids=BUGS.keys())
-def test_a_planted_bug_is_found(monkeypatch, places, invariants):
-    for place in places:
-        plant(monkeypatch, *place)
+@pytest.mark.parametrize(("patches", "invariants"), BUGS.values(), ids=BUGS.keys())
+def test_a_planted_bug_is_found(monkeypatch, patches, invariants):
+    for patch in patches:
+        plant(monkeypatch, *patch)
     for seed in SEEDS:
         found = broken_invariant(seed)
         if found is not None:

@@ -1,4 +1,4 @@
-"""What must hold of every window at all times, looked at from outside."""
+"""Checks the invariants of every credit window from outside."""
 
 from collections import Counter
 from collections.abc import Callable, Mapping
@@ -12,13 +12,13 @@ from laminar.shuffle.sender import ShuffleSender
 from laminar.wire.frames import VERSION_COMPRESSED
 
 HARMLESS_DROPS = {"handshake", "timeout", "silent", "round", "incarnation"}
-"""Reasons that a bad network alone can bring about."""
+"""Drop reasons that network faults alone can cause."""
 
 METADATA_BYTES_MAX = 1600
 """What a frame of the ledger's schemas has beside its rows, with the schema itself."""
 
 
-class WindowWatch:
+class WindowMonitor:
     """Compares the windows of both ends with what is really held."""
 
     def __init__(
@@ -36,28 +36,28 @@ class WindowWatch:
         """By node; what they hold back counts too."""
         self._events = 0
         self.sessions: dict[tuple[str, str], set[tuple[int, int, int]]] = {}
-        """By receiver and sender: the lives of both that have met."""
+        """By receiver and sender: the incarnations of every session seen."""
 
-    def look(self) -> None:
-        """Look at one node at each event, in turn."""
+    def check_next(self) -> None:
+        """Check one node per event, round-robin."""
         self._events += 1
         names = tuple(self._receivers)
         if names:
-            self._look_at(names[self._events % len(names)])
+            self._check_node(names[self._events % len(names)])
 
-    def look_everywhere(self) -> None:
+    def check_all(self) -> None:
         for name in self._receivers:
-            self._look_at(name)
+            self._check_node(name)
 
-    def _look_at(self, name: str) -> None:
+    def _check_node(self, name: str) -> None:
         receiver, sender = self._receivers[name], self._senders.get(name)
         drops = set(receiver.drops) - HARMLESS_DROPS
         if drops:
-            self._fail("honest peers", f"{name} cut somebody off for {drops}")
-        self._look_at_inboxes(name, receiver)
+            self._fail("honest peers", f"{name} disconnected a peer for {drops}")
+        self._check_inboxes(name, receiver)
         for session in receiver._peers.sessions.values():
-            lives = (receiver._incarnation, session.incarnation, session.since)
-            self.sessions.setdefault((name, session.peer), set()).add(lives)
+            incarnations = (receiver._incarnation, session.incarnation, session.since)
+            self.sessions.setdefault((name, session.peer), set()).add(incarnations)
             for channel in session.channels.values():
                 window = channel.window
                 one = window.received - window.consumed - window.held_control <= 1
@@ -66,9 +66,9 @@ class WindowWatch:
                 self._check(where, "held", window.held_control, window.control_frames, False)
         if sender is not None:
             for link in sender._links.values():
-                self._look_at_session(name, link.session)
+                self._check_session(name, link.session)
 
-    def _look_at_session(self, name: str, session: OutboundSession) -> None:
+    def _check_session(self, name: str, session: OutboundSession) -> None:
         scheduler = session.scheduler
         if scheduler.bytes_sent < scheduler.bytes_unencoded:
             self._fired["compression"] = 1
@@ -76,20 +76,23 @@ class WindowWatch:
                 self._fired["downgrade"] = 1
         receiver = self._receivers.get(session.peer)
         inbound = receiver._peers.sessions.get(name) if receiver is not None else None
-        met = inbound is not None and session.state is State.OPEN
-        if not met or (inbound.incarnation, inbound.round) != (session.incarnation, session.round):
-            inbound = None  # they have yet to find out about each other
+        established = inbound is not None and session.state is State.OPEN
+        if not established or (inbound.incarnation, inbound.round) != (
+            session.incarnation,
+            session.round,
+        ):
+            inbound = None  # the handshake has not completed yet
         for channel in session._by_number.values():
             window = channel.window
             where = f"{name}->{session.peer}/{channel.name}"
-            flying = len(window.retained) - len(window.unsent)
-            one = flying - window.inflight_control <= 1
+            in_flight = len(window.retained) - len(window.unsent)
+            one = in_flight - window.inflight_control <= 1
             self._check(where, "in flight", window.inflight_bytes, window.window_bytes, one)
             if window.inflight_control < 0 or window.retained_control < window.inflight_control:
                 self._fail("credit", f"{where}: {window.inflight_control} controls in flight")
             if window.retained and window.retained[0].sequence != window.consumed + 1:
                 self._fail("credit", f"{where}: does not hold what follows {window.consumed}")
-            # Some may have been queued before the peer said how little it takes, and a batch is
+            # Frames may have been queued before the peer announced its window, and a batch is
             # admitted by the size of its rows.
             rows = window.retained_bytes - METADATA_BYTES_MAX * len(window.retained)
             data_frames = len(window.retained) - window.retained_control
@@ -108,8 +111,8 @@ class WindowWatch:
                 f"{where}: {released} released, but {channel.window.consumed} were consumed",
             )
 
-    def _look_at_inboxes(self, name: str, receiver: ShuffleReceiver) -> None:
-        """The frames that wait in the inboxes are those that the windows say are held."""
+    def _check_inboxes(self, name: str, receiver: ShuffleReceiver) -> None:
+        """The frames queued in the inboxes match the windows' accounting."""
         waiting: dict[object, list[int]] = {}
         items = [item for inbox in receiver._inboxes for item in inbox._queue]
         if name in self.exchanges:

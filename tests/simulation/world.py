@@ -1,4 +1,4 @@
-"""Runs a plan: the production drivers on a simulated network, watched by a ledger."""
+"""Runs a plan: the production drivers on a simulated network, checked by a ledger."""
 
 import random
 import re
@@ -18,14 +18,14 @@ from tests.simulation.flaky_kv import BAD_PEER, FlakyKv
 from tests.simulation.ledger import Lane, Ledger, Violation
 from tests.simulation.old_release import OldRelease
 from tests.simulation.partition import ByTarget, mixed
-from tests.simulation.plan import CALM_S, RECONNECT_S, Flow, Op, Plan, plan_of
-from tests.simulation.windows import WindowWatch
+from tests.simulation.plan import FAULTS_END_S, RECONNECT_S, Flow, Op, Plan, plan_of
+from tests.simulation.windows import WindowMonitor
 
 LIMIT_S = 1000.0
 """Virtual seconds after which a run counts as hung."""
 
-AFTERMATH_S = 3 * RECONNECT_S
-"""After a loss: how long receivers go on listening when all senders are done."""
+SETTLE_S = 3 * RECONNECT_S
+"""After a loss: how long receivers keep running once all senders are done."""
 
 
 class World:
@@ -43,32 +43,32 @@ class World:
         self.addresses: dict[str, str] = {}
         self.kvs = FlakyKv.cluster(plan.nodes) if plan.with_kv else {}
         for kv in self.kvs.values():
-            kv.trouble(self.rng, plan.kv_errors, self.network.note)
-        self.lives = dict.fromkeys(plan.nodes, 0)
-        self.lives_of_receivers = dict.fromkeys(plan.nodes, 0)
-        self.told: dict[tuple[int, str], tuple[RemoteError, int]] = {}
-        """By identity and lane: errors told to senders, and by when."""
+            kv.inject_errors(self.rng, plan.kv_errors, self.network.note)
+        self.sender_restarts = dict.fromkeys(plan.nodes, 0)
+        self.receiver_restarts = dict.fromkeys(plan.nodes, 0)
+        self.reported: dict[tuple[int, str], tuple[RemoteError, int]] = {}
+        """By error identity and lane: errors raised to senders, with the call counter."""
         self.calls = 0
         self.open: dict[str, dict[str, tuple[OutboundSession, set[str]]]] = {}
-        """By sender and receiver: the channels that were open, or lost and not told of."""
-        self.tellings: dict[tuple[str, str, str], int] = {}
-        self.news = anyio.Event()
+        """By sender and receiver: the channels that were open, or had an unreported loss."""
+        self.loss_reports: dict[tuple[str, str, str], int] = {}
+        self.progress = anyio.Event()
         self.scope = anyio.CancelScope()
         self.sender_scopes: dict[str, anyio.CancelScope] = {}
         self.receiver_scopes: dict[str, anyio.CancelScope] = {}
-        self.reborn: dict[str, anyio.Event] = {}
-        self.watch = WindowWatch(self.senders, self.receivers, self.fail, self.network.fired)
-        self.network.watch(self.look)
+        self.bound: dict[str, anyio.Event] = {}
+        self.monitor = WindowMonitor(self.senders, self.receivers, self.fail, self.network.fired)
+        self.network.watch(self.on_network_event)
 
     def fail(self, invariant: str, detail: str) -> None:
-        """Keep the first broken promise, and end the run."""
+        """Record the first violation, and end the run."""
         if self.violation is None:
             self.violation = Violation(invariant, detail)
             self.scope.cancel()
 
-    def look(self) -> None:
+    def on_network_event(self) -> None:
         """Called at each event of the network."""
-        self.watch.look()
+        self.monitor.check_next()
 
     # -- the run -------------------------------------------------------------------------
 
@@ -76,82 +76,82 @@ class World:
         with self.scope:
             async with anyio.create_task_group() as tasks:
                 for name in self.plan.nodes:
-                    self.reborn[name] = anyio.Event()
-                    tasks.start_soon(self.receive_lives, name)
+                    self.bound[name] = anyio.Event()
+                    tasks.start_soon(self.run_receiver_with_restart, name)
                 for name in self.plan.nodes:
-                    await self.reborn[name].wait()
-                tasks.start_soon(self.make_trouble)
-                await self.send_everything()
-                if self.plan.fate == "lossless":
+                    await self.bound[name].wait()
+                tasks.start_soon(self.inject_faults)
+                await self.run_senders()
+                if self.plan.failure == "lossless":
                     while any(lane.missing(0) for lane in self.ledger.lanes.values()):
-                        self.news = anyio.Event()
-                        await self.news.wait()
+                        self.progress = anyio.Event()
+                        await self.progress.wait()
                 else:
-                    await anyio.sleep(AFTERMATH_S)
-                self.watch.look_everywhere()
+                    await anyio.sleep(SETTLE_S)
+                self.monitor.check_all()
                 tasks.cancel_scope.cancel()
         if self.violation is None:
-            self.check_the_end()
+            self.check_final_state()
         if self.violation is not None:
             raise self.violation
 
-    async def send_everything(self) -> None:
+    async def run_senders(self) -> None:
         async with anyio.create_task_group() as tasks:
             for name in self.plan.nodes:
-                tasks.start_soon(self.send_lives, name)
+                tasks.start_soon(self.run_sender_with_restart, name)
 
-    def check_the_end(self) -> None:
-        """What was sent for certain, and never told to be lost, has come."""
+    def check_final_state(self) -> None:
+        """Every required message has arrived, unless it was reported lost."""
         for receiver in self.plan.nodes if self.plan.shape == "exchange" else ():
             barriers = max(
                 lane.interval for lane in self.ledger.lanes.values() if lane.receiver == receiver
             )
             if self.ledger.alignments.get(receiver, 0) != barriers:
-                self.fail("barrier", f"{receiver}: not all of {barriers} checkpoints came out")
+                self.fail("barrier", f"{receiver}: not all of {barriers} checkpoints were aligned")
         for lane in self.ledger.lanes.values():
             generation = self.ledger.generation(lane)
             missing = lane.missing(generation)
             if missing:
                 self.fail("loss", missing)
 
-    # -- trouble -------------------------------------------------------------------------
+    # -- faults --------------------------------------------------------------------------
 
-    async def make_trouble(self) -> None:
+    async def inject_faults(self) -> None:
         async with anyio.create_task_group() as tasks:
-            tasks.start_soon(self.fate)
-            for trouble in self.plan.troubles:
-                await anyio.sleep(max(0.0, trouble.at_s - anyio.current_time()))
-                tasks.start_soon(strike, self.network, trouble)
-            await anyio.sleep(CALM_S - anyio.current_time())
+            tasks.start_soon(self.inject_failure)
+            for fault in self.plan.fault_events:
+                await anyio.sleep(max(0.0, fault.at_s - anyio.current_time()))
+                tasks.start_soon(strike, self.network, fault)
+            await anyio.sleep(FAULTS_END_S - anyio.current_time())
             self.network.calm()
             for kv in self.kvs.values():
-                kv.calm()
+                kv.heal()
 
-    async def fate(self) -> None:
+    async def inject_failure(self) -> None:
         plan, victim = self.plan, self.plan.victim
-        await anyio.sleep(plan.fate_at_s)
-        if plan.fate == "restart_sender":
+        await anyio.sleep(plan.failure_at_s)
+        if plan.failure == "restart_sender":
             self.sender_scopes[victim].cancel()
-        elif plan.fate == "restart_receiver":
-            while plan.quietly and any(
+        elif plan.failure == "restart_receiver":
+            while plan.restart_when_drained and any(
                 lane.missing(self.ledger.generation(lane))
                 for lane in self.ledger.lanes.values()
                 if lane.receiver == victim
             ):
-                self.news = anyio.Event()
-                await self.news.wait()
+                self.progress = anyio.Event()
+                await self.progress.wait()
             self.network.host(victim).crash()
             self.receiver_scopes[victim].cancel()
-        elif plan.fate == "loss":
+        elif plan.failure == "loss":
             others = [name for name in plan.nodes if name != victim]
-            deadline = anyio.current_time() + plan.fate_lasts_s
+            deadline = anyio.current_time() + plan.failure_duration_s
             for other in others:
                 self.network.reset_connections(victim, other)
                 self.network.refuse(victim, other)
                 self.network.refuse(other, victim)
-            if deadline > CALM_S > anyio.current_time():
-                # The calm would end this.
-                await anyio.sleep(CALM_S - anyio.current_time() + 0.001)
+            if deadline > FAULTS_END_S > anyio.current_time():
+                # ``network.calm()`` would lift the refusal.
+                await anyio.sleep(FAULTS_END_S - anyio.current_time() + 0.001)
                 for other in others:
                     self.network.refuse(victim, other)
                     self.network.refuse(other, victim)
@@ -161,29 +161,29 @@ class World:
 
     # -- sending -------------------------------------------------------------------------
 
-    async def send_lives(self, name: str) -> None:
-        """The sender of a node, and once more if it is to restart."""
+    async def run_sender_with_restart(self, name: str) -> None:
+        """Run the sender of a node, and restart it if the plan says so."""
         scope = self.sender_scopes[name] = anyio.CancelScope()
         with scope:
-            await self.send_life(name)
+            await self.run_sender(name)
         self.senders.pop(name, None)
         if scope.cancelled_caught:
-            await anyio.sleep(self.plan.fate_lasts_s)
-            self.lives[name] += 1
+            await anyio.sleep(self.plan.failure_duration_s)
+            self.sender_restarts[name] += 1
             for lane in self.ledger.lanes.values():
                 if lane.sender == name:
                     self.ledger.lost(lane)
-            await self.send_life(name)
+            await self.run_sender(name)
             self.senders.pop(name, None)
 
-    async def send_life(self, name: str) -> None:
+    async def run_sender(self, name: str) -> None:
         sender = ShuffleSender(
             name,
             kv=self.kvs.get(name),
             config=self.plan.configs[name],
             network=self.network.host(name),
             rng=random.Random(self.rng.random()),
-            incarnation=1000 * self.lives[name],
+            incarnation=1000 * self.sender_restarts[name],
         )
         for peer, addr in self.addresses.items():
             sender.register_peer(peer, addr)
@@ -191,7 +191,7 @@ class World:
         try:
             async with sender:
                 self.senders[name] = sender
-                if self.kvs:  # it hurts nobody else
+                if self.kvs:  # must not affect other peers
                     await sender.send_to(BAD_PEER, Watermark(1))
                 if self.plan.shape == "exchange":
                     await self.send_exchange(name, sender)
@@ -203,31 +203,31 @@ class World:
                             if flow.sender == name:
                                 tasks.start_soon(self.send_flow, sender, flow)
                 await self.flush(name, sender)
-                self.look_at_channels(name, sender)
+                self.snapshot_channels(name, sender)
                 started = self.calls
         except LaminarError as error:
-            self.tell_all(name, error, started)
+            self.record_sender_losses(name, error, started)
 
     async def flush(self, name: str, sender: ShuffleSender) -> None:
-        """Whatever was lost until now is told at the latest here."""
+        """Flush, which raises every loss not yet reported."""
         started = self.calls = self.calls + 1
-        self.look_at_channels(name, sender)
+        self.snapshot_channels(name, sender)
         try:
             await sender.flush()
         except LaminarError as error:
-            self.tell_all(name, error, started)
+            self.record_sender_losses(name, error, started)
 
-    def look_at_channels(self, name: str, sender: ShuffleSender) -> None:
+    def snapshot_channels(self, name: str, sender: ShuffleSender) -> None:
         self.open[name] = {
             peer: (link.session, {*link.session.channels, *link.session.losses._due})
             for peer, link in sender._links.items()
         }
 
-    def tell_all(self, name: str, error: LaminarError, started: int) -> None:
-        """The sender of ``name`` was told on behalf of all channels."""
+    def record_sender_losses(self, name: str, error: LaminarError, started: int) -> None:
+        """Record an error that the sender of ``name`` got for all its channels."""
         if isinstance(error, FanOutError):
             for each in error.failures.values():
-                self.tell_all(name, each, started)
+                self.record_sender_losses(name, each, started)
             return
         peer = self.peer_of(error)
         if peer == BAD_PEER and isinstance(error, PeerUnreachableError):
@@ -235,21 +235,21 @@ class World:
         session, before = self.open[name][peer]
         lost = before - {*session.channels, *session.losses._due}
         if not lost:
-            self.fail("told", f"{name}: {error}, though nothing was at stake")
+            self.fail("told", f"{name}: {error}, though nothing was lost")
         for channel in lost:
-            self.tell(self.ledger.lane(name, peer, channel), error, started)
+            self.record_sender_loss(self.ledger.lane(name, peer, channel), error, started)
 
-    def tell(self, lane: Lane, error: LaminarError, started: int) -> None:
-        """The sender of ``lane`` was told of a loss there, by a call that began at ``started``."""
-        if not isinstance(error, RemoteError) or self.plan.fate == "lossless":
+    def record_sender_loss(self, lane: Lane, error: LaminarError, started: int) -> None:
+        """Record a loss on ``lane``, raised by a call that began at ``started``."""
+        if not isinstance(error, RemoteError) or self.plan.failure == "lossless":
             self.fail("told", f"{lane.name}: {type(error).__name__}: {error}")
             return
-        known = self.told.get((id(error), lane.name))
+        known = self.reported.get((id(error), lane.name))
         if known is None:
-            self.told[id(error), lane.name] = (error, self.calls)
+            self.reported[id(error), lane.name] = (error, self.calls)
             self.ledger.lost(lane)
         elif started > known[1]:
-            self.fail("told", f"{lane.name}: told again of {error}")
+            self.fail("told", f"{lane.name}: duplicate report of {error}")
         self.calls += 1
 
     def peer_of(self, error: LaminarError) -> str:
@@ -261,12 +261,12 @@ class World:
 
     async def send_flow(self, sender: ShuffleSender, flow: Flow) -> None:
         lane = self.ledger.lane(flow.sender, flow.receiver, flow.channel)
-        ops = flow.ops if self.lives[flow.sender] == 0 else flow.ops[: len(flow.ops) // 2]
+        ops = flow.ops if self.sender_restarts[flow.sender] == 0 else flow.ops[: len(flow.ops) // 2]
         for op in ops:
             if op.pause_s:
                 await anyio.sleep(op.pause_s)
-            await self.attempt(flow, lane, partial(self.do, sender, flow, lane, op))
-        if self.plan.fate == "lossless" and len(flow.ops) % 4:
+            await self.attempt(flow, lane, partial(self.run_op, sender, flow, lane, op))
+        if self.plan.failure == "lossless" and len(flow.ops) % 4:
             await self.attempt(flow, lane, partial(self.end, sender, lane))
 
     async def attempt(self, flow: Flow, lane: Lane, action) -> None:
@@ -275,22 +275,22 @@ class World:
         try:
             await action()
         except LaminarError as error:
-            self.ledger.doubtful(lane, *before)
-            self.tell(lane, error, started)
+            self.ledger.uncertain(lane, *before)
+            self.record_sender_loss(lane, error, started)
         except BaseException:
-            self.ledger.doubtful(lane, *before)
+            self.ledger.uncertain(lane, *before)
             raise
 
-    async def do(self, sender: ShuffleSender, flow: Flow, lane: Lane, op: Op) -> None:
+    async def run_op(self, sender: ShuffleSender, flow: Flow, lane: Lane, op: Op) -> None:
         generation, first = self.ledger.generation(lane), lane.next_number
         if op.kind == "barrier":
             barrier = self.ledger.barrier(lane)
             await sender.send_to(lane.receiver, Barrier(barrier, lane.channel))
-            lane.firm_controls[generation] += 1
+            lane.required_controls[generation] += 1
         elif op.kind == "watermark":
             mark = Watermark(self.ledger.watermark(lane), lane.channel)
             await sender.send_to(lane.receiver, mark)
-            lane.firm_controls[generation] += 1
+            lane.required_controls[generation] += 1
         else:
             batch = self.ledger.batch(lane, op.rows, op.pad_bytes, flow.dictionary)
             message = Data(batch, lane.channel)
@@ -298,7 +298,7 @@ class World:
                 with anyio.move_on_after(self.rng.choice((0.0, 0.01, 0.1))) as scope:
                     await sender.send_to(lane.receiver, message)
                 if scope.cancelled_caught:
-                    self.ledger.doubtful(lane, first, lane.interval)
+                    self.ledger.uncertain(lane, first, lane.interval)
                     return
             else:
                 await sender.send_to(lane.receiver, message)
@@ -306,7 +306,7 @@ class World:
 
     async def end(self, sender: ShuffleSender, lane: Lane) -> None:
         await sender.send_to(lane.receiver, End(lane.channel))
-        lane.firm_controls[self.ledger.generation(lane)] += 1
+        lane.required_controls[self.ledger.generation(lane)] += 1
 
     async def send_serially(self, name: str, sender: ShuffleSender) -> None:
         """One task for all flows of a node, whose barriers are fanned out."""
@@ -317,29 +317,29 @@ class World:
         for step in range(max((len(flow.ops) for flow in flows), default=0)):
             for flow, lane in zip(flows, lanes, strict=True):
                 if step < len(flow.ops) and flow.ops[step].kind != "barrier":
-                    await self.do(sender, flow, lane, flow.ops[step])
+                    await self.run_op(sender, flow, lane, flow.ops[step])
             if step % 3 == 2:
                 barriers = {self.ledger.barrier(lane) for lane in lanes}
                 assert len(barriers) == 1
                 await sender.fan_out_barrier([lane.receiver for lane in lanes], barriers.pop())
                 for lane in lanes:
-                    lane.firm_controls[0] += 1
+                    lane.required_controls[0] += 1
             if step % 4 == 3:
                 await sender.flush()
 
     async def send_exchange(self, name: str, sender: ShuffleSender) -> None:
         (flow,) = [flow for flow in self.plan.flows if flow.sender == name]
         lanes = [self.ledger.lane(name, receiver, "x") for receiver in self.plan.nodes]
-        exchange = self.watch.exchanges[name] = self.exchange(name, sender)
+        exchange = self.monitor.exchanges[name] = self.exchange(name, sender)
         async with anyio.create_task_group() as tasks:
             tasks.start_soon(self.consume_exchange, name, exchange)
             for op in flow.ops:
                 if op.pause_s:
                     await anyio.sleep(op.pause_s)
-                await self.do_exchange(exchange, flow, lanes, op)
+                await self.run_exchange_op(exchange, flow, lanes, op)
             await exchange.end()
             for lane in lanes:
-                lane.firm_controls[0] += 1
+                lane.required_controls[0] += 1
 
     def exchange(self, name: str, sender: ShuffleSender) -> Exchange:
         return Exchange(
@@ -349,7 +349,9 @@ class World:
             partitioner=ByTarget(self.plan.nodes),
         )
 
-    async def do_exchange(self, exchange: Exchange, flow: Flow, lanes: list[Lane], op: Op) -> None:
+    async def run_exchange_op(
+        self, exchange: Exchange, flow: Flow, lanes: list[Lane], op: Op
+    ) -> None:
         if op.kind == "barrier":
             (barrier,) = {self.ledger.barrier(lane) for lane in lanes}
             await exchange.barrier(barrier)
@@ -378,27 +380,27 @@ class World:
                     self.ledger.passed(name, message.timestamp)
                 else:
                     self.fail("barrier", f"{name}: {message}")
-                await self.rest(name)
+                await self.pause_consumer(name)
         except RemoteError as error:
-            self.loss_heard(name, "x", error)
+            self.record_receiver_loss(name, "x", error)
 
     # -- receiving -----------------------------------------------------------------------
 
-    async def receive_lives(self, name: str) -> None:
+    async def run_receiver_with_restart(self, name: str) -> None:
         scope = self.receiver_scopes[name] = anyio.CancelScope()
         with scope:
-            await self.receive_life(name)
+            await self.run_receiver(name)
         if scope.cancelled_caught:
             del self.receivers[name]
             for lane in self.ledger.lanes.values():
                 if lane.receiver == name:
                     self.ledger.crashed(lane)
-            await anyio.sleep(self.plan.fate_lasts_s)
-            self.lives_of_receivers[name] += 1
-            await self.receive_life(name)
+            await anyio.sleep(self.plan.failure_duration_s)
+            self.receiver_restarts[name] += 1
+            await self.run_receiver(name)
 
-    async def receive_life(self, name: str) -> None:
-        old = (name, self.lives_of_receivers[name]) in self.plan.old_receivers
+    async def run_receiver(self, name: str) -> None:
+        old = (name, self.receiver_restarts[name]) in self.plan.old_receivers
         receiver = ShuffleReceiver.bind(
             name,
             self.addresses.get(name, f"{name}:0") if not self.kvs else f"{name}:0",
@@ -406,12 +408,12 @@ class World:
             config=self.plan.configs[name],
             network=OldRelease(self.network.host(name)) if old else self.network.host(name),
             rng=random.Random(self.rng.random()),
-            incarnation=1 + self.lives_of_receivers[name],
+            incarnation=1 + self.receiver_restarts[name],
         )
         async with receiver:
             self.receivers[name] = receiver
             self.addresses[name] = receiver.local_addr
-            self.reborn[name].set()
+            self.bound[name].set()
             async with anyio.create_task_group() as tasks:
                 if self.plan.shape != "exchange":
                     for channel in self.plan.claimed[name]:
@@ -427,59 +429,59 @@ class World:
                     for peer, message in inbox.drain_available():
                         self.arrived(name, inbox_name, peer, message)
                 envelope = None
-                with anyio.move_on_after(self.patience_s()):
+                with anyio.move_on_after(self.receive_timeout_s()):
                     envelope = await inbox.recv()
                 if envelope is not None:
                     self.arrived(name, inbox_name, *envelope)
             except RemoteError as error:
-                self.loss_heard(name, inbox_name, error)
-            await self.rest(name)
+                self.record_receiver_loss(name, inbox_name, error)
+            await self.pause_consumer(name)
 
-    def patience_s(self) -> float:
-        """How long a consumer waits before it does something else, and comes back."""
-        impatient = anyio.current_time() < CALM_S and self.rng.random() < 0.1
-        return self.rng.choice((0.0, 0.01, 0.1)) if impatient else inf
+    def receive_timeout_s(self) -> float:
+        """How long a consumer waits before it cancels a receive and retries."""
+        times_out = anyio.current_time() < FAULTS_END_S and self.rng.random() < 0.1
+        return self.rng.choice((0.0, 0.01, 0.1)) if times_out else inf
 
-    async def rest(self, name: str) -> None:
-        slowness_s = self.plan.slowness_s[name]
-        if slowness_s and self.rng.random() < 0.3:
-            await anyio.sleep(self.rng.random() * slowness_s)
+    async def pause_consumer(self, name: str) -> None:
+        consumer_delay_s = self.plan.consumer_delay_s[name]
+        if consumer_delay_s and self.rng.random() < 0.3:
+            await anyio.sleep(self.rng.random() * consumer_delay_s)
 
     def arrived(self, name: str, inbox: str, peer: str, message) -> None:
         self.simulation.trace.record("arrived", name, peer, type(message).__name__)
         if isinstance(message, Close):
-            self.loss_told(peer, name, inbox)
+            self.mark_loss_reported(peer, name, inbox)
         else:
             if not inbox and message.channel in self.plan.claimed[name]:
-                self.fail("identity", f"{name}: {message.channel} came to everybody's inbox")
+                self.fail("identity", f"{name}: {message.channel} reached the shared inbox")
             self.ledger.received(peer, name, message)
-        self.news.set()
+        self.progress.set()
 
-    def loss_heard(self, name: str, inbox: str, error: RemoteError) -> None:
-        """The consumer of an inbox was told of a loss."""
+    def record_receiver_loss(self, name: str, inbox: str, error: RemoteError) -> None:
+        """Record a loss that was raised to the consumer of an inbox."""
         peer = self.peer_of(error)
         self.simulation.trace.record("lost", name, peer, type(error).__name__)
         if "was disconnected" in str(error):
             self.fail("honest peers", f"{name}: {error}")
-        if self.plan.fate == "lossless":
+        if self.plan.failure == "lossless":
             self.fail("told", f"{name}: {type(error).__name__}: {error}")
         key = (name, inbox, peer)
-        self.tellings[key] = self.tellings.get(key, 0) + 1
-        if self.tellings[key] > len(self.watch.sessions.get((name, peer), ())):
-            self.fail("told", f"{name}: told again of {error}")
-        self.loss_told(peer, name, inbox)
+        self.loss_reports[key] = self.loss_reports.get(key, 0) + 1
+        if self.loss_reports[key] > len(self.monitor.sessions.get((name, peer), ())):
+            self.fail("told", f"{name}: duplicate report of {error}")
+        self.mark_loss_reported(peer, name, inbox)
 
-    def loss_told(self, sender: str, receiver: str, inbox: str) -> None:
-        """Note it for the channels that ``inbox`` has."""
+    def mark_loss_reported(self, sender: str, receiver: str, inbox: str) -> None:
+        """Mark the loss as reported on the lanes of ``inbox``."""
         claimed = self.plan.claimed[receiver]
         for lane in self.ledger.lanes.values():
             if (lane.sender, lane.receiver) == (sender, receiver):
                 own = lane.channel if lane.channel in claimed or lane.channel == "x" else ""
-                lane.told = lane.told or own == inbox
+                lane.reported = lane.reported or own == inbox
 
 
 def run_seed(seed: int) -> Outcome[None]:
-    """Run what ``seed`` stands for. Raises :class:`Violation` when a promise is broken."""
+    """Run the plan of ``seed``. Raises :class:`Violation` when an invariant is violated."""
     plan = plan_of(seed)
     try:
         return simulate(
@@ -494,9 +496,9 @@ def run_seed(seed: int) -> Outcome[None]:
         raise Violation("crash", f"the fabric itself failed: {error!r}") from error
 
 
-async def strike(network, trouble) -> None:
-    """Break a connection, a host or the network between two, and mend it."""
-    _, kind, first, second, duration_s = trouble
+async def strike(network, fault) -> None:
+    """Inject a reset, pause or partition, and heal it after its duration."""
+    _, kind, first, second, duration_s = fault
     if kind == "reset":
         network.reset_connections(first, second)
     elif kind == "pause":
