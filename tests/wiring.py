@@ -1,7 +1,7 @@
-"""What the tests of the drivers share: time limits, batches, and hands to cut wires with.
+"""Shared helpers of the driver tests: timeouts, batches, a faulty proxy and a raw peer.
 
-Nothing here waits for a fixed time: :func:`eventually` looks again until its condition holds,
-and :func:`limited` ends a test in which it never does.
+Nothing here sleeps for a fixed time: :func:`eventually` polls until its condition holds, and
+:func:`limited` fails a test in which it never does.
 """
 
 import functools
@@ -28,10 +28,10 @@ from laminar.wire.frames import PREFACE, FrameDecoder, Kind, encode_frame, encod
 from laminar.wire.messages import Hello
 
 TEST_LIMIT_S = 60
-"""When something hangs; a busy machine may take long, and that is no error."""
+"""Detects hangs only; a busy machine may be slow, and that is not an error."""
 
 _dialled: list[TcpStream] = []
-"""Connections of :class:`Raw` that the running test has not been rid of yet."""
+"""Open :class:`Raw` connections of the running test."""
 
 KIB = 1024
 MIB = 1024 * KIB
@@ -42,11 +42,11 @@ QUICK = ShuffleConfig(
     reconnect_timeout_s=2 * TEST_LIMIT_S,
     close_timeout_s=2 * TEST_LIMIT_S,
 )
-"""No pause that anybody should have to sit through; whoever gives up only in the end fails."""
+"""Short backoff and long timeouts: a test that passes only by a timeout fails instead."""
 
 
 def limited(test):
-    """Fail an asynchronous test that does not end in time; hang up what it dialled by hand."""
+    """Fail an asynchronous test after ``TEST_LIMIT_S``, and close its :class:`Raw` connections."""
 
     @functools.wraps(test)
     async def within_limit(*args, **kwargs):
@@ -61,9 +61,9 @@ def limited(test):
 
 
 async def eventually(condition: Callable[[], object]) -> None:
-    """Wait until ``condition`` holds; the test's own limit ends this."""
+    """Poll until ``condition`` holds; the test's timeout bounds the wait."""
     while not condition():  # noqa: ASYNC110
-        await anyio.sleep(0.001)  # there is no event for whatever it may be
+        await anyio.sleep(0.001)  # an arbitrary condition has no event
 
 
 # -- batches ----------------------------------------------------------------------------------
@@ -85,7 +85,7 @@ def rows_of(batch: pa.RecordBatch) -> list[int]:
 
 
 def free_addr() -> str:
-    """An address at which nobody listens, and nobody will but who asked for it."""
+    """An unused address that is reserved for the caller."""
     while (sock := _bound(next(_ports))) is None:
         pass
     with sock:
@@ -94,9 +94,9 @@ def free_addr() -> str:
 
 
 def _own_ports() -> Iterator[int]:
-    """Ports for this process alone: whoever holds the first of a hundred may use the others.
+    """Ports reserved for this process: binding the first of a hundred claims the rest.
 
-    The kernel gives none of them to those who do not mind which one they get.
+    They are below the kernel's ephemeral range.
     """
     for first in range(10_000, 32_000, 100):
         if (holder := _bound(first)) is not None:
@@ -119,7 +119,7 @@ _ports = _own_ports()
 
 @contextmanager
 def silent_listener(receive_buffer_bytes: int | None = None):
-    """The address of somebody who lets everybody connect and never says or reads a thing."""
+    """The address of a listener that accepts connections but never reads or writes."""
     with socket.socket() as sock:
         if receive_buffer_bytes is not None:
             sock.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, receive_buffer_bytes)
@@ -130,10 +130,10 @@ def silent_listener(receive_buffer_bytes: int | None = None):
 
 
 class Proxy:
-    """A TCP connection's middle man, who cuts it.
+    """A TCP proxy that injects disconnects.
 
-    Each connection through it is cut, mid-frame and both ways at once, after as many bytes as
-    ``next_cut`` says; ``None`` lets it live. While ``open`` is false, newcomers are turned away.
+    Each connection is cut, mid-frame and in both directions, after ``next_cut()`` bytes; ``None``
+    means never. While ``open`` is false, new connections are closed immediately.
     """
 
     def __init__(self, target: str, next_cut: Callable[[], int | None] = lambda: None) -> None:
@@ -144,7 +144,7 @@ class Proxy:
         self.forwarded = 0
         self.open = True
         self.swallowing = False
-        """Whether bytes vanish without a word, as behind a cable that was cut."""
+        """Whether bytes are silently dropped, as by a black hole."""
         self._next_cut = next_cut
         self._current: set[tuple[TcpStream, TcpStream]] = set()
         self._network = TcpNetwork()
@@ -163,7 +163,7 @@ class Proxy:
                 tasks.cancel_scope.cancel()
 
     def cut(self) -> None:
-        """Cut every connection there is now."""
+        """Cut every open connection."""
         for ends in list(self._current):
             for stream in ends:
                 stream.close()
@@ -221,7 +221,7 @@ class Proxy:
         except StreamError:
             pass
         if self.swallowing:
-            return  # the end of one side is news that does not get through either
+            return  # a black hole drops the close too
         for stream in ends:
             stream.close()
 
@@ -234,7 +234,7 @@ def random_cuts(seed: int, cuts: int, bytes_max: int) -> Callable[[], int | None
 
 
 class NetworkSpy:
-    """TCP, and what went through it: bytes sent per address that was dialled."""
+    """A TCP network that counts the bytes sent to each dialled address."""
 
     def __init__(self) -> None:
         self.sent: dict[str, int] = {}
@@ -275,11 +275,11 @@ class _ListenerSpy:
         return stream
 
 
-# -- peers that speak the protocol by hand ----------------------------------------------------
+# -- raw peers --------------------------------------------------------------------------------
 
 
 class Raw:
-    """A dialling peer made of bytes, which keeps to no rule but what the test says."""
+    """A client that writes raw frames and enforces no protocol rule."""
 
     def __init__(self, stream: TcpStream) -> None:
         self.stream = stream
@@ -294,10 +294,10 @@ class Raw:
         return raw
 
     @classmethod
-    async def greeted(
+    async def connect(
         cls, addr: str, node: str = "evil", *, channel: str | None = "default", **how
     ):
-        """Connected and welcomed, with ``channel`` known to be open under number 0."""
+        """Dial, complete the handshake, and open ``channel`` as number 0."""
         raw = await cls.dial(addr)
         await raw.send(encode_preface(), hello(node, **how))
         await raw.frames()
@@ -341,7 +341,7 @@ class Raw:
             frames = self._decoder.received(count)
         return frames
 
-    async def cut_off(self) -> None:
+    async def wait_closed(self) -> None:
         """Wait until the other side has ended the connection."""
         buffer = memoryview(bytearray(64 * KIB))
         try:
@@ -360,18 +360,18 @@ def hello(
     round: int = 1,  # noqa: A002
     keys: tuple[bytes, ...] = (),
 ) -> bytes:
-    """``keys`` are those it offers to prove."""
+    """A Hello frame that offers ``keys``."""
     nonce = bytes(32) if keys else b""
-    greeting = Hello(cluster, node, incarnation, round, nonce, tuple(map(key_id, keys)))
-    return encode_frame(Kind.HELLO, control.encode(greeting))
+    message = Hello(cluster, node, incarnation, round, nonce, tuple(map(key_id, keys)))
+    return encode_frame(Kind.HELLO, control.encode(message))
 
 
 def opening(channel: str, number: int = 0) -> bytes:
     return encode_frame(Kind.OPEN, control.encode_channel_name(channel), channel=number)
 
 
-def resetting_dial(addr: str, *pieces: bytes) -> None:
-    """Connect, send ``pieces`` and reset the connection, all before anybody looks."""
+def dial_and_reset(addr: str, *pieces: bytes) -> None:
+    """Connect, send ``pieces`` and reset the connection, without yielding to the event loop."""
     sock = socket.create_connection(parse_addr(addr))
     sock.sendall(b"".join(pieces))
     sock.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
@@ -385,6 +385,6 @@ async def raises_within(limit_s: float, action: Callable[[], Awaitable[object]])
             result = await action()
     except TimeoutError:
         raise AssertionError(f"nothing happened within {limit_s} s") from None
-    except Exception as error:  # noqa: BLE001 - handed to the test, which looks at it
+    except Exception as error:  # noqa: BLE001 - returned for the test to inspect
         return error
     raise AssertionError(f"nothing was raised, but returned: {result!r}")

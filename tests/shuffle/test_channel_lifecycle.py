@@ -1,7 +1,7 @@
-"""Both halves of a session while channels are opened and closed all the time, by either side.
+"""Both halves of a session while either side keeps opening and closing channels.
 
-Every message says in which use of its name it was sent, and its number there. Whatever crosses on
-the wire or is lost with a connection: nothing of one use gets into the next, and nothing is kept.
+Each message carries the use of its channel name and its number in that use. Despite races and
+disconnects, no message leaks into the next use, and no state is left.
 """
 
 from collections import defaultdict
@@ -17,7 +17,7 @@ from laminar.shuffle.outbound.session import OutboundSession, State
 from laminar.wire import control
 from laminar.wire.frames import HEADER_BYTES, FrameDecoder
 from laminar.wire.messages import End, Watermark
-from tests.shuffle.test_sessions import Box, admit_nothing, move
+from tests.shuffle.test_sessions import FakeMailbox, admit_nothing, move
 
 NAMES = st.sampled_from("abc")
 USE = 1000
@@ -30,15 +30,15 @@ class Channels(RuleBasedStateMachine):
         self.config = ShuffleConfig(control_frames_max=4, channels_max=channels_max)
         self.out = OutboundSession("me", "you", 1, self.config, None)
         self.inbound = None
-        self.boxes = defaultdict(Box)
-        self.forth, self.back = bytearray(), bytearray()
+        self.boxes = defaultdict(FakeMailbox)
+        self.to_receiver, self.to_sender = bytearray(), bytearray()
         self.use = dict.fromkeys("abc", 0)
         self.sent = dict.fromkeys("abc", 0)
         """Messages of that use."""
         self.released = set("abc")
         """Names that no sender has now: the next message begins another use."""
-        self.to_come = dict.fromkeys("abc", 0)
-        """What was sent last in a use that ended, so that it has to be seen."""
+        self.must_arrive = dict.fromkeys("abc", 0)
+        """The last message of an ended use, which must be received."""
         self.last_seen = dict.fromkeys("abc", 0)
         self.stopped_until = dict.fromkeys("abc", 0)
         """The newest use when the consumer closed the channel: it may be of that one or before."""
@@ -56,11 +56,11 @@ class Channels(RuleBasedStateMachine):
             self.released.discard(name)
             self.use[name], self.sent[name] = use, number
             if ends and self.out.offer(End(name)):
-                self.to_come[name] = use * USE + number
+                self.must_arrive[name] = use * USE + number
         except ChannelClosedError:
             assert use <= self.stopped_until[name]
         except ChannelEndedError:
-            assert self.to_come[name] // USE == self.use[name]
+            assert self.must_arrive[name] // USE == self.use[name]
 
     @rule(name=NAMES)
     def release(self, name):
@@ -94,8 +94,8 @@ class Channels(RuleBasedStateMachine):
 
     @rule()
     def cut(self):
-        self.forth.clear()
-        self.back.clear()
+        self.to_receiver.clear()
+        self.to_sender.clear()
         self.out.detach()
         hello = self.out.hello()
         self.out_decoder = FrameDecoder(admit_nothing)
@@ -104,46 +104,48 @@ class Channels(RuleBasedStateMachine):
         greeting = control.decode_hello(hello[HEADER_BYTES:])
         if self.inbound is None:
             self.inbound = InboundSession(greeting, self.config, self.boxes.__getitem__)
-        self.back += self.inbound.attach(greeting, "you", 9)
+        self.to_sender += self.inbound.attach(greeting, "you", 9)
         self.in_decoder.open_for_data(self.inbound.admit, self.config.max_frame_bytes)
 
     @precondition(lambda self: self.out.state is State.OPEN)
     @rule()
     def write(self):
-        self.forth += b"".join(map(bytes, self.out.take(1 << 20)))
+        self.to_receiver += b"".join(map(bytes, self.out.take(1 << 20)))
 
-    @precondition(lambda self: self.forth)
+    @precondition(lambda self: self.to_receiver)
     @rule(count=st.sampled_from([60, 1 << 20]))
     def arrive_at_receiver(self, count):
-        move(self.forth, count, self.in_decoder, self.inbound.on_frames)
+        move(self.to_receiver, count, self.in_decoder, self.inbound.on_frames)
 
     @rule()
     def answer(self):
-        self.back += b"".join(self.inbound.take())
+        self.to_sender += b"".join(self.inbound.take())
 
-    @precondition(lambda self: self.back)
+    @precondition(lambda self: self.to_sender)
     @rule(count=st.sampled_from([60, 1 << 20]))
     def arrive_at_sender(self, count):
         def act(frames):
             for frame in frames:
                 self.out.on_frame(frame)
 
-        move(self.back, count, self.out_decoder, act)
+        move(self.to_sender, count, self.out_decoder, act)
 
     @rule()
     def settle(self):
-        """Everybody does their part: what was ended has come, and only what is in use is kept."""
+        """Run until idle: ended channels are delivered, and only those in use are kept."""
         idle = 0
         while idle < 3:
             idle += 1
             if self.out.state is State.OPEN:
                 self.write()
             self.answer()
-            while self.forth or self.back or any(box.frames for box in self.boxes.values()):
+            while (
+                self.to_receiver or self.to_sender or any(box.frames for box in self.boxes.values())
+            ):
                 idle = 0
-                if self.forth:
+                if self.to_receiver:
                     self.arrive_at_receiver(1 << 20)
-                if self.back:
+                if self.to_sender:
                     self.arrive_at_sender(1 << 20)
                 for name in "abc":
                     self.consume(name)
@@ -151,7 +153,7 @@ class Channels(RuleBasedStateMachine):
         assert self.inbound.channels.keys() == self.out.channels.keys()
         assert not self.out.outstanding
         assert not self.out._table.resetting
-        for name, last in self.to_come.items():
+        for name, last in self.must_arrive.items():
             assert self.last_seen[name] >= last or last // USE <= self.stopped_until[name]
 
 

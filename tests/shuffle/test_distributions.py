@@ -209,7 +209,7 @@ KEYS = {
     "naive list": pa.array([[MOMENT]]),
     "utc list": pa.array([[MOMENT]], pa.list_(pa.timestamp("us", "UTC"))),
 }
-MEETING = [{"text", "view"}, {"naive", "date"}, {"utc", "tokyo"}]
+COMPATIBLE = [{"text", "view"}, {"naive", "date"}, {"utc", "tokyo"}]
 
 
 def test_exchanges_zip_and_jobs_accept_the_same_key_types():
@@ -239,7 +239,7 @@ def test_exchanges_zip_and_jobs_accept_the_same_key_types():
                     shuffle.insert(table)
                     shuffle.finish()
                 found = accepts(left.zip, right), accepts(exchange, *tables), accepts(job, *tables)
-            assert found == (set(pair) in MEETING,) * 3, pair
+            assert found == (set(pair) in COMPATIBLE,) * 3, pair
 
 
 @pytest.mark.parametrize("frame_of", [lambda it: pd.DataFrame(it, copy=False), pl.DataFrame])

@@ -17,11 +17,11 @@ from laminar import (
     ShuffleSender,
     SinglePartitioner,
 )
-from tests.shuffle.test_exchange import BARRIER, SMALL, cluster
+from tests.shuffle.endpoints import BARRIER, SMALL, cluster
 from tests.wiring import eventually, limited, numbered
 
 AB = ("a", "b")
-IMPATIENT = replace(SMALL, stall_warning_s=0.01)
+SHORT_STALL_WARNING = replace(SMALL, stall_warning_s=0.01)
 
 
 async def drain(exchange):
@@ -93,7 +93,7 @@ async def test_a_stalled_send_is_logged_and_continues(to, caplog):
         await exchange.end()
 
     async with anyio.create_task_group() as tasks, AsyncExitStack() as stack:
-        nodes = await cluster(stack, AB, IMPATIENT)
+        nodes = await cluster(stack, AB, SHORT_STALL_WARNING)
         at = {n: nodes[n].exchange(partitioner=SinglePartitioner(to), inputs=["a"]) for n in AB}
         tasks.start_soon(send, at["a"])
         await eventually(lambda: f"'orders' has waited 0.01 s for credit from {to}" in caplog.text)
@@ -108,7 +108,9 @@ async def test_a_stalled_alignment_names_the_missing_input(caplog):
         await exchange.barrier(BARRIER)
 
     async with anyio.create_task_group() as tasks, AsyncExitStack() as stack:
-        a, b = (node.exchange(AB) for node in (await cluster(stack, AB, IMPATIENT)).values())
+        a, b = (
+            node.exchange(AB) for node in (await cluster(stack, AB, SHORT_STALL_WARNING)).values()
+        )
         await a.barrier(BARRIER)
         tasks.start_soon(late, b)
         assert await anext(a) == (None, Barrier(BARRIER, "orders"))

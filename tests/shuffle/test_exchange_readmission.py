@@ -1,10 +1,10 @@
-"""Nodes of an exchange that die, restart and come back: they are inputs again, with all they sent.
+"""Exchange nodes that crash and restart are readmitted as inputs, with all they sent.
 
-A node is killed by cancelling it: it says no goodbye.
+A node is killed by cancelling it, so it sends no Close.
 """
 
 from contextlib import asynccontextmanager
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from functools import partial
 
 import anyio
@@ -21,21 +21,20 @@ from laminar.shuffle.receiver import ShuffleReceiver
 from laminar.shuffle.sender import ShuffleSender
 from laminar.wire.frames import Kind
 from laminar.wire.messages import Barrier, Data, End, Watermark
-from tests.wiring import KIB, QUICK, Raw, eventually, limited, numbered, rows_of
+from tests.shuffle.endpoints import SHORT_RECONNECT, SMALL, summarize
+from tests.wiring import KIB, QUICK, Raw, eventually, limited, numbered
 
 NODES = ("a", "b", "c")
-HASTY = replace(QUICK, reconnect_timeout_s=0.1)
 OTHER = pa.record_batch({"another schema": [1]})
-SMALL = replace(QUICK, window_bytes=64 * KIB, target_frame_bytes=8 * KIB, coalesce_bytes=1)
 
 
 @dataclass
 class Node:
-    """One life of a node."""
+    """One incarnation of a node."""
 
     sender: ShuffleSender
     receiver: ShuffleReceiver
-    life: anyio.CancelScope
+    scope: anyio.CancelScope
     dead: anyio.Event
 
     def exchange(self, partitioner=None, **how):
@@ -48,17 +47,17 @@ class Node:
         )
 
     def holds(self, peer):
-        """Bytes of ``peer`` that nobody has consumed."""
+        """Unconsumed bytes from ``peer``."""
         channels = self.channels(peer)
         return channels["orders"].window_used_bytes if "orders" in channels else 0
 
     def channels(self, peer):
-        """Those that ``peer`` has opened."""
+        """The channels that ``peer`` has opened."""
         peers = self.receiver.statistics().peers
         return peers[peer].channels if peer in peers else {}
 
     async def kill(self):
-        self.life.cancel()
+        self.scope.cancel()
         await self.dead.wait()
 
 
@@ -71,18 +70,18 @@ class Cluster:
         self.config = config
 
     async def start(self, name, config=None):
-        """Begin a life of ``name``."""
-        return await self.tasks.start(self._live, name, config or self.config)
+        """Start an incarnation of ``name``."""
+        return await self.tasks.start(self._run, name, config or self.config)
 
-    async def _live(self, name, config, *, task_status):
+    async def _run(self, name, config, *, task_status):
         dead = anyio.Event()
-        with anyio.CancelScope() as life:
+        with anyio.CancelScope() as scope:
             kv = self.kvs[name]
             async with (
                 ShuffleReceiver.bind(name, kv=kv, config=config) as receiver,
                 ShuffleSender(name, kv=kv, config=config) as sender,
             ):
-                task_status.started(Node(sender, receiver, life, dead))
+                task_status.started(Node(sender, receiver, scope, dead))
                 await anyio.sleep_forever()
         dead.set()
 
@@ -98,34 +97,29 @@ def barrier(number):
     return CheckpointBarrier(CheckpointId(number))
 
 
-def told(event):
-    peer, message = event
-    return peer, sorted(rows_of(message.batch)) if isinstance(message, Data) else message
-
-
-async def follow(exchange, got, *, take_back=True):
-    """Note all that comes out; whoever is gone is taken back at once."""
+async def follow(exchange, got, *, readmit=True):
+    """Record every event; with ``readmit``, readmit node a after each loss."""
     while True:
         try:
             async for event in exchange:
-                got.append(told(event))
+                got.append(summarize(event))
         except RemoteError as error:
             got.append(type(error))
-            if take_back:
+            if readmit:
                 exchange.readmit("a")
         else:
             return
 
 
-async def send_on(exchange):
-    """Send until that fails: it is told when the next connection is made."""
+async def send_until_error(exchange):
+    """Send until it fails, which happens once the next connection is made."""
     while True:
         await exchange.watermark(0)
         await checkpoint()
 
 
 def of(got, *peers):
-    """What came of these peers but for watermarks, errors included."""
+    """The errors, and the events of these peers other than watermarks."""
     return [
         event
         for event in got
@@ -134,11 +128,11 @@ def of(got, *peers):
 
 
 @limited
-async def test_a_node_that_restarts_is_an_input_again():
-    """One of three is killed; the others take it back, and all three end together."""
+async def test_restarted_node_is_readmitted():
+    """One of three is killed; the others readmit it, and all three end together."""
     async with cluster() as nodes:
-        lives = [await nodes.start(name) for name in NODES]
-        a, b, c = (life.exchange() for life in lives)
+        started = [await nodes.start(name) for name in NODES]
+        a, b, c = (node.exchange() for node in started)
         got = {exchange: [] for exchange in (b, c)}
         async with anyio.create_task_group() as tasks:
             for exchange, events in got.items():
@@ -147,7 +141,7 @@ async def test_a_node_that_restarts_is_an_input_again():
             await a.send(numbered(0, 1))
             await eventually(lambda: all(("a", [0]) in events for events in got.values()))
 
-            await lives[0].kill()
+            await started[0].kill()
             a = (await nodes.start("a")).exchange()
             own = []
             tasks.start_soon(follow, a, own)
@@ -159,7 +153,7 @@ async def test_a_node_that_restarts_is_an_input_again():
                 assert of(events, "a") == [("a", [0]), PeerRestartedError, ("a", [1])]
             for exchange in (b, c):
                 with pytest.raises(PeerRestartedError):
-                    await send_on(exchange)
+                    await send_until_error(exchange)
                 await exchange.send(numbered(200, 1))
             await b.barrier(barrier(1))
             await eventually(lambda: c.statistics().missing == {"c"})
@@ -178,19 +172,19 @@ async def test_a_node_that_restarts_is_an_input_again():
 
 
 @limited
-async def test_the_restart_is_told_between_both_lives_also_behind_a_barrier():
-    """Nothing of the new life is consumed before: its sender feels that nobody takes it."""
+async def test_restart_is_reported_between_incarnations_even_behind_a_barrier():
+    """Nothing of the new incarnation is consumed earlier, so its sender gets backpressure."""
     async with cluster() as nodes:
         node = await nodes.start("c")
         into = node.exchange(BroadcastPartitioner(["c"]), inputs=["a", "b"])
         got = []
-        a = await Raw.greeted(node.receiver.local_addr, "a", channel="orders")
-        b = await Raw.greeted(node.receiver.local_addr, "b", channel="orders")
+        a = await Raw.connect(node.receiver.local_addr, "a", channel="orders")
+        b = await Raw.connect(node.receiver.local_addr, "b", channel="orders")
         async with anyio.create_task_group() as tasks:
             tasks.start_soon(follow, into, got)
             await a.send(a.data(numbered(0, 1)), a.barrier(barrier(1)), a.data(numbered(1, 1)))
             await eventually(lambda: into.statistics().held_messages == 1)
-            again = await Raw.greeted(
+            again = await Raw.connect(
                 node.receiver.local_addr, "a", channel="orders", incarnation=2
             )
             await again.send(again.data(numbered(2, 1)), again.frame(Kind.END))
@@ -210,17 +204,17 @@ async def test_the_restart_is_told_between_both_lives_also_behind_a_barrier():
 
 @pytest.mark.parametrize("readmitted", ["before it is back", "after"])
 @limited
-async def test_a_node_that_was_lost_can_come_back_much_later(readmitted):
-    """The others go on without it meanwhile, checkpoints included."""
-    async with cluster(HASTY) as nodes:
-        lives = [await nodes.start(name) for name in NODES]
-        a, b, c = (life.exchange(BroadcastPartitioner(["c"]), inputs=NODES) for life in lives)
+async def test_lost_node_can_be_readmitted_much_later(readmitted):
+    """Meanwhile the others continue without it, including checkpoints."""
+    async with cluster(SHORT_RECONNECT) as nodes:
+        started = [await nodes.start(name) for name in NODES]
+        a, b, c = (node.exchange(BroadcastPartitioner(["c"]), inputs=NODES) for node in started)
         got = []
         async with anyio.create_task_group() as tasks:
-            tasks.start_soon(partial(follow, c, got, take_back=False))
+            tasks.start_soon(partial(follow, c, got, readmit=False))
             await a.send(numbered(0, 1))
             await eventually(lambda: ("a", [0]) in got)
-            await lives[0].kill()
+            await started[0].kill()
             await eventually(lambda: PeerLostError in got)
             for exchange in (b, c):
                 await exchange.barrier(barrier(1))
@@ -253,11 +247,11 @@ async def test_a_node_that_was_lost_can_come_back_much_later(readmitted):
 
 
 @limited
-async def test_what_waits_to_be_readmitted_is_bounded_by_its_window():
+async def test_data_awaiting_readmission_is_bounded_by_the_window():
     async with cluster(SMALL) as nodes:
         node = await nodes.start("c")
         into = node.exchange(BroadcastPartitioner(["c"]), inputs=["a"])
-        a = await Raw.greeted(node.receiver.local_addr, "a", channel="orders")
+        a = await Raw.connect(node.receiver.local_addr, "a", channel="orders")
         a.stream.close()
         sender = (await nodes.start("a")).sender
         rows = numbered(0, 1000, KIB)
@@ -273,7 +267,7 @@ async def test_what_waits_to_be_readmitted_is_bounded_by_its_window():
             await anext(into)
         async with anyio.create_task_group() as tasks:
             tasks.start_soon(send)
-            with anyio.move_on_after(0.1):  # nothing comes out of an exchange without inputs
+            with anyio.move_on_after(0.1):  # an exchange without inputs emits nothing
                 async for event in into:
                     got.append(event)
             await eventually(lambda: node.holds("a") > 32 * KIB)
@@ -281,15 +275,15 @@ async def test_what_waits_to_be_readmitted_is_bounded_by_its_window():
             assert (sent, got) == ([], [])
             into.readmit("a")
             async for event in into:
-                got += told(event)[1] if isinstance(event[1], Data) else []
+                got += summarize(event)[1] if isinstance(event[1], Data) else []
         assert got == list(range(1000))
 
 
 @limited
-async def test_who_is_dismissed_is_not_waited_for_and_its_sender_is_not_held_up():
+async def test_dismissed_input_is_not_awaited_and_its_sender_is_not_blocked():
     async with cluster(SMALL) as nodes:
-        lives = [await nodes.start(name) for name in NODES]
-        a, b, c = (life.exchange(BroadcastPartitioner(["c"]), inputs=NODES) for life in lives)
+        started = [await nodes.start(name) for name in NODES]
+        a, b, c = (node.exchange(BroadcastPartitioner(["c"]), inputs=NODES) for node in started)
         got = []
         async with anyio.create_task_group() as tasks:
             tasks.start_soon(follow, c, got)
@@ -308,14 +302,14 @@ async def test_who_is_dismissed_is_not_waited_for_and_its_sender_is_not_held_up(
 
 
 @limited
-async def test_a_batch_of_a_new_schema_that_is_refused_is_consumed_whole():
-    """Such a frame is opened twice; what is left of it would be taken for the next one."""
+async def test_refused_batch_with_a_new_schema_is_fully_consumed():
+    """Such a frame is opened twice; a remainder would be mistaken for the next frame."""
     async with cluster() as nodes:
         node = await nodes.start("c")
         into = node.exchange(BroadcastPartitioner(["c"]), inputs=["a", "b"])
         into.dismiss("a")
-        a = await Raw.greeted(node.receiver.local_addr, "a", channel="orders")
-        b = await Raw.greeted(node.receiver.local_addr, "b", channel="orders")
+        a = await Raw.connect(node.receiver.local_addr, "a", channel="orders")
+        b = await Raw.connect(node.receiver.local_addr, "b", channel="orders")
         got = []
         async with anyio.create_task_group() as tasks:
             tasks.start_soon(follow, into, got)
@@ -327,73 +321,73 @@ async def test_a_batch_of_a_new_schema_that_is_refused_is_consumed_whole():
 
 
 @limited
-async def test_a_node_that_is_dismissed_between_a_new_schema_and_its_batch():
+async def test_dismissal_between_a_new_schema_and_its_batch_frees_the_window():
     async with cluster() as nodes:
         node = await nodes.start("c")
         into = node.exchange(BroadcastPartitioner(["c"]), inputs=["a", "b"])
-        a = await Raw.greeted(node.receiver.local_addr, "a", channel="orders")
-        b = await Raw.greeted(node.receiver.local_addr, "b", channel="orders")
+        a = await Raw.connect(node.receiver.local_addr, "a", channel="orders")
+        b = await Raw.connect(node.receiver.local_addr, "b", channel="orders")
         await a.send(a.data(numbered(0, 1)), a.data(OTHER), a.data(OTHER))
         await eventually(lambda: node.channels("a")["orders"].frames == 3)
-        assert told(await anext(into)) == ("a", [0])
+        assert summarize(await anext(into)) == ("a", [0])
         assert (await anext(into))[0] == "a"
         into.dismiss("a")
         await b.send(b.frame(Kind.END))
-        assert [told(event) async for event in into] == [("b", End("orders"))]
+        assert [summarize(event) async for event in into] == [("b", End("orders"))]
         assert node.holds("a") == 0
 
 
 @limited
-async def test_an_exchange_hears_that_a_peer_restarted_and_no_row_is_dropped_for_it():
-    """The peer had consumed everything; what it made of that is gone, and the operator hears."""
+async def test_peer_restart_is_reported_and_drops_no_rows():
+    """The peer had consumed everything; its derived state is lost, so the operator must know."""
     async with cluster() as nodes:
-        lives = [await nodes.start(name) for name in ("a", "b")]
-        a, b = (life.exchange(BroadcastPartitioner(["a", "b"])) for life in lives)
+        started = [await nodes.start(name) for name in ("a", "b")]
+        a, b = (node.exchange(BroadcastPartitioner(["a", "b"])) for node in started)
         for exchange in (a, b):
             await exchange.send(numbered(0, 1))
         for exchange in (a, b):
-            assert {told(await anext(exchange))[0] for _ in range(2)} == {"a", "b"}
-        link = lives[1].sender._links["a"]
+            assert {summarize(await anext(exchange))[0] for _ in range(2)} == {"a", "b"}
+        link = started[1].sender._links["a"]
         await eventually(lambda: not link.session.outstanding)
-        await lives[0].kill()
+        await started[0].kill()
         await eventually(lambda: not link.alive)
         await b.send(numbered(1, 1))
         a = (await nodes.start("a")).exchange(BroadcastPartitioner(["a", "b"]))
-        assert told(await anext(a)) == ("b", [1])
+        assert summarize(await anext(a)) == ("b", [1])
         await a.send(numbered(2, 1))
-        assert told(await anext(b)) == ("b", [1])
+        assert summarize(await anext(b)) == ("b", [1])
         with pytest.raises(PeerRestartedError):
             await anext(b)
 
 
 @limited
-async def test_a_new_life_hears_of_the_channel_before_there_are_rows_for_it():
-    """Else it could not tell that this node is gone, and would wait for its end for ever."""
+async def test_channel_is_reopened_to_a_new_incarnation_without_rows():
+    """Otherwise it could not detect the loss of this node, and would wait for ever."""
     async with cluster() as nodes:
-        lives = [await nodes.start(name) for name in ("a", "b")]
+        started = [await nodes.start(name) for name in ("a", "b")]
         into_b = CustomPartitioner(lambda batch: [1] * batch.num_rows, ("a", "b"))
-        b = lives[1].exchange(into_b)
+        b = started[1].exchange(into_b)
         await b.send(numbered(0, 1))
-        await eventually(lambda: "orders" in lives[0].channels("b"))
-        await lives[0].kill()
+        await eventually(lambda: "orders" in started[0].channels("b"))
+        await started[0].kill()
         a = await nodes.start("a")
         await eventually(lambda: "orders" in a.channels("b"))
 
 
 @limited
-async def test_a_session_in_which_nothing_was_opened_is_not_missed():
-    """A sender begins such a one to find out that this node is a new life."""
+async def test_loss_of_a_session_without_channels_is_not_reported():
+    """A sender opens such a session to discover that this node has restarted."""
     async with cluster() as nodes:
         node = await nodes.start("c")
         into = node.exchange(BroadcastPartitioner(["c"]), inputs=["a"])
-        await Raw.greeted(node.receiver.local_addr, "a", channel=None)
-        a = await Raw.greeted(node.receiver.local_addr, "a", channel="orders", incarnation=2)
+        await Raw.connect(node.receiver.local_addr, "a", channel=None)
+        a = await Raw.connect(node.receiver.local_addr, "a", channel="orders", incarnation=2)
         await a.send(a.data(numbered(0, 1)), a.frame(Kind.END))
-        assert [told(event) async for event in into] == [("a", [0]), ("a", End("orders"))]
+        assert [summarize(event) async for event in into] == [("a", [0]), ("a", End("orders"))]
 
 
 @limited
-async def test_a_node_that_was_dismissed_and_readmitted_hears_of_the_channel_again():
+async def test_channel_is_reopened_to_a_readmitted_node():
     async with cluster() as nodes:
         b = (await nodes.start("b")).exchange(BroadcastPartitioner(["a", "b"]), inputs=["a", "b"])
         b.dismiss("a")
@@ -406,12 +400,12 @@ async def test_a_node_that_was_dismissed_and_readmitted_hears_of_the_channel_aga
 
 
 @limited
-async def test_nothing_of_an_earlier_life_is_taken_for_the_one_that_is_readmitted():
-    """Neither its rows nor its end, which its connection, others and the clock all tell."""
-    async with cluster(HASTY) as nodes:
+async def test_earlier_incarnation_is_not_mistaken_for_the_readmitted_one():
+    """Neither its rows nor its loss, which the connection, peers and the timeout all report."""
+    async with cluster(SHORT_RECONNECT) as nodes:
         node = await nodes.start("c")
         into = node.exchange(BroadcastPartitioner(["c"]), inputs=["a"])
-        a = await Raw.greeted(node.receiver.local_addr, "a", channel="orders")
+        a = await Raw.connect(node.receiver.local_addr, "a", channel="orders")
         await a.send(a.data(numbered(0, 1)))
         await eventually(lambda: node.holds("a"))
         into.dismiss("a")
@@ -419,30 +413,30 @@ async def test_nothing_of_an_earlier_life_is_taken_for_the_one_that_is_readmitte
         node.receiver.peer_died("a", 1)
         await node.receiver.wait_dead("a")
         node.receiver.peer_died("a", 1)
-        again = await Raw.greeted(node.receiver.local_addr, "a", channel="orders", incarnation=2)
+        again = await Raw.connect(node.receiver.local_addr, "a", channel="orders", incarnation=2)
         await again.send(again.data(numbered(1, 1)), again.frame(Kind.END))
-        assert [told(event) async for event in into] == [("a", [1]), ("a", End("orders"))]
+        assert [summarize(event) async for event in into] == [("a", [1]), ("a", End("orders"))]
 
 
 @limited
-async def test_an_earlier_life_that_still_speaks_is_not_heard():
+async def test_messages_of_an_earlier_incarnation_are_dropped():
     async with cluster() as nodes:
         node = await nodes.start("c")
         into = node.exchange(BroadcastPartitioner(["c"]), inputs=["a"])
-        opened = await Raw.greeted(node.receiver.local_addr, "a", channel="orders")
+        opened = await Raw.connect(node.receiver.local_addr, "a", channel="orders")
         into.dismiss("a")
         into.readmit("a", 3)
         await opened.send(opened.data(numbered(0, 1)))
-        late = await Raw.greeted(node.receiver.local_addr, "a", channel="orders", incarnation=2)
+        late = await Raw.connect(node.receiver.local_addr, "a", channel="orders", incarnation=2)
         await late.send(late.data(numbered(1, 1)))
-        again = await Raw.greeted(node.receiver.local_addr, "a", channel="orders", incarnation=3)
+        again = await Raw.connect(node.receiver.local_addr, "a", channel="orders", incarnation=3)
         await again.send(again.data(numbered(2, 1)), again.frame(Kind.END))
-        assert [told(event) async for event in into] == [("a", [2]), ("a", End("orders"))]
+        assert [summarize(event) async for event in into] == [("a", [2]), ("a", End("orders"))]
 
 
 @limited
-async def test_what_is_sent_after_a_readmission_gets_to_no_earlier_life():
-    """Whose connection still works, for all that anybody knows."""
+async def test_rows_sent_after_readmission_reach_only_the_new_incarnation():
+    """The connection to the earlier incarnation still appears to work."""
     async with cluster() as nodes:
         first, node = await nodes.start("a"), await nodes.start("b")
         b = node.exchange(BroadcastPartitioner(["a"]), inputs=[])
@@ -454,11 +448,11 @@ async def test_what_is_sent_after_a_readmission_gets_to_no_earlier_life():
         b.readmit("a", second.receiver._incarnation)
         for row in (1, 2):
             await b.send(numbered(row, 1))
-            assert told(await anext(a)) == ("b", [row])
+            assert summarize(await anext(a)) == ("b", [row])
 
 
 @limited
-async def test_a_call_that_waits_for_a_node_goes_on_when_that_is_replaced():
+async def test_blocked_send_resumes_when_its_peer_is_replaced():
     async with cluster(SMALL) as nodes:
         node = await nodes.start("b")
         await nodes.start("a")
@@ -471,7 +465,7 @@ async def test_a_call_that_waits_for_a_node_goes_on_when_that_is_replaced():
 
 
 @limited
-async def test_who_cannot_be_readmitted_or_dismissed():
+async def test_local_node_and_non_inputs_cannot_be_readmitted_or_dismissed():
     async with cluster() as nodes:
         b = (await nodes.start("b")).exchange(BroadcastPartitioner(["a", "b"]))
         for action in (b.readmit, b.dismiss):

@@ -122,7 +122,7 @@ def test_a_shuffle_does_not_finish_while_its_rows_are_undelivered(caplog, monkey
     assert "can connect to TCP b:1" in caplog.text
 
 
-def test_a_closing_sender_does_not_call_a_black_hole_busy(caplog):
+def test_closing_sender_does_not_report_a_black_hole_as_busy(caplog):
     async def scenario(simulation):
         network = simulation.network
         network.drop_large("a", "b", 1280)

@@ -14,7 +14,7 @@ from laminar.shuffle.loopback import LocalLane
 from laminar.wire.messages import Barrier, Data, End, Watermark
 
 
-class Box:
+class FakeMailbox:
     def __init__(self):
         self.messages = deque()
 
@@ -36,7 +36,7 @@ SIZE = size_of(data(0).batch)
 
 @pytest.fixture
 def box():
-    return Box()
+    return FakeMailbox()
 
 
 def numbers(messages):
@@ -44,7 +44,7 @@ def numbers(messages):
 
 
 class TestOffer:
-    def test_as_much_as_the_window_holds(self, box):
+    def test_accepts_up_to_the_window(self, box):
         lane = LocalLane("me", box, ShuffleConfig(window_bytes=3 * SIZE, control_frames_max=8))
         assert [lane.offer(data(number)) for number in range(4)] == [True, True, True, False]
         assert numbers([box.take()]) == [0]
@@ -52,7 +52,7 @@ class TestOffer:
         assert not lane.offer(data(5))
         assert numbers([box.take() for _ in range(3)]) == [1, 2, 4]
 
-    def test_a_lone_larger_one(self, box):
+    def test_oversized_batch_is_accepted_alone(self, box):
         lane = LocalLane("me", box, ShuffleConfig(window_bytes=SIZE // 2, control_frames_max=8))
         assert lane.offer(data(1))
         assert not lane.offer(data(2))
@@ -67,7 +67,7 @@ class TestOffer:
         assert lane.offer(message)
         assert not lane.offer(message)
 
-    def test_a_barrier_needs_no_room_for_data(self, box):
+    def test_barrier_needs_no_data_credit(self, box):
         lane = LocalLane("me", box, ShuffleConfig(window_bytes=SIZE, control_frames_max=8))
         assert lane.offer(data(1))
         assert not lane.offer(data(2))
@@ -76,7 +76,7 @@ class TestOffer:
         assert isinstance(box.take(), Data)
         assert lane.offer(data(2))
 
-    def test_everything_is_given_back(self, box):
+    def test_all_credit_is_returned(self, box):
         lane = LocalLane("me", box, ShuffleConfig(window_bytes=3 * SIZE, control_frames_max=8))
         for _ in range(20):
             for message in (data(1), Watermark(1), data(2)):
@@ -85,14 +85,14 @@ class TestOffer:
                 box.take()
         assert all(lane.offer(data(number)) for number in range(3))
 
-    def test_the_node_is_known(self, box):
+    def test_lane_exposes_its_node(self, box):
         assert (
             LocalLane("me", box, ShuffleConfig(window_bytes=1, control_frames_max=8)).node == "me"
         )
 
 
 class TestSend:
-    async def test_waits_for_room(self, box):
+    async def test_waits_for_credit(self, box):
         lane = LocalLane("me", box, ShuffleConfig(window_bytes=2 * SIZE, control_frames_max=8))
         sent = []
 
@@ -134,7 +134,7 @@ class TestSend:
         assert numbers([box.take()]) == [2]
         assert not box.messages
 
-    async def test_who_waits_is_not_overtaken(self, box):
+    async def test_waiting_sender_is_not_overtaken(self, box):
         """A large batch would otherwise wait for as long as small ones keep coming."""
         lane = LocalLane("me", box, ShuffleConfig(window_bytes=4 * SIZE, control_frames_max=8))
         for number in range(3):

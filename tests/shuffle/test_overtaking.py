@@ -1,4 +1,4 @@
-"""A barrier that comes out first: rows are in front of it, behind it, or in what it overtook."""
+"""Unaligned barriers: each row precedes the barrier, follows it, or is overtaken by it."""
 
 from collections import Counter, defaultdict
 from contextlib import AsyncExitStack
@@ -13,7 +13,7 @@ from laminar.errors import ClosedError
 from laminar.model import CheckpointBarrier
 from laminar.shuffle.aligner import BarrierAligner
 from laminar.wire.messages import Barrier, Data, End
-from tests.shuffle.test_exchange import BARRIER, SMALL, by_row, cluster
+from tests.shuffle.endpoints import BARRIER, SMALL, by_row, cluster
 from tests.wiring import limited, numbered, rows_of
 
 INPUTS = ("a", "b", "c")
@@ -25,7 +25,7 @@ def barrier(number):
 
 
 def sent_by(peer, counts):
-    """So many rows before each barrier, and some behind the last."""
+    """``counts`` rows before each barrier, and some after the last."""
     messages = []
     for number, count in enumerate(counts, 1):
         messages += [Data((peer, number, index)) for index in range(count)]
@@ -38,7 +38,7 @@ def rows_in(messages):
 
 
 class Operator:
-    """Takes what an aligner lets through, and has barriers overtake what it was not given."""
+    """Consumes an aligner's output, and lets barriers overtake the unconsumed rows."""
 
     def __init__(self, every):
         self.aligner = BarrierAligner(INPUTS)
@@ -99,10 +99,8 @@ def test_no_row_moves_across_a_barrier(counts, steps):
 class TestExchange:
     @limited
     @pytest.mark.parametrize("compression", [None, "lz4"])
-    async def test_it_comes_out_although_nobody_consumes_and_all_windows_are_full(
-        self, compression
-    ):
-        """Not even those who wait for room hold it up, and no row is missing or comes twice."""
+    async def test_barrier_overtakes_full_windows_without_a_consumer(self, compression):
+        """Senders blocked on credit do not delay it, and no row is lost or duplicated."""
         config = replace(SMALL, compression=compression)
         sent, overtaken, behind = Counter(), {}, defaultdict(Counter)
         async with AsyncExitStack() as stack:
@@ -122,7 +120,7 @@ class TestExchange:
                 await exchange.send(numbered(first + 3000, 10, 60))
                 await exchange.end()
 
-            async def hurry(name):
+            async def overtake(name):
                 overtaken[name] = await exchanges[name].overtake(BARRIER.checkpoint_id)
                 assert await anext(exchanges[name]) == (None, Barrier(BARRIER, "orders"))
 
@@ -131,7 +129,7 @@ class TestExchange:
                     senders.start_soon(send, name, 10_000 * number)
                 async with anyio.create_task_group() as tasks:
                     for name in nodes:
-                        tasks.start_soon(hurry, name)
+                        tasks.start_soon(overtake, name)
                 for name in nodes:
                     senders.start_soon(consume, exchanges[name], behind[name])
         before = Counter(
@@ -142,7 +140,7 @@ class TestExchange:
         assert after - before == Counter([*range(3000, 3010), *range(13_000, 13_010)])
 
     @limited
-    async def test_one_that_is_over_or_closed_is_not_waited_for(self):
+    async def test_finished_checkpoint_or_closed_exchange_is_not_awaited(self):
         async with AsyncExitStack() as stack:
             nodes = await cluster(stack, ("a",))
             exchange = nodes["a"].exchange(("a",))

@@ -145,7 +145,7 @@ def run(node, data, **options):
         ("orders.parquet", {}, "got str"),
     ],
 )
-def test_a_mistake_on_one_node_is_named_on_all(data, options, message):
+def test_usage_error_on_one_node_is_reported_on_all(data, options, message):
     for done in on_both(
         lambda n: run(n, data, **options) if n.id == "a" else run(n, numbered(0, 9))
     ):
@@ -153,7 +153,7 @@ def test_a_mistake_on_one_node_is_named_on_all(data, options, message):
 
 
 @pytest.mark.skipif(not Path("/dev/full").exists(), reason="NOT TESTED: needs Linux's /dev/full")
-def test_a_full_disk_on_one_node_is_named_on_all(monkeypatch):
+def test_full_disk_on_one_node_is_reported_on_all(monkeypatch):
     files = []
 
     def full(**_):
@@ -168,7 +168,7 @@ def test_a_full_disk_on_one_node_is_named_on_all(monkeypatch):
     assert all(file.closed for file in files)
 
 
-def test_a_missing_spill_directory_on_one_node_is_named_on_all(tmp_path):
+def test_missing_spill_directory_on_one_node_is_reported_on_all(tmp_path):
     (tmp_path / "b").mkdir()
     a, b = on_both(
         lambda node: run(node, numbered(0, 9), spill_dir=tmp_path / node.id), reconnect_timeout_s=3
@@ -177,7 +177,7 @@ def test_a_missing_spill_directory_on_one_node_is_named_on_all(tmp_path):
     assert str(a.exception()) in str(b.exception())
 
 
-def test_a_differing_column_of_a_wide_table_is_named_on_all():
+def test_differing_column_of_a_wide_table_is_reported_on_all():
     common = {"row": [1]} | {f"column_{n}": [n] for n in range(60)}
     notes = {"a": [None], "b": ["text"]}
     for done in on_both(lambda node: run(node, pa.table(common | {"note": notes[node.id]}))):

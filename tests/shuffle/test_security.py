@@ -40,7 +40,7 @@ from tests.wiring import (
 )
 
 OLD, NEW = b"the old key that everybody has", b"the new key that some have already"
-IMPATIENT = replace(QUICK, reconnect_timeout_s=0.1)
+SHORT_RECONNECT = replace(QUICK, reconnect_timeout_s=0.1)
 
 
 @pytest.fixture(scope="module")
@@ -77,11 +77,11 @@ async def collected(receiver):
         rows += rows_of(message.batch)
 
 
-# -- those who know each other -----------------------------------------------------------------
+# -- matching credentials ----------------------------------------------------------------------
 
 
 @limited
-async def test_nodes_that_know_each_other_exchange_batches(secured):
+async def test_authenticated_nodes_exchange_batches(secured):
     async with pair(*secured) as (sender, receiver):
         await sender.send_to("b", Data(numbered(0, 10, 10)))
         await sender.send_to("b", Data(numbered(10, 50_000, 10)))
@@ -115,15 +115,15 @@ async def test_cut_connections_resume(secured):
     [((OLD,), (OLD, NEW)), ((OLD, NEW), (NEW, OLD)), ((NEW, OLD), (OLD,)), ((NEW,), (NEW, OLD))],
 )
 @limited
-async def test_a_key_is_replaced_without_a_stop(mine, yours):
+async def test_key_rotation_needs_no_downtime(mine, yours):
     async with pair(replace(QUICK, keys=mine), replace(QUICK, keys=yours)) as (sender, receiver):
         await sender.send_to("b", End())
         assert (await receiver.recv())[1] == End()
 
 
 @limited
-async def test_a_shared_ring_counts_for_the_next_connection():
-    """A connection made before a key is replaced goes on; those after it need the new one."""
+async def test_shared_keyring_applies_to_the_next_connection():
+    """A connection survives a key rotation; later connections need the new key."""
     mine, yours = Keyring([OLD]), Keyring([OLD])
     async with ShuffleReceiver.bind("b", config=QUICK, keyring=yours) as receiver:
         proxy = Proxy(receiver.local_addr)
@@ -148,7 +148,7 @@ async def test_a_shared_ring_counts_for_the_next_connection():
             assert await flush(cut=False) == sender.statistics().peers["b"].connections
             yours.replace([OLD])
             before = sender.statistics().peers["b"].connections
-            assert await flush(cut=False) == before  # what is connected stays so
+            assert await flush(cut=False) == before  # the open connection is unaffected
             assert receiver.statistics().drops == {}
             proxy.cut()
             await sender.send_to("b", Watermark(1))
@@ -158,7 +158,7 @@ async def test_a_shared_ring_counts_for_the_next_connection():
 
 
 @limited
-async def test_a_shared_ring_takes_the_place_of_the_keys_in_the_config():
+async def test_shared_keyring_overrides_the_configured_keys():
     config = replace(QUICK, keys=(OLD,))
     ring = Keyring([NEW])
     async with (
@@ -177,7 +177,7 @@ async def test_a_shared_ring_takes_the_place_of_the_keys_in_the_config():
 
 
 @limited
-async def test_connections_outlive_the_certificates_they_were_made_with(tmp_path):
+async def test_connections_survive_certificate_rotation(tmp_path):
     """All files are replaced, those of the authority too; the next connection uses them."""
     old = Authority(tmp_path)
     mine, yours = (replace(QUICK, tls=old.certify(node)) for node in "ab")
@@ -202,7 +202,7 @@ async def test_connections_outlive_the_certificates_they_were_made_with(tmp_path
             assert len(receiver.drain_available()) == 3
 
 
-def test_certificates_are_read_at_once(tmp_path):
+def test_certificates_are_read_eagerly(tmp_path):
     tls = Authority(tmp_path).certify("a")
     broken = replace(QUICK, tls=replace(tls, ca=tmp_path / "nowhere.pem"))
     for make in (ShuffleSender, ShuffleReceiver.bind):
@@ -211,12 +211,12 @@ def test_certificates_are_read_at_once(tmp_path):
 
 
 @limited
-async def test_chance_comes_from_the_outside():
+async def test_nonces_come_from_the_injected_rng():
     """A seed decides the nonces, so that a simulated run can be repeated."""
     seen = []
     for _ in range(2):
         with closing(await TcpNetwork().listen("127.0.0.1:0")) as listener:
-            config = replace(IMPATIENT, keys=(OLD,))
+            config = replace(SHORT_RECONNECT, keys=(OLD,))
             sender = ShuffleSender("a", config=config, rng=random.Random(1), incarnation=1)
             with pytest.raises(PeerUnreachableError):
                 async with sender:
@@ -231,7 +231,7 @@ async def test_chance_comes_from_the_outside():
     assert seen[0] == seen[1]
 
 
-# -- those who do not --------------------------------------------------------------------------
+# -- mismatched credentials --------------------------------------------------------------------
 
 
 @pytest.mark.parametrize(
@@ -244,7 +244,7 @@ async def test_chance_comes_from_the_outside():
     ids=["no key", "a key too many", "another key"],
 )
 @limited
-async def test_keys_that_do_not_match_are_told(mine, yours, why):
+async def test_key_mismatch_is_reported(mine, yours, why):
     async with pair(replace(QUICK, keys=mine), replace(QUICK, keys=yours)) as (sender, receiver):
         await sender.send_to("b", Watermark(1))
         with pytest.raises(HandshakeRefusedError, match=why) as caught:
@@ -255,7 +255,7 @@ async def test_keys_that_do_not_match_are_told(mine, yours, why):
 
 
 async def unreachable(mine, yours, *, peer="b", bind="b", sender="a"):
-    """Why the sender gives up, and what the receiver counted."""
+    """The sender's error message, and the receiver's drop reasons."""
     async with ShuffleReceiver.bind(bind, config=yours) as receiver:
         with pytest.raises((PeerUnreachableError, HandshakeRefusedError)) as caught:
             async with ShuffleSender(sender, config=mine) as dialling:
@@ -267,30 +267,30 @@ async def unreachable(mine, yours, *, peer="b", bind="b", sender="a"):
 
 
 @limited
-async def test_one_side_with_tls_and_one_without_do_not_meet(authority):
-    tls = replace(IMPATIENT, tls=authority.certify("a"))
-    why, drops = await unreachable(tls, IMPATIENT)
+async def test_tls_on_only_one_side_fails(authority):
+    tls = replace(SHORT_RECONNECT, tls=authority.certify("a"))
+    why, drops = await unreachable(tls, SHORT_RECONNECT)
     assert "set ShuffleConfig.tls on both sides" in why
     assert drops == {"magic"}
-    why, drops = await unreachable(IMPATIENT, tls)
+    why, drops = await unreachable(SHORT_RECONNECT, tls)
     assert "the connection ended" in why  # an alert is shorter than a preface
     assert drops == {"tls"}
 
 
 @limited
-async def test_the_certificate_of_one_node_does_not_let_another_in(authority):
-    mine = replace(IMPATIENT, tls=authority.certify("c"))
-    yours = replace(IMPATIENT, tls=authority.certify("b"))
+async def test_certificate_of_another_node_is_rejected(authority):
+    mine = replace(SHORT_RECONNECT, tls=authority.certify("c"))
+    yours = replace(SHORT_RECONNECT, tls=authority.certify("b"))
     why, drops = await unreachable(mine, yours)
     assert "the certificate of a lacks laminar://laminar/a" in why
     assert drops == {"certificate"}
 
 
 @limited
-async def test_a_sender_speaks_only_to_the_node_that_it_dialled(authority):
-    """The address is another node's: it hears nothing, not even who wanted to talk."""
-    mine = replace(IMPATIENT, tls=authority.certify("a"))
-    yours = replace(IMPATIENT, tls=authority.certify("b"))
+async def test_sender_verifies_the_certificate_of_the_dialled_node(authority):
+    """Another node has the address: it receives nothing, not even the Hello."""
+    mine = replace(SHORT_RECONNECT, tls=authority.certify("a"))
+    yours = replace(SHORT_RECONNECT, tls=authority.certify("b"))
     why, drops = await unreachable(mine, yours, bind="c", peer="c")
     assert "the certificate of c lacks laminar://laminar/c" in why
     assert drops == {"handshake"}
@@ -299,27 +299,27 @@ async def test_a_sender_speaks_only_to_the_node_that_it_dialled(authority):
 @limited
 async def test_a_certificate_of_another_cluster_is_refused(tmp_path, authority):
     ours = Authority(tmp_path, cluster="prod")
-    mine = replace(IMPATIENT, tls=ours.certify("a"))
+    mine = replace(SHORT_RECONNECT, tls=ours.certify("a"))
     trusted = tmp_path / "both.pem"
     trusted.write_bytes(ours.path.read_bytes() + authority.path.read_bytes())
     mine = replace(mine, tls=replace(mine.tls, ca=str(trusted)))
-    yours = replace(IMPATIENT, tls=replace(authority.certify("b"), ca=str(trusted)))
+    yours = replace(SHORT_RECONNECT, tls=replace(authority.certify("b"), ca=str(trusted)))
     why, drops = await unreachable(mine, yours)
     assert "the certificate of a lacks laminar://laminar/a" in why
     assert drops == {"certificate"}
 
 
 @limited
-async def test_a_stranger_with_a_certificate_of_its_own_making_is_refused(tmp_path, authority):
+async def test_certificate_from_an_untrusted_authority_is_rejected(tmp_path, authority):
     forged = replace(Authority(tmp_path).certify("a"), ca=authority.path)
     why, drops = await unreachable(
-        replace(IMPATIENT, tls=forged), replace(IMPATIENT, tls=authority.certify("b"))
+        replace(SHORT_RECONNECT, tls=forged), replace(SHORT_RECONNECT, tls=authority.certify("b"))
     )
     assert "refused this side's certificate" in why
     assert drops == {"certificate"}
 
 
-# -- a receiver that is not what it says -------------------------------------------------------
+# -- an impostor receiver ----------------------------------------------------------------------
 
 
 WELCOME = control.encode(Welcome("b", 1, 1 << 20, 10, 1, {}))
@@ -335,8 +335,8 @@ CHALLENGE = control.encode(Challenge("b", bytes(32), bytes(8), bytes(32)))
     ids=["no proof", "an unknown key"],
 )
 @limited
-async def test_a_receiver_that_does_not_prove_itself_gets_nothing(answer, why):
-    heard = []
+async def test_unauthenticated_receiver_gets_only_the_hello(answer, why):
+    received = []
 
     async def impostor(listener):
         while True:
@@ -347,10 +347,10 @@ async def test_a_receiver_that_does_not_prove_itself_gets_nothing(answer, why):
             with closing(stream):
                 buffer = memoryview(bytearray(64 * KIB))
                 try:
-                    heard.append(bytes(buffer[: await stream.receive_into(buffer)]))
+                    received.append(bytes(buffer[: await stream.receive_into(buffer)]))
                     await stream.send_vectored([encode_preface(), answer])
                     while count := await stream.receive_into(buffer):
-                        heard.append(bytes(buffer[:count]))
+                        received.append(bytes(buffer[:count]))
                 except StreamError:
                     pass
 
@@ -358,23 +358,23 @@ async def test_a_receiver_that_does_not_prove_itself_gets_nothing(answer, why):
     async with anyio.create_task_group() as tasks:
         tasks.start_soon(impostor, listener)
         with pytest.raises(PeerUnreachableError, match=why):
-            async with ShuffleSender("a", config=replace(IMPATIENT, keys=(OLD,))) as sender:
+            async with ShuffleSender("a", config=replace(SHORT_RECONNECT, keys=(OLD,))) as sender:
                 sender.register_peer("b", listener.local_addr)
                 await sender.send_to("b", Data(numbered(0, 10)))
                 await sender.flush()
         listener.close()
-    for piece in heard:
+    for piece in received:
         decoder = FrameDecoder(lambda channel, length: None)
         decoder.buffer()[: len(piece) - PREFACE.size] = piece[PREFACE.size :]
         (frame,) = decoder.received(len(piece) - PREFACE.size)
         assert frame.kind == Kind.HELLO
 
 
-# -- strangers and a session that is alive -----------------------------------------------------
+# -- impostors and a live session --------------------------------------------------------------
 
 
 @asynccontextmanager
-async def alive(mine, yours):
+async def live_session(mine, yours):
     """A session whose connection must survive what happens in the block."""
     async with pair(mine, yours) as (sender, receiver):
         await sender.send_to("b", Watermark(1))
@@ -392,23 +392,23 @@ async def alive(mine, yours):
 @pytest.mark.parametrize("keys", [(), (NEW,)], ids=["no key", "another key"])
 @pytest.mark.parametrize("node", ["a", "b", "c"])
 @limited
-async def test_an_impostor_supersedes_nobody(node, keys):
-    """Not even by a newer life or a later round of the one it pretends to be."""
+async def test_impostor_does_not_supersede_a_session(node, keys):
+    """Not even with a newer incarnation or a later round of the node it impersonates."""
     config = replace(QUICK, keys=(OLD,))
-    async with alive(config, config) as receiver:
+    async with live_session(config, config) as receiver:
         impostor = await Raw.dial(receiver.local_addr)
         await impostor.send(encode_preface(), hello(node, incarnation=2**63, round=99, keys=keys))
-        (goodbye,) = await impostor.frames()
-        assert goodbye.kind == Kind.CLOSE
-        await impostor.cut_off()
+        (close,) = await impostor.frames()
+        assert close.kind == Kind.CLOSE
+        await impostor.wait_closed()
         assert receiver.statistics().drops == {"identity" if node == "b" else "key": 1}
 
 
 @pytest.mark.parametrize("proof", ["none", "zeros", "reflected"])
 @limited
-async def test_knowing_which_key_is_not_having_it(proof):
+async def test_key_id_without_the_key_is_rejected(proof):
     config = replace(QUICK, keys=(OLD,))
-    async with alive(config, config) as receiver:
+    async with live_session(config, config) as receiver:
         impostor = await Raw.dial(receiver.local_addr)
         await impostor.send(encode_preface(), hello("a", incarnation=2**63, keys=(OLD,)))
         (frame,) = await impostor.frames()
@@ -419,12 +419,12 @@ async def test_knowing_which_key_is_not_having_it(proof):
             "reflected": encode_frame(Kind.PROOF, b"\x81\xa5proof\xc4\x20" + challenge.proof),
         }
         await impostor.send(body[proof])
-        await impostor.cut_off()
+        await impostor.wait_closed()
         assert receiver.statistics().drops == {"order" if proof == "none" else "key": 1}
 
 
 class Recorder:
-    """TCP, and all that was sent on it."""
+    """A TCP network that records everything sent."""
 
     def __init__(self) -> None:
         self.sent = []
@@ -446,7 +446,7 @@ class Recorder:
 
 
 @limited
-async def test_what_was_overheard_does_not_open_the_door_again():
+async def test_replayed_handshake_is_rejected():
     config = replace(QUICK, keys=(OLD,))
     recorder = Recorder()
     async with pair(config, config, network=recorder) as (sender, receiver):
@@ -457,7 +457,7 @@ async def test_what_was_overheard_does_not_open_the_door_again():
         await replayed.send(greeting)
         await replayed.frames()
         await replayed.send(proof)
-        await replayed.cut_off()
+        await replayed.wait_closed()
         assert receiver.statistics().drops == {"key": 1}
         await sender.send_to("b", Watermark(2))
         await sender.flush()
@@ -465,9 +465,9 @@ async def test_what_was_overheard_does_not_open_the_door_again():
 
 
 @limited
-async def test_an_impostor_with_another_certificate_supersedes_nobody(authority):
+async def test_impostor_with_another_certificate_does_not_supersede_a_session(authority):
     mine, yours = (replace(QUICK, tls=authority.certify(node)) for node in "ab")
-    async with alive(mine, yours) as receiver:
+    async with live_session(mine, yours) as receiver:
         network = TlsNetwork(TcpNetwork(), authority.certify("evil"))
         with closing(await network.connect(receiver.local_addr)) as stream:
             await stream.send_vectored([encode_preface(), hello("a", incarnation=2**63)])
@@ -481,12 +481,12 @@ async def test_an_impostor_with_another_certificate_supersedes_nobody(authority)
         assert receiver.statistics().drops == {"certificate": 1}
 
 
-# -- listening to the world --------------------------------------------------------------------
+# -- binding to public addresses ---------------------------------------------------------------
 
 
 @pytest.mark.parametrize("addr", ["0.0.0.0:0", "[::]:0"])
 @limited
-async def test_nobody_listens_to_the_world_by_accident(addr):
+async def test_unauthenticated_wildcard_bind_is_rejected(addr):
     with pytest.raises(
         ConfigError, match=r"ShuffleConfig.keys or tls, or set allow_unauthenticated"
     ):
@@ -494,7 +494,7 @@ async def test_nobody_listens_to_the_world_by_accident(addr):
             pass
 
 
-class Elsewhere:
+class PublicNetwork:
     """A network where names resolve to an address that others can reach."""
 
     closed = False
@@ -511,8 +511,8 @@ class Elsewhere:
 
 
 @limited
-async def test_a_name_counts_as_what_it_resolves_to():
-    network = Elsewhere()
+async def test_host_name_is_checked_by_its_resolved_address():
+    network = PublicNetwork()
     with pytest.raises(ConfigError, match=r"node7\.example:4000 allows other machines"):
         async with ShuffleReceiver.bind("b", "node7.example:4000", network=network):
             pass
@@ -522,7 +522,7 @@ async def test_a_name_counts_as_what_it_resolves_to():
 
 
 @limited
-async def test_who_asks_or_says_so_may_listen_to_the_world(authority):
+async def test_wildcard_bind_is_allowed_with_authentication_or_opt_in(authority):
     for how in (
         {"keys": (OLD,)},
         {"tls": authority.certify("b")},

@@ -1,7 +1,7 @@
-"""Both halves of a session, joined without a socket: what is sent arrives, whatever happens.
+"""Both halves of a session, joined without a socket: everything sent is delivered.
 
 The connection keeps order, delivers bytes in pieces of any size, and breaks at any point; the
-consumer takes what it likes, when it likes.
+consumer takes messages at arbitrary times.
 """
 
 from collections import deque
@@ -10,13 +10,7 @@ import pyarrow as pa
 import pytest
 from hypothesis import settings
 from hypothesis import strategies as st
-from hypothesis.stateful import (
-    RuleBasedStateMachine,
-    initialize,
-    invariant,
-    precondition,
-    rule,
-)
+from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, precondition, rule
 
 from laminar.config import ShuffleConfig
 from laminar.errors import PeerLostError, PeerRestartedError
@@ -46,8 +40,8 @@ def admit_nothing(channel, length):
     raise AssertionError("a receiver sends nothing large")
 
 
-class Box:
-    """Like an inbox: keeps frames of one channel, and owes credit when it is emptied."""
+class FakeMailbox:
+    """Like an inbox: queues the frames of one channel, and schedules credit when drained."""
 
     def __init__(self):
         self.frames = deque()
@@ -87,22 +81,22 @@ class Sessions(RuleBasedStateMachine):
         self.receiver_config = ShuffleConfig(window_bytes=window, control_frames_max=controls)
         self.window = min(window, WINDOW)
         self.inbound = None
-        self.boxes = {name: Box() for name in CHANNELS}
-        self.forth, self.back = bytearray(), bytearray()
+        self.boxes = {name: FakeMailbox() for name in CHANNELS}
+        self.to_receiver, self.to_sender = bytearray(), bytearray()
         self.expected = {name: [] for name in CHANNELS}
         self.seen = {name: [] for name in CHANNELS}
         self.counter = dict.fromkeys(CHANNELS, 0)
         self.ended = set()
-        self.under_way = {}
+        self.in_progress = {}
         self.flushes = []
-        self.promises = {name: [] for name in CHANNELS}
+        self.confirmed = {name: [] for name in CHANNELS}
         self.opened = {}
-        self.life = 9
-        self.at_stake = set()
-        self.reborn = False
+        self.incarnation = 9
+        self.unconsumed = set()
+        self.session_lost = False
         self.restart()
 
-    # -- what the user does --------------------------------------------------------------
+    # -- user actions --------------------------------------------------------------------
 
     def batch(self, channel, rows, width, schema):
         first = self.counter[channel]
@@ -143,22 +137,22 @@ class Sessions(RuleBasedStateMachine):
 
     @rule(channel=st.sampled_from(CHANNELS), rows=st.sampled_from([50, 400]))
     def send_more_than_the_window(self, channel, rows):
-        """As the driver does: piece by piece, and nobody gets in between."""
-        if channel in self.ended or channel in self.under_way:
+        """As the driver does: piece by piece, with no other send in between."""
+        if channel in self.ended or channel in self.in_progress:
             return
         batch = self.batch(channel, rows, 60, SCHEMAS[0])
         self.out.channel(channel).waiting += 1
         self.counter[channel] += rows
-        self.under_way[channel] = deque(self.out.pieces(batch))
-        self.go_on_sending(channel)
+        self.in_progress[channel] = deque(self.out.pieces(batch))
+        self.resume_sending(channel)
 
-    def go_on_sending(self, name):
-        pieces = self.under_way.get(name)
+    def resume_sending(self, name):
+        pieces = self.in_progress.get(name)
         channel = self.out.channel(name)
         while pieces and self.out.offer_piece(channel, pieces[0]):
             self.note_rows(name, pieces.popleft().rows)
         if pieces is not None and not pieces:
-            del self.under_way[name]
+            del self.in_progress[name]
             channel.waiting -= 1
 
     @rule(
@@ -193,7 +187,7 @@ class Sessions(RuleBasedStateMachine):
         box = self.boxes[channel]
         for _ in range(min(count, len(box.frames))):
             self.see(channel, box.take())
-            self.check_promises(channel, consumed=1)
+            self.check_confirmed(channel, consumed=1)
 
     def see(self, channel, message):
         assert message.channel == channel
@@ -211,14 +205,14 @@ class Sessions(RuleBasedStateMachine):
         assert events == self.expected[channel][start : start + len(events)]
         self.seen[channel] += events
 
-    # -- what the network does -----------------------------------------------------------
+    # -- network actions -----------------------------------------------------------------
 
     def restart(self):
         """A new connection, up to the Hello."""
-        self.forth.clear()
-        self.back.clear()
+        self.to_receiver.clear()
+        self.to_sender.clear()
         if self.out.state is State.OPEN:
-            self.at_stake = {c.name for c in self.out.channels.values() if c.window.retained}
+            self.unconsumed = {c.name for c in self.out.channels.values() if c.window.retained}
         self.out.detach()
         self.opened = {}
         hello = self.out.hello()
@@ -228,7 +222,7 @@ class Sessions(RuleBasedStateMachine):
         greeting = control.decode_hello(hello[HEADER_BYTES:])
         if self.inbound is None:
             self.inbound = InboundSession(greeting, self.receiver_config, self.boxes.get)
-        self.back += self.inbound.attach(greeting, "you", self.life)
+        self.to_sender += self.inbound.attach(greeting, "you", self.incarnation)
         self.in_decoder.open_for_data(self.inbound.admit, self.receiver_config.max_frame_bytes)
 
     @rule(soon=st.booleans())
@@ -238,40 +232,40 @@ class Sessions(RuleBasedStateMachine):
             self.arrive_at_sender(1 << 20)
 
     @rule(crashes=st.booleans())
-    def lose_memory(self, crashes):
-        """The peer comes back as another process, or has given up the session."""
-        self.life += crashes
+    def lose_session(self, crashes):
+        """The peer restarts, or expires the session."""
+        self.incarnation += crashes
         self.inbound = None
-        self.boxes = {name: Box() for name in CHANNELS}
-        self.reborn = self.out.is_established
+        self.boxes = {name: FakeMailbox() for name in CHANNELS}
+        self.session_lost = self.out.is_established
         self.restart()
 
     @rule()
     def give_up(self):
-        """The peer did not come back in time: what was queued meanwhile is lost as well."""
-        self.at_stake = {c.name for c in self.out.channels.values() if c.used}
+        """The reconnect timeout expires: frames queued meanwhile are lost as well."""
+        self.unconsumed = {c.name for c in self.out.channels.values() if c.used}
         self.out.abandon(PeerLostError("it did not come back"))
         self.inbound = None
-        self.boxes = {name: Box() for name in CHANNELS}
-        self.reborn = False
-        self.go_on_in_next_life()
+        self.boxes = {name: FakeMailbox() for name in CHANNELS}
+        self.session_lost = False
+        self.continue_in_new_session()
         self.restart()
 
-    def go_on_in_next_life(self):
-        """Who had something at stake is told once; everything else goes on where it was."""
+    def continue_in_new_session(self):
+        """Each channel with unconsumed frames fails once; the others resume."""
         for name in CHANNELS:
             if name not in self.out.channels:
                 self.begin_channel(name)
-            if name in self.at_stake:
+            if name in self.unconsumed:
                 with pytest.raises((PeerLostError, PeerRestartedError)):
                     self.out.channel(name)
         self.out.losses.check_all()
-        self.promises = {name: [] for name in CHANNELS}
+        self.confirmed = {name: [] for name in CHANNELS}
 
     def begin_channel(self, name):
-        """It has ended: the next of its name has nothing to do with it."""
+        """The channel is gone; the next one of that name is unrelated."""
         self.expected[name], self.seen[name] = [], []
-        self.under_way.pop(name, None)
+        self.in_progress.pop(name, None)
         self.ended.discard(name)
         for _, sent in self.flushes:
             sent[name] = 0
@@ -284,7 +278,7 @@ class Sessions(RuleBasedStateMachine):
         assert had_work or not buffers
         wire = b"".join(bytes(buffer) for buffer in buffers)
         self.check_announced(wire)
-        self.forth += wire
+        self.to_receiver += wire
 
     def check_announced(self, wire):
         """Frames are whole, each channel is opened once, and before its first frame."""
@@ -300,65 +294,65 @@ class Sessions(RuleBasedStateMachine):
             position += HEADER_BYTES + length
         assert position == len(wire)
 
-    @precondition(lambda self: self.forth)
+    @precondition(lambda self: self.to_receiver)
     @rule(count=st.sampled_from([1, 17, 500, 5000, 1 << 20]))
     def arrive_at_receiver(self, count):
-        move(self.forth, count, self.in_decoder, self.inbound.on_frames)
+        move(self.to_receiver, count, self.in_decoder, self.inbound.on_frames)
 
     @rule()
     def answer(self):
         had_work = self.inbound.has_work
         replies = self.inbound.take()
         assert had_work or not replies
-        self.back += b"".join(replies)
+        self.to_sender += b"".join(replies)
 
-    @precondition(lambda self: self.back)
+    @precondition(lambda self: self.to_sender)
     @rule(count=st.sampled_from([1, 17, 1 << 20]))
     def arrive_at_sender(self, count):
         def act(frames):
             for frame in frames:
                 self.out.on_frame(frame)
 
-        move(self.back, count, self.out_decoder, act)
-        if self.reborn and self.out.state is State.OPEN:
-            self.reborn = False
-            self.go_on_in_next_life()
-        for name in list(self.under_way):
-            self.go_on_sending(name)
+        move(self.to_sender, count, self.out_decoder, act)
+        if self.session_lost and self.out.state is State.OPEN:
+            self.session_lost = False
+            self.continue_in_new_session()
+        for name in list(self.in_progress):
+            self.resume_sending(name)
         self.check_flushes()
 
     def check_flushes(self):
-        """What is confirmed is here: consumed, or among the frames that wait now."""
+        """Every confirmed message is either consumed or queued at the receiver."""
         for token, sent in self.flushes:
             if token <= self.out.flushed:
                 for name, count in sent.items():
-                    self.promises[name].append((len(self.boxes[name].frames), count))
-                    self.check_promises(name)
+                    self.confirmed[name].append((len(self.boxes[name].frames), count))
+                    self.check_confirmed(name)
         self.flushes = [flush for flush in self.flushes if flush[0] > self.out.flushed]
 
-    def check_promises(self, name, consumed=0):
-        promises = [(waiting - consumed, count) for waiting, count in self.promises[name]]
-        for waiting, count in promises:
+    def check_confirmed(self, name, consumed=0):
+        confirmed = [(waiting - consumed, count) for waiting, count in self.confirmed[name]]
+        for waiting, count in confirmed:
             assert waiting > 0 or len(self.seen[name]) >= count
-        self.promises[name] = [promise for promise in promises if promise[0] > 0]
+        self.confirmed[name] = [entry for entry in confirmed if entry[0] > 0]
 
     @rule()
     def settle(self):
-        """Everybody does their part: then everything arrives and nothing is kept."""
+        """Run until idle: everything is delivered and nothing is retained."""
         idle = 0
         while idle < 2:
             before = self.progress()
             if self.out.state is State.OPEN:
                 self.write(1 << 20)
-            while self.forth:
+            while self.to_receiver:
                 self.arrive_at_receiver(1 << 20)
             for name in CHANNELS:
                 self.consume(name, 10_000)
             self.answer()
-            while self.back:
+            while self.to_sender:
                 self.arrive_at_sender(1 << 20)
             idle = idle + 1 if self.progress() == before else 0
-        assert not self.under_way
+        assert not self.in_progress
         assert self.seen == self.expected
         assert not self.flushes
         assert not self.out.outstanding
@@ -376,7 +370,7 @@ class Sessions(RuleBasedStateMachine):
             self.out.state,
         )
 
-    # -- what always holds ---------------------------------------------------------------
+    # -- invariants ----------------------------------------------------------------------
 
     @invariant()
     def the_sender_is_bounded(self):
@@ -409,19 +403,19 @@ def move(wire, count, decoder, act):
     act(decoder.received(count))
 
 
-def test_a_session_that_the_receiver_gave_up_is_not_resumed():
-    """Its user was told of the loss; what it had taken before must not come a second time."""
+def test_session_expired_at_the_receiver_is_not_resumed():
+    """Its consumer got the loss; messages consumed before must not be delivered again."""
     config = ShuffleConfig()
-    box = Box()
+    box = FakeMailbox()
     peers = Peers(config, lambda peer, name: box)
     out = OutboundSession("me", "you", 1, config, None)
 
-    def connect(heard=True):
+    def connect(delivered=True):
         out.detach()
         greeting = control.decode_hello(out.hello()[HEADER_BYTES:])
         session, _ = peers.greet(greeting)
         reply = session.attach(greeting, "you", 9)
-        if heard:
+        if delivered:
             out.on_frame(Frame(Kind.WELCOME, 0, 0, 0, reply[HEADER_BYTES:]))
         return session
 
@@ -432,8 +426,8 @@ def test_a_session_that_the_receiver_gave_up_is_not_resumed():
     wire = bytearray(b"".join(bytes(buffer) for buffer in out.take(1 << 20)))
     move(wire, len(wire), decoder, session.on_frames)
     assert box.take() == Watermark(0, "a")
-    assert peers.forget(session)  # nobody came back in time
-    connect(heard=False)  # the new session there looks like an old one the next time
+    assert peers.forget(session)  # the reconnect timeout expired
+    connect(delivered=False)  # the new session there looks like an old one the next time
     connect()
     with pytest.raises(PeerLostError):
         out.offer(Watermark(3, "a"))

@@ -1,4 +1,4 @@
-"""What the transport promised in its first version: peers are found, used, and found again."""
+"""Transport basics: peers are discovered, connected to, and reconnected to."""
 
 import anyio
 import pytest
@@ -58,11 +58,11 @@ async def test_send_to_unregistered_peer_errors():
 @pytest.mark.parametrize("graceful", [True, False])
 @pytest.mark.parametrize("elsewhere", [True, False])
 async def test_send_reconnects_after_peer_restart(graceful, elsewhere):
-    """It had consumed everything, so nothing is lost, and the next message is for its new life."""
+    """It had consumed everything, so nothing is lost; the next incarnation gets the rest."""
     addr = "127.0.0.1:0"
     async with ShuffleSender("a", config=QUICK) as sender, sender.watch_peers() as events:
         for number in range(1, 4):
-            with anyio.CancelScope() as life:
+            with anyio.CancelScope() as scope:
                 async with ShuffleReceiver.bind("b", addr, config=QUICK) as receiver:
                     sender.register_peer("b", receiver.local_addr)
                     await sender.send_to("b", Watermark(number))
@@ -70,7 +70,7 @@ async def test_send_reconnects_after_peer_restart(graceful, elsewhere):
                     assert receiver.drain_available() == [("a", Watermark(number))]
                     await eventually(lambda: not sender._links["b"].session.outstanding)
                     if not graceful:
-                        life.cancel()  # it cannot say goodbye any more
+                        scope.cancel()  # so it sends no Close
                     addr = "127.0.0.1:0" if elsewhere else receiver.local_addr
             await eventually(lambda: not sender.is_alive("b"))
         event = await anext(events)
@@ -80,11 +80,11 @@ async def test_send_reconnects_after_peer_restart(graceful, elsewhere):
 
 
 @limited
-async def test_what_a_peer_had_not_consumed_when_it_restarted_is_told_and_not_repeated():
+async def test_frames_unconsumed_at_a_restart_are_reported_and_not_resent():
     async with ShuffleSender("a", config=QUICK) as sender:
         async with (
             ShuffleReceiver.bind("b", config=QUICK) as receiver,
-            Proxy(receiver.local_addr).running() as proxy,  # ends first: there is no goodbye
+            Proxy(receiver.local_addr).running() as proxy,  # exits first, so no Close arrives
         ):
             sender.register_peer("b", proxy.addr)
             await sender.send_to("b", Watermark(1))
@@ -93,16 +93,16 @@ async def test_what_a_peer_had_not_consumed_when_it_restarted_is_told_and_not_re
         await sender.send_to("b", Watermark(2))  # accepted behind what is lost, and lost with it
         async with ShuffleReceiver.bind("b", config=QUICK) as receiver:
             sender.register_peer("b", receiver.local_addr)
-            with pytest.raises(PeerRestartedError) as told:
+            with pytest.raises(PeerRestartedError) as caught:
                 await sender.flush()
-            assert told.value.peer == "b"
+            assert caught.value.peer == "b"
             await sender.send_to("b", Watermark(3))
             await sender.flush()
             assert receiver.drain_available() == [("a", Watermark(3))]
 
 
 @limited
-async def test_a_new_life_learns_of_a_channel_that_is_opened_and_of_those_that_were():
+async def test_new_incarnation_learns_of_old_and_new_channels():
     async with ShuffleSender("a", config=QUICK) as sender:
         async with ShuffleReceiver.bind("b", config=QUICK) as receiver:
             sender.register_peer("b", receiver.local_addr)

@@ -59,7 +59,7 @@ class Lane:
         self.sender = await self._stack.enter_async_context(ShuffleSender("a", config=QUICK))
         self.sender.register_peer("b", self.receiver.local_addr)
 
-    async def _cross(self, data):
+    async def _transfer(self, data):
         before = self._bytes()
         with anyio.fail_after(TEST_LIMIT_S):
             await self.sender.send_to("b", Data(data))
@@ -71,12 +71,12 @@ class Lane:
         return peers["b"].channels["default"].bytes if peers else 0
 
     def connections(self):
-        """How many it took until now."""
+        """The number of connections made so far."""
         return self._portal.call(self.sender.statistics).peers["b"].connections
 
-    def cross(self, data):
+    def transfer(self, data):
         """Send ``data``; the batch that arrives, and the bytes of its body."""
-        return self._portal.call(self._cross, data)
+        return self._portal.call(self._transfer, data)
 
 
 @contextmanager
@@ -100,7 +100,7 @@ def lanes(backend):
 
 @pytest.fixture(scope="module")
 def lane():
-    """On one event loop: none of them looks into a batch."""
+    """On one event loop only: no backend inspects a batch."""
     with lanes(BACKENDS["asyncio"]) as lane:
         yield lane
 
@@ -118,10 +118,10 @@ def check_same(out, batch):
     assert out.equals(batch)
 
 
-def check_crossing(lane, batch):
+def check_round_trip(lane, batch):
     """The second time, the schema and dictionaries are there already."""
-    check_same(lane.cross(batch)[0], batch)
-    out, size = lane.cross(batch)
+    check_same(lane.transfer(batch)[0], batch)
+    out, size = lane.transfer(batch)
     check_same(out, batch)
     rows = sum(map(referenced_bytes, batch.columns))
     arrays = sum(arrays_in(field.type) for field in batch.schema)
@@ -140,45 +140,45 @@ def matrix(schemas, examples):
 
 
 @matrix(COLUMN, settings.default.max_examples)
-def test_any_type_crosses_whole_and_alone(lane, batch):
-    check_crossing(lane, batch)
+def test_any_type_round_trips_without_excess_bytes(lane, batch):
+    check_round_trip(lane, batch)
 
 
 @matrix(schemas(), settings.default.max_examples // 2)
-def test_any_schema_crosses_with_its_metadata(lane, batch):
-    check_crossing(lane, batch)
+def test_any_schema_round_trips_with_its_metadata(lane, batch):
+    check_round_trip(lane, batch)
 
 
 @pytest.mark.parametrize("kind", [*FLAT, *EXTENSIONS], ids=str)
 @settings(max_examples=5)
 @given(rng=SEEDS)
-def test_every_flat_type_crosses(lane, kind, rng):
+def test_every_flat_type_round_trips(lane, kind, rng):
     batch = batch_of(pa.schema([pa.field("x", kind)]), 300, rng)
     for start, rows in [(0, 300), (0, 0), (7, 9), (250, 50)]:
-        check_crossing(lane, batch.slice(start, rows))
+        check_round_trip(lane, batch.slice(start, rows))
 
 
 @example(rows=3)
 @given(rows=st.integers(0, 2000))
 @settings(max_examples=10)
-def test_rows_without_columns_cross(lane, rows):
-    check_crossing(lane, batch_of(pa.schema([], {"no": "columns"}), rows, None))
+def test_rows_without_columns_round_trip(lane, rows):
+    check_round_trip(lane, batch_of(pa.schema([], {"no": "columns"}), rows, None))
 
 
 @given(kind=TYPES, rng=SEEDS)
 @settings(max_examples=25, suppress_health_check=list(HealthCheck))
-def test_chunked_columns_cross(lane, kind, rng):
+def test_chunked_columns_round_trip(lane, kind, rng):
     """Chunks of two columns that end at different rows."""
     chunks = [array_of(kind, length, rng) for length in (3, 0, 5)]
     numbers = [pa.array([1, 2]), pa.array([3, 4, 5, 6, 7, 8])]
     table = pa.table([pa.chunked_array(chunks, kind), pa.chunked_array(numbers)], ["x", "n"])
     for batch in table.to_batches():
-        check_same(lane.cross(batch)[0], batch)
+        check_same(lane.transfer(batch)[0], batch)
 
 
 @given(values=st.lists(st.lists(st.text("abc", max_size=2), max_size=6), max_size=8))
 @settings(max_examples=25)
-def test_dictionaries_that_grow_and_change_cross(lane, values):
+def test_growing_and_changing_dictionaries_round_trip(lane, values):
     """On their own, within lists, and as dictionaries of lists of dictionaries."""
     for words in values:
         plain = pa.array(words, pa.string()).dictionary_encode()
@@ -186,7 +186,7 @@ def test_dictionaries_that_grow_and_change_cross(lane, values):
         nested = pa.DictionaryArray.from_arrays(pa.array([0, 0, None], pa.int8()), listed)
         for array in (plain, listed, nested):
             batch = pa.RecordBatch.from_arrays([array], ["x"])
-            check_same(lane.cross(batch)[0], batch)
+            check_same(lane.transfer(batch)[0], batch)
 
 
 class Unknown(pa.ExtensionType):
@@ -203,8 +203,8 @@ class Unknown(pa.ExtensionType):
         return cls()
 
 
-def test_an_extension_type_that_nobody_registered_crosses_as_its_storage(lane):
-    """And says in its metadata what it is, so that it can be sent on and understood later."""
+def test_unregistered_extension_type_arrives_as_its_storage(lane):
+    """Its metadata keeps the type, so that it can be forwarded and restored later."""
     storage = pa.array([1, None, 3], pa.int16())
     batch = pa.record_batch([pa.ExtensionArray.from_storage(Unknown(), storage)], ["x"])
     field = pa.field(
@@ -213,33 +213,33 @@ def test_an_extension_type_that_nobody_registered_crosses_as_its_storage(lane):
         metadata={"ARROW:extension:name": "laminar.tests.unknown", "ARROW:extension:metadata": "p"},
     )
 
-    async def cross(channel):
+    async def transfer(channel):
         await lane.sender.send_to("b", Data(batch, channel))
         return (await lane.receiver.recv())[1].batch
 
-    out = lane._portal.call(cross, "unknown")
+    out = lane._portal.call(transfer, "unknown")
     assert out.schema.equals(pa.schema([field]), check_metadata=True)
     assert out["x"].equals(storage)
     pa.register_extension_type(Unknown())
     try:
-        assert lane._portal.call(cross, "known").schema.field("x").type == Unknown()
+        assert lane._portal.call(transfer, "known").schema.field("x").type == Unknown()
     finally:
         pa.unregister_extension_type("laminar.tests.unknown")
 
 
-def test_the_bits_of_floats_arrive(lane):
+def test_float_bit_patterns_are_preserved(lane):
     bits = np.array([0xFFF8DEADBEEF0001, 0x7FF8000000000000, 1 << 63], np.uint64)
-    out, _ = lane.cross(pa.record_batch([pa.array(bits.view(np.float64))], ["x"]))
+    out, _ = lane.transfer(pa.record_batch([pa.array(bits.view(np.float64))], ["x"]))
     assert np.array(out["x"]).view(np.uint64).tolist() == bits.tolist()
 
 
 @given(kind=LEGAL_TYPES)
 @settings(suppress_health_check=list(HealthCheck))
-def test_any_type_crosses_or_is_refused_where_it_is_sent(lane, kind):
-    """And never costs the connection, on which others have something on its way."""
+def test_any_type_round_trips_or_is_rejected_at_the_sender(lane, kind):
+    """It never breaks the connection, which other channels share."""
     batch = no_rows_of(kind)
     try:
-        out, _ = lane.cross(batch)
+        out, _ = lane.transfer(batch)
     except SchemaError:
         pass
     else:
@@ -247,7 +247,7 @@ def test_any_type_crosses_or_is_refused_where_it_is_sent(lane, kind):
     assert lane.connections() == 1
 
 
-def test_pyarrow_has_no_type_that_these_tests_lack():
+def test_every_pyarrow_type_is_covered():
     nested = [
         pa.list_(pa.int8()),
         pa.list_(pa.int8(), 1),
@@ -285,7 +285,7 @@ DICTIONARY = pa.dictionary(pa.int8(), pa.string())
     ids=["dictionary", "dictionary of extension", "extension", "map", "nested", "months", "days"],
 )
 @limited
-async def test_what_arrow_ipc_does_not_carry_is_refused_at_the_sender(kind, message):
+async def test_type_unsupported_by_arrow_ipc_is_rejected_at_the_sender(kind, message):
     async with ShuffleReceiver.bind("b", config=QUICK) as receiver:
         async with ShuffleSender("a", config=QUICK) as sender:
             sender.register_peer("b", receiver.local_addr)

@@ -1,4 +1,4 @@
-"""The window: bounded on both sides, in order and once, whatever the connections do."""
+"""The credit window: bounded on both sides, in order and exactly once despite reconnects."""
 
 from collections import deque
 
@@ -15,7 +15,7 @@ CONTROL = 4
 
 
 class JoinedWindows(RuleBasedStateMachine):
-    """Both halves, joined by connections that keep order and lose what is under way."""
+    """Both halves, joined by ordered connections that lose in-flight frames when they break."""
 
     @initialize(window=st.sampled_from([WINDOW, 16, 1]), control=st.sampled_from([CONTROL, 1]))
     def begin(self, window, control):
@@ -27,14 +27,14 @@ class JoinedWindows(RuleBasedStateMachine):
         self.to_sender = deque()
         self.inbox = deque()
         self.delivered = 0
-        self.told = 0
+        self.credited = 0
 
-    def room(self, charge):
+    def has_capacity(self, charge):
         return self.send.has_capacity(charge) if charge else self.send.has_control_capacity()
 
     @rule(charge=st.one_of(st.just(0), st.integers(1, 30), st.integers(1, 3 * WINDOW)))
     def push(self, charge):
-        if self.room(charge):
+        if self.has_capacity(charge):
             self.send.push(charge, charge + 16, (b"",))
             self.model.append(charge)
 
@@ -74,19 +74,19 @@ class JoinedWindows(RuleBasedStateMachine):
     @precondition(lambda self: self.to_sender)
     @rule()
     def credit(self):
-        self.told = self.to_sender.popleft()
-        self.send.consume(self.told)
+        self.credited = self.to_sender.popleft()
+        self.send.consume(self.credited)
 
     @rule()
     def reconnect(self):
         self.to_receiver.clear()
         self.to_sender.clear()
-        self.told = self.receive.report()
-        self.send.rewind(self.receive.received, self.told)
+        self.credited = self.receive.report()
+        self.send.rewind(self.receive.received, self.credited)
 
     @rule()
     def settle(self):
-        """All arrives, is consumed and reported: now there must be room, or nothing moves."""
+        """Deliver, consume and credit everything: the window must then be free, or it deadlocks."""
         for _ in range(len(self.model) + 2):
             self.put_all_on_the_wire()
             while self.to_receiver:
@@ -105,8 +105,8 @@ class JoinedWindows(RuleBasedStateMachine):
         assert self.send.has_control_capacity()
 
     @invariant()
-    def the_sender_keeps_exactly_what_is_not_consumed(self):
-        first = self.told + 1
+    def sender_retains_exactly_the_unconsumed_frames(self):
+        first = self.credited + 1
         kept = [(frame.sequence, frame.charge) for frame in self.send.retained]
         assert kept == [(n, self.model[n - 1]) for n in range(first, len(self.model) + 1)]
         assert self.send.retained_bytes == sum(charge for _, charge in kept)
@@ -120,7 +120,7 @@ class JoinedWindows(RuleBasedStateMachine):
         assert self.send.retained_control <= self.control_limit
 
     @invariant()
-    def in_flight_is_what_the_sender_says_and_bounded(self):
+    def inflight_bytes_are_accurate_and_bounded(self):
         unsent = {frame.sequence for frame in self.send.unsent}
         inflight = [f.charge for f in self.send.retained if f.charge and f.sequence not in unsent]
         assert self.send.inflight_bytes == sum(inflight)
@@ -161,14 +161,14 @@ class TestSendWindow:
         assert send.has_capacity(40)
         assert not send.has_capacity(41)
 
-    def test_a_frame_larger_than_the_window_travels_alone(self):
+    def test_frame_larger_than_the_window_is_sent_alone(self):
         send = SendWindow(WINDOW, CONTROL)
         assert send.has_capacity(1000)
         send.push(1000, 1016, (b"",))
         assert not send.has_capacity(1)
         assert send.take().charge == 1000
 
-    def test_a_smaller_window_after_a_reconnect_holds_back_what_was_queued_for_a_larger(self):
+    def test_smaller_window_after_a_reconnect_holds_back_queued_frames(self):
         send = sent([30, 30, 30])
         send.window_bytes = 50
         send.rewind(0, 0)
@@ -177,7 +177,7 @@ class TestSendWindow:
         send.consume(1)
         assert send.take().sequence == 2
 
-    def test_control_is_not_held_up_by_full_data_nor_data_by_control(self):
+    def test_control_and_data_do_not_block_each_other(self):
         send = sent([WINDOW])
         assert not send.has_capacity(1)
         assert send.has_control_capacity()
@@ -188,7 +188,7 @@ class TestSendWindow:
         assert full.has_capacity(WINDOW)
 
     @pytest.mark.parametrize("sequence", [2, 3, 2**64 - 1])
-    def test_credit_before_sending(self, sequence):
+    def test_credit_for_an_unsent_frame_is_rejected(self, sequence):
         send = SendWindow(WINDOW, CONTROL)
         send.push(1, 17, (b"",))
         send.push(1, 17, (b"",))
@@ -198,7 +198,7 @@ class TestSendWindow:
         assert caught.value.reason == "credit"
         assert len(send.retained) == 2
 
-    def test_old_credit_says_nothing_new(self):
+    def test_stale_credit_is_ignored(self):
         send = sent([10, 10, 10])
         send.consume(2)
         send.consume(1)
@@ -206,12 +206,12 @@ class TestSendWindow:
         assert send.retained_bytes == 10
 
     @pytest.mark.parametrize(("received", "consumed"), [(4, 0), (1, 2), (2**64 - 1, 3)])
-    def test_claims_of_what_was_never_sent(self, received, consumed):
+    def test_rewind_to_an_impossible_position_is_rejected(self, received, consumed):
         with pytest.raises(ProtocolError) as caught:
             sent([10, 10, 10]).rewind(received, consumed)
         assert caught.value.reason == "resume"
 
-    def test_a_peer_that_forgot(self):
+    def test_rewind_before_consumed_frames_is_rejected(self):
         send = sent([10, 10, 10])
         send.consume(2)
         with pytest.raises(ProtocolError, match="2 of them consumed"):
@@ -220,7 +220,7 @@ class TestSendWindow:
 
 class TestReceiveWindow:
     @pytest.mark.parametrize("sequence", [0, 2, 3, 2**64 - 1])
-    def test_gap(self, sequence):
+    def test_sequence_gap_is_rejected(self, sequence):
         receive = ReceiveWindow(WINDOW, CONTROL)
         with pytest.raises(ProtocolError) as caught:
             receive.receive(sequence, 1)
@@ -235,7 +235,7 @@ class TestReceiveWindow:
         assert not receive.receive(2, 0)
         assert (receive.received, receive.held_bytes, receive.held_control) == (2, 60, 1)
 
-    def test_overdraft(self):
+    def test_exceeding_the_credit_is_rejected(self):
         receive = ReceiveWindow(WINDOW, CONTROL)
         receive.receive(1, 60)
         receive.check_credit(40)
@@ -245,14 +245,14 @@ class TestReceiveWindow:
             assert caught.value.reason == "credit"
         assert (receive.received, receive.held_bytes) == (1, 60)
 
-    def test_a_lone_oversized_body_is_let_in(self):
+    def test_oversized_body_is_accepted_alone(self):
         receive = ReceiveWindow(WINDOW, CONTROL)
         receive.check_credit(10 * WINDOW)
         assert receive.receive(1, 10 * WINDOW)
         with pytest.raises(ProtocolError):
             receive.receive(2, 1)
 
-    def test_too_many_control_frames(self):
+    def test_excess_control_frames_are_rejected(self):
         receive = ReceiveWindow(WINDOW, CONTROL)
         for sequence in range(1, CONTROL + 1):
             receive.receive(sequence, 0)
@@ -277,7 +277,7 @@ class TestReceiveWindow:
         assert [receive.consume(0), receive.consume(0)] == [False, True]
 
 
-def test_control_queued_before_the_peer_named_a_smaller_allowance_waits() -> None:
+def test_queued_control_frames_respect_a_reduced_allowance() -> None:
     window = SendWindow(1000, 10)
     for _ in range(4):
         window.push(0, 16, (b"x" * 16,))

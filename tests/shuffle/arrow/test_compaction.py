@@ -1,4 +1,4 @@
-"""Slices leave their parents behind: when they are written, and when they are kept."""
+"""Slices are detached from their parents' buffers, both for sending and for keeping."""
 
 import numpy as np
 import pyarrow as pa
@@ -25,7 +25,7 @@ LIST_VIEWS = pa.ListViewArray.from_arrays(PLACES, ONES, WORDS)
 UNION = pa.UnionArray.from_dense(pa.array(np.zeros(ROWS, np.int8)), PLACES, [WORDS])
 OFFSETS = pa.array(range(ROWS + 1), pa.int32())
 
-DRAGGING = {
+NEEDS_TRIMMING = {
     "view": WORDS.cast(pa.string_view()),
     "list view": LIST_VIEWS,
     "large list view": pa.LargeListViewArray.from_arrays(
@@ -47,10 +47,10 @@ def size_of(batch):
     return pa.ipc.get_record_batch_size(batch)
 
 
-@pytest.mark.parametrize("name", DRAGGING)
+@pytest.mark.parametrize("name", NEEDS_TRIMMING)
 @pytest.mark.parametrize("start", [0, 9000])
-def test_what_drags_is_trimmed(name, start):
-    whole = pa.record_batch({"x": DRAGGING[name], "n": pa.nulls(len(DRAGGING[name]))})
+def test_trim_drops_the_parents_data_from_a_slice(name, start):
+    whole = pa.record_batch({"x": NEEDS_TRIMMING[name], "n": pa.nulls(len(NEEDS_TRIMMING[name]))})
     piece = whole.slice(start, 10)
     trimmed = trim(piece)
     trimmed.validate(full=True)
@@ -60,20 +60,20 @@ def test_what_drags_is_trimmed(name, start):
     assert size_of(trimmed) < 3000
 
 
-@pytest.mark.parametrize("name", DRAGGING)
-def test_what_is_whole_is_left_as_it_is(name):
-    whole = pa.record_batch({"x": DRAGGING[name]})
+@pytest.mark.parametrize("name", NEEDS_TRIMMING)
+def test_unsliced_batch_is_returned_unchanged(name):
+    whole = pa.record_batch({"x": NEEDS_TRIMMING[name]})
     assert trim(whole) is whole
     assert unpin(whole) is whole
 
 
-@pytest.mark.parametrize("name", DRAGGING)
-def test_a_window_can_be_cut_loose(name):
-    piece = pa.record_batch({"x": DRAGGING[name]}).slice(300, 10)
-    loose = unpin(piece)
-    loose.validate(full=True)
-    assert loose.equals(piece)
-    assert held_by(loose) < 5000
+@pytest.mark.parametrize("name", NEEDS_TRIMMING)
+def test_unpin_releases_the_parent_of_a_slice(name):
+    piece = pa.record_batch({"x": NEEDS_TRIMMING[name]}).slice(300, 10)
+    unpinned = unpin(piece)
+    unpinned.validate(full=True)
+    assert unpinned.equals(piece)
+    assert held_by(unpinned) < 5000
 
 
 def held_by(batch):
@@ -88,25 +88,25 @@ def held_by(batch):
 
 @settings(suppress_health_check=list(HealthCheck))
 @given(windows(schemas(), rows=3000))
-def test_any_window_can_be_cut_loose(batch):
-    loose = unpin(batch)
-    loose.validate(full=True)
-    assert loose.equals(batch)
-    assert loose.schema.equals(batch.schema, check_metadata=True)
-    own = sum(size_of(trim(loose.select([n]))) for n in range(loose.num_columns))
-    assert held_by(loose) <= PINNED_TIMES_MAX * own + SLACK_BYTES * max(1, loose.num_columns)
+def test_unpin_releases_the_parent_of_any_slice(batch):
+    unpinned = unpin(batch)
+    unpinned.validate(full=True)
+    assert unpinned.equals(batch)
+    assert unpinned.schema.equals(batch.schema, check_metadata=True)
+    own = sum(size_of(trim(unpinned.select([n]))) for n in range(unpinned.num_columns))
+    assert held_by(unpinned) <= PINNED_TIMES_MAX * own + SLACK_BYTES * max(1, unpinned.num_columns)
 
 
-def test_a_dictionary_is_shared():
+def test_unpin_shares_the_dictionary():
     coded = pa.DictionaryArray.from_arrays(pa.array(range(ROWS), pa.int64()), WORDS)
     piece = pa.record_batch({"x": coded}).slice(300, 10)
-    loose = unpin(piece)
-    assert loose.equals(piece)
-    assert held_by(loose) < 1000
-    assert loose["x"].dictionary.buffers()[2].address == WORDS.buffers()[2].address
+    unpinned = unpin(piece)
+    assert unpinned.equals(piece)
+    assert held_by(unpinned) < 1000
+    assert unpinned["x"].dictionary.buffers()[2].address == WORDS.buffers()[2].address
 
 
-def test_types_are_looked_at_only_where_they_may_drag():
+def test_only_types_that_may_need_trimming_are_inspected():
     assert [kind for kind in FLAT if may_need_trimming(kind)] == [
         pa.string_view(),
         pa.binary_view(),
@@ -117,7 +117,7 @@ def test_types_are_looked_at_only_where_they_may_drag():
 
 @given(TYPES | st.sampled_from(EXTENSIONS) | st.sampled_from(FLAT))
 @settings(suppress_health_check=list(HealthCheck))
-def test_no_rows_of_any_type(kind):
+def test_no_rows_builds_an_empty_array_of_any_type(kind):
     empty = no_rows(kind)
     empty.validate(full=True)
     assert empty.type == kind

@@ -31,34 +31,34 @@ def words(count):
 
 
 @pytest.mark.parametrize("compression", CODECS)
-def test_the_full_lengths_are_summed_up(compression):
+def test_decompressed_lengths_are_summed(compression):
     two = pa.RecordBatch.from_arrays([ZEROS.column(0), ZEROS.column(0)], ["x", "y"])
     assert len(body_of(two, compression)) < MIB / 10
     assert inflated_bytes(body_of(two, compression)) == 2 * MIB
 
 
 @pytest.mark.parametrize("compression", CODECS)
-def test_dictionaries_count(compression):
+def test_dictionaries_are_counted(compression):
     assert inflated_bytes(body_of(words(1000), compression)) > 200_000
 
 
-def test_what_is_not_compressed_does_not_inflate():
+def test_uncompressed_body_does_not_inflate():
     assert inflated_bytes(body_of(ZEROS, None)) == 0
     assert inflated_bytes(body_of(words(10), None)) == 0
 
 
-def test_a_buffer_stored_as_it_is_does_not_inflate():
+def test_incompressible_buffer_counts_at_most_its_size():
     noise = np.random.default_rng(1).integers(0, 256, MIB, np.uint8)
     batch = pa.RecordBatch.from_arrays([pa.array(noise)], ["x"])
     assert inflated_bytes(body_of(batch, "lz4")) in (0, MIB)
 
 
-def test_the_body_begins_where_told():
+def test_body_starts_at_the_given_offset():
     assert inflated_bytes(bytes(8) + body_of(ZEROS, "zstd"), 8) == MIB
 
 
 @pytest.mark.parametrize("compression", CODECS)
-def test_a_bomb_is_refused_before_it_goes_off(compression):
+def test_decompression_bomb_is_rejected_before_allocating(compression):
     body = body_of(ZEROS, compression)
     before = pa.total_allocated_bytes()
     with pytest.raises(ProtocolError, match=r"decompresses to 1,048,576, more than .* 1,048,575"):
@@ -68,7 +68,7 @@ def test_a_bomb_is_refused_before_it_goes_off(compression):
 
 
 @pytest.mark.parametrize("compression", CODECS)
-def test_the_sender_refuses_what_the_receiver_would(compression):
+def test_encoder_enforces_the_decompression_limit(compression):
     batch = words(10_000)
     assert len(body_of(batch, compression)) < MIB
     with pytest.raises(BatchTooLargeError, match="smaller dictionaries"):
@@ -88,12 +88,12 @@ def test_a_negative_length_is_refused(forged):
         inflated_bytes(forge(forged))
 
 
-def test_a_forged_length_counts():
+def test_forged_length_is_checked_against_the_limit():
     with pytest.raises(ProtocolError, match="decompresses to"):
         BatchDecoder(MIB, validate_full=True).decode(forge(2**40), starts_stream=True)
 
 
-def test_metadata_of_a_single_batch_is_refused():
+def test_custom_batch_metadata_is_rejected():
     """It could say, as Arrow 0.17 did, that the batch is compressed."""
     sink = pa.BufferOutputStream()
     with pa.ipc.new_stream(sink, ZEROS.schema) as writer:
@@ -106,7 +106,7 @@ BODY = body_of(pa.RecordBatch.from_pydict({"a": [1, 2], "b": ["x", None]}), "lz4
 
 
 @given(cut=st.integers(0, len(BODY)))
-def test_a_cut_body_is_refused_or_ends_between_messages(cut):
+def test_truncated_body_is_rejected_or_ends_between_messages(cut):
     try:
         assert inflated_bytes(BODY[:cut]) <= inflated_bytes(BODY)
     except ProtocolError as error:
@@ -117,7 +117,7 @@ def test_a_cut_body_is_refused_or_ends_between_messages(cut):
     at=st.integers(0, len(BODY) - 8),
     value=st.one_of(st.integers(0, 2**64 - 1), st.sampled_from([2**31 - 1, 2**32 - 1, 2**63])),
 )
-def test_damage_is_refused_or_read(at, value):
+def test_corrupt_body_is_rejected_or_measured(at, value):
     damaged = BODY[:at] + struct.pack("<Q", value) + BODY[at + 8 :]
     try:
         assert inflated_bytes(damaged) >= 0

@@ -1,4 +1,4 @@
-"""Schemas that differ in anything that is written are told apart."""
+"""Schemas that differ in any serialized detail do not match."""
 
 import pyarrow as pa
 import pytest
@@ -24,7 +24,7 @@ def with_note(note):
         (PLAIN.schema, NOTED.schema),
         (of(pa.list_(with_note("1"))), of(pa.list_(with_note("2")))),
         (of(pa.map_(pa.string(), pa.int8())), of(pa.map_(pa.string(), pa.int8(), True))),
-        # These two schema.equals() takes for equal.
+        # schema.equals() considers these pairs equal.
         (of(pa.list_(pa.uuid(), 2)), of(pa.list_(pa.uuid(), 3))),
         (
             of(pa.dictionary(pa.int8(), pa.struct([with_note("1")]))),
@@ -36,7 +36,7 @@ def with_note(note):
         ),
     ],
 )
-def test_schemas_are_told_apart(one, other):
+def test_different_schemas_do_not_match(one, other):
     assert KnownSchema(one).matches(pa.schema(list(one), one.metadata))
     assert not KnownSchema(one).matches(other)
     assert not KnownSchema(other).matches(one)

@@ -23,7 +23,7 @@ def values(groups):
     st.integers(2_000, 40_000),
     st.sampled_from([1, 40]),
 )
-def test_every_row_comes_out_once_in_order_and_the_limit_holds(arrivals, limit, columns):
+def test_every_row_is_emitted_once_in_order_within_the_limit(arrivals, limit, columns):
     holding = Holding(limit)
     expected, taken, start = {}, {}, 0
 
@@ -46,7 +46,7 @@ def test_every_row_comes_out_once_in_order_and_the_limit_holds(arrivals, limit, 
     assert holding.size_bytes == 0
 
 
-def test_small_partitions_stay_when_a_large_one_goes():
+def test_flushing_a_large_partition_keeps_small_ones():
     holding = Holding(100_000)
     holding.add(*batch_of([0] * 20_000 + [1] * 10))
     before = holding.size_bytes
@@ -54,11 +54,11 @@ def test_small_partitions_stay_when_a_large_one_goes():
     assert holding.size_bytes < before / 2
     kept = holding.rest()
     assert list(kept) == [1]
-    # The batch was one for both: what stays must not keep what is written alive.
+    # Both shared one batch: the kept rows must not pin the flushed ones.
     assert kept[1][0].batch.get_total_buffer_size() <= 1024
 
 
-def test_partitions_of_a_few_rows_share_what_columns_cost():
+def test_small_partitions_share_the_per_column_overhead():
     holding = Holding(1 << 20)
     for _ in range(40):
         holding.add(*batch_of([0] * 400 + list(range(1, 100)), columns=20))

@@ -49,7 +49,7 @@ def test_slices_of_every_type_are_restored(schema, rng):
 
 @settings(max_examples=60, suppress_health_check=list(HealthCheck))
 @given(schemas(), SEEDS)
-def test_the_layout_of_any_type_leads_to_the_following_column(schema, rng):
+def test_layout_of_any_type_locates_the_following_column(schema, rng):
     batch = batch_of(schema, 30, rng).append_column("last", pa.array(range(30), pa.int16()))
     stream = Chunks(BatchEncoder(1 << 30).encode(batch).buffers)
     *_, (start, size, width) = batch_buffers(stream, buffer_widths(batch.schema))

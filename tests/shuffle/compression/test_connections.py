@@ -17,7 +17,7 @@ from laminar.testing.certificates import Authority
 from laminar.testing.faults import Faults
 from laminar.testing.simulation import simulate
 from laminar.wire.frames import Flag, Kind
-from tests.shuffle.test_exchange import cluster
+from tests.shuffle.endpoints import cluster
 from tests.simulation.old_release import OldRelease
 from tests.wiring import KIB, MIB, QUICK, Raw, eventually, limited, numbered
 
@@ -194,9 +194,9 @@ def zeros(size):
 @limited
 async def test_small_bodies_cannot_expand_beyond_the_limits(calls, sizes, reason):
     async with ShuffleReceiver.bind("b", config=AUTO) as receiver:
-        raw = await Raw.greeted(receiver.local_addr)
+        raw = await Raw.connect(receiver.local_addr)
         await raw.send(*(compressed(raw, zeros(size)) for size in sizes))
-        await raw.cut_off()
+        await raw.wait_closed()
         await eventually(lambda: receiver.drops == {reason: 1})
     assert not calls["decompress"]
 
@@ -205,7 +205,7 @@ async def test_small_bodies_cannot_expand_beyond_the_limits(calls, sizes, reason
 async def test_a_corrupt_body_closes_only_its_channel():
     body = b"".join(compress(BatchEncoder(MIB).encode(BATCHES[0]).buffers, (), Level.ZSTD).buffers)
     async with ShuffleReceiver.bind("b") as receiver:
-        raw = await Raw.greeted(receiver.local_addr)
+        raw = await Raw.connect(receiver.local_addr)
         await raw.send(compressed(raw, body), compressed(raw, body[:-9]), raw.frame(Kind.END))
         assert await receiver.recv() == ("evil", Data(BATCHES[0]))
         with pytest.raises(ProtocolError, match="a compressed body is invalid: it is truncated"):

@@ -35,7 +35,7 @@ def test_a_sender_that_waits_for_credit_does_not_look_like_a_slow_link():
     assert min(reports(frame(1, 0.00002) * 10)) > 3e9
 
 
-def test_a_process_that_stalls_within_frames_does_not_either():
+def test_process_stall_does_not_look_like_a_slow_link():
     assert min(reports([(0.2, SEGMENT, True), *[(0.00002, SEGMENT, True)] * 5] * 30)) > 3e9
     assert reports([(0.1, 1_000_000, True)] * 50) == []
 

@@ -108,7 +108,7 @@ def test_steady_conditions_cause_no_oscillation(seed):
     assert len(phases(model.run(30, **conditions))) <= 2
 
 
-def test_a_limit_that_bursts_hide_is_retested_rarely():
+def test_limit_hidden_by_bursts_is_rarely_retested():
     model, conditions = Model(), {"link": 12 * MB, "producer": 30 * MB, "bursts": True}
     model.run(200, **conditions)
     levels = model.run(300, **conditions)

@@ -1,4 +1,4 @@
-"""Where frames wait: order, claiming, errors behind what came before, credit when emptied."""
+"""The inbox: ordering, claiming, errors after earlier messages, and credit when drained."""
 
 import anyio
 import pytest
@@ -25,7 +25,7 @@ class Peer:
         self.session = InboundSession(hello, config, lambda channel: inbox)
         self.session.attach(hello, "me", 1)
         self.woken = 0
-        """How often the driver of its connection was told that there is something to say."""
+        """How often the connection's driver was woken to send replies."""
         self.numbers = {channel: number for number, channel in enumerate(channels)}
         self.sent = dict.fromkeys(channels, 0)
         for channel, number in self.numbers.items():
@@ -59,7 +59,7 @@ def marks(envelopes):
 
 
 class TestDrain:
-    def test_everything_in_order(self, inbox):
+    def test_returns_everything_in_order(self, inbox):
         a, b = Peer(inbox, "a"), Peer(inbox, "b")
         a.send("x", 1)
         b.send("x", 2)
@@ -82,7 +82,7 @@ class TestDrain:
         assert messages[1] == Barrier(CheckpointBarrier(7), "x")
         assert len(messages) == 3
 
-    def test_an_error_waits_until_what_came_before_is_taken_and_is_told_once(self, inbox):
+    def test_error_is_raised_once_after_earlier_messages(self, inbox):
         a, b = Peer(inbox, "a"), Peer(inbox, "b")
         a.send("x", 1)
         inbox.put_gone(["x"], "a", PeerLostError("a is gone"))
@@ -93,7 +93,7 @@ class TestDrain:
         assert marks(inbox.drain_available()) == [("b", "x", 2)]
         assert inbox.drain_available() == []
 
-    def test_a_farewell_keeps_its_place(self, inbox):
+    def test_close_message_keeps_its_position(self, inbox):
         a = Peer(inbox)
         a.send("x", 1)
         inbox.put_gone(["x"], "a", Close("done"))
@@ -101,11 +101,11 @@ class TestDrain:
 
 
 class TestRecv:
-    async def test_what_is_here(self, inbox):
+    async def test_returns_a_queued_message(self, inbox):
         Peer(inbox).send("x", 1)
         assert await inbox.recv() == ("a", Watermark(1, "x"))
 
-    async def test_waits(self, inbox):
+    async def test_waits_for_a_message(self, inbox):
         a = Peer(inbox)
         out = []
 
@@ -121,7 +121,7 @@ class TestRecv:
                 a.send("x", number)
         assert marks(out) == [("a", "x", number) for number in range(3)]
 
-    async def test_several_consumers_share(self, inbox):
+    async def test_consumers_share_the_messages(self, inbox):
         a = Peer(inbox)
         out = []
 
@@ -143,7 +143,7 @@ class TestRecv:
         a.send("x", 1)
         assert await inbox.recv() == ("a", Watermark(1, "x"))
 
-    async def test_errors_are_raised_once_behind_what_came_before(self, inbox):
+    async def test_error_is_raised_once_after_earlier_messages(self, inbox):
         a = Peer(inbox)
         a.send("x", 1)
         inbox.put_gone(["x"], "a", PeerRestartedError("a restarted"))
@@ -153,7 +153,7 @@ class TestRecv:
             await inbox.recv()
         assert await inbox.recv() == ("a", Watermark(2, "x"))
 
-    async def test_iteration_ends_when_closed_and_everything_was_taken(self, inbox):
+    async def test_iteration_ends_when_closed_and_drained(self, inbox):
         a = Peer(inbox)
         a.send("x", 1)
         inbox.close("closed")
@@ -161,7 +161,7 @@ class TestRecv:
         with pytest.raises(ClosedError):
             await inbox.recv()
 
-    async def test_closing_wakes_those_who_wait(self, inbox):
+    async def test_closing_wakes_waiters(self, inbox):
         async def consume():
             with pytest.raises(ClosedError):
                 await inbox.recv()
@@ -177,13 +177,13 @@ class TestRecv:
         a.frame("x", Kind.WATERMARK, b"short")
         a.send("x", 2)
         a.send("y", 1)
-        with pytest.raises(ProtocolError, match="channel 'x' of peer a failed") as told:
+        with pytest.raises(ProtocolError, match="channel 'x' of peer a failed") as caught:
             await inbox.recv()
-        assert (told.value.peer, told.value.reason) == ("a", "control")
+        assert (caught.value.peer, caught.value.reason) == ("a", "control")
         assert inbox.drops == {"control": 1}
         assert await inbox.recv() == ("a", Watermark(1, "y"))
 
-    async def test_what_follows_an_undecodable_frame_is_dropped_and_the_peer_told(self, inbox):
+    async def test_undecodable_frame_drops_later_frames_and_sends_stop(self, inbox):
         a = Peer(inbox, controls=4)
         a.frame("x", Kind.WATERMARK, b"short")
         a.send("x", 2)
@@ -192,12 +192,12 @@ class TestRecv:
             a.session.channels["x"].take(Frame(Kind.WATERMARK, 0, 0, 1, b"short"))
         assert [HEADER.unpack_from(reply)[1] for reply in a.session.take()] == [Kind.STOP]
         assert inbox.fetch() is None
-        for number in range(10):  # until it hears of that; more than the window has room for
+        for number in range(10):  # in flight before the Stop arrives; more than the window
             a.send("x", number)
         assert a.session.take() == []
         assert inbox.fetch() is None
 
-    def test_an_undecodable_frame_takes_nothing_before_it_along(self, inbox):
+    def test_undecodable_frame_does_not_drop_earlier_frames(self, inbox):
         a = Peer(inbox)
         a.send("x", 1)
         a.frame("x", Kind.WATERMARK, b"short")
@@ -207,10 +207,10 @@ class TestRecv:
         assert inbox.drain_available() == []
 
 
-class TestInSteps:
-    """Looking at what has arrived, and taking it later."""
+class TestFetchAndOpen:
+    """Fetching an item, and opening it later."""
 
-    async def test_what_is_fetched_is_consumed_when_it_is_opened(self, inbox):
+    async def test_fetched_frame_is_consumed_when_opened(self, inbox):
         a, b = Peer(inbox, "a"), Peer(inbox, "b")
         a.send("x", 1)
         b.send("x", 2)
@@ -225,8 +225,8 @@ class TestInSteps:
         assert window.held_control == 0
         assert a.credits() == {0: 1}
 
-    async def test_credit_does_not_wait_for_what_is_put_aside(self, inbox):
-        """Or its sender would, although the consumer has taken all it was given."""
+    async def test_credit_does_not_wait_for_deferred_frames(self, inbox):
+        """Otherwise its sender would block, although the consumer has caught up."""
         a, b = Peer(inbox, "a"), Peer(inbox, "b")
         a.send("x", 1)
         b.send("x", 2)
@@ -239,7 +239,7 @@ class TestInSteps:
             assert a.credits() == {0: 1}
             inbox.wake()
 
-    async def test_those_who_wait_can_be_woken_for_nothing(self, inbox):
+    async def test_waiters_can_be_woken_without_a_message(self, inbox):
         async with anyio.create_task_group() as tasks:
             tasks.start_soon(inbox.wait)
             tasks.start_soon(inbox.wait)
@@ -247,7 +247,7 @@ class TestInSteps:
             inbox.wake()
         assert inbox.fetch() is None
 
-    def test_what_is_known_before_opening(self, inbox):
+    def test_label_describes_an_item_before_it_is_opened(self, inbox):
         lane = LocalLane("me", inbox, ShuffleConfig(window_bytes=1000, control_frames_max=100))
         lane.offer(Watermark(1, "x"))
         inbox.put_gone(["x"], "a", PeerLostError("a is gone"))
@@ -258,7 +258,7 @@ class TestInSteps:
 
 class TestClaiming:
     @given(st.lists(st.tuples(st.sampled_from("ab"), st.sampled_from("xyz")), max_size=20))
-    def test_splits_what_waits_without_changing_its_order(self, sends):
+    def test_splits_the_queue_and_preserves_order(self, sends):
         inbox, other = Inbox(), Inbox()
         peers = {name: Peer(inbox, name, "xyz") for name in "ab"}
         for number, (peer, channel) in enumerate(sends):
@@ -283,8 +283,8 @@ class TestClaiming:
             inbox.drain_available()
 
     @pytest.mark.parametrize("channels", [["y"], ["x", "y"]])
-    def test_takes_along_the_loss_of_a_peer(self, inbox, channels):
-        """Who claims a channel after its peer was lost must not wait for ever."""
+    def test_peer_loss_moves_with_the_channel(self, inbox, channels):
+        """A consumer that claims a channel after its peer was lost must not hang."""
         other = Inbox()
         inbox.put_gone(channels, "a", PeerLostError("gone"))
         inbox.put_gone(channels, "b", Close("done"))
@@ -298,8 +298,8 @@ class TestClaiming:
             with pytest.raises(PeerLostError):
                 inbox.drain_available()
 
-    def test_leaves_no_credit_behind(self, inbox):
-        """What was taken before the claim is owed although the queue was emptied by it."""
+    def test_pending_credit_is_not_lost(self, inbox):
+        """Credit for earlier frames is still due when the claim empties the queue."""
         a = Peer(inbox)
         a.send("x", 1)
         a.send("y", 2)
@@ -309,7 +309,7 @@ class TestClaiming:
 
 
 class TestCredit:
-    def test_is_owed_when_the_consumer_has_caught_up(self, inbox):
+    def test_is_due_when_the_consumer_has_caught_up(self, inbox):
         a, b = Peer(inbox, "a"), Peer(inbox, "b")
         a.send("x", 1)
         a.send("y", 2)
@@ -321,7 +321,7 @@ class TestCredit:
         assert a.woken
         assert b.woken
 
-    async def test_and_not_before(self, inbox):
+    async def test_is_not_due_while_frames_are_queued(self, inbox):
         a = Peer(inbox)
         a.send("x", 1)
         a.send("x", 2)
@@ -330,7 +330,7 @@ class TestCredit:
         await inbox.recv()
         assert (a.credits(), a.woken) == ({0: 2}, 1)
 
-    async def test_or_when_a_quarter_of_the_window_is_due(self, inbox):
+    async def test_is_due_at_a_quarter_of_the_window(self, inbox):
         a = Peer(inbox, controls=8)
         for number in range(4):
             a.send("x", number)
@@ -340,8 +340,8 @@ class TestCredit:
         assert a.woken == 1
         assert a.credits() == {0: 2}
 
-    async def test_is_owed_after_any_last_message(self, inbox):
-        """One of this process, a farewell or an error as the last one makes no difference."""
+    async def test_is_due_after_any_kind_of_last_message(self, inbox):
+        """The last item may be a local message, a Close or an error."""
         a = Peer(inbox)
         lane = LocalLane("me", inbox, ShuffleConfig(window_bytes=1000, control_frames_max=100))
         a.send("x", 1)

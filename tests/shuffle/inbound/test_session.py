@@ -1,4 +1,4 @@
-"""The receiving half: order, credit, and what a peer may not do."""
+"""The inbound session: ordering, credit, and protocol violations."""
 
 from collections import deque
 
@@ -17,7 +17,7 @@ from laminar.wire.messages import Barrier, Close, Data, End, Hello, Watermark
 BATCH = pa.RecordBatch.from_pydict({"x": [1, 2, 3]})
 
 
-class Box:
+class FakeMailbox:
     def __init__(self):
         self.frames = deque()
 
@@ -43,7 +43,7 @@ class Receiver:
         self.connect()
 
     def box(self, name):
-        return self.boxes.setdefault(name, Box())
+        return self.boxes.setdefault(name, FakeMailbox())
 
     def connect(self):
         self.round += 1
@@ -54,12 +54,12 @@ class Receiver:
         return self.session.on_frames(frames)
 
     def credits(self):
-        told = {}
+        granted = {}
         for reply in self.session.take():
             length, kind, _, channel, sequence = HEADER.unpack_from(reply)
             assert (kind, length) == (Kind.CREDIT, 0)
-            told[channel] = sequence
-        return told
+            granted[channel] = sequence
+        return granted
 
 
 def open_(number=0, name="x"):
@@ -81,7 +81,7 @@ def refused(receiver, *frames):
 
 
 class TestMessages:
-    def test_all_kinds(self):
+    def test_every_kind_is_decoded(self):
         receiver = Receiver(window_bytes=10_000)
         _, buffers, _ = BatchEncoder(1 << 20).encode(BATCH)
         body = b"".join(bytes(buffer) for buffer in buffers)
@@ -109,7 +109,7 @@ class TestMessages:
         assert (statistics.window_used_bytes, statistics.window_used_frames) == (0, 0)
         assert statistics.credit_bytes == receiver.session.config.window_bytes
 
-    def test_a_barrier_that_follows_something_else_than_it_says(self):
+    def test_barrier_with_a_wrong_predecessor_is_a_gap(self):
         receiver = Receiver()
         body = control.encode_barrier(CheckpointBarrier(1), 5)
         receiver(open_(), Frame(Kind.BARRIER, 0, 0, 1, body))
@@ -127,26 +127,26 @@ class TestMessages:
             Frame(Kind.DATA, 0, 0, 1, b"x" * 50),
         ],
     )
-    def test_what_cannot_be_decoded_is_a_protocol_error(self, frame):
+    def test_undecodable_frame_is_a_protocol_error(self, frame):
         receiver = Receiver()
         receiver(open_(), frame)
         with pytest.raises(ProtocolError):
             receiver.boxes["x"].take()
 
-    def test_close(self):
+    def test_close_is_returned_after_earlier_frames(self):
         receiver = Receiver()
-        goodbye = Frame(Kind.CLOSE, 0, 0, 0, control.encode_close(Close("done")))
-        assert receiver(open_(), watermark(1), goodbye) == Close("done")
+        close = Frame(Kind.CLOSE, 0, 0, 0, control.encode_close(Close("done")))
+        assert receiver(open_(), watermark(1), close) == Close("done")
         assert len(receiver.boxes["x"].frames) == 1
 
-    def test_a_ping_is_answered_behind_what_came_before(self):
+    def test_ping_is_answered_after_earlier_frames(self):
         receiver = Receiver()
         receiver(open_(), watermark(1), Frame(Kind.PING, 0, 0, 77, b""))
         assert receiver.session.has_work
         (pong,) = receiver.session.take()
         assert HEADER.unpack_from(pong) == (0, Kind.PONG, 0, 0, 77)
 
-    def test_a_keepalive_behind_a_flush_does_not_swallow_its_answer(self):
+    def test_keepalive_after_a_flush_does_not_replace_its_pong(self):
         receiver = Receiver()
         receiver(Frame(Kind.PING, 0, 0, 2, b""), Frame(Kind.PING, 0, 0, 1, b""))
         (pong,) = receiver.session.take()
@@ -156,18 +156,18 @@ class TestMessages:
 
 class TestOrder:
     @pytest.mark.parametrize("kind", [Kind.HELLO, Kind.WELCOME, Kind.CREDIT])
-    def test_what_a_sender_does_not_send(self, kind):
+    def test_unexpected_frame_kind_is_rejected(self, kind):
         assert refused(Receiver(), Frame(kind, 0, 0, 0, b"")) == "order"
 
     @pytest.mark.parametrize("frame", [watermark(1), data(1)])
-    def test_a_channel_that_was_not_opened(self, frame):
+    def test_frame_on_an_unopened_channel_is_rejected(self, frame):
         assert refused(Receiver(), frame) == "channel"
 
     @pytest.mark.parametrize("again", [open_(0, "y"), open_(1, "x"), open_(0, "x")])
-    def test_opened_twice(self, again):
+    def test_duplicate_open_is_rejected(self, again):
         assert refused(Receiver(), open_(0, "x"), again) == "channel"
 
-    def test_too_many_channels(self):
+    def test_channel_limit_is_enforced(self):
         receiver = Receiver(channels_max=2)
         receiver(open_(0, "x"), open_(1, "y"))
         assert refused(receiver, open_(2, "z")) == "channel"
@@ -175,7 +175,7 @@ class TestOrder:
         receiver(open_(0, "x"), open_(1, "y"))
         assert refused(receiver, open_(2, "z")) == "channel"
 
-    def test_a_gap(self):
+    def test_sequence_gap_is_rejected(self):
         receiver = Receiver()
         assert refused(receiver, open_(), watermark(1), watermark(3)) == "gap"
         assert len(receiver.boxes["x"].frames) == 1
@@ -184,18 +184,18 @@ class TestOrder:
     def test_nothing_follows_an_end(self, late):
         assert refused(Receiver(), open_(), Frame(Kind.END, 0, 0, 1, b""), late) == "order"
 
-    def test_data_without_body(self):
+    def test_data_without_a_body_is_rejected(self):
         """It would cost nothing, and there could be any number of them."""
         assert refused(Receiver(), open_(), data(1, size=0)) == "arrow"
 
-    def test_an_overdraft(self):
+    def test_exceeding_the_credit_is_rejected(self):
         receiver = Receiver()
         assert refused(receiver, open_(), data(1, size=900), data(2, size=101)) == "credit"
 
     def test_channels_do_not_share_credit(self):
         Receiver()(open_(0, "x"), open_(1, "y"), data(1, 0, 1000), data(1, 1, 1000))
 
-    def test_admission(self):
+    def test_admit_checks_the_channel_and_its_credit(self):
         receiver = Receiver()
         session = receiver.session
         with pytest.raises(ProtocolError) as caught:
@@ -211,14 +211,14 @@ class TestOrder:
 
 
 class TestResume:
-    def test_the_welcome_says_how_far_each_channel_is(self):
+    def test_welcome_reports_the_progress_of_each_channel(self):
         receiver = Receiver()
         receiver(open_(0, "x"), open_(1, "y"), watermark(1), watermark(2))
         receiver.boxes["x"].take()
         welcome = receiver.connect()
         assert welcome.channels == {"x": (2, 1), "y": (0, 0)}
 
-    def test_what_comes_again_is_dropped_and_counted(self):
+    def test_duplicates_are_dropped_and_counted(self):
         receiver = Receiver()
         receiver(open_(), watermark(1), data(2))
         receiver.connect()
@@ -226,7 +226,7 @@ class TestResume:
         assert len(receiver.boxes["x"].frames) == 3
         assert receiver.session.duplicates == 2
 
-    def test_numbers_are_given_anew(self):
+    def test_channel_numbers_are_reassigned(self):
         receiver = Receiver()
         receiver(open_(0, "x"), open_(1, "y"))
         receiver.connect()
@@ -235,14 +235,14 @@ class TestResume:
         receiver(open_(0, "y"), open_(1, "x"), watermark(1, 0))
         assert len(receiver.boxes["y"].frames) == 1
 
-    def test_replies_to_the_old_connection_are_not_for_the_new(self):
+    def test_replies_for_the_old_connection_are_discarded(self):
         receiver = Receiver()
         receiver(open_(), data(1, size=1000), Frame(Kind.PING, 0, 0, 7, b""))
         receiver.boxes["x"].frames.clear()
         receiver.connect()
         assert receiver.session.take() == []
 
-    def test_credit_owed_before_the_channel_is_open_again_is_not_lost(self):
+    def test_credit_due_before_the_channel_reopens_is_not_lost(self):
         """The sender would wait for it for ever."""
         receiver = Receiver()
         receiver(open_(), Frame(Kind.WATERMARK, 0, 0, 1, bytes(8)))
@@ -254,7 +254,7 @@ class TestResume:
         receiver(open_(4))
         assert receiver.credits() == {4: 1}
 
-    def test_nothing_to_send_is_not_work(self):
+    def test_credit_for_an_unopened_channel_is_not_pending_work(self):
         """The driver asks before it sleeps, and must not spin until the channel is open."""
         receiver = Receiver()
         receiver(open_(), watermark(1))
@@ -265,7 +265,7 @@ class TestResume:
         assert not receiver.session.has_work
 
 
-def test_a_frame_behind_the_end_is_refused_and_not_counted():
+def test_frame_after_the_end_is_rejected_and_not_counted():
     receiver = Receiver()
     receiver(open_(), Frame(Kind.END, 0, 0, 1, b""))
     with pytest.raises(ProtocolError, match="follows the end"):
@@ -296,7 +296,7 @@ class TestCredit:
             due.append(receiver.credits())
         assert due == [{}, {0: 2}, {}, {0: 4}, {}]
 
-    def test_is_cumulative_and_told_once(self):
+    def test_is_cumulative_and_sent_once(self):
         receiver = Receiver(control_frames_max=8)
         receiver(open_(), *(watermark(n) for n in range(1, 9)))
         for _ in range(8):
@@ -306,7 +306,7 @@ class TestCredit:
         assert not receiver.session.has_work
         assert receiver.credits() == {}
 
-    def test_a_message_that_cannot_be_decoded_is_consumed_all_the_same(self):
+    def test_undecodable_message_is_still_consumed(self):
         receiver = Receiver()
         receiver(open_(), data(1, size=1000))
         with pytest.raises(ProtocolError):
@@ -319,7 +319,7 @@ def reset(name):
 
 
 def stops(receiver):
-    """By number: why the peer is to send nothing more."""
+    """The reason of each Stop, by channel number."""
     replies = receiver.session.take()
     headers = [HEADER.unpack_from(reply) for reply in replies]
     assert {kind for _, kind, _, _, _ in headers} <= {Kind.STOP}
@@ -330,18 +330,18 @@ def stops(receiver):
 
 
 class TestReset:
-    def test_a_channel_that_is_over_makes_room(self):
+    def test_finished_channel_frees_its_slot(self):
         receiver = Receiver(channels_max=1)
-        for life in range(20):
-            receiver(open_(0, f"x{life}"), watermark(1), Frame(Kind.END, 0, 0, 2, b""))
-            box = receiver.boxes[f"x{life}"]
+        for index in range(20):
+            receiver(open_(0, f"x{index}"), watermark(1), Frame(Kind.END, 0, 0, 2, b""))
+            box = receiver.boxes[f"x{index}"]
             box.take(), box.take()
-            receiver(reset(f"x{life}"))
+            receiver(reset(f"x{index}"))
         assert receiver.session.channels == {}
         assert receiver.connect().channels == {}
 
     @pytest.mark.parametrize("state", ["not ended", "not consumed"])
-    def test_what_is_here_of_one_that_is_not_over_is_dropped(self, state):
+    def test_queued_frames_of_an_unfinished_channel_are_dropped(self, state):
         receiver = Receiver()
         receiver(open_(), watermark(1))
         if state == "not consumed":
@@ -349,11 +349,11 @@ class TestReset:
         receiver(reset("x"))
         assert not receiver.boxes["x"].frames
         assert stops(receiver) == {0: ""}
-        receiver(reset("x"), open_(), watermark(1))  # twice does no harm, nor the name again
+        receiver(reset("x"), open_(), watermark(1))  # a repeated Reset and a reused name are fine
         assert stops(receiver) == {}
         assert receiver.boxes["x"].take() == Watermark(5, "x")
 
-    def test_one_that_was_opened_on_an_earlier_connection(self):
+    def test_applies_to_a_channel_opened_on_an_earlier_connection(self):
         receiver = Receiver()
         receiver(open_(), Frame(Kind.END, 0, 0, 1, b""))
         receiver.boxes["x"].take()
@@ -363,14 +363,14 @@ class TestReset:
 
 
 class TestStop:
-    """The user wants nothing more of a channel."""
+    """The consumer closes a channel."""
 
-    def test_is_told_once_on_each_connection_until_the_peer_has_heard(self):
+    def test_is_sent_once_per_connection_until_the_peer_resets(self):
         receiver = Receiver()
         receiver(open_(3), data(1, 3, size=900), open_(1, "y"))
         receiver.session.channels["x"].close("it is late")
         assert stops(receiver) == {3: "it is late"}
-        receiver(*(data(sequence, 3, size=900) for sequence in range(2, 9)))  # were on their way
+        receiver(*(data(sequence, 3, size=900) for sequence in range(2, 9)))  # already in flight
         assert stops(receiver) == {}
         assert receiver.connect().channels["x"] == (8, 8)
         receiver(open_(2, "x"))
@@ -379,7 +379,7 @@ class TestStop:
         assert stops(receiver) == {}
         assert list(receiver.session.channels) == ["y"]
 
-    def test_one_that_was_consumed_to_its_end_needs_none(self):
+    def test_is_not_sent_for_a_fully_consumed_channel(self):
         receiver = Receiver()
         receiver(open_(), Frame(Kind.END, 0, 0, 1, b""))
         receiver.boxes["x"].take()

@@ -1,4 +1,4 @@
-"""Who may come in, and which session a Hello belongs to."""
+"""Peer admission, and which session a Hello belongs to."""
 
 import pytest
 
@@ -11,7 +11,7 @@ from laminar.wire.frames import HEADER_BYTES, Kind, encode_frame
 from laminar.wire.messages import Hello
 
 
-class Box(Mailbox):
+class FakeMailbox(Mailbox):
     def put(self, channel, frame):
         pass
 
@@ -21,7 +21,7 @@ def hello(node="a", incarnation=5, **more):
 
 
 def peers(**settings):
-    return Peers(ShuffleConfig(**settings), lambda name: Box())
+    return Peers(ShuffleConfig(**settings), lambda name: FakeMailbox())
 
 
 def refused(peers, greeting):
@@ -45,7 +45,7 @@ def test_a_returning_peer_gets_its_session_back():
     assert known.greet(hello(round=2)) == (session, None)
 
 
-def test_peers_are_apart():
+def test_peers_have_separate_sessions():
     known = peers()
     a, _ = known.greet(hello("a"))
     b, ended = known.greet(hello("b", incarnation=1))
@@ -53,13 +53,13 @@ def test_peers_are_apart():
     assert ended is None
 
 
-def test_an_older_life_is_refused():
+def test_older_incarnation_is_rejected():
     known = peers()
     known.greet(hello(incarnation=5))
     assert refused(known, hello(incarnation=4, round=99)) == "incarnation"
 
 
-def test_a_newer_session_of_one_life_ends_the_older():
+def test_newer_session_of_an_incarnation_ends_the_older():
     known = peers()
     old, _ = known.greet(hello())
     new, ended = known.greet(hello(round=4, session=4))
@@ -68,7 +68,7 @@ def test_a_newer_session_of_one_life_ends_the_older():
     assert refused(known, hello(round=3, session=1)) == "round"
 
 
-def test_a_newer_life_ends_the_older():
+def test_newer_incarnation_ends_the_older():
     known = peers()
     old, _ = known.greet(hello(incarnation=5))
     new, ended = known.greet(hello(incarnation=6))
@@ -90,7 +90,7 @@ def test_peers_max_counts_peers_not_connections():
 
 
 def test_only_the_current_session_is_forgotten():
-    """A late cleanup must not remove what has replaced its subject."""
+    """A late cleanup must not remove the replacement session."""
     known = peers()
     old, _ = known.greet(hello(incarnation=5))
     new, _ = known.greet(hello(incarnation=6))
@@ -106,7 +106,7 @@ class TestRounds:
         frame = session.attach(hello(round=number), "me", 9)
         return control.decode_welcome(frame[HEADER_BYTES:])
 
-    def test_each_connection_is_newer(self):
+    def test_later_round_is_accepted(self):
         session, _ = peers().greet(hello())
         self.welcome_of(session, 1)
         self.welcome_of(session, 4)
@@ -122,15 +122,15 @@ class TestRounds:
         assert caught.value.reason == "round"
         assert session.round == 3
 
-    def test_the_welcome_says_who_and_how_much(self):
+    def test_welcome_carries_identity_and_limits(self):
         config = ShuffleConfig(window_bytes=12345, control_frames_max=67)
-        session, _ = Peers(config, lambda name: Box()).greet(hello())
+        session, _ = Peers(config, lambda name: FakeMailbox()).greet(hello())
         welcome = self.welcome_of(session, 1)
         assert (welcome.node, welcome.incarnation) == ("me", 9)
         assert (welcome.window_bytes, welcome.control_frames) == (12345, 67)
         assert welcome.channels == {}
 
-    def test_is_one_frame(self):
+    def test_welcome_is_one_frame(self):
         session, _ = peers().greet(hello())
         frame = session.attach(hello(), "me", 9)
         assert frame == encode_frame(Kind.WELCOME, frame[HEADER_BYTES:])

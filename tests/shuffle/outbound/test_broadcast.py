@@ -27,7 +27,7 @@ CONFIG = ShuffleConfig(target_frame_bytes=4 * KIB, coalesce_bytes=KIB)
 
 @pytest.fixture
 def encodings(monkeypatch):
-    """How many batches are encoded, by whomever."""
+    """Every batch that any encoder encodes."""
     encoded = []
     encode = codec.BatchEncoder.encode
 
@@ -102,8 +102,8 @@ def batch_of(kind, words):
         max_size=12,
     )
 )
-def test_any_mixture_with_batches_of_its_own_reaches_each_peer_as_it_was(steps):
-    """Whoever misses a piece gets a body that stands for itself, and is in step again."""
+def test_shared_and_unshared_batches_reach_each_peer_unchanged(steps):
+    """A peer that misses a piece gets a self-contained body, and is in sync again."""
     stream, peers = SharedStream("x", CONFIG), [Peer() for _ in range(3)]
     expected = [[] for _ in peers]
     for kind, words, ways in steps:
@@ -130,7 +130,7 @@ def test_any_mixture_with_batches_of_its_own_reaches_each_peer_as_it_was(steps):
         ]
 
 
-def test_who_missed_a_piece_costs_one_encoding_for_all_like_them(encodings):
+def test_peers_that_missed_a_piece_share_one_extra_encoding(encodings):
     stream, peers = SharedStream("x", CONFIG), [Peer() for _ in range(4)]
     first, second, third = (stream.encode(numbered(10 * n, 10)) for n in range(3))
     assert all(peer.offer(first) for peer in peers[:2])
@@ -140,7 +140,7 @@ def test_who_missed_a_piece_costs_one_encoding_for_all_like_them(encodings):
     assert len(encodings) == 3 + 1
 
 
-def test_without_room_nothing_is_queued():
+def test_nothing_is_queued_without_credit():
     config = replace(CONFIG, window_bytes=8 * KIB)
     stream, peer = SharedStream("x", config), Peer(config)
     assert peer.offer(stream.encode(numbered(0, 900)))  # two pieces
@@ -154,7 +154,7 @@ def test_without_room_nothing_is_queued():
     assert [row for batch in peer.batches() for row in rows_of(batch)] == list(range(1100, 2000))
 
 
-def test_one_that_is_too_large_leaves_everybody_as_they_were():
+def test_oversized_batch_leaves_the_stream_usable():
     config = replace(CONFIG, max_frame_bytes=8 * KIB)
     stream, peer = SharedStream("x", config), Peer(config)
     large = pa.RecordBatch.from_arrays([pa.array(["x" * 9000]).dictionary_encode()], ["x"])
@@ -167,7 +167,7 @@ def test_one_that_is_too_large_leaves_everybody_as_they_were():
 
 
 @limited
-async def test_a_slow_peer_holds_its_own_window_only_and_misses_nothing(encodings):
+async def test_slow_peer_fills_only_its_own_window_and_misses_nothing(encodings):
     config = replace(QUICK, window_bytes=64 * KIB, target_frame_bytes=8 * KIB, coalesce_bytes=KIB)
     names = ("a", "b", "c", "d")
     async with AsyncExitStack() as stack:
@@ -220,7 +220,7 @@ async def test_a_slow_peer_holds_its_own_window_only_and_misses_nothing(encoding
 
 
 @given(st.integers(-500, 1000), st.integers(0, 300), st.booleans())
-def test_what_is_not_taken_leaves_nothing_behind(slack, before, in_step):
+def test_rejected_offer_queues_nothing(slack, before, in_step):
     """A batch of several pieces is queued whole or not at all, however full the window is."""
     stream = SharedStream("x", CONFIG)
     first, message = stream.encode(numbered(0, 10)), stream.encode(numbered(0, 1500))

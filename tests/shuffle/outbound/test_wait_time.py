@@ -5,7 +5,7 @@ from hypothesis import strategies as st
 from laminar.shuffle.outbound.wait_time import Blocked
 
 
-def test_nobody_has_waited_yet():
+def test_starts_at_zero():
     assert Blocked().seconds(1000.0) == 0
 
 
@@ -18,7 +18,7 @@ def test_a_wait_counts_while_it_lasts():
     assert blocked.seconds(99.0) == 4
 
 
-def test_those_who_wait_together_are_each_counted():
+def test_concurrent_waits_are_each_counted():
     blocked = Blocked()
     blocked.begin(0.0)
     blocked.begin(1.0)
@@ -29,7 +29,7 @@ def test_those_who_wait_together_are_each_counted():
 
 
 @given(st.lists(st.tuples(st.integers(0, 50), st.integers(0, 50)), max_size=20))
-def test_the_sum_of_all_waits(waits):
+def test_total_is_the_sum_of_all_waits(waits):
     blocked = Blocked()
     moments = [(start, +1) for start, _ in waits] + [(start + long, -1) for start, long in waits]
     for now, change in sorted(moments, key=lambda moment: (moment[0], -moment[1])):
