@@ -13,8 +13,8 @@ from dataclasses import replace
 from pathlib import Path
 
 from benchmarks import document, namespace
-from benchmarks.contest import hold, say
-from benchmarks.process import PeerMissing, descendants, end_all
+from benchmarks.contest import log, run_contest
+from benchmarks.process import PeerMissing, descendants, terminate_all
 from benchmarks.report import to_text
 from benchmarks.settings import Settings
 from tests import no_metadata
@@ -40,54 +40,58 @@ def arguments() -> argparse.Namespace:
     add("--cache", type=Path, default=Path("build/bench-data"), help="generated inputs")
     add("--scratch", type=Path, default=Path("build/bench-scratch"), help="outputs and logs")
     add("--isolated", help=argparse.SUPPRESS)  # the one section that a subprocess runs
-    chosen = parser.parse_args()
-    if chosen.repeats is not None and chosen.repeats < 1:
+    options = parser.parse_args()
+    if options.repeats is not None and options.repeats < 1:
         parser.error("--repeats must be at least 1")
-    return chosen
+    return options
 
 
-def run(name: str, chosen: argparse.Namespace) -> bool:
+def run(name: str, options: argparse.Namespace) -> bool:
     """Run the contests of one module; returns whether no contestant failed."""
-    repeats = chosen.repeats or (1 if chosen.quick else 3)
-    settings = Settings(chosen.cache.absolute(), chosen.scratch.absolute(), repeats, chosen.quick)
+    repeats = options.repeats or (1 if options.quick else 3)
+    settings = Settings(
+        options.cache.absolute(), options.scratch.absolute(), repeats, options.quick
+    )
     module = importlib.import_module(f"benchmarks.{name}")
-    if name in ISOLATED and not (chosen.isolated or namespace.is_isolated()):
+    if name in ISOLATED and not (options.isolated or namespace.is_isolated()):
         if hasattr(module, "download"):
             module.download(settings)
         command = [sys.executable, "-m", "benchmarks", *sys.argv[1:], f"--isolated={name}"]
         return subprocess.Popen([sys.executable, "-m", namespace.__name__, *command]).wait() == 0
     passed = True
     for contest in module.contests(settings):
-        if any(text in contest.title for text in chosen.match or [""]):
+        if any(text in contest.title for text in options.match or [""]):
             started = time.monotonic()
-            outcome = hold(replace(contest, warm_ups=0) if chosen.quick else contest, repeats)
+            outcome = run_contest(
+                replace(contest, warm_ups=0) if options.quick else contest, repeats
+            )
             print(to_text(outcome), flush=True)
-            say(f"   took {time.monotonic() - started:.0f} s")
-            if not chosen.quick:
-                document.save(chosen.results, name, outcome)
+            log(f"   took {time.monotonic() - started:.0f} s")
+            if not options.quick:
+                document.save(options.results, name, outcome)
             passed &= not outcome.failed
     return passed
 
 
 def main() -> int:
     """Returns 1 if a contestant failed; missing peers and missed targets are not failures."""
-    chosen = arguments()
+    options = arguments()
     os.environ.update(no_metadata.ENVIRONMENT)
     signal.signal(signal.SIGTERM, signal.default_int_handler)  # unwind, which stops the children
-    names = [chosen.isolated] if chosen.isolated else chosen.only or document.SECTIONS
+    names = [options.isolated] if options.isolated else options.only or document.SECTIONS
     try:
-        passed = [] if chosen.docs_only else [run(name, chosen) for name in names]
+        passed = [] if options.docs_only else [run(name, options) for name in names]
     except PeerMissing as missing:
-        say(f"no input: {missing}")
+        log(f"no input: {missing}")
         return 1
     except KeyboardInterrupt:
-        say("interrupted")
+        log("interrupted")
         return 130
     finally:
         # An interrupt may come between the start of a child and the line that registers it.
-        end_all(descendants(os.getpid())[1:])
-    if chosen.docs_only or (chosen.write_docs and not chosen.isolated):
-        for path, page in document.build(chosen.results).items():
+        terminate_all(descendants(os.getpid())[1:])
+    if options.docs_only or (options.write_docs and not options.isolated):
+        for path, page in document.build(options.results).items():
             (DOCS / path).write_text(page)
     return 0 if all(passed) else 1
 

@@ -1,8 +1,8 @@
-"""From ``fan_out_barrier`` to aligned: eight peers send barriers to eight operators.
+"""Barrier latency, from ``fan_out_barrier`` to alignment: eight peers and eight operators.
 
-The eight peers share one process and the eight operators another: sixteen processes would
-measure how two cores are shared out. There is no peer to compare with: what other shuffles of
-Python have in place of barriers is the end of the stage.
+The peers share one process and the operators another: sixteen processes would measure contention
+for two cores. There is no other system to compare with: Python's other shuffles have no barriers,
+only the end of a stage.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ CHECKPOINTS = {False: 500, True: 100}
 CHECKPOINTS_QUICK = 10
 WARM_CHECKPOINTS = 5
 STEP_TIMEOUT_SECONDS = 60.0
-TOLD = {False: "idle", True: "every data window full"}
+LABELS = {False: "idle", True: "every data window full"}
 
 
 def contests(settings: Settings) -> Iterator[Contest]:
@@ -36,8 +36,8 @@ def contests(settings: Settings) -> Iterator[Contest]:
         higher_is_better=False,
         groups=[
             [
-                Contestant.afresh(
-                    f"Laminar, {told}",
+                Contestant.from_trial(
+                    f"Laminar, {label}",
                     partial(
                         _trial,
                         settings.logs,
@@ -47,7 +47,7 @@ def contests(settings: Settings) -> Iterator[Contest]:
                     ours=True,
                 )
             ]
-            for full, told in TOLD.items()
+            for full, label in LABELS.items()
         ],
         remark=(
             f"{NODES} peers in one process each call `fan_out_barrier` to {NODES} operators in "
@@ -71,20 +71,20 @@ def _trial(logs: Path, checkpoints: int, *, full: bool) -> Sample:
         addresses = operators.expect(STEP_TIMEOUT_SECONDS)
         peers = Child("laminar:barrier_peers", logs, addresses=addresses, full=full, **shared)
         stack.callback(peers.stop)
-        taken = [
+        durations = [
             _checkpoint(operators, peers, number)
             for number in range(WARM_CHECKPOINTS + checkpoints)
         ]
-    milliseconds = [1000 * seconds for seconds in taken[WARM_CHECKPOINTS:]]
+    milliseconds = [1000 * seconds for seconds in durations[WARM_CHECKPOINTS:]]
     return Sample(statistics.median(milliseconds), {"ms, p99": percentile(milliseconds, 99)})
 
 
 def _checkpoint(operators: Child, peers: Child, number: int) -> float:
     """Seconds from the first fan-out to the last aligned barrier."""
-    peers.say(checkpoint=number)
+    peers.send(checkpoint=number)
     peers.expect(STEP_TIMEOUT_SECONDS)
-    operators.say(go=True)
-    peers.say(go=True)
+    operators.send(go=True)
+    peers.send(go=True)
     started: float = peers.expect(STEP_TIMEOUT_SECONDS)["started"]
     aligned: float = operators.expect(STEP_TIMEOUT_SECONDS)["aligned"]
     return aligned - started

@@ -34,7 +34,7 @@ def contests(settings: Settings) -> Iterator[Contest]:
 
     def laminar(name: str, key: str) -> Contestant:
         trial = partial(_our_trial, source, key, name, settings)
-        return Contestant.afresh(f"--hash {name}", trial, ours=name != "laminar")
+        return Contestant.from_trial(f"--hash {name}", trial, ours=name != "laminar")
 
     yield Contest(
         title=f"Bucketed table: lineitem SF {scale:g} by {KEY} into {BUCKETS}",
@@ -83,7 +83,7 @@ def _spark(source: Path, settings: Settings) -> Iterator[Trial]:
 
     def trial() -> Sample:
         output = _fresh(settings)
-        child.say(output=str(output))
+        child.send(output=str(output))
         seconds = child.expect(TIMEOUT_SECONDS)["seconds"]
         _check(source, output, KEY, "spark")
         return Sample(seconds)

@@ -1,4 +1,4 @@
-"""Control messages: there and back, between two processes and with one stopped peer of eight."""
+"""Round trips of control messages: between two processes, and with one of eight peers paused."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ OTHERS = {
 
 
 def contests(settings: Settings) -> Iterator[Contest]:
-    """One between two processes, one with a peer that is stopped."""
+    """One contest between two processes, and one with a paused peer."""
     one = partial(_contestant, settings, peers=1, stop=False)
     yield _contest(
         "Control messages between two processes",
@@ -62,16 +62,16 @@ def _contestant(
 ) -> Contestant:
     divisor = 10 if settings.quick else 1
     start = partial(
-        _ready, settings.logs, module, peers, stop, TRIPS // divisor, MESSAGES // divisor
+        _start_peers, settings.logs, module, peers, stop, TRIPS // divisor, MESSAGES // divisor
     )
     return Contestant(name, start, ours)
 
 
 @contextmanager
-def _ready(
+def _start_peers(
     logs: Path, module: str, peers: int, stop: bool, trips: int, count: int
 ) -> Iterator[Trial]:
-    """Everybody connected, and the last peer stopped if one is to be."""
+    """Connect all peers; with ``stop``, pause the last one."""
     names = [f"peer-{number}" for number in range(peers)]
     with ExitStack() as stack:
 
@@ -88,7 +88,7 @@ def _ready(
         hub.expect(STEP_TIMEOUT_SECONDS)
         if stop:
             stack.enter_context(stopped(echoes[names[-1]]))
-            hub.say(stopped=names[-1])
+            hub.send(stopped=names[-1])
             kernel = hub.expect(STEP_TIMEOUT_SECONDS)["in_kernel"]
             if kernel < KERNEL_BYTES_MIN:
                 raise ChildError(f"the kernel holds only {kernel:,} bytes: it is not full")
@@ -96,6 +96,6 @@ def _ready(
 
 
 def _trial(hub: Child) -> Sample:
-    hub.say(go=True)
-    told = hub.expect(STEP_TIMEOUT_SECONDS)
-    return Sample(told["p50"] * 1e6, {P99: told["p99"] * 1e6, RATE: told["rate"] / 1000})
+    hub.send(go=True)
+    report = hub.expect(STEP_TIMEOUT_SECONDS)
+    return Sample(report["p50"] * 1e6, {P99: report["p99"] * 1e6, RATE: report["rate"] / 1000})

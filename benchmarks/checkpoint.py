@@ -61,7 +61,7 @@ def _duration(settings: Settings, title: str, window_mib: int, busy_s: float) ->
         higher_is_better=False,
         groups=[
             [
-                Contestant.afresh(name, partial(trial, *kind), ours=name == UNALIGNED)
+                Contestant.from_trial(name, partial(trial, *kind), ours=name == UNALIGNED)
                 for name, kind in KINDS.items()
             ]
         ],
@@ -98,6 +98,6 @@ def _trial(
             unaligned=unaligned,
         )
         stack.callback(child.stop)
-        told = child.expect(STEP_TIMEOUT_SECONDS)["checkpoints"][WARM_CHECKPOINTS:]
-    seconds, sizes = zip(*told, strict=True)
+        measured = child.expect(STEP_TIMEOUT_SECONDS)["checkpoints"][WARM_CHECKPOINTS:]
+    seconds, sizes = zip(*measured, strict=True)
     return Sample(1000 * statistics.median(seconds), {"MiB": statistics.median(sizes) / MIB})

@@ -1,4 +1,4 @@
-"""The inside of a child process: ``python -m benchmarks.child MODULE:FUNCTION FD PARAMETERS``."""
+"""Entry point of a child process: ``python -m benchmarks.child MODULE:FUNCTION FD PARAMETERS``."""
 
 from __future__ import annotations
 
@@ -12,17 +12,17 @@ from benchmarks.errors import PeerMissing
 
 
 class Link:
-    """How a child talks with the process that started it."""
+    """A child's connection to its parent process."""
 
     def __init__(self, reports: int) -> None:
         self._reports = reports
 
     def report(self, **message: Any) -> None:
-        """Tell the parent something."""
+        """Send a message to the parent."""
         os.write(self._reports, json.dumps(message).encode() + b"\n")
 
-    def heard(self) -> dict[str, Any] | None:
-        """Wait for what the parent says next; None when it wants the child to end."""
+    def receive(self) -> dict[str, Any] | None:
+        """Wait for the parent's next message; None when the child should exit."""
         line = sys.stdin.readline()
         message: dict[str, Any] | None = json.loads(line) if line else None
         return message

@@ -1,4 +1,4 @@
-"""Replicated writes, and the death of the leader: Laminar's log and etcd, three replicas each."""
+"""Write throughput and leader failover: Laminar's log and etcd, three replicas each."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ SECONDS = 2.0
 KILLS = 3
 ONE = "writes/s, 1 writer"
 TARGET = 1 / 3
-"""Of etcd's writes a second."""
+"""As a fraction of etcd's write rate."""
 
 
 def contests(settings: Settings) -> Iterator[Contest]:
@@ -76,7 +76,7 @@ def _contest(
         higher_is_better=higher_is_better,
         groups=[
             [
-                Contestant(name, partial(_ready, name, trial, settings), ours=name == OURS)
+                Contestant(name, partial(_start_replicas, name, trial, settings), ours=name == OURS)
                 for name in KINDS
             ]
         ],
@@ -88,7 +88,9 @@ def _contest(
 
 
 @contextmanager
-def _ready(name: str, trial: Callable[[Replicas], Sample], settings: Settings) -> Iterator[Trial]:
+def _start_replicas(
+    name: str, trial: Callable[[Replicas], Sample], settings: Settings
+) -> Iterator[Trial]:
     folder = settings.scratch / "consensus" / name.partition("'")[0]
     shutil.rmtree(folder, ignore_errors=True)
     replicas = KINDS[name](folder, settings)
@@ -96,7 +98,7 @@ def _ready(name: str, trial: Callable[[Replicas], Sample], settings: Settings) -
         replicas.start()
         yield partial(trial, replicas)
     finally:
-        replicas.end()
+        replicas.stop()
 
 
 def _latency(writers: int, percentile: str) -> str:
@@ -106,8 +108,8 @@ def _latency(writers: int, percentile: str) -> str:
 def _write(replicas: Replicas, seconds: float) -> Sample:
     many, one = (replicas.write(writers, seconds) for writers in (WRITERS, 1))
     notes = {
-        _latency(writers, percentile): told[percentile] * 1000
-        for writers, told in ((WRITERS, many), (1, one))
+        _latency(writers, percentile): result[percentile] * 1000
+        for writers, result in ((WRITERS, many), (1, one))
         for percentile in ("p50", "p99")
     }
     return Sample(many["rate"], {ONE: one["rate"], **notes})

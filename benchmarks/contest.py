@@ -1,4 +1,4 @@
-"""Contestants that run alternately (A B C A B C ...), and what came out."""
+"""Contests, whose contestants run alternately (A B C A B C ...), and their outcomes."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from functools import partial
 from typing import TypeVar
 
 from benchmarks.process import ChildError, PeerMissing
-from benchmarks.stats import Verdict, judge
+from benchmarks.stats import Verdict, compare_samples
 
 T = TypeVar("T")
 
@@ -31,26 +31,26 @@ Trial = Callable[[], Sample]
 
 @dataclass(frozen=True, slots=True)
 class Contestant:
-    """One system under test: ``start`` readies it, and each call of the result is one trial."""
+    """One system under test: ``start`` sets it up, and each call of the result is one trial."""
 
     name: str
     start: Callable[[], AbstractContextManager[Trial]]
     ours: bool = False
 
     @classmethod
-    def afresh(cls, name: str, trial: Trial, *, ours: bool = False) -> Contestant:
-        """One that needs no readying: every trial starts from nothing."""
+    def from_trial(cls, name: str, trial: Trial, *, ours: bool = False) -> Contestant:
+        """A contestant without set-up: every trial starts from scratch."""
         return cls(name, lambda: nullcontext(trial), ours)
 
 
 @dataclass(frozen=True, slots=True)
 class Measure:
-    """One more figure of a trial, from its notes, that is compared as the value is."""
+    """An additional metric from a trial's notes, compared like the main value."""
 
     note: str
     higher_is_better: bool = False
     count: bool = False
-    """It may be 0; both sides are taken one higher, so that none against none is 1."""
+    """The metric may be 0, so 1 is added to both sides: 0 against 0 is a ratio of 1."""
     target: float | None = None
     """How many times better the median pair has to be."""
 
@@ -70,7 +70,7 @@ class Contest:
     """By note (``None``: the value): the highest median that a contestant of ours may have."""
     remark: str = ""
     repeats: int | None = None
-    """How many trials of each, when it is not what the command line says."""
+    """Trials per contestant; overrides the command line."""
     warm_ups: int = 1
     has_peers: bool = True
     """False if all contestants are variants of Laminar, although their names do not say so."""
@@ -89,7 +89,7 @@ class Comparison:
 
 @dataclass(slots=True)
 class Outcome:
-    """All that a contest measured. What did not run is listed, with the reason."""
+    """The results of a contest, and the reason for each skipped or failed contestant."""
 
     contest: Contest
     samples: dict[str, list[Sample]] = field(default_factory=dict)
@@ -98,23 +98,23 @@ class Outcome:
     failed: dict[str, str] = field(default_factory=dict)
 
 
-def hold(contest: Contest, repeats: int) -> Outcome:
-    """Run the whole contest: warm-ups and then ``repeats`` trials of each, alternately.
+def run_contest(contest: Contest, repeats: int) -> Outcome:
+    """Run the warm-ups and then ``repeats`` trials of each contestant, alternately.
 
-    A contestant that is missing is skipped and one that fails is dropped, both told loudly;
-    the rest go on.
+    A missing contestant is skipped and a failing one is dropped; both are logged, and the others
+    continue.
     """
-    say(f"== {contest.title}")
+    log(f"== {contest.title}")
     outcome = Outcome(contest)
     for group in contest.groups:
         left = [contestant for contestant in group if contestant.name not in outcome.skipped]
-        _hold_group(outcome, left, contest.repeats or repeats)
+        _run_group(outcome, left, contest.repeats or repeats)
     return outcome
 
 
-def _hold_group(outcome: Outcome, group: Sequence[Contestant], repeats: int) -> None:
+def _run_group(outcome: Outcome, group: Sequence[Contestant], repeats: int) -> None:
     contest = outcome.contest
-    taken: dict[str, list[Sample]] = {}
+    measured: dict[str, list[Sample]] = {}
     with ExitStack() as stack:
         trials: dict[str, Trial] = {}
         for contestant in group:
@@ -130,13 +130,13 @@ def _hold_group(outcome: Outcome, group: Sequence[Contestant], repeats: int) -> 
                     del trials[name]
                     continue
                 what = "warm-up " if turn < 0 else ""
-                say(f"   {name}: {what}{sample.value:,.4g} {contest.unit}")
+                log(f"   {name}: {what}{sample.value:,.4g} {contest.unit}")
                 if turn >= 0:
-                    taken.setdefault(name, []).append(sample)
-    whole = {name: samples for name, samples in taken.items() if len(samples) == repeats}
-    for name, samples in whole.items():
+                    measured.setdefault(name, []).append(sample)
+    complete = {name: samples for name, samples in measured.items() if len(samples) == repeats}
+    for name, samples in complete.items():
         outcome.samples.setdefault(name, []).extend(samples)
-    outcome.comparisons.extend(_compare(contest, group, whole))
+    outcome.comparisons.extend(_compare(contest, group, complete))
 
 
 def _attempt(outcome: Outcome, name: str, action: Callable[[], T]) -> T | None:
@@ -144,47 +144,47 @@ def _attempt(outcome: Outcome, name: str, action: Callable[[], T]) -> T | None:
         return action()
     except PeerMissing as missing:
         outcome.skipped[name] = str(missing)
-        say(f"!! SKIPPED {name}: {missing}")
+        log(f"!! SKIPPED {name}: {missing}")
     except ChildError as error:
         outcome.failed[name] = str(error)
-        say(f"!! FAILED {name}: {error}")
+        log(f"!! FAILED {name}: {error}")
     return None
 
 
 def _compare(
-    contest: Contest, group: Sequence[Contestant], taken: Mapping[str, list[Sample]]
+    contest: Contest, group: Sequence[Contestant], measured: Mapping[str, list[Sample]]
 ) -> list[Comparison]:
-    ran = [contestant for contestant in group if contestant.name in taken]
+    ran = [contestant for contestant in group if contestant.name in measured]
     return [
         comparison
         for ours in ran
         if ours.ours
         for theirs in ran
         if not theirs.ours
-        for comparison in _compare_pair(contest, ours.name, theirs.name, taken)
+        for comparison in _compare_pair(contest, ours.name, theirs.name, measured)
     ]
 
 
 def _compare_pair(
-    contest: Contest, ours: str, theirs: str, taken: Mapping[str, list[Sample]]
+    contest: Contest, ours: str, theirs: str, measured: Mapping[str, list[Sample]]
 ) -> Iterator[Comparison]:
-    verdict = judge(
-        [sample.value for sample in taken[ours]],
-        [sample.value for sample in taken[theirs]],
+    verdict = compare_samples(
+        [sample.value for sample in measured[ours]],
+        [sample.value for sample in measured[theirs]],
         higher_is_better=contest.higher_is_better,
         target=contest.targets.get((ours, theirs)),
     )
     yield Comparison(ours, theirs, verdict)
     for measure in contest.measures:
-        verdict = judge(
-            [sample.notes[measure.note] + measure.count for sample in taken[ours]],
-            [sample.notes[measure.note] + measure.count for sample in taken[theirs]],
+        verdict = compare_samples(
+            [sample.notes[measure.note] + measure.count for sample in measured[ours]],
+            [sample.notes[measure.note] + measure.count for sample in measured[theirs]],
             higher_is_better=measure.higher_is_better,
             target=measure.target,
         )
         yield Comparison(ours, theirs, verdict, measure.note)
 
 
-def say(line: str) -> None:
-    """Progress, on standard error."""
+def log(line: str) -> None:
+    """Print a progress line to standard error."""
     print(line, file=sys.stderr, flush=True)

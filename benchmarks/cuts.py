@@ -1,4 +1,4 @@
-"""Every connection is killed again and again: rows per second, and nothing lost."""
+"""Throughput in rows per second while every connection is cut repeatedly; no row may be lost."""
 
 from __future__ import annotations
 
@@ -35,14 +35,14 @@ class Plan:
     source: Path
     """Folder of Parquet files."""
     bytes_between: float | None
-    """Mean number of bytes that a connection lives; ``None``: they live."""
+    """Mean number of bytes before a connection is cut; ``None``: never."""
     cuts_min: int = 0
-    """Fewer cuts in a turn are a failure: it would prove nothing."""
+    """A trial with fewer cuts fails, because it would prove nothing."""
     workers: int = 2
     channels: int = 2
     batch_rows: int = 65_536
     config: dict[str, Any] = field(default_factory=dict)
-    """Of the workers' :class:`~laminar.ShuffleConfig`."""
+    """Options for the workers' :class:`~laminar.ShuffleConfig`."""
     seed: int = SEED
 
 
@@ -80,8 +80,8 @@ def trials(plan: Plan, scratch: Path, logs: Path) -> Iterator[Trial]:
     """Start the workers and the proxies between them; each call is one checked exchange."""
     scratch.mkdir(parents=True, exist_ok=True)
     nodes = [f"worker-{number}" for number in range(plan.workers)]
-    # The workers are stopped first: without their proxies they would try to say goodbye.
-    with ExitStack() as middle, ExitStack() as ends:
+    # Stop the workers first: they need their proxies to close their connections gracefully.
+    with ExitStack() as proxy_stack, ExitStack() as worker_stack:
 
         def start(stack: ExitStack, entry: str, **parameters: Any) -> Child:
             child = Child(entry, logs, **parameters)
@@ -90,7 +90,7 @@ def trials(plan: Plan, scratch: Path, logs: Path) -> Iterator[Trial]:
 
         workers = [
             start(
-                ends,
+                worker_stack,
                 "laminar_cuts:worker",
                 source=str(plan.source),
                 by=KEY,
@@ -107,14 +107,14 @@ def trials(plan: Plan, scratch: Path, logs: Path) -> Iterator[Trial]:
         # Each worker reaches each other one through a proxy of that pair.
         pairs = [(a, b) for a in range(plan.workers) for b in range(plan.workers) if a != b]
         proxies = start(
-            middle, "cutter:proxies", targets=[targets[b] for _, b in pairs], seed=plan.seed
+            proxy_stack, "cutter:proxies", targets=[targets[b] for _, b in pairs], seed=plan.seed
         )
-        behind = proxies.expect(STEP_TIMEOUT_SECONDS)["addresses"]
+        proxy_addresses = proxies.expect(STEP_TIMEOUT_SECONDS)["addresses"]
         for number, worker in enumerate(workers):
-            worker.say(
+            worker.send(
                 **{
                     nodes[b]: address
-                    for (a, b), address in zip(pairs, behind, strict=True)
+                    for (a, b), address in zip(pairs, proxy_addresses, strict=True)
                     if a == number
                 }
             )
@@ -124,7 +124,7 @@ def trials(plan: Plan, scratch: Path, logs: Path) -> Iterator[Trial]:
 
 
 class _Exchanges:
-    """Running workers and proxies, and how often they were told to exchange."""
+    """The running workers and proxies, and the number of exchanges so far."""
 
     def __init__(self, plan: Plan, scratch: Path, workers: list[Child], proxies: Child) -> None:
         self._plan = plan
@@ -137,34 +137,34 @@ class _Exchanges:
     def trial(self) -> Sample:
         """One exchange. Raises :class:`ChildError` when a row is lost or the cuts are too few."""
         turn = next(self._turns)
-        self._told_cuts(self._plan.bytes_between)
+        self._reset_cuts(self._plan.bytes_between)
         started = time.monotonic()
         for worker in self._workers:
-            worker.say(turn=turn)
+            worker.send(turn=turn)
         reports = [worker.expect(STEP_TIMEOUT_SECONDS) for worker in self._workers]
         seconds = time.monotonic() - started
-        cuts = self._told_cuts(None)
+        cuts = self._reset_cuts(None)
         rows = sum(report["rows"] for report in reports)
         if rows != self._rows:
             raise ChildError(f"Laminar moved {rows} of {self._rows} rows")
         if cuts < self._plan.cuts_min:
-            raise ChildError(f"only {cuts} cuts of the {self._plan.cuts_min} that it takes")
+            raise ChildError(f"only {cuts} cuts of the required {self._plan.cuts_min}")
         self._check()
         notes: Notes = {"cuts": float(cuts)} if self._plan.bytes_between else {}
         return Sample(rows / seconds, notes)
 
-    def _told_cuts(self, bytes_between: float | None) -> int:
-        """The cuts since asked last; from now on connections live that long."""
-        self._proxies.say(bytes_between=bytes_between)
+    def _reset_cuts(self, bytes_between: float | None) -> int:
+        """Return the number of cuts since the last call, and set the new mean distance."""
+        self._proxies.send(bytes_between=bytes_between)
         return sum(self._proxies.expect(STEP_TIMEOUT_SECONDS)["cuts"])
 
     def _check(self) -> None:
-        """Compare input and output by another engine."""
+        """Compare input and output with DuckDB."""
         paths = [
             self._scratch / f"arrived-{number}.parquet" for number in range(len(self._workers))
         ]
         for worker, path in zip(self._workers, paths, strict=True):
-            worker.say(path=str(path))
+            worker.send(path=str(path))
         for worker in self._workers:
             worker.expect(STEP_TIMEOUT_SECONDS)
         sources = [self._plan.source / "*.parquet", self._scratch / "arrived-*.parquet"]
@@ -172,7 +172,7 @@ class _Exchanges:
         for path in paths:
             path.unlink()
         if wanted != found:
-            raise ChildError(f"what arrived is not what was sent: {found}, not {wanted}")
+            raise ChildError(f"the received rows have fingerprint {found}, expected {wanted}")
 
 
 def fingerprint(pattern: Path) -> tuple[int, int]:

@@ -43,13 +43,13 @@ def tpch(cache: Path, table: str, scale: float) -> Path:
     """
     folder = cache / f"{table}-sf{scale:g}"
     if must_generate(folder):
-        aside = cache / f"{folder.name}.unfinished"
-        shutil.rmtree(aside, ignore_errors=True)
-        aside.mkdir(parents=True)
+        temporary = cache / f"{folder.name}.unfinished"
+        shutil.rmtree(temporary, ignore_errors=True)
+        temporary.mkdir(parents=True)
         command = [_generator(), "parquet", "--scale-factor", f"{scale:g}", "--tables", table]
-        command += ["--compression", "SNAPPY", "--output-dir", str(aside), "--quiet"]
+        command += ["--compression", "SNAPPY", "--output-dir", str(temporary), "--quiet"]
         subprocess.run(command, check=True, timeout=GENERATE_TIMEOUT_SECONDS)
-        aside.rename(folder)
+        temporary.rename(folder)
     return folder
 
 
@@ -63,16 +63,16 @@ def lineitem_plain_strings(cache: Path, scale: float) -> Path:
         import pyarrow as pa
         import pyarrow.parquet as pq
 
-        aside = cache / f"{folder.name}.unfinished"
-        shutil.rmtree(aside, ignore_errors=True)
-        aside.mkdir(parents=True)
+        temporary = cache / f"{folder.name}.unfinished"
+        shutil.rmtree(temporary, ignore_errors=True)
+        temporary.mkdir(parents=True)
         for source in sorted(lineitem(cache, scale).glob("*.parquet")):
             with pq.ParquetFile(source) as file:
                 schema = pa.schema([_without_view(field) for field in file.schema_arrow])
-                with pq.ParquetWriter(aside / source.name, schema) as writer:
+                with pq.ParquetWriter(temporary / source.name, schema) as writer:
                     for group in range(file.num_row_groups):
                         writer.write_table(file.read_row_group(group).cast(schema))
-        aside.rename(folder)
+        temporary.rename(folder)
     return folder
 
 

@@ -1,4 +1,4 @@
-"""Laminar's gossip and serf: the same number of agents through the same ordeal."""
+"""Laminar's gossip against serf: the same number of agents in the same fault scenario."""
 
 from __future__ import annotations
 
@@ -9,11 +9,11 @@ from typing import Any
 
 from benchmarks.contest import Contest, Contestant, Measure, Sample
 from benchmarks.namespace import inside
-from benchmarks.ordeal import Ordeal
+from benchmarks.observations import RECOVERED_SECONDS, UNDISTURBED_SECONDS
 from benchmarks.peers.fleet import STAGGER_SECONDS
 from benchmarks.process import Child
+from benchmarks.scenario import Scenario
 from benchmarks.settings import Settings
-from benchmarks.sightings import RECOVERED_SECONDS, UNDISTURBED_SECONDS
 from benchmarks.stats import percentile
 
 MIB = 1 << 20
@@ -23,22 +23,24 @@ REPEATS_MAX = 3
 IDLE_SECONDS, IDLE_SECONDS_QUICK = 30.0, 5.0
 SETTLE_SECONDS, SETTLE_SECONDS_QUICK = 10.0, 2.0
 TRIAL_SECONDS_MAX = 600.0
-ORDEALS = (
-    Ordeal(agents=10, seconds=60, kills=3, short_stops=(1, 2, 3), long_stops=(20,), changes=20),
-    Ordeal(
+SCENARIOS = (
+    Scenario(agents=10, seconds=60, kills=3, short_stops=(1, 2, 3), long_stops=(20,), changes=20),
+    Scenario(
         agents=50, seconds=60, kills=5, short_stops=(1, 2, 3) * 2, long_stops=(20,) * 2, changes=20
     ),
 )
-ORDEAL_QUICK = Ordeal(agents=5, seconds=30, kills=1, short_stops=(2,), long_stops=(20,), changes=6)
+SCENARIO_QUICK = Scenario(
+    agents=5, seconds=30, kills=1, short_stops=(2,), long_stops=(20,), changes=6
+)
 KILL_P50, KILL_P99 = (f"failure detection, p{at}, s" for at in (50, 99))
 KEY_P50, KEY_P99 = (f"update convergence, p{at}, s" for at in (50, 99))
-RETURN = "rejoin after a pause, s"
+REJOIN = "rejoin after a pause, s"
 CATCH_UP = "catch-up after a pause, s"
-FALSE = "false positives"
+FALSE_POSITIVES = "false positives"
 IDLE, BUSY = (f"bytes/s per node, {phase}" for phase in ("idle", "busy"))
 MEASURES = (
-    *(Measure(note, target=1.0) for note in (KILL_P99, IDLE, BUSY, KEY_P50, KEY_P99, RETURN)),
-    Measure(FALSE, count=True, target=1.0),
+    *(Measure(note, target=1.0) for note in (KILL_P99, IDLE, BUSY, KEY_P50, KEY_P99, REJOIN)),
+    Measure(FALSE_POSITIVES, count=True, target=1.0),
     Measure(CATCH_UP),
 )
 OURS, THEIRS = "Laminar", "serf"
@@ -59,40 +61,42 @@ begins {SETTLE_SECONDS:g} s after membership converges; the busy phase follows.
 
 def contests(settings: Settings) -> Iterator[Contest]:
     """One for each number of agents."""
-    for ordeal in [ORDEAL_QUICK] if settings.quick else ORDEALS:
+    for scenario in [SCENARIO_QUICK] if settings.quick else SCENARIOS:
         yield Contest(
-            title=f"Gossip: {ordeal.agents} agents with failures, pauses and updates",
+            title=f"Gossip: {scenario.agents} agents with failures, pauses and updates",
             unit=KILL_P50,
             higher_is_better=False,
-            groups=[[_contestant(OURS, ordeal, settings), _contestant(THEIRS, ordeal, settings)]],
+            groups=[
+                [_contestant(OURS, scenario, settings), _contestant(THEIRS, scenario, settings)]
+            ],
             targets={(OURS, THEIRS): 1.0},
             measures=MEASURES,
-            remark=_remark(ordeal),
+            remark=_remark(scenario),
             repeats=min(settings.repeats, REPEATS_MAX),
             warm_ups=0,
         )
 
 
-def _remark(ordeal: Ordeal) -> str:
-    short, long = len(ordeal.short_stops), len(ordeal.long_stops)
+def _remark(scenario: Scenario) -> str:
+    short, long = len(scenario.short_stops), len(scenario.long_stops)
     return (
-        f"Within {ordeal.seconds:g} s: {ordeal.kills} kills, {short} pauses of 1 to 3 s, {long} "
-        f"of {ordeal.long_stops[0]:g} s, and {ordeal.changes} key updates, on the same random "
-        "schedule for both systems."
+        f"Within {scenario.seconds:g} s: {scenario.kills} kills, {short} pauses of 1 to 3 s, "
+        f"{long} of {scenario.long_stops[0]:g} s, and {scenario.changes} key updates, on the same "
+        "random schedule for both systems."
     )
 
 
-def _contestant(system: str, ordeal: Ordeal, settings: Settings) -> Contestant:
+def _contestant(system: str, scenario: Scenario, settings: Settings) -> Contestant:
     # Each turn has a seed of its own, and both contestants of a turn have the same.
     seeds = count(SEED)
-    return Contestant.afresh(
+    return Contestant.from_trial(
         system,
-        lambda: _trial(system.lower(), ordeal, next(seeds), settings),
+        lambda: _trial(system.lower(), scenario, next(seeds), settings),
         ours=system == OURS,
     )
 
 
-def _trial(system: str, ordeal: Ordeal, seed: int, settings: Settings) -> Sample:
+def _trial(system: str, scenario: Scenario, seed: int, settings: Settings) -> Sample:
     folder = settings.scratch / "gossip"
     folder.mkdir(parents=True, exist_ok=True)
     child = Child(
@@ -101,11 +105,11 @@ def _trial(system: str, ordeal: Ordeal, seed: int, settings: Settings) -> Sample
         inside=inside(),
         system=system,
         folder=str(folder),
-        agents=ordeal.agents,
+        agents=scenario.agents,
         settle_seconds=SETTLE_SECONDS_QUICK if settings.quick else SETTLE_SECONDS,
         idle_seconds=IDLE_SECONDS_QUICK if settings.quick else IDLE_SECONDS,
-        busy_seconds=ordeal.seconds,
-        actions=[asdict(action) for action in ordeal.actions(seed)],
+        busy_seconds=scenario.seconds,
+        actions=[asdict(action) for action in scenario.actions(seed)],
     )
     try:
         return to_sample(child.expect(TRIAL_SECONDS_MAX))
@@ -114,7 +118,7 @@ def _trial(system: str, ordeal: Ordeal, seed: int, settings: Settings) -> Sample
 
 
 def to_sample(report: dict[str, Any]) -> Sample:
-    """What a fleet reported, as figures by name."""
+    """Convert a fleet's report into named metrics."""
     idle, busy = report["phases"]
     return Sample(
         percentile(report["detections"], 50),
@@ -124,9 +128,9 @@ def to_sample(report: dict[str, Any]) -> Sample:
             BUSY: busy["network_bytes"],
             KEY_P50: percentile(report["convergences"], 50),
             KEY_P99: percentile(report["convergences"], 99),
-            RETURN: max(report["rejoins"]),
+            REJOIN: max(report["rejoins"]),
             CATCH_UP: max(report["catch_ups"]),
-            FALSE: report["false_deaths"],
+            FALSE_POSITIVES: report["false_positives"],
             "missed events": report["missed"],
             **{
                 f"{what}, ms/s per node, {phase}": used[f"{key}_seconds"] * 1000

@@ -65,7 +65,7 @@ def contests(settings: Settings) -> Iterator[Contest]:
     """One worker each, on the same broker."""
     cluster, repeats = _Cluster(), min(3, settings.repeats)
 
-    def entrants(trial: Callable[..., Sample], entries: dict[str, str]) -> list[Contestant]:
+    def contestants(trial: Callable[..., Sample], entries: dict[str, str]) -> list[Contestant]:
         trials = {name: partial(trial, it, cluster, settings) for name, it in entries.items()}
         return [
             Contestant(name, partial(cluster.running, it), name == OURS)
@@ -82,7 +82,7 @@ def contests(settings: Settings) -> Iterator[Contest]:
         title="Kafka: decoding JSON on one worker",
         unit="messages/s",
         higher_is_better=True,
-        groups=[entrants(_throughput, readers)],
+        groups=[contestants(_throughput, readers)],
         targets={(OURS, BARE): 0.8, (OURS, PARSING): 1.0},
         remark=(
             f"{MESSAGES:,} messages with four fields in {PARTITIONS} partitions, timed from the "
@@ -96,7 +96,7 @@ def contests(settings: Settings) -> Iterator[Contest]:
         title="Kafka to Kafka, exactly once: p99 latency",
         unit="ms",
         higher_is_better=False,
-        groups=[entrants(_latency, {OURS: "laminar_kafka:copy", QUIX: "quix:copy"})],
+        groups=[contestants(_latency, {OURS: "laminar_kafka:copy", QUIX: "quix:copy"})],
         remark=(
             f"{RATE:,} JSON messages a second for {MEASURE_S} s, with a checkpoint every "
             f"{CHECKPOINT_S} s. Timed from each message's scheduled send to a `read_committed` "

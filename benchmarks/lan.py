@@ -1,8 +1,8 @@
-"""Hosts on one machine: network namespaces joined by a bridge, to be cut and joined again.
+"""Hosts on one machine: network namespaces on a bridge, with injectable network faults.
 
-All of it, the bridge included, lives in namespaces that were made for the purpose: the machine's
-own interfaces, routes and filters are neither used nor touched. It takes ``ip``, and root or a
-kernel that lets everybody make namespaces of their own.
+Everything, including the bridge, is in dedicated namespaces: the machine's own interfaces, routes
+and filters are neither used nor changed. Requires ``ip``, and either root or unprivileged user
+namespaces.
 """
 
 import itertools
@@ -19,25 +19,25 @@ from typing import NamedTuple
 
 NETWORK = "10.77.0"
 NETWORK6 = "fd77:"
-NOWHERE = "02:00:00:00:00:00"
-"""A hardware address that nobody has: a switch carries what goes there, and it ends there."""
+BLACKHOLE_MAC = "02:00:00:00:00:00"
+"""An unassigned MAC address: the switch carries frames to it, and no host receives them."""
 
 ROOTLESS = ("unshare", "--user", "--map-root-user", "--net", "--mount", "sh", "-c")
-"""What to put in front of a script that may make hosts although the user may not."""
-KNOW_NAMES = ("sh", "-c", 'mount --bind "$0" /etc/hosts && exec "$@"')
-"""What to put in front of a file of names and a command to have the command use those."""
+"""Command prefix for a script that creates hosts without root privileges."""
+MOUNT_HOSTS_FILE = ("sh", "-c", 'mount --bind "$0" /etc/hosts && exec "$@"')
+"""Command prefix, followed by a hosts file and the command that should use it."""
 HOLD = "mount -t tmpfs none /run && echo held && exec cat"
-"""Keeps namespaces, with room for the names of more of them, until its input ends."""
+"""Keeps the namespaces open until its input ends, with a writable ``/run`` for nested ones."""
 
 _numbers = itertools.count(1)
 
 
 class LanError(Exception):
-    """``ip`` refused."""
+    """A network command failed."""
 
 
 class Lan:
-    """A context manager: the hosts live in its block.
+    """A context manager: the hosts exist for the duration of its block.
 
     ::
 
@@ -46,14 +46,14 @@ class Lan:
     """
 
     def __init__(self, *hosts: str, rootless: bool | None = None, ipv6: bool = False) -> None:
-        """``rootless``: as a user who is nobody; where root is not needed that is the way."""
+        """``rootless`` uses an unprivileged user namespace; by default it is detected."""
         self._hosts = hosts
         self._rootless = find_way().rootless if rootless is None else rootless
         self._enter: list[str] = []
-        """What to put in front of a command to have it run where the hosts can be made."""
+        """Command prefix that enters the namespaces in which hosts can be created."""
         self.prefix = f"laminar-{os.getpid()}-{next(_numbers)}"
         self._ips: dict[str, str] = {}
-        self._names = ""
+        self._hosts_file = ""
         """A file in the form of ``/etc/hosts``."""
         self._aliases: list[str] = []
         self._free = map(
@@ -62,23 +62,23 @@ class Lan:
         self._stack = ExitStack()
 
     def __enter__(self):
-        with self._stack as stack:  # whatever was made goes again if the rest cannot be
-            self._names = stack.enter_context(NamedTemporaryFile(prefix="laminar-hosts-")).name
+        with self._stack as stack:  # a failed set-up is rolled back
+            self._hosts_file = stack.enter_context(NamedTemporaryFile(prefix="laminar-hosts-")).name
             if self._rootless:
-                self._enter = stack.enter_context(_held())
+                self._enter = stack.enter_context(_rootless_namespaces())
             self._add_namespace("switch")
             self._ip("switch", "link", "add", "br0", "type", "bridge")
             self._ip("switch", "link", "set", "dev", "br0", "up")
             for host in self._hosts:
                 self._add_namespace(host)
-                self._join(host)
+                self._connect(host)
             self._stack = stack.pop_all()
         return self
 
     def __exit__(self, *_) -> None:
         self._stack.close()
 
-    # -- what a test does to hosts -------------------------------------------------------------
+    # -- addresses and faults ------------------------------------------------------------------
 
     def ip(self, host: str) -> str:
         """The address of ``host``."""
@@ -90,33 +90,33 @@ class Lan:
         return f"[{ip}]:{port}" if ":" in ip else f"{ip}:{port}"
 
     def name(self, host: str) -> str:
-        """The name that ``host`` has whatever its address; all hosts know it."""
+        """The DNS name of ``host``, which all hosts resolve to its current address."""
         return f"{host}.lan"
 
     def inside(self, host: str) -> list[str]:
-        """What to put in front of a command to have it run on ``host``."""
+        """The command prefix that runs a command on ``host``."""
         enter = [*self._enter, "ip", "netns", "exec", self._namespace(host)]
-        return [*enter, *KNOW_NAMES, self._names]
+        return [*enter, *MOUNT_HOSTS_FILE, self._hosts_file]
 
     def namespaces(self) -> str:
-        """Those that there are, one in a line."""
+        """The existing namespaces, one per line."""
         return _run(*self._enter, "ip", "netns")
 
     def unplug(self, host: str) -> None:
-        """Pull the cable of ``host`` out of the switch."""
+        """Disconnect ``host`` from the switch."""
         self._ip("switch", "link", "set", "dev", host, "down")
 
     def plug(self, host: str) -> None:
-        """Put it back."""
+        """Reconnect ``host`` to the switch."""
         self._ip("switch", "link", "set", "dev", host, "up")
 
     def block(self, source: str, target: str) -> None:
-        """From now on what ``source`` sends to ``target`` vanishes; not so the other way."""
-        to = (self._ips[target], "lladdr", NOWHERE, "dev", "eth0", "nud", "permanent")
+        """Drop packets from ``source`` to ``target``, in that direction only."""
+        to = (self._ips[target], "lladdr", BLACKHOLE_MAC, "dev", "eth0", "nud", "permanent")
         self._ip(source, "neigh", "replace", *to)
 
     def unblock(self, source: str, target: str) -> None:
-        """Let it through again."""
+        """Undo :meth:`block`."""
         self._ip(source, "neigh", "del", self._ips[target], "dev", "eth0")
 
     def drop(self, host: str, *matches: str) -> None:
@@ -147,20 +147,20 @@ class Lan:
     def add_name(self, name: str, *ips: str) -> None:
         """Let ``name`` resolve to ``ips`` on all hosts."""
         self._aliases += [f"{ip} {name}\n" for ip in ips]
-        self._write_names()
+        self._write_hosts_file()
 
     def renumber(self, host: str) -> None:
-        """Take the address of ``host`` away, and give it one that nobody has had."""
+        """Replace the address of ``host`` with one that was never used."""
         self._ip(host, "addr", "flush", "dev", "eth0")
-        self._number(host)
+        self._assign_ip(host)
 
     def mount(self, folder: Path, size_bytes: int) -> None:
-        """Put a disk of that size at ``folder``, for commands that the hosts run from now on."""
+        """Mount a tmpfs of that size at ``folder``, for commands that the hosts run from now on."""
         size = ("-t", "tmpfs", "-o", f"size={size_bytes}")
         _run(*self._enter, "mount", *size, "none", str(folder))
         self._stack.callback(_run, *self._enter, "umount", str(folder))
 
-    # -- how -----------------------------------------------------------------------------------
+    # -- internals -----------------------------------------------------------------------------
 
     def _namespace(self, host: str) -> str:
         return f"{self.prefix}-{host}"
@@ -170,34 +170,36 @@ class Lan:
         _run(*self._enter, "ip", "netns", "add", name)
         self._stack.callback(_run, *self._enter, "ip", "netns", "delete", name)
 
-    def _join(self, host: str) -> None:
-        cable = ("link", "add", "dev", "eth0", "type", "veth", "peer", "name", host)
-        self._ip(host, *cable, "netns", self._namespace("switch"))
+    def _connect(self, host: str) -> None:
+        veth = ("link", "add", "dev", "eth0", "type", "veth", "peer", "name", host)
+        self._ip(host, *veth, "netns", self._namespace("switch"))
         self._ip("switch", "link", "set", "dev", host, "master", "br0", "up")
         for device in ("lo", "eth0"):
             self._ip(host, "link", "set", "dev", device, "up")
-        self._number(host)
+        self._assign_ip(host)
 
-    def _number(self, host: str) -> None:
+    def _assign_ip(self, host: str) -> None:
         self._ips[host] = next(self._free)
         self._add_ip(host, self._ips[host])
-        self._write_names()
+        self._write_hosts_file()
 
     def _add_ip(self, host: str, ip: str, *options: str) -> None:
         address = (f"{ip}/64", "nodad") if ":" in ip else (f"{ip}/24",)
         self._ip(host, "addr", "add", *address, "dev", "eth0", *options)
 
-    def _write_names(self) -> None:
+    def _write_hosts_file(self) -> None:
         names = [f"{ip} {self.name(each)}\n" for each, ip in self._ips.items()]
-        Path(self._names).write_text("".join(["127.0.0.1 localhost\n", *names, *self._aliases]))
+        Path(self._hosts_file).write_text(
+            "".join(["127.0.0.1 localhost\n", *names, *self._aliases])
+        )
 
     def _ip(self, host: str, *what: str) -> str:
         return _run(*self._enter, "ip", "-netns", self._namespace(host), *what)
 
 
 @contextmanager
-def _held() -> Iterator[list[str]]:
-    """Namespaces in which the user counts as root; how to get into them."""
+def _rootless_namespaces() -> Iterator[list[str]]:
+    """Create namespaces in which the user is root; yields the command prefix that enters them."""
     pipe = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "stderr": subprocess.PIPE}
     with subprocess.Popen([*ROOTLESS, HOLD], text=True, **pipe) as holder:
         if holder.stdout.readline() != "held\n":
@@ -215,24 +217,24 @@ def _run(*command: str) -> str:
 
 
 class Way(NamedTuple):
-    """How hosts can be made here."""
+    """Whether and how hosts can be created on this machine."""
 
     rootless: bool
     why_not: str
-    """Empty if they can."""
+    """Why they cannot; empty if they can."""
 
 
 @cache
 def find_way() -> Way:
-    """Find out, by trying, whether and how hosts can be made."""
+    """Probe whether and how hosts can be created."""
     for command, package in {"ip": "iproute2", "unshare": "util-linux"}.items():
         if shutil.which(command) is None:
             return Way(False, f"no `{command}` on the path (Debian: apt-get install {package})")
-    refused = []
+    errors = []
     for rootless in (False, True):
         try:
             with Lan("probe", rootless=rootless):
                 return Way(rootless, "")
         except LanError as error:
-            refused.append(str(error))
-    return Way(False, f"as root: {refused[0]}; as anybody: {refused[1]}")
+            errors.append(str(error))
+    return Way(False, f"as root: {errors[0]}; rootless: {errors[1]}")

@@ -29,7 +29,7 @@ def contests(settings: Settings) -> Iterator[Contest]:
     """Two contests, without peers: inputs of two sizes, and of three shapes."""
     scales = SCALES_QUICK if settings.quick else SCALES
     runs = [
-        Contestant.afresh(
+        Contestant.from_trial(
             f"laminar shuffle, SF {scale:g}",
             partial(_trial, data.lineitem(settings.cache, scale), KEY, LIMIT_MIB, settings),
             ours=True,
@@ -63,7 +63,7 @@ def _shapes(settings: Settings) -> Contest:
         ),
     )
     runs = [
-        Contestant.afresh(
+        Contestant.from_trial(
             f"{name}, --memory-limit {limit_mib}MiB",
             partial(_trial, source, shapes.KEY, limit_mib, settings),
             ours=True,
@@ -96,8 +96,8 @@ def _trial(source: Path, by: str, limit_mib: int, settings: Settings) -> Sample:
     if (written := pyarrow.dataset.dataset(output).count_rows()) != rows:
         raise ChildError(f"{written} of {rows} rows were written")
     shutil.rmtree(output)
-    told = json.loads(finished.stdout)
+    summary = json.loads(finished.stdout)
     return Sample(
-        told["peak_rss_bytes"] / MIB,
-        {OUTSIDE: finished.peak_rss_bytes / MIB, SECONDS: told["seconds"]},
+        summary["peak_rss_bytes"] / MIB,
+        {OUTSIDE: finished.peak_rss_bytes / MIB, SECONDS: summary["seconds"]},
     )

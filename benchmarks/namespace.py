@@ -12,32 +12,32 @@ from pathlib import Path
 
 from benchmarks.process import PeerMissing
 
-WAYS = (["unshare", "--net"], ["unshare", "--net", "--map-root-user"])
-"""As root, and as anybody else where the kernel allows it."""
+UNSHARE_COMMANDS = (["unshare", "--net"], ["unshare", "--net", "--map-root-user"])
+"""As root, and unprivileged where the kernel allows it."""
 SIOCGIFFLAGS, SIOCSIFFLAGS, IFF_UP = 0x8913, 0x8914, 0x1
 REQUEST = struct.Struct("16sH14x")
 """``struct ifreq``: a name and flags."""
 
 
 def inside() -> list[str]:
-    """What to put before a command so that it runs in a new network namespace.
+    """The command prefix that runs a command in a new network namespace.
 
-    Raises :class:`PeerMissing` where none can be made.
+    Raises :class:`PeerMissing` if none can be created.
     """
-    for way in WAYS:
+    for command in UNSHARE_COMMANDS:
         try:
-            tried = subprocess.run([*way, "true"], capture_output=True, check=False)
+            probe = subprocess.run([*command, "true"], capture_output=True, check=False)
         except FileNotFoundError as error:
             raise PeerMissing("the command unshare is not installed (util-linux)") from error
-        if tried.returncode == 0:
-            return way
-    raise PeerMissing(f"no network namespace can be made: {tried.stderr.decode().strip()}")
+        if probe.returncode == 0:
+            return command
+    raise PeerMissing(f"no network namespace can be made: {probe.stderr.decode().strip()}")
 
 
-def raise_loopback() -> None:
+def bring_up_loopback() -> None:
     """Bring the loopback of this process's namespace up."""
-    with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as anything:
-        fcntl.ioctl(anything, SIOCSIFFLAGS, REQUEST.pack(b"lo", _flags("lo") | IFF_UP))
+    with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as sock:
+        fcntl.ioctl(sock, SIOCSIFFLAGS, REQUEST.pack(b"lo", _flags("lo") | IFF_UP))
 
 
 def is_isolated() -> bool:
@@ -48,9 +48,9 @@ def is_isolated() -> bool:
 
 
 def _flags(interface: str) -> int:
-    with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as anything:
-        asked = fcntl.ioctl(anything, SIOCGIFFLAGS, REQUEST.pack(interface.encode(), 0))
-    return REQUEST.unpack(asked[: REQUEST.size])[1]
+    with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as sock:
+        reply = fcntl.ioctl(sock, SIOCGIFFLAGS, REQUEST.pack(interface.encode(), 0))
+    return REQUEST.unpack(reply[: REQUEST.size])[1]
 
 
 def loopback_bytes() -> int:
@@ -75,7 +75,7 @@ def main(command: list[str]) -> None:
         except PeerMissing as missing:
             print(f"{missing}; Ray will be skipped", file=sys.stderr)
     elif not _flags("lo") & IFF_UP:
-        raise_loopback()
+        bring_up_loopback()
     os.execvp(command[0], command)
 
 

@@ -61,7 +61,7 @@ def q2(read: Read) -> flow.Stream:
 
 
 def q3(read: Read) -> flow.Stream:
-    """Who sells in one category, in three states."""
+    """The sellers in one category, in three states."""
     people = read("person", "id", "name", "city", "state")
     sellers = people.filter(pc.field("state").isin(["or", "id", "ca"])).map(rename(id="seller"))
     auctions = read("auction", "id", "seller", "category").filter(pc.field("category") == 10)
@@ -110,7 +110,7 @@ def q7(read: Read) -> flow.Stream:
 
 
 def q8(read: Read) -> flow.Stream:
-    """Who registered and opened an auction within the same ten seconds."""
+    """The people who registered and opened an auction within the same ten seconds."""
     people = read("person", "id", "name", "date_time").event_time("date_time")
     auctions = read("auction", "seller", "date_time").event_time("date_time")
     new = people.key_by("id", "name").window(10).aggregate(people="count")

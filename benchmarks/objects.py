@@ -18,7 +18,7 @@ from pyarrow.fs import S3FileSystem, copy_files
 
 from benchmarks import data
 from benchmarks.batch.verify import scan, verify
-from benchmarks.contest import Contest, Contestant, Sample, Trial, say
+from benchmarks.contest import Contest, Contestant, Sample, Trial, log
 from benchmarks.jars import jars
 from benchmarks.namespace import is_isolated
 from benchmarks.parquet import (
@@ -57,11 +57,11 @@ def download(settings: Settings) -> None:
         connector = f"org.apache.spark:spark-hadoop-cloud_2.13:{metadata.version('pyspark')}"
         os.environ["SPARK_S3_JARS"] = ",".join(jars(settings.cache, connector))
     except (metadata.PackageNotFoundError, PeerMissing, ChildError) as error:
-        say(f"Spark will be skipped: {error}")
+        log(f"Spark will be skipped: {error}")
 
 
 def contests(settings: Settings) -> Iterator[Contest]:
-    """Laminar against each of five, and against the fastest where the start counts for less."""
+    """Laminar against five peers, then against the fastest where start-up matters less."""
     yield _contest(settings, scaled(settings, SCALE), PEERS)
     if not settings.quick:
         yield _contest(settings, SCALE_LARGE, {})

@@ -15,7 +15,7 @@ from pathlib import Path
 
 from benchmarks.contest import Contest, Contestant, Sample, Trial
 from benchmarks.peers.ticks import KEYS
-from benchmarks.process import Child, ChildError, descendants, end_all
+from benchmarks.process import Child, ChildError, descendants, terminate_all
 from benchmarks.replicas import free_addresses
 from benchmarks.settings import Settings
 from benchmarks.streaming.engines import FLINK, OURS, flink_python
@@ -49,7 +49,9 @@ def contests(settings: Settings) -> Iterator[Contest]:
     )
     yield contest(
         title="Recovery of a stream after its node is killed",
-        groups=[[Contestant.afresh("Laminar, three nodes", partial(_nodes, settings), ours=True)]],
+        groups=[
+            [Contestant.from_trial("Laminar, three nodes", partial(_nodes, settings), ours=True)]
+        ],
         remark=(
             "Three Raft voters with default settings. The leader dies with its workers; the new "
             "leader resumes the job from the last checkpoint."
@@ -105,7 +107,7 @@ def _child(name: str, settings: Settings, folder: Path, **more: str) -> Iterator
         child.expect(TIMEOUT_S)
         yield child
     finally:
-        end_all(descendants(child.pid))
+        terminate_all(descendants(child.pid))
         child.stop()
 
 
@@ -117,7 +119,7 @@ def _job(name: str, settings: Settings) -> Iterator[Trial]:
         time.sleep(STEADY_S)
         sample = output.recovery_from_killing(output.wait())
         if name == FLINK:
-            child.say(replace=True)
+            child.send(replace=True)
             time.sleep(JVM_START_S)
         return sample
 

@@ -62,14 +62,16 @@ def lineitem(
         else "Laminar with its default options and the others with a thread per core"
     )
     peers = [
-        Contestant.afresh(name, partial(peer_trial, f"{ENTRIES[name]}:parquet", *job, threads))
+        Contestant.from_trial(name, partial(peer_trial, f"{ENTRIES[name]}:parquet", *job, threads))
         for name in targets
     ]
     return Contest(
         title=f"Parquet to Parquet: lineitem SF {scale:g} by {KEY} into {partitions:,}",
         unit="seconds",
         higher_is_better=False,
-        groups=[[Contestant.afresh(OURS, partial(our_trial, *job, workers), ours=True), *peers]],
+        groups=[
+            [Contestant.from_trial(OURS, partial(our_trial, *job, workers), ours=True), *peers]
+        ],
         targets={(OURS, peer): times for peer, times in targets.items()},
         remark=(
             f"Whole processes, {sizes}, until the files are on the disk; "
@@ -88,7 +90,9 @@ def _wide(settings: Settings) -> Contest:
         title=f"Parquet to Parquet: {shapes.COLUMNS} columns, {rows:,} rows into {PARTITIONS}",
         unit="seconds",
         higher_is_better=False,
-        groups=[[Contestant.afresh(OURS, ours, ours=True), Contestant.afresh(DUCKDB, theirs)]],
+        groups=[
+            [Contestant.from_trial(OURS, ours, ours=True), Contestant.from_trial(DUCKDB, theirs)]
+        ],
         targets={(OURS, DUCKDB): 1.0},
         remark=(
             "Half of the columns are fractions, half whole numbers below 1,000. Two threads or "
@@ -124,7 +128,7 @@ def run_peer(
     partitions: int = PARTITIONS,
     workers: int = WORKERS,
 ) -> Sample:
-    """Have another system do it: from the start of its process to the end."""
+    """Run a peer, timed from the start of its process to its exit."""
     started = time.monotonic()
     child = Child(
         entry,
@@ -174,7 +178,7 @@ def our_trial(
 
 
 def fresh_output(settings: Settings) -> Path:
-    """Room for an output; what the last trial wrote is deleted, and on the disk by now."""
+    """The output path, after the last trial's output is deleted and the disk is synced."""
     output = settings.scratch / "parquet"
     shutil.rmtree(output, ignore_errors=True)
     settings.scratch.mkdir(parents=True, exist_ok=True)

@@ -1,7 +1,7 @@
-"""Child processes: started, talked to, waited for with a deadline, and ended with their own.
+"""Child processes: start, exchange messages, wait with a deadline, and stop with descendants.
 
 A child runs one function of :mod:`benchmarks.peers` in a fresh interpreter. It reports JSON
-lines over a pipe of its own and is told things over its standard input; what it prints goes to
+lines over a dedicated pipe and receives requests on its standard input; its output goes to
 a log file that is shown when it fails.
 """
 
@@ -27,19 +27,19 @@ import psutil
 from benchmarks.errors import ChildError, PeerMissing
 from tests import no_metadata
 
-LOG_LINES_SHOWN = 15
+LOG_TAIL_LINES = 15
 STOP_GRACE_SECONDS = 10.0
 REAP_SECONDS = 5.0
 
 
 @dataclass(frozen=True, slots=True)
 class Finished:
-    """A command that ran to its end: what it printed and how it went."""
+    """The output, duration and peak memory of a finished command."""
 
     stdout: str
     seconds: float
     peak_rss_bytes: int
-    """The largest resident set that any single process of it was seen to have, from outside."""
+    """The largest RSS of any one of its processes, sampled externally."""
 
 
 class Child:
@@ -84,14 +84,14 @@ class Child:
         """The process id of the child."""
         return self._process.pid
 
-    def say(self, **message: Any) -> None:
-        """Tell the child something. Raises :class:`ChildError` when it is gone."""
+    def send(self, **message: Any) -> None:
+        """Send a message to the child. Raises :class:`ChildError` if it has exited."""
         stdin = self._process.stdin
         try:
             stdin.write(json.dumps(message).encode() + b"\n")  # type: ignore[union-attr]
             stdin.flush()  # type: ignore[union-attr]
         except BrokenPipeError as error:
-            raise self._failure("is gone") from error
+            raise self._failure("has exited") from error
 
     def expect(self, timeout_seconds: float) -> dict[str, Any]:
         """Wait for the child's next report. Raises :class:`ChildError` and :class:`PeerMissing`."""
@@ -101,11 +101,11 @@ class Child:
                 [self._reports], [], [], max(0, deadline - time.monotonic())
             )
             if not ready:
-                raise self._failure(f"said nothing for {timeout_seconds:.0f} s")
-            piece = os.read(self._reports, 65536)
-            if not piece:
+                raise self._failure(f"sent no report for {timeout_seconds:.0f} s")
+            chunk = os.read(self._reports, 65536)
+            if not chunk:
                 raise self._failure("ended early")
-            self._buffer += piece
+            self._buffer += chunk
         line, self._buffer = self._buffer.split(b"\n", 1)
         report: dict[str, Any] = json.loads(line)
         if "missing" in report:
@@ -117,7 +117,7 @@ class Child:
         return bool(self._buffer or select.select([self._reports], [], [], 0)[0])
 
     def wait(self, timeout_seconds: float) -> float:
-        """Wait until the child has ended by itself; the monotonic time of that, in seconds."""
+        """Wait for the child to exit; returns the monotonic time of that, in seconds."""
         try:
             code = self._process.wait(timeout_seconds)
         except subprocess.TimeoutExpired as error:
@@ -128,19 +128,19 @@ class Child:
         return ended
 
     def stop(self) -> None:
-        """Let the child end by itself (its input is closed), then end whatever it left."""
-        family = descendants(self._process.pid)
+        """Close the child's input so that it exits, then terminate any remaining processes."""
+        tree = descendants(self._process.pid)
         if self._process.stdin is not None:
             with suppress(BrokenPipeError):
                 self._process.stdin.close()
         with suppress(subprocess.TimeoutExpired):
             self._process.wait(STOP_GRACE_SECONDS)
-        end_all(family)
+        terminate_all(tree)
         self._process.wait(REAP_SECONDS)
         os.close(self._reports)
 
     def _failure(self, what: str) -> ChildError:
-        lines = self._log.read_text(errors="replace").splitlines()[-LOG_LINES_SHOWN:]
+        lines = self._log.read_text(errors="replace").splitlines()[-LOG_TAIL_LINES:]
         return ChildError("\n    ".join([f"{self.entry} {what}", *lines]))
 
 
@@ -154,7 +154,7 @@ def child_environment() -> dict[str, str]:
         "SPARK_LOCAL_HOSTNAME": "localhost",
         "SPARK_LOCAL_IP": "127.0.0.1",
         "PYTHONUNBUFFERED": "1",
-        # Installed programs are compiled; a source tree is by its first run, if that may.
+        # Installed programs have bytecode; let a source tree cache it on its first run.
         "PYTHONDONTWRITEBYTECODE": "",
     }
     return {**os.environ, **quiet, **no_metadata.ENVIRONMENT}
@@ -169,7 +169,7 @@ def run_command(
 ) -> Finished:
     """Run a command to its end; watch its processes' memory when ``sample_seconds`` is given.
 
-    Raises :class:`ChildError` when ``check`` refuses the exit code or the time is over.
+    Raises :class:`ChildError` when ``check`` refuses the exit code or the command times out.
     """
     started = time.monotonic()
     process = subprocess.Popen(
@@ -187,15 +187,15 @@ def run_command(
             out, err = process.communicate(timeout=max(0.0, min(left, sample_seconds or left)))
             break
         except subprocess.TimeoutExpired:
-            family = descendants(process.pid)
-            peak = max(peak, *(peak_rss_bytes(member.pid) for member in family), 0)
+            tree = descendants(process.pid)
+            peak = max(peak, *(peak_rss_bytes(member.pid) for member in tree), 0)
             if time.monotonic() - started >= timeout_seconds:
-                end_all(family)
+                terminate_all(tree)
                 process.wait(REAP_SECONDS)
                 raise ChildError(f"{command[0]} took over {timeout_seconds:.0f} s") from None
     seconds = time.monotonic() - started
     if not check(process.returncode):
-        tail = err.decode(errors="replace").splitlines()[-LOG_LINES_SHOWN:]
+        tail = err.decode(errors="replace").splitlines()[-LOG_TAIL_LINES:]
         raise ChildError(
             "\n    ".join([f"{' '.join(command)} ended with exit code {process.returncode}", *tail])
         )
@@ -215,7 +215,7 @@ def peak_rss_bytes(pid: int) -> int:
 
 
 def descendants(pid: int) -> list[psutil.Process]:
-    """The process and all that it started, as far as they still live."""
+    """The process and its running descendants."""
     try:
         parent = psutil.Process(pid)
         return [parent, *parent.children(recursive=True)]
@@ -223,13 +223,13 @@ def descendants(pid: int) -> list[psutil.Process]:
         return []
 
 
-def end_all(family: list[psutil.Process]) -> None:
-    """Ask these processes to end, then make them; psutil guards against reused ids."""
+def terminate_all(tree: list[psutil.Process]) -> None:
+    """Send SIGTERM, then SIGKILL; psutil guards against reused process ids."""
     for request in (signal.SIGTERM, signal.SIGKILL):
-        for member in family:
+        for member in tree:
             with suppress(psutil.NoSuchProcess):
                 member.send_signal(request)
-        _, family = psutil.wait_procs(family, REAP_SECONDS)
+        _, tree = psutil.wait_procs(tree, REAP_SECONDS)
 
 
 def laminar_command() -> list[str]:

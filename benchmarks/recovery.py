@@ -1,4 +1,4 @@
-"""What the death of one worker costs: Parquet to Parquet, with and without a SIGKILL half-way."""
+"""The cost of a worker failure: Parquet to Parquet, with and without a SIGKILL half-way."""
 
 from __future__ import annotations
 
@@ -14,23 +14,23 @@ from benchmarks.process import ChildError, descendants
 from benchmarks.settings import Settings
 
 OURS, DASK, SPARK = "laminar shuffle", "Dask to_parquet", "Spark write.parquet"
-WORKERS_OF = {
+WORKER_MARKERS = {
     OURS: "laminar shuffle",
     DASK: "--multiprocessing-fork",
     SPARK: "CoarseGrainedExecutorBackend",
 }
-"""What is in the command line of a worker process, and of no other."""
+"""Text that only the command line of a worker process contains."""
 
 WITHOUT, MORE = "without a kill", "added seconds"
 MORE_SECONDS_MIN = 0.1
-"""Less than this is noise, and a ratio needs something."""
+"""Less than this is noise, and a ratio needs a positive value."""
 
 REPEATS = 3
 RETRY_SECONDS = 0.1
 
 
 def contests(settings: Settings) -> Iterator[Contest]:
-    """Laminar against each of two that go on when a process dies."""
+    """Laminar against each of two peers that recover from the loss of a process."""
     scale = SCALE_QUICK if settings.quick else SCALE
     source = data.lineitem(settings.cache, scale)
     trials: dict[str, Callable[[], Sample]] = {
@@ -39,7 +39,7 @@ def contests(settings: Settings) -> Iterator[Contest]:
         SPARK: partial(peer_trial, "spark:parquet_by_processes", source, KEY, settings),
     }
     ours, *peers = (
-        Contestant.afresh(name, partial(_trial, name, run), ours=name == OURS)
+        Contestant.from_trial(name, partial(_trial, name, run), ours=name == OURS)
         for name, run in trials.items()
     )
     yield Contest(
@@ -67,7 +67,7 @@ def _trial(name: str, run: Callable[[], Sample]) -> Sample:
     def kill() -> None:
         delay = without / 2
         while not killed and not ended.wait(delay):  # a short run is still starting half-way
-            _kill_one(WORKERS_OF[name], killed)
+            _kill_one(WORKER_MARKERS[name], killed)
             delay = RETRY_SECONDS
 
     killer = threading.Thread(target=kill)
@@ -82,8 +82,8 @@ def _trial(name: str, run: Callable[[], Sample]) -> Sample:
     return Sample(seconds, {WITHOUT: without, MORE: max(MORE_SECONDS_MIN, seconds - without)})
 
 
-def _kill_one(mark: str, killed: list[int]) -> None:
-    workers = [one for one in descendants(os.getpid()) if mark in " ".join(one.cmdline())]
+def _kill_one(marker: str, killed: list[int]) -> None:
+    workers = [one for one in descendants(os.getpid()) if marker in " ".join(one.cmdline())]
     workers = [one for one in workers if one.ppid() != os.getpid()]  # forks share a command line
     for worker in workers[-1:]:
         worker.kill()

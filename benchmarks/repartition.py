@@ -66,7 +66,7 @@ def _ready(name: str, source: Path, settings: Settings, verified: set[str]) -> I
         shutil.rmtree(output, ignore_errors=True)
         output.mkdir(parents=True)
         for child in children:
-            child.say(output=None if name in verified else str(output))
+            child.send(output=None if name in verified else str(output))
         reports = [child.expect(TIMEOUT_SECONDS) for child in children]
         if (kept := sum(report["rows"] for report in reports)) != rows:
             raise ChildError(f"{name} kept {kept} of {rows} rows")
@@ -97,5 +97,5 @@ def _start(stack: ExitStack, name: str, source: Path, settings: Settings) -> lis
     workers = {node: start(nodes=nodes, me=node, backend="asyncio") for node in nodes}
     addresses = {node: it.expect(TIMEOUT_SECONDS)["address"] for node, it in workers.items()}
     for worker in workers.values():
-        worker.say(**addresses)
+        worker.send(**addresses)
     return list(workers.values())

@@ -1,4 +1,4 @@
-"""Three replicas, each a process, of Laminar's log or of etcd: to be written to, and killed."""
+"""Three replica processes of Laminar's log or of etcd, for writes and failover."""
 
 from __future__ import annotations
 
@@ -21,31 +21,31 @@ from benchmarks.settings import Settings
 NAMES = ("a", "b", "c")
 START_SECONDS = 30.0
 BUILD_SECONDS = 600.0
-LOOK_SECONDS = 0.002
+POLL_SECONDS = 0.002
 CLIENT = Path(__file__).parent / "peers" / "etcd_writers"
 
 
 class Replicas(Protocol):
-    """Three of a kind."""
+    """Three replicas of one system."""
 
     def start(self) -> None:
         """Start all, and wait until they have a leader."""
 
-    def end(self) -> None:
-        """End all."""
+    def stop(self) -> None:
+        """Stop all replicas."""
 
     def write(self, writers: int, seconds: float) -> dict[str, float]:
-        """Have so many write one value after the other: their ``rate``, and ``p50`` and ``p99``."""
+        """Run ``writers`` sequential writers; returns their ``rate``, ``p50`` and ``p99``."""
 
     def fail_over(self) -> float:
-        """Kill the leader: seconds until another one has written something.
+        """Kill the leader; returns the seconds until a new one commits a write.
 
-        All are there again on return.
+        All replicas are running again on return.
         """
 
 
 def free_addresses(count: int) -> list[str]:
-    """So many on loopback, at which nobody listens now."""
+    """Loopback addresses whose ports are currently unused."""
     sockets = [socket.create_server(("127.0.0.1", 0)) for _ in range(count)]
     try:
         return [f"127.0.0.1:{each.getsockname()[1]}" for each in sockets]
@@ -54,13 +54,13 @@ def free_addresses(count: int) -> list[str]:
             each.close()
 
 
-def _until(found: Callable[[], Any], what: str) -> Any:
+def _until(found: Callable[[], Any], description: str) -> Any:
     end = time.monotonic() + START_SECONDS
     while time.monotonic() < end:
         if result := found():
             return result
-        time.sleep(LOOK_SECONDS)
-    raise ChildError(what)
+        time.sleep(POLL_SECONDS)
+    raise ChildError(description)
 
 
 class LaminarReplicas:
@@ -92,7 +92,7 @@ class LaminarReplicas:
         )
 
     def _wait_for_leader(self) -> float:
-        """When it had written something."""
+        """Returns the time of the leader's first commit."""
         self._leader = _until(self._find_leader, "Laminar's log has no leader")[0]
         since: float = self._nodes[self._leader].expect(START_SECONDS)["leads_since"]
         return since
@@ -100,7 +100,7 @@ class LaminarReplicas:
     def _find_leader(self) -> list[str]:
         return [name for name, node in self._nodes.items() if node.has_reported()]
 
-    def end(self) -> None:
+    def stop(self) -> None:
         for node in filter(None, [self._client, *self._nodes.values()]):
             node.stop()
 
@@ -109,7 +109,7 @@ class LaminarReplicas:
             self._client = Child(
                 "laminar_log:client", self._logs, seeds=[*self._addresses.values()]
             )
-        self._client.say(leader=self._leader, writers=writers, seconds=seconds)
+        self._client.send(leader=self._leader, writers=writers, seconds=seconds)
         return self._client.expect(START_SECONDS + seconds)
 
     def fail_over(self) -> float:
@@ -155,36 +155,36 @@ class EtcdReplicas:
     def _wait_for_leader(self) -> None:
         self._leader = _until(self._find_leader, "etcd has no leader")[0]
         put = {"key": "Zmlyc3Q=", "value": "Zmlyc3Q="}
-        _until(lambda: self._ask(self._leader, "kv/put", put), "etcd takes no value")
+        _until(lambda: self._post(self._leader, "kv/put", put), "etcd accepts no write")
 
     def _find_leader(self) -> list[int]:
         for number, member in enumerate(self._members):
-            told = {} if member.poll() is not None else self._status(number)
-            if told and told.get("leader") == told["header"]["member_id"]:
+            result = {} if member.poll() is not None else self._status(number)
+            if result and result.get("leader") == result["header"]["member_id"]:
                 return [number]
         return []
 
     def _status(self, number: int) -> dict[str, Any]:
-        return self._ask(number, "maintenance/status", {})
+        return self._post(number, "maintenance/status", {})
 
-    def _ask(self, number: int, what: str, question: dict[str, str]) -> dict[str, Any]:
-        request = Request(f"{self._clients[number]}/v3/{what}", json.dumps(question).encode())
+    def _post(self, number: int, path: str, body: dict[str, str]) -> dict[str, Any]:
+        request = Request(f"{self._clients[number]}/v3/{path}", json.dumps(body).encode())
         try:
-            with urlopen(request, timeout=1) as answer:
-                told: dict[str, Any] = json.load(answer)
+            with urlopen(request, timeout=1) as response:
+                result: dict[str, Any] = json.load(response)
         except (URLError, OSError):
             return {}
-        return told
+        return result
 
-    def end(self) -> None:
+    def stop(self) -> None:
         for member in self._members:
             member.kill()
             member.wait()
 
     def write(self, writers: int, seconds: float) -> dict[str, float]:
         command = [self._client, self._clients[self._leader], str(writers), str(seconds)]
-        told = run_command(command, timeout_seconds=START_SECONDS + seconds)
-        measured: dict[str, float] = json.loads(told.stdout)
+        result = run_command(command, timeout_seconds=START_SECONDS + seconds)
+        measured: dict[str, float] = json.loads(result.stdout)
         return measured
 
     def fail_over(self) -> float:
@@ -194,12 +194,12 @@ class EtcdReplicas:
         self._wait_for_leader()
         seconds = time.monotonic() - killed_at
         self._members[killed] = self._start(killed)
-        _until(lambda: self._status(killed).get("leader"), "a member of etcd did not come back")
+        _until(lambda: self._status(killed).get("leader"), "an etcd member did not rejoin")
         return seconds
 
 
 def _build_client(settings: Settings) -> str:
-    """The client that etcd's users have is written in Go."""
+    """Build the benchmark client, which uses etcd's official Go library."""
     go = shutil.which("go")
     if go is None:
         raise PeerMissing("the command go is not installed, which builds a client of etcd")

@@ -1,4 +1,4 @@
-"""What the command line decided."""
+"""The settings from the command line."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from pathlib import Path
 
 @dataclass(frozen=True, slots=True)
 class Settings:
-    """How a run of the benchmarks is to be done."""
+    """The options of a benchmark run."""
 
     cache: Path
     """Where generated input is kept from one run to the next."""
@@ -16,7 +16,7 @@ class Settings:
     """Where outputs and logs go; everything in it may be deleted."""
     repeats: int
     quick: bool
-    """Little data: to see that it all works, not to measure."""
+    """Use small inputs, as a smoke test."""
 
     @property
     def logs(self) -> Path:

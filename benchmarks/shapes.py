@@ -37,7 +37,7 @@ def wide(cache: Path, rows: int) -> Path:
         if writer is not None:
             writer.close()
 
-    return _made(cache / f"wide-{rows}", "wide.parquet", write)
+    return _cached(cache / f"wide-{rows}", "wide.parquet", write)
 
 
 def long_text(cache: Path, rows: int) -> Path:
@@ -50,7 +50,7 @@ def long_text(cache: Path, rows: int) -> Path:
                 text = [random.bytes(LONG_VALUE_BYTES // 2).hex() for _ in range(1000)]
                 out.write_table(pa.table({KEY: range(start, start + 1000), "text": text}))
 
-    return _made(cache / f"long-{rows}", "long.parquet", write)
+    return _cached(cache / f"long-{rows}", "long.parquet", write)
 
 
 def one_batch(cache: Path, size_bytes: int) -> Path:
@@ -64,7 +64,7 @@ def one_batch(cache: Path, size_bytes: int) -> Path:
         with pa.OSFile(str(path), "wb") as sink, pa.ipc.new_file(sink, batch.schema) as writer:
             writer.write_batch(batch)
 
-    return _made(cache / f"batch-{size_bytes}", "batch.arrow", write)
+    return _cached(cache / f"batch-{size_bytes}", "batch.arrow", write)
 
 
 def noise(cache: Path, size_bytes: int) -> Path:
@@ -77,13 +77,13 @@ def noise(cache: Path, size_bytes: int) -> Path:
         table = pa.table({name: np.frombuffer(random.bytes(8 * rows), np.int64) for name in names})
         pq.write_table(table, path, row_group_size=100_000, use_dictionary=False)
 
-    return _made(cache / f"noise-{size_bytes}", "noise.parquet", write)
+    return _cached(cache / f"noise-{size_bytes}", "noise.parquet", write)
 
 
-def _made(folder: Path, name: str, write: Callable[[Path], None]) -> Path:
+def _cached(folder: Path, name: str, write: Callable[[Path], None]) -> Path:
     if must_generate(folder / name):
         folder.mkdir(parents=True, exist_ok=True)
-        aside = folder / f".{name}.unfinished"
-        write(aside)
-        aside.rename(folder / name)
+        temporary = folder / f".{name}.unfinished"
+        write(temporary)
+        temporary.rename(folder / name)
     return folder

@@ -19,7 +19,7 @@ from benchmarks.settings import Settings
 COUNT, COUNT_QUICK = 8, 2
 BATCHES, BATCHES_QUICK = 60, 4
 STEP_TIMEOUT_SECONDS = 120.0
-LOOK_SECONDS = 0.02
+POLL_SECONDS = 0.02
 MIB = 1 << 20
 START = "start-up, s"
 MEMORY = "memory of all processes, MiB"
@@ -28,7 +28,7 @@ PORTS = "listening ports"
 
 
 def contests(settings: Settings) -> Iterator[Contest]:
-    """One, of Laminar with itself."""
+    """One contest, of Laminar against itself."""
     count = COUNT_QUICK if settings.quick else COUNT
     yield Contest(
         title=f"{count} shards behind one address, or {count} nodes with a port each",
@@ -37,8 +37,8 @@ def contests(settings: Settings) -> Iterator[Contest]:
         has_peers=False,
         groups=[
             [
-                Contestant.afresh("shards", partial(_trial, settings, count, True), ours=True),
-                Contestant.afresh("nodes", partial(_trial, settings, count, False)),
+                Contestant.from_trial("shards", partial(_trial, settings, count, True), ours=True),
+                Contestant.from_trial("nodes", partial(_trial, settings, count, False)),
             ]
         ],
         measures=[Measure(it) for it in (START, MEMORY, CONNECTIONS, PORTS)],
@@ -49,7 +49,7 @@ def contests(settings: Settings) -> Iterator[Contest]:
     )
 
 
-def _trial(settings: Settings, count: int, together: bool) -> Sample:
+def _trial(settings: Settings, count: int, sharded: bool) -> Sample:
     folder = settings.scratch / "shards"
     shutil.rmtree(folder, ignore_errors=True)
     folder.mkdir(parents=True)
@@ -63,18 +63,18 @@ def _trial(settings: Settings, count: int, together: bool) -> Sample:
             stack.callback(child.stop)
             return child
 
-        if together:
+        if sharded:
             children = [start("shards")]
         else:
             children = [start("node", me="node-0", seeds=[])]
             seed = children[0].expect(STEP_TIMEOUT_SECONDS)["address"]
             children += [start("node", me=f"node-{it}", seeds=[seed]) for it in range(1, count)]
-        while len(told := list(folder.glob("*.json"))) < count:
+        while len(files := list(folder.glob("*.json"))) < count:
             if time.time() > started + STEP_TIMEOUT_SECONDS:
-                raise ChildError(f"only {len(told)} of {count} have exchanged their rows")
-            time.sleep(LOOK_SECONDS)
-        notes = _family([it for child in children for it in descendants(child.pid)])
-    results = [json.loads(path.read_text()) for path in told]
+                raise ChildError(f"only {len(files)} of {count} have exchanged their rows")
+            time.sleep(POLL_SECONDS)
+        notes = _resource_usage([it for child in children for it in descendants(child.pid)])
+    results = [json.loads(path.read_text()) for path in files]
     if (rows := sum(it["rows"] for it in results)) != count * batches * ROWS:
         raise ChildError(f"{rows} of {count * batches * ROWS} rows arrived")
     began = min(it["began"] for it in results)
@@ -84,10 +84,10 @@ def _trial(settings: Settings, count: int, together: bool) -> Sample:
     )
 
 
-def _family(family: list[psutil.Process]) -> dict[str, float]:
-    """What these processes take of the machine."""
-    sockets = {it for process in family for it in process.net_connections("inet")}
+def _resource_usage(processes: list[psutil.Process]) -> dict[str, float]:
+    """The memory, connections and ports of these processes."""
+    sockets = {it for process in processes for it in process.net_connections("inet")}
     ends = sum(it.status == psutil.CONN_ESTABLISHED for it in sockets)
     ports = {it.laddr.port for it in sockets if not it.raddr}
-    memory = sum(process.memory_full_info().pss for process in family)
+    memory = sum(process.memory_full_info().pss for process in processes)
     return {MEMORY: memory / MIB, CONNECTIONS: ends / 2, PORTS: len(ports)}

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from benchmarks.contest import Contest
-from benchmarks.duo import duo
+from benchmarks.sender_receiver import sender_receiver
 from benchmarks.settings import Settings
 
 MESSAGES = 500_000
@@ -28,8 +28,8 @@ def contests(settings: Settings) -> Iterator[Contest]:
 
     logs = settings.logs
     group = [
-        duo(
-            f"Laminar, {told}, {backend}",
+        sender_receiver(
+            f"Laminar, {label}, {backend}",
             f"laminar:small_{variant}",
             logs,
             rate(MESSAGES),
@@ -37,12 +37,12 @@ def contests(settings: Settings) -> Iterator[Contest]:
             backend=backend,
             **volume(MESSAGES),
         )
-        for variant, told in VARIANTS.items()
+        for variant, label in VARIANTS.items()
         for backend in BACKENDS
     ]
     group += [
-        duo(BLOCKING, "zeromq:small", logs, rate(MESSAGES), **volume(MESSAGES)),
-        duo(
+        sender_receiver(BLOCKING, "zeromq:small", logs, rate(MESSAGES), **volume(MESSAGES)),
+        sender_receiver(
             ASYNCIO,
             "zeromq:small_asyncio",
             logs,

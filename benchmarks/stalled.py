@@ -1,4 +1,4 @@
-"""Head-of-line blocking: one lane is stuck, and the others go on as if it were not there."""
+"""Head-of-line blocking: one lane is stalled, and the others must keep their throughput."""
 
 from __future__ import annotations
 
@@ -23,12 +23,12 @@ WARM = 32
 STEP_TIMEOUT_SECONDS = 60.0
 KERNEL_BYTES_MIN = 64 * 1024
 WINDOW_MIB = {"peer": 64, "channel": 8}
-"""More than the kernel takes, where its buffers are to be full; else the default."""
+"""Larger than the socket buffers where those must fill; otherwise the default."""
 
 
 @dataclass(frozen=True, slots=True)
 class Lanes:
-    """Who sends where: lanes are pairs of a receiver and a channel."""
+    """The lanes of a trial; a lane is a pair of a receiver and a channel."""
 
     flowing: list[list[str]]
     stalled: list[str]
@@ -99,10 +99,12 @@ def _contest(
         has_peers=False,
         groups=[
             [
-                Contestant.afresh(
+                Contestant.from_trial(
                     stalled, partial(_trial, settings.logs, lanes, count, fill=True), ours=True
                 ),
-                Contestant.afresh(idle, partial(_trial, settings.logs, lanes, count, fill=False)),
+                Contestant.from_trial(
+                    idle, partial(_trial, settings.logs, lanes, count, fill=False)
+                ),
             ]
         ],
         targets={(stalled, idle): target},
@@ -146,9 +148,9 @@ def _trial(logs: Path, lanes: Lanes, count: int, *, fill: bool) -> Sample:
         if fill:
             if lanes.stop_process:
                 stack.enter_context(stopped(receivers[lanes.stalled[0]]))
-            sender.say(fill=True)
-            notes = _stuck(sender.expect(STEP_TIMEOUT_SECONDS), lanes)
-        sender.say(go=True)
+            sender.send(fill=True)
+            notes = _stalled_bytes(sender.expect(STEP_TIMEOUT_SECONDS), lanes)
+        sender.send(go=True)
         started = sender.expect(STEP_TIMEOUT_SECONDS)["started"]
         ended = max(
             receivers[peer].expect(STEP_TIMEOUT_SECONDS)["ended"] for peer in _flowing(lanes)
@@ -162,7 +164,7 @@ def _flowing(lanes: Lanes) -> set[str]:
 
 @contextmanager
 def stopped(child: Child) -> Iterator[None]:
-    """The process does nothing at all, not even read what its kernel holds for it."""
+    """Pause the process with SIGSTOP, so that it does not even read its socket buffers."""
     os.kill(child.pid, signal.SIGSTOP)
     try:
         yield
@@ -171,9 +173,9 @@ def stopped(child: Child) -> Iterator[None]:
             os.kill(child.pid, signal.SIGCONT)
 
 
-def _stuck(told: dict[str, Any], lanes: Lanes) -> Notes:
-    """What is stuck where. Raises :class:`ChildError` when the lane is not truly full."""
-    window, kernel = told["window_used"], told["in_kernel"]
+def _stalled_bytes(report: dict[str, Any], lanes: Lanes) -> Notes:
+    """The bytes in the window and the kernel. Raises :class:`ChildError` unless they are full."""
+    window, kernel = report["window_used"], report["in_kernel"]
     if window < lanes.window_bytes / 2:
         raise ChildError(f"only {window:,} of {lanes.window_bytes:,} bytes of the window are used")
     if lanes.stop_process and not KERNEL_BYTES_MIN <= kernel < window:

@@ -26,7 +26,7 @@ def contests(settings: Settings) -> Iterator[Contest]:
             higher_is_better=True,
             groups=[
                 [
-                    Contestant.afresh(
+                    Contestant.from_trial(
                         name,
                         partial(_trial, f"{module}:totals", keys, settings),
                         ours=name == "Laminar",
@@ -55,5 +55,5 @@ def _trial(entry: str, keys: int, settings: Settings) -> Sample:
         stack.callback(shutil.rmtree, folder, ignore_errors=True)
         child = Child(entry, settings.logs, keys=keys, batches=BATCHES, folder=str(folder))
         stack.callback(child.stop)
-        told = child.expect(STEP_TIMEOUT_SECONDS)
-        return Sample(told["rows"] / told["seconds"] / 1e6, told["notes"])
+        report = child.expect(STEP_TIMEOUT_SECONDS)
+        return Sample(report["rows"] / report["seconds"] / 1e6, report["notes"])

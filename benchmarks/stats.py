@@ -42,7 +42,7 @@ def paired_ratios(
     """How many times better ``ours[i]`` is than ``theirs[i]``, for every ``i``.
 
     The two lists were measured alternately, so element ``i`` of both saw the same machine;
-    a ratio above 1 is in our favour whichever way the unit points. Raises ``ValueError`` when
+    a ratio above 1 is in our favour whether higher or lower is better. Raises ``ValueError`` when
     the lists differ in length or hold a value that is not positive.
     """
     if len(ours) != len(theirs):
@@ -74,7 +74,7 @@ class Verdict:
         return "loss" if round(self.ratio.maximum, 2) < 1 else "tie"
 
 
-def judge(
+def compare_samples(
     ours: Sequence[float],
     theirs: Sequence[float],
     *,

@@ -10,7 +10,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 from benchmarks.contest import Contest
-from benchmarks.duo import duo
+from benchmarks.sender_receiver import sender_receiver
 from benchmarks.settings import Settings
 from benchmarks.workload import stream_bytes
 from laminar.testing.certificates import Authority
@@ -51,11 +51,13 @@ def contests(settings: Settings) -> Iterator[Contest]:
 
         logs = settings.logs
         group = [
-            duo(f"Laminar, {b}", "laminar:stream", logs, rate, ours=True, backend=b, **volume)
+            sender_receiver(
+                f"Laminar, {b}", "laminar:stream", logs, rate, ours=True, backend=b, **volume
+            )
             for b in BACKENDS
         ]
         group += [
-            duo(
+            sender_receiver(
                 TLS,
                 "laminar:stream",
                 logs,
@@ -64,9 +66,9 @@ def contests(settings: Settings) -> Iterator[Contest]:
                 certificates=str(certificates),
                 **volume,
             ),
-            duo("Arrow Flight DoPut", "flight:stream", logs, rate, **volume),
-            duo(PLAIN, "sockets:stream", logs, rate, **volume),
-            duo("pyzmq PUSH/PULL", "zeromq:stream", logs, rate, **volume),
+            sender_receiver("Arrow Flight DoPut", "flight:stream", logs, rate, **volume),
+            sender_receiver(PLAIN, "sockets:stream", logs, rate, **volume),
+            sender_receiver("pyzmq PUSH/PULL", "zeromq:stream", logs, rate, **volume),
         ]
         yield Contest(
             title=f"One connection, batches of {rows:,} rows ({size / 1000:.0f} KB)",

@@ -31,9 +31,9 @@ def contests(settings: Settings) -> Iterator[Contest]:
         return cpu_seconds(partial(run, options, root))
 
     group = [
-        Contestant.afresh(THREADED, partial(cpu, THREADED_OPTIONS), ours=True),
-        Contestant.afresh(POLARS, partial(cpu_seconds, polars)),
-        Contestant.afresh(DEFAULT, partial(cpu, ()), ours=True),
+        Contestant.from_trial(THREADED, partial(cpu, THREADED_OPTIONS), ours=True),
+        Contestant.from_trial(POLARS, partial(cpu_seconds, polars)),
+        Contestant.from_trial(DEFAULT, partial(cpu, ()), ours=True),
         release.previous(partial(cpu, PROCESS_OPTIONS), f"{PREVIOUS}, {CORES} workers"),
     ]
     yield Contest(
@@ -57,13 +57,13 @@ def contests(settings: Settings) -> Iterator[Contest]:
     lineitem = data.lineitem(settings.cache, small)
     yield _gil_contest(
         f"SF {small:g} into {PARTITIONS}",
-        Contestant.afresh(DEFAULT, partial(default_share, PROJECT), ours=True),
+        Contestant.from_trial(DEFAULT, partial(default_share, PROJECT), ours=True),
         release.previous(default_share),
     )
     threaded_share = partial(gil.held_percent, partial(run, THREADED_OPTIONS, PROJECT))
     yield _gil_contest(
         f"SF {large:g} into {MANY_PARTITIONS}",
-        Contestant.afresh(THREADED, threaded_share, ours=True),
+        Contestant.from_trial(THREADED, threaded_share, ours=True),
     )
 
 

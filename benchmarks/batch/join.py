@@ -29,7 +29,7 @@ def contests(settings: Settings) -> Iterator[Contest]:
 def join(settings: Settings, scale: float, targets: Mapping[str, float | None]) -> Contest:
     """Laminar against the peers in ``targets``."""
     group = [
-        Contestant.afresh(name, trial_of(name, scale, settings), ours=name in (OURS, UNTUNED))
+        Contestant.from_trial(name, trial_of(name, scale, settings), ours=name in (OURS, UNTUNED))
         for name in (OURS, *targets)
     ]
     return Contest(

@@ -17,7 +17,7 @@ def contests(settings: Settings) -> Iterator[Contest]:
     contest = join(settings, 10, {"DuckDB": 2.5, "polars": 0.8})
     yield replace(
         contest,
-        groups=[[Contestant.afresh(TENTH, trial_of(OURS, 1, settings)), *contest.groups[0]]],
+        groups=[[Contestant.from_trial(TENTH, trial_of(OURS, 1, settings)), *contest.groups[0]]],
         targets={**contest.targets, (OURS, TENTH): 1 / 11},
         warm_ups=0,
     )

@@ -48,7 +48,7 @@ def contests(settings: Settings) -> Iterator[Contest]:
     """Two cases that compression is for, and two in which it must cost nothing."""
     scale = scaled(settings, 1)
     lineitem = data.lineitem(settings.cache, scale)
-    dask = [Contestant.afresh(it, partial(_dask_trial, it, lineitem, settings)) for it in DASK]
+    dask = [Contestant.from_trial(it, partial(_dask_trial, it, lineitem, settings)) for it in DASK]
     yield Contest(
         title=f"Three hosts at {MBIT} Mbit/s: lineitem SF {scale:g} into {PARTITIONS}",
         unit="seconds",
@@ -97,7 +97,10 @@ def contests(settings: Settings) -> Iterator[Contest]:
 
 
 def _both(trial: Callable[[Path], Sample]) -> list[Contestant]:
-    return [Contestant.afresh(OURS, partial(trial, PROJECT), ours=True), release.previous(trial)]
+    return [
+        Contestant.from_trial(OURS, partial(trial, PROJECT), ours=True),
+        release.previous(trial),
+    ]
 
 
 def _loopback_trial(source: Path, settings: Settings, root: Path) -> Sample:

@@ -45,7 +45,7 @@ def contests(settings: Settings) -> Iterator[Contest]:
 
     def contestant(name: str, engine: str = "", scale: float = 10) -> Contestant:
         trial = partial(_trial, engine or name, scaled(settings, scale), settings)
-        return Contestant.afresh(name, trial, ours=name in (OURS, SMALL))
+        return Contestant.from_trial(name, trial, ours=name in (OURS, SMALL))
 
     contest = partial(Contest, unit="seconds", higher_is_better=False, warm_ups=0)
     yield contest(

@@ -31,7 +31,7 @@ def contests(settings: Settings) -> Iterator[Contest]:
     source.parent.mkdir(parents=True, exist_ok=True)
     pq.write_table(pa.table({"key": [1, 2, 3], "value": ["a", "b", "c"]}), source)
     group = [
-        Contestant.afresh(name, partial(_tiny_trial, name, source, settings), ours=name == OURS)
+        Contestant.from_trial(name, partial(_tiny_trial, name, source, settings), ours=name == OURS)
         for name in (OURS, *READS)
     ]
     yield Contest(
@@ -48,7 +48,7 @@ def contests(settings: Settings) -> Iterator[Contest]:
     scale = scaled(settings, 1)
     run = partial(our_trial, data.lineitem(settings.cache, scale), KEY, settings, MANY)
     many, few = (
-        Contestant.afresh(f"{count} workers", partial(run, count), ours=count == MANY)
+        Contestant.from_trial(f"{count} workers", partial(run, count), ours=count == MANY)
         for count in (MANY, FEW)
     )
     yield Contest(

@@ -1,1 +1,1 @@
-"""What runs inside the child processes: one module per system, heavy imports and all."""
+"""The code of the child processes: one module per system, with its heavy imports."""

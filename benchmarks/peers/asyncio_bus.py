@@ -1,4 +1,4 @@
-"""Streams of asyncio with a length before each message, and nothing else."""
+"""Plain asyncio streams with length-prefixed messages."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from benchmarks.peers.messages import QUEUE_BYTES, serve
 LENGTH = struct.Struct("<I")
 
 
-class _StreamLine:
+class _StreamConnection:
     def __init__(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         self._reader = reader
         self._writer = writer
@@ -28,13 +28,13 @@ class _StreamLine:
 
 
 def echo(link: Link, *, me: str) -> None:
-    """Send back whatever comes."""
+    """Echo every message."""
 
     async def answer(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        line = _StreamLine(reader, writer)
+        connection = _StreamConnection(reader, writer)
         try:
             while True:
-                await line.send(await line.receive())
+                await connection.send(await connection.receive())
         except (asyncio.IncompleteReadError, ConnectionError):
             writer.close()
 
@@ -42,20 +42,20 @@ def echo(link: Link, *, me: str) -> None:
         server = await asyncio.start_server(answer, "127.0.0.1", 0)
         host, port = server.sockets[0].getsockname()
         link.report(address=f"{host}:{port}")
-        await asyncio.to_thread(link.heard)
+        await asyncio.to_thread(link.receive)
         server.close()
 
     asyncio.run(main())
 
 
 def hub(link: Link, *, addresses: dict[str, str], trips: int, count: int) -> None:
-    """Send to all of ``addresses``, and wait for the answers."""
+    """Send to all of ``addresses``, and wait for the replies."""
 
     async def main() -> None:
-        lines = {}
+        connections = {}
         for peer, address in addresses.items():
             host, _, port = address.rpartition(":")
-            lines[peer] = _StreamLine(*await asyncio.open_connection(host, int(port)))
-        await serve(link, lines, addresses, trips, count)
+            connections[peer] = _StreamConnection(*await asyncio.open_connection(host, int(port)))
+        await serve(link, connections, addresses, trips, count)
 
     asyncio.run(main())

@@ -137,7 +137,7 @@ def serve(
         link.report(start=opened.value - called, seconds=time.monotonic() - opened.value)
 
     link.report(ready=True)
-    while request := link.heard():
+    while request := link.receive():
         run(**request)
 
 

@@ -56,7 +56,7 @@ def exit_with_parent(link: Link) -> None:
     """Report that an endless job is starting, and end the process when the parent asks."""
 
     def wait() -> None:
-        link.heard()
+        link.receive()
         os._exit(0)
 
     threading.Thread(target=wait, daemon=True).start()

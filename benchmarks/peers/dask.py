@@ -43,13 +43,17 @@ def _cluster(workers: int, scratch: str) -> Iterator[Client]:
 def _read(source: str, **options: Any) -> Any:
     # A partition for a few row groups each, as Dask's own guide advises for large files.
     return dd.read_parquet(
-        source, split_row_groups="adaptive", blocksize="32MiB", filesystem=_files(source), **options
+        source,
+        split_row_groups="adaptive",
+        blocksize="32MiB",
+        filesystem=_filesystem(source),
+        **options,
     )
 
 
-def _files(place: str) -> Any:
-    """What is to take it there: Dask's own way to S3 wants another botocore than ours."""
-    if not place.startswith("s3://"):
+def _filesystem(path: str) -> Any:
+    """The filesystem for ``path``. Dask's default for S3 requires a different botocore version."""
+    if not path.startswith("s3://"):
         return "fsspec"
     return ArrowFSWrapper(S3FileSystem(endpoint_override=os.environ["AWS_ENDPOINT_URL"]))
 
@@ -62,7 +66,7 @@ def repartition(
         frame = _read(source, dtype_backend="pyarrow").persist()
         wait(frame)
         link.report(ready=True)
-        while request := link.heard():
+        while request := link.receive():
             started = time.monotonic()
             shuffled = frame.shuffle(
                 by, npartitions=partitions, ignore_index=True, shuffle_method="tasks"
@@ -89,5 +93,7 @@ def parquet(
     with _cluster(workers, scratch):
         started = time.monotonic()
         frame = _read(source).shuffle(by, npartitions=partitions)
-        frame.to_parquet(output, compression="snappy", write_index=False, filesystem=_files(output))
+        frame.to_parquet(
+            output, compression="snappy", write_index=False, filesystem=_filesystem(output)
+        )
         link.report(seconds=time.monotonic() - started)

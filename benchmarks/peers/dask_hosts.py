@@ -44,7 +44,7 @@ def _serve(
     async def serve() -> None:
         async with make():
             link.report(laminar=find_spec("laminar").origin)
-            await asyncio.to_thread(link.heard)
+            await asyncio.to_thread(link.receive)
 
     dask.config.set({"temporary-directory": scratch})
     if dataframes:

@@ -1,4 +1,4 @@
-"""A cluster of agents, each a process, that is put through an ordeal in a network of its own."""
+"""A cluster of agent processes that runs a fault scenario in its own network namespace."""
 
 from __future__ import annotations
 
@@ -19,37 +19,37 @@ from typing import Any, Protocol
 import psutil
 
 from benchmarks.child import Link
-from benchmarks.namespace import loopback_bytes, raise_loopback
-from benchmarks.ordeal import Action, Deed
+from benchmarks.namespace import bring_up_loopback, loopback_bytes
+from benchmarks.observations import EventKind, Observation, Timeline
 from benchmarks.process import child_environment
-from benchmarks.sightings import Account, Saw, Sighting
+from benchmarks.scenario import Action, ActionKind
 
 PORT = 7946
 KEY = b"shared by all gossiping of them!"
 STAGGER_SECONDS = 0.1
 JOIN_SECONDS_MAX = 180.0
 STRAGGLER_SECONDS = 30.0
-"""How long after the last deed stragglers are waited for."""
-LOOK_SECONDS = 0.5
+"""How long to wait for stragglers after the last action."""
+POLL_SECONDS = 0.5
 SIGNALS = {
-    Deed.KILL: signal.SIGKILL,
-    Deed.STOP: signal.SIGSTOP,
-    Deed.RESUME: signal.SIGCONT,
+    ActionKind.KILL: signal.SIGKILL,
+    ActionKind.STOP: signal.SIGSTOP,
+    ActionKind.RESUME: signal.SIGCONT,
 }
 
 
 class System(Protocol):
-    """How agents of one kind are started, changed and heard."""
+    """Starts and updates the agents of one system, and parses their output."""
 
     def command(self, node: str, listen: str, seed: str | None) -> list[str]: ...
 
     def change(self, node: str, value: str, pid: int, stdin: int) -> None: ...
 
-    def hear(self, line: bytes) -> tuple[str, Saw, str | None] | None: ...
+    def parse_line(self, line: bytes) -> tuple[str, EventKind, str | None] | None: ...
 
 
 class AgentLost(Exception):
-    """An agent ended by itself, or did not see all others."""
+    """An agent exited unexpectedly, or membership did not converge."""
 
 
 class RunQueueWait:
@@ -68,43 +68,43 @@ class RunQueueWait:
 
 
 class Fleet:
-    """Running agents. What they say has the time at which it was read."""
+    """The running agents. Each line of their output is timestamped when it is read."""
 
     def __init__(self, system: System, agents: int) -> None:
         self.system = system
         self.count = agents
-        self.seen: list[Sighting] = []
+        self.observations: list[Observation] = []
         self.done: list[Action] = []
         self._agents: list[subprocess.Popen[bytes]] = []
         self._waits: list[RunQueueWait] = []
-        self._told: list[int] = []
-        """Where each agent reads what it is told."""
+        self._stdin_fds: list[int] = []
+        """The write end of each agent's standard input."""
         self._selector = selectors.DefaultSelector()
         self._partial: list[bytes] = []
-        """What each agent has said of a line that has not ended."""
+        """Each agent's incomplete last line."""
 
-    # -- life -----------------------------------------------------------------------------------
+    # -- lifecycle ------------------------------------------------------------------------------
 
     def start(self) -> float:
-        """Start all, the first one as everybody's seed.
+        """Start all agents, with the first as the seed.
 
-        Returns the seconds from when the last one was up until all saw all.
+        Returns the seconds from the start of the last agent until membership converged.
         """
         for number in range(self.count):
             self._start_one(number)
-            self.listen(STAGGER_SECONDS)
+            self.collect(STAGGER_SECONDS)
             if number == 0:
-                self.listen(JOIN_SECONDS_MAX, until=lambda: bool(self.seen))
-        self.listen(JOIN_SECONDS_MAX, until=self._all_see_all)
-        if not self._all_see_all():
+                self.collect(JOIN_SECONDS_MAX, until=lambda: bool(self.observations))
+        self.collect(JOIN_SECONDS_MAX, until=self._is_converged)
+        if not self._is_converged():
             raise AgentLost(f"not all agents saw all others in {JOIN_SECONDS_MAX:.0f} s")
-        # The first that an agent sees is itself.
-        up = {sighting.witness: sighting.at for sighting in reversed(self.seen)}
-        return max(sighting.at for sighting in self.seen) - max(up.values())
+        # An agent's first observation is of itself.
+        up = {observation.observer: observation.at for observation in reversed(self.observations)}
+        return max(observation.at for observation in self.observations) - max(up.values())
 
     def _start_one(self, number: int) -> None:
         seed = f"127.0.0.1:{PORT}" if number else None
-        (read_end, told), (says, write_end) = os.pipe(), os.pipe()
+        (read_end, stdin), (stdout, write_end) = os.pipe(), os.pipe()
         try:
             agent = subprocess.Popen(
                 self.system.command(f"agent-{number}", f"127.0.0.1:{PORT + number}", seed),
@@ -120,79 +120,79 @@ class Fleet:
             os.close(write_end)
         self._agents.append(agent)
         self._waits.append(RunQueueWait(agent.pid))
-        self._told.append(told)
+        self._stdin_fds.append(stdin)
         self._partial.append(b"")
-        self._selector.register(says, selectors.EVENT_READ, number)
+        self._selector.register(stdout, selectors.EVENT_READ, number)
 
-    def _all_see_all(self) -> bool:
+    def _is_converged(self) -> bool:
         pairs = {
-            (sighting.witness, sighting.agent)
-            for sighting in self.seen
-            if sighting.saw is Saw.ALIVE and sighting.witness != sighting.agent
+            (observation.observer, observation.agent)
+            for observation in self.observations
+            if observation.event is EventKind.ALIVE and observation.observer != observation.agent
         }
         return len(pairs) == self.count * (self.count - 1)
 
-    def end(self) -> None:
-        """Kill all."""
+    def stop(self) -> None:
+        """Kill all agents."""
         for agent in self._agents:
             agent.kill()
         for agent in self._agents:
             agent.wait()
         self._selector.close()
 
-    # -- what happens ---------------------------------------------------------------------------
+    # -- actions and observations ---------------------------------------------------------------
 
-    def undergo(self, actions: Sequence[Action]) -> None:
-        """Do what is planned, each in its time from now."""
+    def run_actions(self, actions: Sequence[Action]) -> None:
+        """Apply each action at its time, counted from now."""
         started = time.monotonic()
         for action in actions:
-            self.listen(started + action.at - time.monotonic())
-            self.done.append(Action(time.monotonic(), action.deed, action.agent, action.value))
-            self._do(action)
+            self.collect(started + action.at - time.monotonic())
+            self.done.append(Action(time.monotonic(), action.kind, action.agent, action.value))
+            self._apply(action)
 
-    def _do(self, action: Action) -> None:
+    def _apply(self, action: Action) -> None:
         agent = self._agents[action.agent]
-        if action.deed is Deed.CHANGE:
-            told = self._told[action.agent]
-            self.system.change(f"agent-{action.agent}", action.value, agent.pid, told)
+        if action.kind is ActionKind.CHANGE:
+            stdin = self._stdin_fds[action.agent]
+            self.system.change(f"agent-{action.agent}", action.value, agent.pid, stdin)
         else:
-            agent.send_signal(SIGNALS[action.deed])
+            agent.send_signal(SIGNALS[action.kind])
 
-    def listen(self, seconds: float, until: Callable[[], bool] = lambda: False) -> None:
-        """Take what the agents say, for that long or until it is enough."""
+    def collect(self, seconds: float, until: Callable[[], bool] = lambda: False) -> None:
+        """Read the agents' output for ``seconds``, or until ``until()`` is true."""
         deadline = time.monotonic() + seconds
-        look = 0.0
+        check_at = 0.0
         while (left := deadline - time.monotonic()) > 0:
-            if time.monotonic() >= look:
+            if time.monotonic() >= check_at:
                 if until():
                     return
-                look = time.monotonic() + LOOK_SECONDS
-            for key, _ in self._selector.select(min(left, LOOK_SECONDS)):
+                check_at = time.monotonic() + POLL_SECONDS
+            for key, _ in self._selector.select(min(left, POLL_SECONDS)):
                 self._read(key.data, key.fd)
 
     def _read(self, number: int, fd: int) -> None:
-        piece = os.read(fd, 65536)
+        chunk = os.read(fd, 65536)
         at = time.monotonic()
-        if not piece:
-            if all((Deed.KILL, number) != (done.deed, done.agent) for done in self.done):
-                raise AgentLost(f"agent-{number} ended by itself")
+        if not chunk:
+            if all((ActionKind.KILL, number) != (done.kind, done.agent) for done in self.done):
+                raise AgentLost(f"agent-{number} exited unexpectedly")
             self._selector.unregister(fd)
             return
-        *lines, self._partial[number] = (self._partial[number] + piece).split(b"\n")
+        *lines, self._partial[number] = (self._partial[number] + chunk).split(b"\n")
         for line in lines:
-            if heard := self.system.hear(line):
-                node, saw, value = heard
+            if parsed := self.system.parse_line(line):
+                node, event, value = parsed
                 agent = int(node.removeprefix("agent-"))
-                self.seen.append(Sighting(at, number, agent, saw, value))
+                self.observations.append(Observation(at, number, agent, event, value))
 
-    def account(self) -> Account:
-        """What was done and seen up to now."""
-        return Account(self.count, self.done, self.seen, time.monotonic())
+    def timeline(self) -> Timeline:
+        """The actions and observations so far."""
+        return Timeline(self.count, self.done, self.observations, time.monotonic())
 
-    # -- what it takes --------------------------------------------------------------------------
+    # -- resource usage -------------------------------------------------------------------------
 
     def cpu_seconds(self, agents: Sequence[int]) -> float:
-        """Of these agents together, so far."""
+        """The total CPU time of these agents so far."""
         times = [psutil.Process(self._agents[number].pid).cpu_times() for number in agents]
         return sum(spent.user + spent.system for spent in times)
 
@@ -201,14 +201,14 @@ class Fleet:
         return sum(self._waits[number].seconds() for number in agents)
 
     def resident_bytes(self) -> float:
-        """Of the mean agent."""
+        """The mean RSS of the agents."""
         sizes = [psutil.Process(agent.pid).memory_info().rss for agent in self._agents]
         return sum(sizes) / len(sizes)
 
 
 @dataclass(frozen=True, slots=True)
-class Meter:
-    """What was used up to a moment."""
+class Usage:
+    """Cumulative resource usage at one time."""
 
     at: float
     network_bytes: int
@@ -216,8 +216,8 @@ class Meter:
     waited_seconds: float
 
     @classmethod
-    def read(cls, fleet: Fleet, agents: Sequence[int]) -> Meter:
-        """Of the network, and of these agents."""
+    def read(cls, fleet: Fleet, agents: Sequence[int]) -> Usage:
+        """Read the traffic of the network, and the CPU times of these agents."""
         used = fleet.cpu_seconds(agents), fleet.waited_seconds(agents)
         return cls(time.monotonic(), loopback_bytes(), *used)
 
@@ -233,41 +233,41 @@ def run(
     busy_seconds: float,
     actions: list[dict[str, Any]],
 ) -> None:
-    """Put a fleet through an ordeal; report what came of it.
+    """Run a scenario on a fleet, and report the measurements.
 
-    All that was done and seen stays in ``folder``, for who wants to know why.
+    All actions and observations are saved in ``folder`` for debugging.
     """
-    plan = [Action(**{**action, "deed": Deed(action["deed"])}) for action in actions]
-    afflicted = {action.agent for action in plan if action.deed is not Deed.CHANGE}
-    steady = [number for number in range(agents) if number not in afflicted]
-    raise_loopback()
+    plan = [Action(**{**action, "kind": ActionKind(action["kind"])}) for action in actions]
+    faulty = {action.agent for action in plan if action.kind is not ActionKind.CHANGE}
+    steady = [number for number in range(agents) if number not in faulty]
+    bring_up_loopback()
     fleet = Fleet(_system(system, Path(folder)), agents)
     try:
         join_seconds = fleet.start()
-        fleet.listen(settle_seconds)
-        meters = [Meter.read(fleet, steady)]
-        fleet.listen(idle_seconds)
-        meters.append(Meter.read(fleet, steady))
+        fleet.collect(settle_seconds)
+        usages = [Usage.read(fleet, steady)]
+        fleet.collect(idle_seconds)
+        usages.append(Usage.read(fleet, steady))
         resident = fleet.resident_bytes()
-        fleet.undergo(plan)
-        fleet.listen(meters[-1].at + busy_seconds - time.monotonic())
-        meters.append(Meter.read(fleet, steady))
-        fleet.listen(STRAGGLER_SECONDS, until=lambda: not fleet.account().missed)
-        account = fleet.account()
+        fleet.run_actions(plan)
+        fleet.collect(usages[-1].at + busy_seconds - time.monotonic())
+        usages.append(Usage.read(fleet, steady))
+        fleet.collect(STRAGGLER_SECONDS, until=lambda: not fleet.timeline().missed)
+        timeline = fleet.timeline()
     finally:
-        fleet.end()
-    record = {"done": fleet.done, "seen": fleet.seen}
+        fleet.stop()
+    record = {"done": fleet.done, "seen": fleet.observations}
     Path(folder, f"{system}-{agents}.json").write_text(json.dumps(record, default=asdict))
     link.report(
         join_seconds=join_seconds,
         resident_bytes=resident,
-        phases=[_phase(agents, len(steady), *pair) for pair in pairwise(meters)],
-        detections=account.detections().seconds,
-        convergences=account.convergences().seconds,
-        rejoins=account.rejoins().seconds,
-        catch_ups=account.catch_ups().seconds,
-        false_deaths=len(account.false_deaths()),
-        missed=account.missed,
+        phases=[_phase(agents, len(steady), *pair) for pair in pairwise(usages)],
+        detections=timeline.detections().seconds,
+        convergences=timeline.convergences().seconds,
+        rejoins=timeline.rejoins().seconds,
+        catch_ups=timeline.catch_ups().seconds,
+        false_positives=len(timeline.false_positives()),
+        missed=timeline.missed,
     )
 
 
@@ -276,8 +276,8 @@ def waited_ns(schedstat: str) -> int:
     return int(schedstat.split()[1])
 
 
-def _phase(agents: int, steady: int, before: Meter, after: Meter) -> dict[str, float]:
-    """What a node took in a second; the processor only of those that were left alone."""
+def _phase(agents: int, steady: int, before: Usage, after: Usage) -> dict[str, float]:
+    """Usage per node and second; CPU times only of the agents without a fault."""
     seconds = after.at - before.at
     return {
         "network_bytes": (after.network_bytes - before.network_bytes) / seconds / agents,

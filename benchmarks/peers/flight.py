@@ -1,7 +1,7 @@
 """Arrow Flight DoPut: one stream between the C++ client and server.
 
 gRPC's options (larger HTTP/2 frames, a larger write buffer, its "throughput" target) were tried
-one by one and all together; none changed the rate by more than its spread, so all are left alone.
+one by one and all together; none changed the rate by more than its spread, so all are left unset.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ from benchmarks.workload import check_last, stream_batches
 
 
 class CountingServer(flight.FlightServerBase):
-    """Reads every put into record batches, counts their rows, and tells when it has enough."""
+    """Reads every put into record batches, counts their rows, and reports when all have arrived."""
 
     def __init__(self, link: Link, rows: int, warm: int, count: int) -> None:
         super().__init__("grpc+tcp://127.0.0.1:0")
@@ -50,11 +50,11 @@ def stream_receiver(link: Link, *, rows: int, warm: int, count: int) -> None:
     """Serve one put of ``warm`` and then ``count`` batches."""
     with CountingServer(link, rows, warm, count) as server:
         link.report(address=server.port)
-        link.heard()
+        link.receive()
 
 
 def stream_sender(link: Link, *, address: int, rows: int, warm: int, count: int) -> None:
-    """Put ``warm`` and, when told, ``count`` batches."""
+    """Put ``warm`` and, on request, ``count`` batches."""
     batches = stream_batches(rows)
     with flight.FlightClient(f"grpc+tcp://127.0.0.1:{address}") as client:
         descriptor = flight.FlightDescriptor.for_path("orders")
@@ -62,9 +62,9 @@ def stream_sender(link: Link, *, address: int, rows: int, warm: int, count: int)
         for turn in range(warm):
             writer.write_batch(batches[turn % len(batches)])
         link.report(ready=True)
-        link.heard()
+        link.receive()
         link.report(started=time.monotonic())
         for turn in range(count):
             writer.write_batch(batches[turn % len(batches)])
         writer.close()
-        link.heard()
+        link.receive()

@@ -77,7 +77,7 @@ def nexmark(link: Link, *, workers: int) -> None:
     """Run one query per request, all in one JVM."""
     os.environ["JVM_ARGS"] = "-XX:+UseParallelGC -Xms4g -Xmx4g"
     link.report(ready=True)
-    while request := link.heard():
+    while request := link.receive():
         link.report(**_run(workers, **request))
 
 

@@ -39,7 +39,7 @@ def ticks(link: Link, *, folder: str, workers: int) -> None:
         subprocess.Popen([*shell, programs / program, "start-foreground", *options])
 
     def replace_workers() -> None:
-        while link.heard():  # after the recovery, which a starting JVM would slow down
+        while link.receive():  # after the recovery, which a starting JVM would slow down
             start("taskmanager.sh")
 
     link.report(ready=True)

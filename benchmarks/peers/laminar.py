@@ -41,7 +41,7 @@ BATCH_ROWS = 65_536
 BARRIER_BATCH_ROWS = 1000
 BARRIER_CHANNEL = "rows"
 CONFIG = ShuffleConfig(keys=(b"shared by all of the benchmarks",))
-"""Peers that are known, as in a job: both sides prove that they have the key."""
+"""Authenticated peers, as in a job: both sides prove that they have the key."""
 
 
 def _config(node: str, certificates: str | None) -> ShuffleConfig:
@@ -61,7 +61,7 @@ def run(backend: str, main: Callable[[], Awaitable[None]]) -> None:
 def _receive(
     link: Link,
     backend: str,
-    take: Callable[[ShuffleReceiver, int], Awaitable[Any]],
+    receive: Callable[[ShuffleReceiver, int], Awaitable[Any]],
     check: Callable[[Any], None],
     warm: int,
     count: int,
@@ -70,12 +70,12 @@ def _receive(
     async def main() -> None:
         async with ShuffleReceiver.bind("b", "127.0.0.1:0", config=config) as receiver:
             link.report(address=receiver.local_addr)
-            await take(receiver, warm)
+            await receive(receiver, warm)
             link.report(warm=True)
-            last, ended = await take(receiver, count), time.monotonic()
+            last, ended = await receive(receiver, count), time.monotonic()
             check(last)
             link.report(ended=ended)
-            await anyio.to_thread.run_sync(link.heard)
+            await anyio.to_thread.run_sync(link.receive)
 
     run(backend, main)
 
@@ -95,16 +95,16 @@ def _send(
             for message in islice(cycle(messages), warm):
                 await sender.send_to("b", message)
             link.report(ready=True)
-            await anyio.to_thread.run_sync(link.heard)
+            await anyio.to_thread.run_sync(link.receive)
             link.report(started=time.monotonic())
             for message in islice(cycle(messages), count):
                 await sender.send_to("b", message)
-            await anyio.to_thread.run_sync(link.heard)
+            await anyio.to_thread.run_sync(link.receive)
 
     run(backend, main)
 
 
-async def _take_rows(receiver: ShuffleReceiver, rows: int) -> pa.RecordBatch:
+async def _receive_rows(receiver: ShuffleReceiver, rows: int) -> pa.RecordBatch:
     seen = 0
     while seen < rows:
         _, message = await receiver.recv()
@@ -112,7 +112,7 @@ async def _take_rows(receiver: ShuffleReceiver, rows: int) -> pa.RecordBatch:
     return message.batch
 
 
-async def _take_messages(receiver: ShuffleReceiver, count: int) -> ChannelMessage:
+async def _receive_messages(receiver: ShuffleReceiver, count: int) -> ChannelMessage:
     for _ in range(count - 1):
         await receiver.recv()
     return (await receiver.recv())[1]
@@ -130,7 +130,7 @@ def stream_receiver(
     """Receive ``warm`` and then ``count`` batches and count their rows."""
     config = _config("b", certificates)
     check = partial(check_last, stream_batches(rows), count)
-    _receive(link, backend, _take_rows, check, warm * rows, count * rows, config)
+    _receive(link, backend, _receive_rows, check, warm * rows, count * rows, config)
 
 
 def stream_sender(
@@ -143,7 +143,7 @@ def stream_sender(
     count: int,
     certificates: str | None = None,
 ) -> None:
-    """Send ``warm`` and, when told, ``count`` batches."""
+    """Send ``warm`` and, on request, ``count`` batches."""
     messages = [Data(batch) for batch in stream_batches(rows)]
     _send(link, backend, address, messages, warm, count, _config("a", certificates))
 
@@ -155,7 +155,7 @@ def small_message_receiver(link: Link, *, backend: str, warm: int, count: int) -
         if last != Watermark((count - 1) % 1024):
             raise ChildError(f"message {count} is {last}")
 
-    _receive(link, backend, _take_messages, check, warm, count)
+    _receive(link, backend, _receive_messages, check, warm, count)
 
 
 def small_message_sender(link: Link, *, backend: str, address: str, warm: int, count: int) -> None:
@@ -166,7 +166,7 @@ def small_message_sender(link: Link, *, backend: str, address: str, warm: int, c
 def small_batch_receiver(link: Link, *, backend: str, warm: int, count: int) -> None:
     """Receive rows that were sent as a batch of four each."""
     check = partial(check_last, small_batches(), count)
-    _receive(link, backend, _take_rows, check, 4 * warm, 4 * count)
+    _receive(link, backend, _receive_rows, check, 4 * warm, 4 * count)
 
 
 def small_batch_sender(link: Link, *, backend: str, address: str, warm: int, count: int) -> None:
@@ -177,7 +177,7 @@ def small_batch_sender(link: Link, *, backend: str, address: str, warm: int, cou
 def repartition(
     link: Link, *, source: str, by: str, partitions: int, nodes: list[str], me: str, backend: str
 ) -> None:
-    """One of the workers: load a share; then, every time when told, exchange it with the others."""
+    """One worker: load its share, then exchange it with the others on each request."""
     batches = share(Path(source), nodes.index(me), len(nodes))
     partitioner = HashPartitioner(
         [by],
@@ -192,11 +192,11 @@ def repartition(
             ShuffleSender(me, config=CONFIG) as sender,
         ):
             link.report(address=receiver.local_addr)
-            for peer, address in (link.heard() or {}).items():
+            for peer, address in (link.receive() or {}).items():
                 sender.register_peer(peer, address)
             link.report(ready=True)
             turn = 0
-            while request := await anyio.to_thread.run_sync(link.heard):
+            while request := await anyio.to_thread.run_sync(link.receive):
                 turn, started = turn + 1, time.monotonic()
                 exchange = Exchange(
                     f"orders-{turn}",
@@ -249,7 +249,7 @@ async def _exchange(
 def barrier_operators(
     link: Link, *, operators: int, peers: list[str], backend: str, window_bytes: int
 ) -> None:
-    """Operators that take, whenever told to, what comes until the next aligned barrier."""
+    """Operators that, on each request, consume messages until the next aligned barrier."""
     config = replace(CONFIG, window_bytes=window_bytes)
 
     async def main() -> None:
@@ -271,16 +271,16 @@ def barrier_operators(
                 exchanges.append(exchange)
                 addresses[name] = receiver.local_addr
             link.report(**addresses)
-            while await anyio.to_thread.run_sync(link.heard):
+            while await anyio.to_thread.run_sync(link.receive):
                 async with anyio.create_task_group() as tasks:
                     for exchange in exchanges:
-                        tasks.start_soon(_take_to_barrier, exchange)
+                        tasks.start_soon(_receive_until_barrier, exchange)
                 link.report(aligned=time.monotonic())
 
     run(backend, main)
 
 
-async def _take_to_barrier(exchange: Exchange) -> None:
+async def _receive_until_barrier(exchange: Exchange) -> None:
     async for _, message in exchange:
         if isinstance(message, Barrier):
             return
@@ -295,10 +295,10 @@ def barrier_peers(
     backend: str,
     window_bytes: int,
 ) -> None:
-    """Peers that fan a barrier out to all operators, whenever told to, all at once.
+    """Peers that, on each request, all fan a barrier out to all operators at once.
 
-    With ``full`` they send as much as they can at all times, and wait for all windows to be
-    full before they say that they are ready.
+    With ``full`` they send rows continuously, and wait for all windows to be full before they
+    report that they are ready.
     """
     config = replace(CONFIG, window_bytes=window_bytes)
 
@@ -314,13 +314,13 @@ def barrier_peers(
                     sender.register_peer(operator, address)
                     await sender.open_channel(operator, BARRIER_CHANNEL)
                     if full:
-                        tasks.start_soon(_send_for_ever, sender, operator)
-            while order := await anyio.to_thread.run_sync(link.heard):
-                while full and not _are_full(senders, window_bytes):  # noqa: ASYNC110 - no event tells
+                        tasks.start_soon(_send_forever, sender, operator)
+            while request := await anyio.to_thread.run_sync(link.receive):
+                while full and not _are_full(senders, window_bytes):  # noqa: ASYNC110 - no event exists
                     await anyio.sleep(0.001)
                 link.report(ready=True)
-                await anyio.to_thread.run_sync(link.heard)
-                barrier = CheckpointBarrier(CheckpointId(order["checkpoint"]))
+                await anyio.to_thread.run_sync(link.receive)
+                barrier = CheckpointBarrier(CheckpointId(request["checkpoint"]))
                 started = time.monotonic()
                 async with anyio.create_task_group() as fan_out:
                     for sender in senders:
@@ -331,7 +331,7 @@ def barrier_peers(
     run(backend, main)
 
 
-async def _send_for_ever(sender: ShuffleSender, operator: str) -> None:
+async def _send_forever(sender: ShuffleSender, operator: str) -> None:
     for batch in cycle(stream_batches(BARRIER_BATCH_ROWS)):
         await sender.send_to(operator, Data(batch, BARRIER_CHANNEL))
 

@@ -15,7 +15,7 @@ from laminar.bus.bus import Bus
 TOPIC = "there"
 
 
-class _BusLine:
+class _BusConnection:
     """A peer answers on a topic of its own."""
 
     def __init__(self, bus: Bus, peer: str) -> None:
@@ -32,7 +32,7 @@ class _BusLine:
 
 
 def echo(link: Link, *, me: str) -> None:
-    """Send back whatever comes."""
+    """Echo every message."""
 
     async def answer(node: Node) -> None:
         async for peer, payload in node.bus.subscribe(TOPIC):
@@ -45,21 +45,21 @@ def echo(link: Link, *, me: str) -> None:
         ):
             tasks.start_soon(answer, node)
             link.report(address=node.local_addr)
-            await anyio.to_thread.run_sync(link.heard)
+            await anyio.to_thread.run_sync(link.receive)
             tasks.cancel_scope.cancel()
 
     anyio.run(main)
 
 
 def hub(link: Link, *, addresses: dict[str, str], trips: int, count: int) -> None:
-    """Send to all of ``addresses``, and wait for the answers."""
+    """Send to all of ``addresses``, and wait for the replies."""
 
     async def main() -> None:
         config = NodeConfig("hub", listen="127.0.0.1:0", seeds=tuple(addresses.values()))
         async with Node(config) as node:
             for peer in addresses:
                 await node.bus.wait_connected(peer)
-            lines = {peer: _BusLine(node.bus, peer) for peer in addresses}
-            await serve(link, lines, addresses, trips, count)
+            connections = {peer: _BusConnection(node.bus, peer) for peer in addresses}
+            await serve(link, connections, addresses, trips, count)
 
     anyio.run(main)

@@ -40,7 +40,7 @@ class Numbered:
 
 
 class OutOfOrder(Exception):
-    """A row came twice, not at all, or not in its turn."""
+    """A row was duplicated, lost or reordered."""
 
 
 def worker(
@@ -55,7 +55,7 @@ def worker(
     batch_rows: int,
     config: dict[str, Any],
 ) -> None:
-    """Load a share; when told a turn, exchange it, and when told a path, write what arrived."""
+    """Load a share; exchange it on a ``turn`` request, and write the result on a ``path`` one."""
     batches = [
         batch.slice(start, batch_rows)
         for batch in share(Path(source), nodes.index(me), len(nodes))
@@ -70,19 +70,19 @@ def worker(
             ShuffleSender(me, config=limits) as sender,
         ):
             link.report(address=receiver.local_addr)
-            for peer, address in (link.heard() or {}).items():
+            for peer, address in (link.receive() or {}).items():
                 sender.register_peer(peer, address)
             link.report(ready=True)
             arrived: list[pa.RecordBatch] = []
-            while order := await anyio.to_thread.run_sync(link.heard):
-                if "turn" not in order:
-                    _write(arrived, order["path"])
+            while request := await anyio.to_thread.run_sync(link.receive):
+                if "turn" not in request:
+                    _write(arrived, request["path"])
                     link.report(written=True)
                     continue
                 arrived.clear()
                 exchanges = [
                     Exchange(
-                        f"turn-{order['turn']}-{number}",
+                        f"turn-{request['turn']}-{number}",
                         sender=sender,
                         receiver=receiver,
                         partitioner=Numbered(partitioner),
@@ -92,7 +92,7 @@ def worker(
                 async with anyio.create_task_group() as tasks:
                     for number, exchange in enumerate(exchanges):
                         tasks.start_soon(_send, exchange, batches[number::channels])
-                        tasks.start_soon(_take, exchange, arrived)
+                        tasks.start_soon(_receive, exchange, arrived)
                 connections = [peer.connections for peer in sender.statistics().peers.values()]
                 link.report(
                     rows=sum(batch.num_rows for batch in arrived), connections=sum(connections)
@@ -107,22 +107,22 @@ async def _send(exchange: Exchange, batches: list[pa.RecordBatch]) -> None:
     await exchange.end()
 
 
-async def _take(exchange: Exchange, arrived: list[pa.RecordBatch]) -> None:
-    """Keep what arrives. Raises :class:`OutOfOrder`."""
-    following: dict[str, int] = {}
+async def _receive(exchange: Exchange, arrived: list[pa.RecordBatch]) -> None:
+    """Append the received batches to ``arrived``. Raises :class:`OutOfOrder`."""
+    next_position: dict[str, int] = {}
     async for node, event in exchange:
         if not isinstance(event, Data):
             continue
         positions = event.batch.column(POSITION).to_numpy()
-        start = following.get(node, 0)
-        following[node] = stop = start + len(positions)
+        start = next_position.get(node, 0)
+        next_position[node] = stop = start + len(positions)
         if not np.array_equal(positions, np.arange(start, stop)):
             raise OutOfOrder(f"{exchange.name}: not rows {start} to {stop} of {node}: {positions}")
         arrived.append(event.batch)
 
 
 def _write(batches: list[pa.RecordBatch], path: str) -> None:
-    """What arrived, as Parquet, without the numbers."""
+    """Write the batches as Parquet, without the position column."""
     with pq.ParquetWriter(path, batches[0].schema.remove(_position(batches[0]))) as writer:
         for batch in _without_position(batches):
             writer.write_batch(batch)

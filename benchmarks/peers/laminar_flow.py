@@ -63,7 +63,7 @@ def _timer(read: Read) -> flow.Stream:
 def nexmark(link: Link, *, workers: int, previous: bool = False) -> None:
     """Run one query per request; the clock starts when the workers are ready."""
     link.report(ready=True)
-    while request := link.heard():
+    while request := link.receive():
         link.report(**_run(request, workers, previous))
 
 

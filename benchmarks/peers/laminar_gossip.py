@@ -1,7 +1,7 @@
-"""Laminar's gossip: one agent as a process, and how to start, change and hear it.
+"""Laminar's gossip: an agent process, and its adapter for the fleet.
 
-``python -m benchmarks.peers.laminar_gossip NODE LISTEN KEY [SEED]``: prints what it sees as JSON
-lines, and writes each line of its standard input as its key.
+``python -m benchmarks.peers.laminar_gossip NODE LISTEN KEY [SEED]`` prints its events as JSON
+lines, and sets its key to each line of its standard input.
 """
 
 from __future__ import annotations
@@ -14,23 +14,23 @@ from pathlib import Path
 
 import anyio
 
-from benchmarks.sightings import Saw
+from benchmarks.observations import EventKind
 from laminar import GossipAgent
 from laminar.cluster.gossip.member import MemberState
 from laminar.security.keyring import Keyring
 
 KEY_NAME = "value"
-SAW = {MemberState.ALIVE.value: Saw.ALIVE, MemberState.DEAD.value: Saw.DEAD}
+EVENT_KINDS = {MemberState.ALIVE.value: EventKind.ALIVE, MemberState.DEAD.value: EventKind.DEAD}
 
 
 class Laminar:
-    """Starts, changes and hears agents of Laminar."""
+    """Starts and updates Laminar agents, and parses their output."""
 
     def __init__(self, folder: Path, key: bytes) -> None:
         self._key = key
 
     def command(self, node: str, listen: str, seed: str | None) -> list[str]:
-        """What starts an agent."""
+        """The command that starts an agent."""
         return [
             *(sys.executable, "-m", __name__, node, listen, self._key.hex()),
             *([seed] if seed else []),
@@ -40,16 +40,16 @@ class Laminar:
         """Give the agent's key a new value."""
         os.write(stdin, value.encode() + b"\n")
 
-    def hear(self, line: bytes) -> tuple[str, Saw, str | None] | None:
-        """Who was seen how, if the line says that."""
-        said = json.loads(line)
-        if KEY_NAME in said:
-            return said["node"], Saw.CHANGED, said[KEY_NAME]
-        saw = SAW.get(said["state"])
-        return (said["node"], saw, None) if saw else None
+    def parse_line(self, line: bytes) -> tuple[str, EventKind, str | None] | None:
+        """The node, event and value, if the line has an event."""
+        message = json.loads(line)
+        if KEY_NAME in message:
+            return message["node"], EventKind.CHANGED, message[KEY_NAME]
+        event = EVENT_KINDS.get(message["state"])
+        return (message["node"], event, None) if event else None
 
 
-def say(**message: str | None) -> None:
+def emit(**message: str | None) -> None:
     os.write(sys.stdout.fileno(), json.dumps(message).encode() + b"\n")
 
 
@@ -60,8 +60,8 @@ async def serve(node: str, listen: str, key: str, *seeds: str) -> None:
         GossipAgent(node, listen, seeds=seeds, keyring=keyring) as agent,
         anyio.create_task_group() as tasks,
     ):
-        tasks.start_soon(_tell_members, agent)
-        tasks.start_soon(_tell_keys, agent)
+        tasks.start_soon(_emit_members, agent)
+        tasks.start_soon(_emit_keys, agent)
         os.set_blocking(sys.stdin.fileno(), False)
         while True:
             await anyio.wait_readable(sys.stdin.fileno())
@@ -73,16 +73,16 @@ async def serve(node: str, listen: str, key: str, *seeds: str) -> None:
         tasks.cancel_scope.cancel()
 
 
-async def _tell_members(agent: GossipAgent) -> None:
+async def _emit_members(agent: GossipAgent) -> None:
     async with agent.watch_members() as members:
         async for member in members:
-            say(node=member.node, state=member.state.value)
+            emit(node=member.node, state=member.state.value)
 
 
-async def _tell_keys(agent: GossipAgent) -> None:
+async def _emit_keys(agent: GossipAgent) -> None:
     async with agent.kv.watch(KEY_NAME) as events:
         async for event in events:
-            say(node=event.node, value=event.value)
+            emit(node=event.node, value=event.value)
 
 
 if __name__ == "__main__":

@@ -21,7 +21,7 @@ from laminar.model import NodeId
 TOPIC, PUT = "benchmark", "put"
 OPTIONS = {"use_uvloop": importlib.util.find_spec("uvloop") is not None}
 VALUE = bytes(100)
-LOOK_SECONDS = 0.01
+POLL_SECONDS = 0.01
 
 
 class Values:
@@ -68,7 +68,7 @@ def replica(
                 tasks.start_soon(_listen, node, log)
                 tasks.start_soon(_lead, node, log, link)
                 tasks.start_soon(_serve, node, log)
-                await anyio.to_thread.run_sync(link.heard)
+                await anyio.to_thread.run_sync(link.receive)
                 tasks.cancel_scope.cancel()
 
     anyio.run(main, backend_options=OPTIONS)
@@ -80,8 +80,8 @@ async def _listen(node: Node, log: ReplicatedLog) -> None:
 
 
 async def _lead(node: Node, log: ReplicatedLog, link: Link) -> None:
-    while (seen := log.statistics(node.bus.is_connected)).down or not seen.leader:  # noqa: ASYNC110
-        await anyio.sleep(LOOK_SECONDS)
+    while (status := log.statistics(node.bus.is_connected)).down or not status.leader:  # noqa: ASYNC110
+        await anyio.sleep(POLL_SECONDS)
     link.report(joined=True)
     while True:
         with suppress(NotLeaderError):
@@ -113,7 +113,7 @@ def client(link: Link, *, seeds: list[str]) -> None:
         config = NodeConfig("client", listen="127.0.0.1:0", seeds=tuple(seeds))
         async with Node(config) as node, anyio.create_task_group() as tasks:
             tasks.start_soon(receive, node)
-            while request := await anyio.to_thread.run_sync(link.heard):
+            while request := await anyio.to_thread.run_sync(link.receive):
                 link.report(**await _write(node, replies, **request))
             tasks.cancel_scope.cancel()
 
@@ -131,13 +131,13 @@ async def _write(
     async def write(key: bytes) -> None:
         while (before := monotonic()) < began + seconds:
             await put(key)
-            took.append(monotonic() - before)
+            latencies.append(monotonic() - before)
 
     await node.bus.wait_connected(leader)
-    took: list[float] = []
+    latencies: list[float] = []
     first, began = await put(bytes(8)), monotonic()
     await asyncio.gather(*(write(number.to_bytes(8)) for number in range(writers)))
-    rate = len(took) / (monotonic() - began)
-    if (applied := await put(bytes(8)) - first - 1) != len(took):
-        raise ChildError(f"{len(took)} writes were acknowledged and {applied} applied")
-    return {"rate": rate, "p50": percentile(took, 50), "p99": percentile(took, 99)}
+    rate = len(latencies) / (monotonic() - began)
+    if (applied := await put(bytes(8)) - first - 1) != len(latencies):
+        raise ChildError(f"{len(latencies)} writes were acknowledged and {applied} applied")
+    return {"rate": rate, "p50": percentile(latencies, 50), "p99": percentile(latencies, 99)}

@@ -21,26 +21,26 @@ ROWS = 65_536
 
 
 def shards(link: Link, *, count: int, batches: int, folder: str) -> None:
-    """All of them, behind one address."""
+    """Run all shards behind one address."""
     work = partial(exchange, count, batches, folder)
     supervisor = Supervisor(NodeConfig("a"), count, work)
-    anyio.run(_until_told, link, supervisor.run)
+    anyio.run(_run_until_stopped, link, supervisor.run)
 
 
 def node(link: Link, *, me: str, seeds: list[str], count: int, batches: int, folder: str) -> None:
-    """One of them."""
+    """Run one node."""
 
-    async def live(stay: anyio.CancelScope) -> None:
+    async def serve(lifetime: anyio.CancelScope) -> None:
         async with Node(NodeConfig(me, seeds=tuple(seeds))) as it:
             link.report(address=it.local_addr)
-            with stay:
+            with lifetime:
                 await exchange(count, batches, folder, it)
 
-    anyio.run(_until_told, link, live, backend_options={"use_uvloop": True})
+    anyio.run(_run_until_stopped, link, serve, backend_options={"use_uvloop": True})
 
 
 async def exchange(count: int, batches: int, folder: str, node: Node) -> None:
-    """Send rows to all ``count`` of them by their key, note how that went, and stay."""
+    """Send rows by key to all ``count`` nodes, write the timings, and keep running."""
     nodes = await node.ready(count)
     keys = np.random.default_rng(nodes.index(node.id)).integers(0, 1 << 40, ROWS)
     batch = pa.record_batch({"id": keys, "x": keys, "y": keys * 0.5, "z": keys * 0.25})
@@ -61,8 +61,8 @@ async def exchange(count: int, batches: int, folder: str, node: Node) -> None:
         async for _, message in it:
             if isinstance(message, Data):
                 rows += message.batch.num_rows
-    told = {"began": began, "ended": time.time(), "bytes": rows * batch.nbytes // ROWS}
-    _write(Path(folder, node.id.replace("/", "-")), json.dumps(told | {"rows": rows}))
+    result = {"began": began, "ended": time.time(), "bytes": rows * batch.nbytes // ROWS}
+    _write(Path(folder, node.id.replace("/", "-")), json.dumps(result | {"rows": rows}))
     await anyio.sleep_forever()
 
 
@@ -71,9 +71,11 @@ def _write(path: Path, text: str) -> None:
     path.rename(path.with_suffix(".json"))
 
 
-async def _until_told(link: Link, live: Callable[[anyio.CancelScope], Awaitable[None]]) -> None:
-    stay = anyio.CancelScope()
+async def _run_until_stopped(
+    link: Link, serve: Callable[[anyio.CancelScope], Awaitable[None]]
+) -> None:
+    lifetime = anyio.CancelScope()
     async with anyio.create_task_group() as tasks:
-        tasks.start_soon(live, stay)
-        await anyio.to_thread.run_sync(link.heard)
-        stay.cancel()
+        tasks.start_soon(serve, lifetime)
+        await anyio.to_thread.run_sync(link.receive)
+        lifetime.cancel()

@@ -1,4 +1,4 @@
-"""Laminar with one lane that nobody empties, beside lanes that flow."""
+"""Laminar with one lane that is not consumed, beside active lanes."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from laminar.model import NodeId
 from laminar.shuffle.inbound.inbox import Inbox
 
 STEADY_SECONDS = 0.3
-"""A lane is stuck when it has taken nothing for so long."""
+"""A lane is stalled when it has accepted nothing for this long."""
 
 
 def receiver(
@@ -32,7 +32,7 @@ def receiver(
     channels: list[str],
     window_bytes: int,
 ) -> None:
-    """Take ``warm`` batches of each channel, then ``count`` of the first and none of the others."""
+    """Receive ``warm`` batches on each channel, then ``count`` on the first one only."""
 
     async def main() -> None:
         config = ShuffleConfig(window_bytes=window_bytes)
@@ -40,17 +40,17 @@ def receiver(
             inboxes = [bound.channel(name) for name in channels]
             link.report(address=bound.local_addr)
             for inbox in inboxes:
-                await _take(inbox, warm * rows)
+                await _receive(inbox, warm * rows)
             link.report(warm=True)
             if count:
-                await _take(inboxes[0], count * rows)
+                await _receive(inboxes[0], count * rows)
                 link.report(ended=time.monotonic())
-            await anyio.to_thread.run_sync(link.heard)
+            await anyio.to_thread.run_sync(link.receive)
 
     run("asyncio", main)
 
 
-async def _take(inbox: Inbox, rows: int) -> None:
+async def _receive(inbox: Inbox, rows: int) -> None:
     seen = 0
     while seen < rows:
         _, message = await inbox.recv()
@@ -69,7 +69,7 @@ def sender(
     fill: bool,
     window_bytes: int,
 ) -> None:
-    """Warm all lanes (peer, channel) up; fill the stalled one if told; then time the others."""
+    """Warm all lanes (peer, channel) up; with ``fill``, fill the stalled one; time the others."""
     batches = stream_batches(rows)
 
     async def main() -> None:
@@ -97,20 +97,20 @@ def sender(
             for lane in (*flowing, stalled):
                 await send(lane, warm)
             link.report(ready=True)
-            await anyio.to_thread.run_sync(link.heard)
+            await anyio.to_thread.run_sync(link.receive)
             if fill:
                 peer, channel = stalled
                 await fill_up(peer, channel)
-                tasks.start_soon(send, stalled, 1)  # and somebody waits for room all the time
+                tasks.start_soon(send, stalled, 1)  # keeps one send blocked
                 window = fabric.statistics().peers[NodeId(peer)].channels[channel]
                 used = window.window_used_bytes
                 link.report(window_used=used, in_kernel=in_kernel(addresses[peer]))
-                await anyio.to_thread.run_sync(link.heard)
+                await anyio.to_thread.run_sync(link.receive)
             link.report(started=time.monotonic())
             async with anyio.create_task_group() as lanes:
                 for lane in flowing:
                     lanes.start_soon(send, lane, count)
-            await anyio.to_thread.run_sync(link.heard)
+            await anyio.to_thread.run_sync(link.receive)
             tasks.cancel_scope.cancel()
 
     run("asyncio", main)
@@ -119,11 +119,11 @@ def sender(
 def in_kernel(address: str) -> int:
     """Bytes that wait in the kernel on their way to ``address``, at both ends.
 
-    Raises :class:`PeerMissing` where the kernel does not tell.
+    Raises :class:`PeerMissing` where the kernel does not report it.
     """
     table = Path("/proc/net/tcp")
     if not table.exists():
-        raise PeerMissing("only Linux tells how full a socket is")
+        raise PeerMissing("only Linux reports socket queue sizes")
     port = f":{int(address.rpartition(':')[2]):04X}"
     waiting = 0
     for line in table.read_text().splitlines()[1:]:

@@ -9,7 +9,7 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from benchmarks.child import Link
-from benchmarks.peers.running_sums import put_through
+from benchmarks.peers.running_sums import run_workload
 from laminar import KeyedState, open_store
 from laminar.state.snapshot import ChunkRef
 
@@ -46,4 +46,4 @@ class _Sums:
 
 def totals(link: Link, *, keys: int, batches: int, folder: str) -> None:
     """Keep running sums."""
-    put_through(link, _Sums(folder), keys, batches)
+    run_workload(link, _Sums(folder), keys, batches)

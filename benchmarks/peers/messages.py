@@ -1,4 +1,4 @@
-"""Small messages there and back: what is measured, whoever carries them."""
+"""Round-trip latency and throughput of small messages, for any transport."""
 
 from __future__ import annotations
 
@@ -18,74 +18,82 @@ from benchmarks.stats import percentile
 PAYLOAD = bytes(100)
 FILLING = bytes(32 * 1024)
 IN_FLIGHT = 500
-"""Messages to each peer that have yet to come back, when it is about how many a second."""
+"""Outstanding messages per peer in the throughput measurement."""
 QUEUE_BYTES = 4 * 1024 * 1024
-"""What may wait for one peer, where that can be set."""
+"""The send queue limit per peer, where it is configurable."""
 STEADY_SECONDS = 0.3
-"""A peer is stuck when nothing more could be sent to it for so long."""
+"""A peer is stalled when nothing could be sent to it for this long."""
 
 
-class Line(Protocol):
-    """The way to one peer, which sends back whatever it gets."""
+class Connection(Protocol):
+    """A connection to one peer, which echoes every message."""
 
     async def send(self, payload: bytes) -> bool:
-        """Send without waiting; ``False`` when there is no room."""
+        """Send without waiting; ``False`` when the queue is full."""
 
     async def receive(self) -> object:
         """Wait for the next message of the peer."""
 
 
 async def serve(
-    link: Link, lines: Mapping[str, Line], addresses: Mapping[str, str], trips: int, count: int
+    link: Link,
+    connections: Mapping[str, Connection],
+    addresses: Mapping[str, str],
+    trips: int,
+    count: int,
 ) -> None:
-    """Measure whenever told to; before that, fill the way to a peer that was stopped, if told."""
-    flowing, stuck = dict(lines), None
+    """Measure on each request; a ``stopped`` request instead fills the buffers to that peer."""
+    flowing, stalled = dict(connections), None
     await _round_trips(list(flowing.values()), None, trips // 10)
     link.report(ready=True)
-    while order := await anyio.to_thread.run_sync(link.heard):
-        if "stopped" in order:
-            stuck = flowing.pop(order["stopped"])
-            await _fill(stuck)
-            link.report(in_kernel=in_kernel(addresses[order["stopped"]]))
+    while request := await anyio.to_thread.run_sync(link.receive):
+        if "stopped" in request:
+            stalled = flowing.pop(request["stopped"])
+            await _fill(stalled)
+            link.report(in_kernel=in_kernel(addresses[request["stopped"]]))
             continue
-        taken = await _round_trips(list(flowing.values()), stuck, trips)
+        latencies = await _round_trips(list(flowing.values()), stalled, trips)
         began = time.perf_counter()
         async with anyio.create_task_group() as tasks:
-            for line in flowing.values():
-                tasks.start_soon(_flood, line, count // len(flowing))
+            for connection in flowing.values():
+                tasks.start_soon(_flood, connection, count // len(flowing))
         seconds = time.perf_counter() - began
-        link.report(p50=percentile(taken, 50), p99=percentile(taken, 99), rate=count / seconds)
+        link.report(
+            p50=percentile(latencies, 50), p99=percentile(latencies, 99), rate=count / seconds
+        )
 
 
-async def _round_trips(lines: Sequence[Line], stuck: Line | None, count: int) -> list[float]:
-    """How many seconds each of ``count`` messages took, one at a time, to all in turn."""
-    taken = []
-    for line in islice(cycle(lines), count):
+async def _round_trips(
+    connections: Sequence[Connection], stalled: Connection | None, count: int
+) -> list[float]:
+    """The latencies in seconds of ``count`` sequential messages, sent round-robin."""
+    latencies = []
+    for connection in islice(cycle(connections), count):
         began = time.perf_counter()
-        if stuck is not None:
-            await stuck.send(PAYLOAD)  # whoever sends to all does not know who is stuck
-        await line.send(PAYLOAD)
-        reply = await line.receive()
-        taken.append(time.perf_counter() - began)
+        if stalled is not None:
+            await stalled.send(PAYLOAD)  # a broadcaster cannot tell that it is stalled
+        await connection.send(PAYLOAD)
+        reply = await connection.receive()
+        latencies.append(time.perf_counter() - began)
         if (reply[-1] if isinstance(reply, tuple) else reply) != PAYLOAD:  # the bus adds the sender
             raise ChildError(f"the echo is {reply!r}")
-    return taken
+    return latencies
 
 
-async def _flood(line: Line, count: int) -> None:
+async def _flood(connection: Connection, count: int) -> None:
     for _ in range(IN_FLIGHT):
-        await line.send(PAYLOAD)
+        await connection.send(PAYLOAD)
     for _ in range(count - IN_FLIGHT):
-        await line.receive()
-        await line.send(PAYLOAD)
+        await connection.receive()
+        await connection.send(PAYLOAD)
     for _ in range(IN_FLIGHT):
-        await line.receive()
+        await connection.receive()
 
 
-async def _fill(line: Line) -> None:
+async def _fill(connection: Connection) -> None:
     steady_since = time.monotonic()
     while time.monotonic() - steady_since < STEADY_SECONDS:
-        if await line.send(FILLING):
+        if await connection.send(FILLING):
             steady_since = time.monotonic()
         else:
             await anyio.sleep(0.005)

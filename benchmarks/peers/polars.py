@@ -31,7 +31,7 @@ def repartition(
 
     rows = pl.read_parquet(f"{source}/*.parquet").rechunk()
     link.report(ready=True)
-    while request := link.heard():
+    while request := link.receive():
         started = time.monotonic()
         keyed = rows.with_columns(part=pl.col(by).hash() % partitions)
         parts = keyed.partition_by("part", maintain_order=False, include_key=False)

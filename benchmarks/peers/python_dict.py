@@ -10,7 +10,7 @@ from pathlib import Path
 import pyarrow as pa
 
 from benchmarks.child import Link
-from benchmarks.peers.running_sums import put_through
+from benchmarks.peers.running_sums import run_workload
 
 
 class _Sums:
@@ -40,4 +40,4 @@ class _Sums:
 
 def totals(link: Link, *, keys: int, batches: int, folder: str) -> None:
     """Keep running sums."""
-    put_through(link, _Sums(folder), keys, batches)
+    run_workload(link, _Sums(folder), keys, batches)

@@ -46,7 +46,7 @@ def repartition(
     with _cluster(workers):
         loaded = ray.data.read_parquet(source, override_num_blocks=partitions).materialize()
         link.report(ready=True)
-        while request := link.heard():
+        while request := link.receive():
             started = time.monotonic()
             shuffled = loaded.repartition(partitions, keys=[by]).materialize()
             seconds = time.monotonic() - started
@@ -81,5 +81,5 @@ def parquet(
 
 
 def parquet_by_disk(link: Link, **parameters: Any) -> None:
-    """The same with what is shuffled on the disk, not in memory."""
+    """The same with a disk-based shuffle."""
     parquet(link, **parameters, by_disk=True)

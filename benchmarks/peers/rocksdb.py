@@ -1,4 +1,4 @@
-"""RocksDB, by rocksdict: what Flink and others keep large state in."""
+"""RocksDB, through rocksdict: the backend for large state in Flink and others."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ import pyarrow as pa
 from rocksdict import Checkpoint, Options, Rdict, WriteBatch, WriteOptions
 
 from benchmarks.child import Link
-from benchmarks.peers.running_sums import put_through
+from benchmarks.peers.running_sums import run_workload
 
 CACHE_MIB = 2048
 """A block cache that holds the whole state, as the other contestants do."""
@@ -65,4 +65,4 @@ def _encoded(numbers: Any) -> Any:
 
 def totals(link: Link, *, keys: int, batches: int, folder: str) -> None:
     """Keep running sums."""
-    put_through(link, _Sums(folder), keys, batches)
+    run_workload(link, _Sums(folder), keys, batches)

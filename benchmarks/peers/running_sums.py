@@ -1,4 +1,4 @@
-"""What every keeper of running sums is put through."""
+"""The running-sum workload that every state backend runs."""
 
 from __future__ import annotations
 
@@ -25,22 +25,22 @@ class Sums(Protocol):
         """Add ``value`` to the sum of ``key``, for each row."""
 
     def store(self) -> tuple[float, int]:
-        """Store what has changed; returns the seconds that nothing can be added, and the bytes."""
+        """Checkpoint the changes; returns the pause in seconds, and the bytes written."""
 
     def restore(self, key: int) -> int:
-        """Read everything anew, as after a crash; returns the sum of ``key``."""
+        """Reload the state, as after a crash; returns the sum of ``key``."""
 
 
-def put_through(link: Link, sums: Sums, keys: int, batches: int) -> None:
-    """Fill ``sums``, time ``batches``, and then checkpoints of all and of 1 % that has changed."""
+def run_workload(link: Link, sums: Sums, keys: int, batches: int) -> None:
+    """Fill ``sums``, time ``batches``, then a full checkpoint and one with 1 % of keys changed."""
     rng = np.random.default_rng(1)
-    made = [rng.integers(0, keys, ROWS) for _ in range(DISTINCT_BATCHES)]
+    distinct = [rng.integers(0, keys, ROWS) for _ in range(DISTINCT_BATCHES)]
     few = rng.choice(keys, keys // 100, replace=False)
-    run = [*islice(cycle(made), WARM + batches)]
-    everything = [np.arange(start, min(start + ROWS, keys)) for start in range(0, keys, ROWS)]
-    for batch in _batches([*everything, *run[:WARM]]):
+    run = [*islice(cycle(distinct), WARM + batches)]
+    all_keys = [np.arange(start, min(start + ROWS, keys)) for start in range(0, keys, ROWS)]
+    for batch in _batches([*all_keys, *run[:WARM]]):
         sums.add(batch)
-    timed = [*_batches(made)]
+    timed = [*_batches(distinct)]
     started = time.monotonic()
     for number in range(WARM, WARM + batches):
         sums.add(timed[number % DISTINCT_BATCHES])
@@ -56,8 +56,8 @@ def put_through(link: Link, sums: Sums, keys: int, batches: int) -> None:
         "checkpoint size, %": 100 * changed / whole,
         "restore, s": time.monotonic() - started,
     }
-    wanted = sum(int(np.count_nonzero(part == keys - 1)) for part in [*everything, *run, few])
-    if found != wanted * _value(keys - 1):
+    expected = sum(int(np.count_nonzero(part == keys - 1)) for part in [*all_keys, *run, few])
+    if found != expected * _value(keys - 1):
         raise ChildError(f"the sum of the last key is {found}")
     link.report(rows=batches * ROWS, seconds=seconds, notes=notes)
 

@@ -1,4 +1,4 @@
-"""HashiCorp's serf, as Debian packages it: how to start, change and hear an agent."""
+"""HashiCorp's serf, as Debian packages it: its adapter for the fleet."""
 
 from __future__ import annotations
 
@@ -11,20 +11,20 @@ import signal
 import subprocess
 from pathlib import Path
 
+from benchmarks.observations import EventKind
 from benchmarks.process import PeerMissing
-from benchmarks.sightings import Saw
 
 RPC_PORTS_ABOVE = 1000
-"""Nobody connects to the RPC port of an agent, but it insists on one."""
+"""An agent requires an RPC port, although it is unused."""
 EVENT = re.compile(rb"\[INFO\] serf: EventMember(Join|Failed|Update): (\S+)")
-SAW = {b"Join": Saw.ALIVE, b"Failed": Saw.DEAD, b"Update": Saw.CHANGED}
+EVENT_KINDS = {b"Join": EventKind.ALIVE, b"Failed": EventKind.DEAD, b"Update": EventKind.CHANGED}
 
 
 class Serf:
-    """Starts, changes and hears agents of serf.
+    """Starts and updates serf agents, and parses their log.
 
-    They are heard by their log, which says at once what handlers of events are told a second or
-    more later, and changed by their configuration file and SIGHUP: neither takes any traffic.
+    The log has each event at once; event handlers get it a second or more later. Updates use the
+    configuration file and SIGHUP. Neither causes network traffic.
     """
 
     def __init__(self, folder: Path, key: bytes) -> None:
@@ -35,7 +35,7 @@ class Serf:
             raise PeerMissing("the command serf is not installed (Debian's package serf)")
 
     def command(self, node: str, listen: str, seed: str | None) -> list[str]:
-        """What starts an agent."""
+        """The command that starts an agent."""
         host, port = listen.rsplit(":", 1)
         self._write_tags(node, "")
         return [
@@ -51,10 +51,10 @@ class Serf:
         self._write_tags(node, value)
         os.kill(pid, signal.SIGHUP)
 
-    def hear(self, line: bytes) -> tuple[str, Saw, str | None] | None:
-        """Who was seen how, if the line says that. The log does not tell values."""
+    def parse_line(self, line: bytes) -> tuple[str, EventKind, str | None] | None:
+        """The node, event and value, if the line has an event. The log has no values."""
         found = EVENT.search(line)
-        return (found[2].decode(), SAW[found[1]], None) if found else None
+        return (found[2].decode(), EVENT_KINDS[found[1]], None) if found else None
 
     def _config(self, node: str) -> Path:
         return self._folder / f"{node}.json"
@@ -64,9 +64,9 @@ class Serf:
 
 
 def version() -> str:
-    """The version of the command, as it says itself."""
+    """The version that the command reports."""
     binary = shutil.which("serf")
     if binary is None:
         return "not installed"
-    said = subprocess.run([binary, "version"], capture_output=True, check=True, text=True)
-    return said.stdout.splitlines()[0].removeprefix("Serf v")
+    done = subprocess.run([binary, "version"], capture_output=True, check=True, text=True)
+    return done.stdout.splitlines()[0].removeprefix("Serf v")

@@ -28,14 +28,14 @@ def stream_receiver(link: Link, *, rows: int, warm: int, count: int) -> None:
         link.report(address=server.getsockname()[1])
         connection, _ = server.accept()
     with connection:
-        _take(connection, schema, warm * rows)
+        _receive(connection, schema, warm * rows)
         link.report(warm=True)
-        last, ended = _take(connection, schema, count * rows), time.monotonic()
+        last, ended = _receive(connection, schema, count * rows), time.monotonic()
         check_last(stream_batches(rows), count, last)
         link.report(ended=ended)
 
 
-def _take(connection: socket.socket, schema: pa.Schema, rows: int) -> pa.RecordBatch:
+def _receive(connection: socket.socket, schema: pa.Schema, rows: int) -> pa.RecordBatch:
     length, seen = memoryview(bytearray(LENGTH.size)), 0
     while seen < rows:
         _fill(connection, length)
@@ -55,7 +55,7 @@ def _fill(connection: socket.socket, buffer: memoryview) -> None:
 
 
 def stream_sender(link: Link, *, address: int, rows: int, warm: int, count: int) -> None:
-    """Encode and send ``warm`` and, when told, ``count`` batches."""
+    """Encode and send ``warm`` and, on request, ``count`` batches."""
     batches = stream_batches(rows)
     sink = _Sink()
     writer = pa.ipc.new_stream(pa.PythonFile(cast(io.IOBase, sink), "w"), batches[0].schema)
@@ -72,10 +72,10 @@ def stream_sender(link: Link, *, address: int, rows: int, warm: int, count: int)
 
         send(warm)
         link.report(ready=True)
-        link.heard()
+        link.receive()
         link.report(started=time.monotonic())
         send(count)
-        link.heard()
+        link.receive()
 
 
 def _send(connection: socket.socket, buffers: list[bytes | pa.Buffer]) -> None:
@@ -98,7 +98,7 @@ class _Sink:
         self.write = self.written.append
 
     def flush(self) -> None:
-        """Nothing is held back."""
+        """Nothing is buffered."""
 
     def close(self) -> None:
         self.closed = True

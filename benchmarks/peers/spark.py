@@ -65,7 +65,7 @@ def repartition(
     try:
         frame = spark.read.parquet(source).localCheckpoint()
         link.report(ready=True)
-        while request := link.heard():
+        while request := link.receive():
             started = time.monotonic()
             shuffled = frame.repartition(partitions, by).localCheckpoint()
             seconds, rows = time.monotonic() - started, shuffled.count()
@@ -85,7 +85,7 @@ def bucket_by(
     spark = _session(f"local[{workers}]", source, scratch)
     try:
         link.report(ready=True)
-        while (request := link.heard()) is not None:
+        while (request := link.receive()) is not None:
             spark.sql("drop table if exists bucketed")
             started = time.monotonic()
             writer = spark.read.parquet(source).repartition(partitions, by).write

@@ -42,7 +42,7 @@ def _decode(pull: zmq.Socket[bytes], schema: pa.Schema, rows: int) -> pa.RecordB
 
 
 def stream_sender(link: Link, *, address: int, rows: int, warm: int, count: int) -> None:
-    """Encode and push ``warm`` and, when told, ``count`` batches."""
+    """Encode and push ``warm`` and, on request, ``count`` batches."""
     batches = stream_batches(rows)
     copy = batches[0].nbytes < COPY_BELOW_BYTES
     with zmq.Context() as context, context.socket(zmq.PUSH) as push:
@@ -51,11 +51,11 @@ def stream_sender(link: Link, *, address: int, rows: int, warm: int, count: int)
         for turn in range(warm):
             push.send(batches[turn % len(batches)].serialize(), copy=copy)
         link.report(ready=True)
-        link.heard()
+        link.receive()
         link.report(started=time.monotonic())
         for turn in range(count):
             push.send(batches[turn % len(batches)].serialize(), copy=copy)
-        link.heard()
+        link.receive()
 
 
 def small_receiver(link: Link, *, warm: int, count: int) -> None:
@@ -86,11 +86,11 @@ def small_sender(link: Link, *, address: int, warm: int, count: int) -> None:
         for _ in range(warm):
             push.send(message)
         link.report(ready=True)
-        link.heard()
+        link.receive()
         link.report(started=time.monotonic())
         for _ in range(count):
             push.send(message)
-        link.heard()
+        link.receive()
 
 
 def small_asyncio_receiver(link: Link, *, warm: int, count: int) -> None:
@@ -122,10 +122,10 @@ def small_asyncio_sender(link: Link, *, address: int, warm: int, count: int) -> 
             for _ in range(warm):
                 await push.send(message)
             link.report(ready=True)
-            link.heard()
+            link.receive()
             link.report(started=time.monotonic())
             for _ in range(count):
                 await push.send(message)
-            await asyncio.to_thread(link.heard)
+            await asyncio.to_thread(link.receive)
 
     asyncio.run(send())

@@ -12,7 +12,7 @@ from benchmarks.child import Link
 from benchmarks.peers.messages import serve
 
 
-class _DealerLine:
+class _DealerConnection:
     def __init__(self, dealer: zmq.asyncio.Socket) -> None:
         self.receive = dealer.recv
         self._dealer = dealer
@@ -26,7 +26,7 @@ class _DealerLine:
 
 
 def echo(link: Link, *, me: str) -> None:
-    """Send back whatever comes."""
+    """Echo every message."""
 
     async def answer(router: zmq.asyncio.Socket) -> None:
         while True:
@@ -37,23 +37,23 @@ def echo(link: Link, *, me: str) -> None:
             port = router.bind_to_random_port("tcp://127.0.0.1")
             answering = asyncio.create_task(answer(router))
             link.report(address=f"127.0.0.1:{port}")
-            await asyncio.to_thread(link.heard)
+            await asyncio.to_thread(link.receive)
             answering.cancel()
 
     asyncio.run(main())
 
 
 def hub(link: Link, *, addresses: dict[str, str], trips: int, count: int) -> None:
-    """Send to all of ``addresses``, and wait for the answers."""
+    """Send to all of ``addresses``, and wait for the replies."""
 
     async def main() -> None:
         with zmq.asyncio.Context() as context, ExitStack() as stack:
-            lines = {}
+            connections = {}
             for peer, address in addresses.items():
                 dealer = stack.enter_context(context.socket(zmq.DEALER))
-                dealer.linger = 0  # nobody will read what a stopped peer has not
+                dealer.linger = 0  # discard messages queued for a stopped peer
                 dealer.connect(f"tcp://{address}")
-                lines[peer] = _DealerLine(dealer)
-            await serve(link, lines, addresses, trips, count)
+                connections[peer] = _DealerConnection(dealer)
+            await serve(link, connections, addresses, trips, count)
 
     asyncio.run(main())

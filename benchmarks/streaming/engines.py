@@ -83,7 +83,7 @@ class Engines(ExitStack):
         scratch.mkdir(parents=True)
         child = self._running.pop(engine, None) or self._start(engine)  # not reused if it fails
         request = {"query": task.query, "source": str(source), "scratch": str(scratch)}
-        child.say(**request, window_s=task.window_s, **options)
+        child.send(**request, window_s=task.window_s, **options)
         report = child.expect(TIMEOUT_SECONDS)
         self._running[engine] = child
         check(task, source, scratch / "out")

@@ -7,7 +7,7 @@ import pytest
 
 from benchmarks import gil, release
 from benchmarks.batch.cores import cpu_seconds
-from benchmarks.contest import Contest, Contestant, Sample, hold
+from benchmarks.contest import Contest, Contestant, Sample, run_contest
 from benchmarks.errors import ChildError, PeerMissing
 from benchmarks.report import to_text
 
@@ -73,11 +73,11 @@ def test_cpu_seconds_include_grandchildren():
 
 
 @pytest.mark.parametrize(("share", "verdict"), [(0.6, "met"), (0.7, "MISSED")])
-def test_ceilings_apply_to_our_contestants(share, verdict):
+def test_ceilings_apply_only_to_our_contestants(share, verdict):
     group = [
-        Contestant.afresh(name, lambda: Sample(9.0, {"share": share}), ours=name == "a")
+        Contestant.from_trial(name, lambda: Sample(9.0, {"share": share}), ours=name == "a")
         for name in "ab"
     ]
-    text = to_text(hold(Contest("", "s", False, [group], ceilings={"share": 0.6}), 1))
+    text = to_text(run_contest(Contest("", "s", False, [group], ceilings={"share": 0.6}), 1))
     (line,) = (line for line in text.splitlines() if "<=" in line)
     assert line == f"  a, share: {share:.2f} ({share:.2f}-{share:.2f}) <= 0.6: {verdict}"

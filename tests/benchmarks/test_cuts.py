@@ -1,4 +1,4 @@
-"""Connections that are killed all the time lose nothing, repeat nothing and reorder nothing."""
+"""Repeated connection cuts lose, duplicate and reorder no rows."""
 
 from __future__ import annotations
 
@@ -24,19 +24,19 @@ def source(tmp_path_factory):
     return lineitem(tmp_path_factory.mktemp("lineitem"), 0.05)
 
 
-def plan(source, bytes_between, cuts_min, **how):
-    return Plan(source, bytes_between, cuts_min, batch_rows=8192, config=CONFIG, **how)
+def plan(source, bytes_between, cuts_min, **options):
+    return Plan(source, bytes_between, cuts_min, batch_rows=8192, config=CONFIG, **options)
 
 
 @pytest.mark.nightly
 def test_lineitem_survives_hundreds_of_cuts(source, tmp_path):
-    """The trial itself compares the rows by another engine, and their order on each channel."""
+    """The trial itself compares the rows with DuckDB, and their order on each channel."""
     with trials(plan(source, 60_000, CUTS_MIN), tmp_path, tmp_path / "logs") as trial:
         assert trial().notes["cuts"] >= CUTS_MIN
 
 
 @pytest.mark.nightly
-def test_too_few_cuts_prove_nothing(source, tmp_path):
+def test_a_trial_with_too_few_cuts_fails(source, tmp_path):
     with (
         trials(plan(source, None, 1), tmp_path, tmp_path / "logs") as trial,
         pytest.raises(ChildError, match="only 0 cuts"),
@@ -53,7 +53,7 @@ def test_too_few_cuts_prove_nothing(source, tmp_path):
         ("SELECT x, if(x = 3, 'other', y) AS y FROM t", False),
     ],
 )
-def test_the_fingerprint_is_that_of_a_multiset(tmp_path, query, same):
+def test_fingerprint_ignores_order_but_not_counts_or_values(tmp_path, query, same):
     found = []
     rows = "(SELECT range AS x, range::VARCHAR AS y FROM range(10)) AS t"
     for name, text in (("a", "SELECT x, y FROM t"), ("b", query)):

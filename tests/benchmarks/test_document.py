@@ -9,7 +9,7 @@ import pytest
 
 from benchmarks import __main__ as command
 from benchmarks import consensus, document, namespace
-from benchmarks.contest import Comparison, Contest, Outcome, Sample, hold
+from benchmarks.contest import Comparison, Contest, Outcome, Sample, run_contest
 from benchmarks.process import child_environment
 from benchmarks.report import summary_row
 from benchmarks.settings import Settings
@@ -23,7 +23,7 @@ def failover(folder, *seconds):
         replace(it, start=lambda value=value: nullcontext(lambda: Sample(value)))
         for it, value in zip(contest.groups[0], seconds, strict=True)
     ]
-    return hold(replace(contest, groups=[group]), 2)
+    return run_contest(replace(contest, groups=[group]), 2)
 
 
 def test_page_has_latest_results_notes_and_all_commands(tmp_path):

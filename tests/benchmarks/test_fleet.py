@@ -1,4 +1,4 @@
-"""Agents of both kinds: what they say is understood, and a real cluster goes through an ordeal."""
+"""The adapters for serf and Laminar, and a fault scenario on a real cluster."""
 
 from __future__ import annotations
 
@@ -12,19 +12,19 @@ from dataclasses import asdict
 import pytest
 
 from benchmarks.namespace import inside
-from benchmarks.ordeal import Action, Deed
+from benchmarks.observations import EventKind
 from benchmarks.peers.fleet import RunQueueWait, waited_ns
 from benchmarks.peers.laminar_gossip import Laminar
 from benchmarks.peers.serf import Serf, version
 from benchmarks.process import Child, PeerMissing
-from benchmarks.sightings import Saw
+from benchmarks.scenario import Action, ActionKind
 
 KEY = bytes(32)
 ACTIONS = [
-    Action(0.2, Deed.CHANGE, 1, "new"),
-    Action(0.5, Deed.STOP, 2),
-    Action(1.0, Deed.KILL, 3),
-    Action(1.5, Deed.RESUME, 2),
+    Action(0.2, ActionKind.CHANGE, 1, "new"),
+    Action(0.5, ActionKind.STOP, 2),
+    Action(1.0, ActionKind.KILL, 3),
+    Action(1.5, ActionKind.RESUME, 2),
 ]
 
 
@@ -34,7 +34,7 @@ def serf(tmp_path, monkeypatch) -> Serf:
     return Serf(tmp_path, KEY)
 
 
-def test_without_serf_it_is_missing(tmp_path, monkeypatch) -> None:
+def test_serf_is_reported_missing_if_not_installed(tmp_path, monkeypatch) -> None:
     monkeypatch.setattr(shutil, "which", lambda name: None)
     with pytest.raises(PeerMissing, match="Debian's package serf"):
         Serf(tmp_path, KEY)
@@ -42,34 +42,34 @@ def test_without_serf_it_is_missing(tmp_path, monkeypatch) -> None:
 
 
 @pytest.mark.parametrize(
-    ("text", "heard"),
+    ("text", "expected"),
     [
-        ("[INFO] serf: EventMemberJoin: agent-1 127.0.0.1", ("agent-1", Saw.ALIVE, None)),
-        ("[INFO] serf: EventMemberFailed: agent-2 127.0.0.1", ("agent-2", Saw.DEAD, None)),
-        ("[INFO] serf: EventMemberUpdate: agent-12", ("agent-12", Saw.CHANGED, None)),
+        ("[INFO] serf: EventMemberJoin: agent-1 127.0.0.1", ("agent-1", EventKind.ALIVE, None)),
+        ("[INFO] serf: EventMemberFailed: agent-2 127.0.0.1", ("agent-2", EventKind.DEAD, None)),
+        ("[INFO] serf: EventMemberUpdate: agent-12", ("agent-12", EventKind.CHANGED, None)),
         ("[INFO] memberlist: Suspect agent-2 has failed, no acks received", None),
         ("[INFO] agent: Received event: member-failed", None),
         ("==> Serf agent running!", None),
     ],
 )
-def test_serf_is_heard_by_its_log(serf, text, heard) -> None:
-    assert serf.hear(f"    2026/11/21 08:40:01 {text}".encode()) == heard
+def test_serf_log_lines_are_parsed(serf, text, expected) -> None:
+    assert serf.parse_line(f"    2026/11/21 08:40:01 {text}".encode()) == expected
 
 
 @pytest.mark.parametrize(
-    ("said", "heard"),
+    ("message", "expected"),
     [
-        ({"node": "agent-1", "state": "alive"}, ("agent-1", Saw.ALIVE, None)),
-        ({"node": "agent-1", "state": "dead"}, ("agent-1", Saw.DEAD, None)),
+        ({"node": "agent-1", "state": "alive"}, ("agent-1", EventKind.ALIVE, None)),
+        ({"node": "agent-1", "state": "dead"}, ("agent-1", EventKind.DEAD, None)),
         ({"node": "agent-1", "state": "suspect"}, None),
-        ({"node": "agent-1", "value": "new"}, ("agent-1", Saw.CHANGED, "new")),
+        ({"node": "agent-1", "value": "new"}, ("agent-1", EventKind.CHANGED, "new")),
     ],
 )
-def test_laminar_is_heard_by_its_lines(tmp_path, said, heard) -> None:
-    assert Laminar(tmp_path, KEY).hear(json.dumps(said).encode()) == heard
+def test_laminar_output_lines_are_parsed(tmp_path, message, expected) -> None:
+    assert Laminar(tmp_path, KEY).parse_line(json.dumps(message).encode()) == expected
 
 
-def test_both_are_started_alike(serf, tmp_path) -> None:
+def test_both_systems_take_the_seed_as_the_last_argument(serf, tmp_path) -> None:
     for system in (serf, Laminar(tmp_path, KEY)):
         first = system.command("agent-0", "127.0.0.1:7946", None)
         second = system.command("agent-1", "127.0.0.1:7947", "127.0.0.1:7946")
@@ -79,17 +79,17 @@ def test_both_are_started_alike(serf, tmp_path) -> None:
 
 
 def test_serfs_tags_are_changed_by_its_configuration(serf, tmp_path, monkeypatch) -> None:
-    told = []
-    monkeypatch.setattr(os, "kill", lambda *what: told.append(what))
+    signals = []
+    monkeypatch.setattr(os, "kill", lambda *what: signals.append(what))
     command = serf.command("agent-1", "127.0.0.1:7947", None)
     config = tmp_path / "agent-1.json"
     assert f"-config-file={config}" in command
     serf.change("agent-1", "new", 123, 0)
     assert json.loads(config.read_text()) == {"tags": {"value": "new"}}
-    assert [pid for pid, _ in told] == [123]
+    assert [pid for pid, _ in signals] == [123]
 
 
-def test_waiting_is_the_second_figure() -> None:
+def test_run_queue_wait_is_the_second_schedstat_field() -> None:
     assert waited_ns("123 57094 1\n") == 57094
 
 
@@ -135,7 +135,7 @@ def test_two_busy_threads_on_one_core_wait_and_still_count_after_they_exit() -> 
 
 
 @pytest.mark.parametrize("system", ["laminar", "serf"])
-def test_a_fleet_goes_through_an_ordeal(tmp_path, system) -> None:
+def test_a_fleet_runs_a_scenario_and_reports_measurements(tmp_path, system) -> None:
     try:
         child = Child(
             "fleet:run",
@@ -158,10 +158,10 @@ def test_a_fleet_goes_through_an_ordeal(tmp_path, system) -> None:
     finally:
         child.stop()
     assert len(report["convergences"]) == 1
-    assert len(report["detections"]) == 2  # the one that was stopped is no witness
+    assert len(report["detections"]) == 2  # the stopped agent is not an observer
     assert min(report["detections"]) > 1
     assert (report["missed"], report["rejoins"]) == (0, [])
-    # A phase in which the machine stood still may have seen none.
+    # A phase in which the machine stalled may have no traffic.
     assert sum(phase["network_bytes"] for phase in report["phases"]) > 100
     for phase in report["phases"]:
         assert phase["cpu_seconds"] >= 0

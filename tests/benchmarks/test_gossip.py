@@ -1,4 +1,4 @@
-"""What a fleet reports, as rows of a table."""
+"""A fleet's report, as metrics and as table rows."""
 
 from __future__ import annotations
 
@@ -7,8 +7,8 @@ from pathlib import Path
 
 import pytest
 
-from benchmarks.contest import Contest, Contestant, Measure, Sample, hold
-from benchmarks.gossip import FALSE, KILL_P99, MEASURES, RETURN, contests, to_sample
+from benchmarks.contest import Contest, Contestant, Measure, Sample, run_contest
+from benchmarks.gossip import FALSE_POSITIVES, KILL_P99, MEASURES, REJOIN, contests, to_sample
 from benchmarks.report import to_markdown, to_text
 from benchmarks.settings import Settings
 
@@ -23,7 +23,7 @@ REPORT = {
     "convergences": [0.3, 0.1, 0.2],
     "rejoins": [0.5, 0.7],
     "catch_ups": [0.1, 3.0],
-    "false_deaths": 2,
+    "false_positives": 2,
     "missed": 0,
 }
 
@@ -31,7 +31,7 @@ REPORT = {
 def contest(ours: list[float], theirs: list[float], counts: tuple[float, float]) -> Contest:
     def contestant(name: str, values: list[float], wrong: float) -> Contestant:
         left = iter(values)
-        return Contestant.afresh(
+        return Contestant.from_trial(
             name,
             lambda: Sample(next(left), {"rate": 10.0, "wrong": wrong, "other": 1.0}),
             ours=name == "us",
@@ -51,28 +51,32 @@ def contest(ours: list[float], theirs: list[float], counts: tuple[float, float])
     )
 
 
-def test_a_report_has_every_figure_that_is_compared() -> None:
+def test_a_report_has_every_compared_metric() -> None:
     sample = to_sample(REPORT)
     assert sample.value == 50.0
     assert {measure.note for measure in MEASURES} <= sample.notes.keys()
     assert sample.notes["CPU time, ms/s per node, busy"] == 2.0
     assert sample.notes["CPU wait, ms/s per node, idle"] == 3.0
-    assert (sample.notes[KILL_P99], sample.notes[RETURN], sample.notes[FALSE]) == (99.0, 0.7, 2)
+    assert (sample.notes[KILL_P99], sample.notes[REJOIN], sample.notes[FALSE_POSITIVES]) == (
+        99.0,
+        0.7,
+        2,
+    )
 
 
 def test_there_is_a_contest_for_each_number_of_agents() -> None:
     settings = Settings(Path("cache"), Path("scratch"), repeats=5, quick=False)
-    held = list(contests(settings))
-    assert ["10 agents" in held[0].title, "50 agents" in held[1].title] == [True, True]
-    assert {one.repeats for one in held} == {3}
+    found = list(contests(settings))
+    assert ["10 agents" in found[0].title, "50 agents" in found[1].title] == [True, True]
+    assert {one.repeats for one in found} == {3}
 
 
 @pytest.mark.parametrize(
     ("counts", "ratio", "met"),
     [((0, 0), 1.0, True), ((0, 3), 4.0, True), ((1, 0), 0.5, False)],
 )
-def test_counts_of_none_can_be_compared(counts, ratio, met) -> None:
-    outcome = hold(contest([1.0, 2.0], [4.0, 6.0], counts), 2)
+def test_zero_counts_can_be_compared(counts, ratio, met) -> None:
+    outcome = run_contest(contest([1.0, 2.0], [4.0, 6.0], counts), 2)
     value, rate, wrong = outcome.comparisons
     assert (value.measure, value.verdict.ratio.median, value.verdict.met) == (None, 3.5, True)
     assert (rate.measure, rate.verdict.ratio.median, rate.verdict.met) == ("rate", 1.0, None)
@@ -80,7 +84,7 @@ def test_counts_of_none_can_be_compared(counts, ratio, met) -> None:
 
 
 def test_each_measure_is_a_row() -> None:
-    outcome = hold(contest([1.0, 2.0], [4.0, 6.0], (0, 0)), 2)
+    outcome = run_contest(contest([1.0, 2.0], [4.0, 6.0], (0, 0)), 2)
     rows = [line.split("|")[1:-1] for line in to_markdown(outcome).splitlines()]
     cells = [[cell.strip() for cell in row] for row in rows if row]
     assert cells[0] == ["median (min-max), n = 2", "us", "them", "us / them"]
@@ -93,8 +97,8 @@ def test_each_measure_is_a_row() -> None:
     assert ">= 2: met" in to_text(outcome)
 
 
-def test_one_side_alone_is_shown_without_a_ratio() -> None:
+def test_a_single_contestant_is_shown_without_a_ratio() -> None:
     whole = contest([1.0], [1.0], (0, 0))
-    outcome = hold(replace(whole, groups=[whole.groups[0][:1]]), 1)
+    outcome = run_contest(replace(whole, groups=[whole.groups[0][:1]]), 1)
     assert outcome.comparisons == []
     assert "us" in to_text(outcome)

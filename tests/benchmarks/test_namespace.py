@@ -1,4 +1,4 @@
-"""A network of one's own, and what its loopback carried."""
+"""Network namespaces, and their loopback byte counts."""
 
 from __future__ import annotations
 
@@ -19,40 +19,40 @@ Inter-|   Receive                                                |  Transmit
 """
 
 
-def test_the_bytes_of_an_interface_are_those_received() -> None:
+def test_received_bytes_are_parsed_for_each_interface() -> None:
     assert namespace.received_bytes(TABLE, "lo") == 25577
     assert namespace.received_bytes(TABLE, "eth0") == 99
     with pytest.raises(ValueError, match="no interface eth1"):
         namespace.received_bytes(TABLE, "eth1")
 
 
-def test_the_way_in_is_the_first_that_works(monkeypatch) -> None:
-    monkeypatch.setattr(namespace, "WAYS", (["false"], ["env"]))
+def test_the_first_working_unshare_command_is_used(monkeypatch) -> None:
+    monkeypatch.setattr(namespace, "UNSHARE_COMMANDS", (["false"], ["env"]))
     assert namespace.inside() == ["env"]
 
 
 @pytest.mark.parametrize(
-    ("ways", "why"),
+    ("commands", "reason"),
     [((["no-such-command"],), "util-linux"), ((["false"],), "no network namespace can be made")],
 )
-def test_without_a_way_in_the_contestants_are_missing(monkeypatch, ways, why) -> None:
-    monkeypatch.setattr(namespace, "WAYS", ways)
-    with pytest.raises(PeerMissing, match=why):
+def test_no_working_unshare_command_raises_peer_missing(monkeypatch, commands, reason) -> None:
+    monkeypatch.setattr(namespace, "UNSHARE_COMMANDS", commands)
+    with pytest.raises(PeerMissing, match=reason):
         namespace.inside()
 
 
-def test_what_is_sent_in_there_is_counted_to_the_byte() -> None:
+def test_loopback_traffic_is_counted_exactly() -> None:
     try:
-        way = namespace.inside()
+        prefix = namespace.inside()
     except PeerMissing as missing:
         pytest.skip(f"BENCHMARKS' NETWORK NOT TESTED: {missing}")
     program = (
-        "import socket; from benchmarks.namespace import loopback_bytes, raise_loopback\n"
-        "raise_loopback(); before = loopback_bytes()\n"
+        "import socket; from benchmarks.namespace import loopback_bytes, bring_up_loopback\n"
+        "bring_up_loopback(); before = loopback_bytes()\n"
         "s = socket.socket(type=socket.SOCK_DGRAM); s.bind(('127.0.0.1', 0))\n"
         "s.sendto(bytes(100), s.getsockname()); s.recv(100); print(loopback_bytes() - before)"
     )
-    done = subprocess.run([*way, sys.executable, "-c", program], capture_output=True, check=True)
+    done = subprocess.run([*prefix, sys.executable, "-c", program], capture_output=True, check=True)
     assert int(done.stdout) == 20 + 8 + 100
 
 

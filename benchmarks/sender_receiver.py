@@ -1,8 +1,8 @@
-"""A trial with two processes: one sends, one receives, and the clock is the machine's.
+"""A trial with a sender process and a receiver process.
 
-The connection is made and warmed up before the clock starts. It runs from the moment that the
-sender is let go until the receiver has taken the last row; both read the system-wide monotonic
-clock, so no message between them is timed.
+The connection is established and warmed up before the clock starts. It runs from the sender's start
+signal until the receiver has the last row; both read the system-wide monotonic clock, so no control
+message between them is timed.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ from benchmarks.process import Child
 STEP_TIMEOUT_SECONDS = 60.0
 
 
-def duo(
+def sender_receiver(
     name: str,
     entry: str,
     logs: Path,
@@ -37,7 +37,7 @@ def duo(
     the CPU time of both.
     """
     trial = partial(_trial, entry, logs, per_second, profile, parameters)
-    return Contestant.afresh(name, trial, ours=ours)
+    return Contestant.from_trial(name, trial, ours=ours)
 
 
 def _trial(
@@ -56,7 +56,7 @@ def _trial(
         sender.expect(STEP_TIMEOUT_SECONDS)
         receiver.expect(STEP_TIMEOUT_SECONDS)
         before = _cpu_seconds(sender, receiver)
-        sender.say(go=True)
+        sender.send(go=True)
         started = sender.expect(STEP_TIMEOUT_SECONDS)["started"]
         ended = receiver.expect(STEP_TIMEOUT_SECONDS)["ended"]
         spent = {
@@ -66,7 +66,7 @@ def _trial(
 
 
 def _cpu_seconds(sender: Child, receiver: Child) -> dict[str, float]:
-    """What both have used so far, outside and inside of the kernel."""
+    """The user and kernel CPU time of both processes so far."""
     found = {}
     for name, child in (("sender", sender), ("receiver", receiver)):
         times = psutil.Process(child.pid).cpu_times()
