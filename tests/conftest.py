@@ -21,7 +21,7 @@ BACKENDS = {
 
 LOOP_ID = re.compile(rf"(?<=[\[-])({'|'.join(BACKENDS)})(?=[]-])")
 
-# A failure that only some runs see helps nobody: examples are the same every time.
+# Examples are the same in every run, so that failures are reproducible.
 # HYPOTHESIS_PROFILE=explore looks for new ones, as `make nightly` does.
 hypothesis.settings.register_profile(
     "repeatable", derandomize=True, deadline=None, max_examples=50, print_blob=True
@@ -36,7 +36,7 @@ os.environ.setdefault("OPENBLAS_NUM_THREADS", "1")
 os.environ.update(no_metadata.ENVIRONMENT)
 
 
-# What nohup and a shell's background ignore, the programs under test would ignore as well.
+# The programs under test would inherit signals ignored by nohup or a background shell.
 for number in (signal.SIGINT, signal.SIGHUP):
     if signal.getsignal(number) is signal.SIG_IGN:
         signal.signal(number, signal.SIG_DFL)
@@ -48,11 +48,11 @@ def pytest_addoption(parser):
     )
 
 
-@pytest.hookimpl(trylast=True)  # what is not selected is no choice
+@pytest.hookimpl(trylast=True)  # choose among the selected tests only
 def pytest_collection_modifyitems(config, items):
     """Keep one event loop for each asynchronous test, unless it is marked ``every_loop``.
 
-    Which one follows from its name, so that each loop gets a third of all tests.
+    The loop is chosen by a hash of its name, so that each loop gets a third of all tests.
     """
     if config.getoption("--every-loop"):
         return
@@ -82,7 +82,7 @@ def pytest_sessionfinish():
 
 
 def pytest_terminal_summary(terminalreporter):
-    """Say once what this machine lacks, and how to get it."""
+    """Report each missing dependency once, with how to install it."""
     reasons = [report.longrepr[2] for report in terminalreporter.stats.get("skipped", ())]
     lacking = Counter(reason for reason in reasons if "NOT TESTED" in reason)
     if lacking:

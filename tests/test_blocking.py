@@ -38,27 +38,27 @@ def member(name, *seeds):
 
 @contextmanager
 def pair():
-    """An exchange from ``a`` to ``b``: what either has of it, and the nodes."""
+    """Nodes ``a`` and ``b``, and each one's end of an exchange from ``a`` to ``b``."""
     with member("b") as b, member("a", b.local_addr) as a:
         for node in (a, b):
             assert node.ready(2, timeout_s=10) == ["a", "b"]
         yield a, b, *(n.exchange("x", SinglePartitioner("b"), inputs=["a"]) for n in (a, b))
 
 
-def test_rows_barriers_and_ends_go_from_program_to_program():
+def test_rows_barriers_and_ends_are_delivered_in_order():
     barrier = CheckpointBarrier(1, 1)
-    with pair() as (_, _, there, here):
-        there.send(numbered(0, 10))
-        there.barrier(barrier)
-        there.send(numbered(10, 10))
-        there.end()
-        (_, first), checkpoint, (_, second), end = here
+    with pair() as (_, _, outgoing, incoming):
+        outgoing.send(numbered(0, 10))
+        outgoing.barrier(barrier)
+        outgoing.send(numbered(10, 10))
+        outgoing.end()
+        (_, first), checkpoint, (_, second), end = incoming
         assert rows_of(first.batch) + rows_of(second.batch) == list(range(20))
         assert checkpoint == (None, Barrier(barrier, "x"))
         assert end == ("a", End("x"))
 
 
-def test_members_and_keys_are_those_of_the_node():
+def test_members_and_kv_are_available_synchronously():
     with pair() as (a, b, _, _):
         assert a.members().keys() == {"a", "b"}
         with b.kv.watch("greeting") as changes:
@@ -71,15 +71,15 @@ def test_members_and_keys_are_those_of_the_node():
 
 
 class Interruption(BaseException):
-    """What Ctrl-C raises, but for its name."""
+    """A stand-in for ``KeyboardInterrupt``."""
 
 
 @contextmanager
 def interrupted_waits(every_s):
-    """Interrupt this thread again and again, whenever it waits for the event loop's."""
+    """Interrupt this thread repeatedly, whenever it waits for the event loop's thread."""
 
     def interrupt(_, frame):
-        # Elsewhere in there Python's own locks do not bear it.
+        # Python's own locks are not interrupt-safe at other lines.
         if "waiter.acquire(" in linecache.getline(frame.f_code.co_filename, frame.f_lineno):
             raise Interruption
 
@@ -92,30 +92,30 @@ def interrupted_waits(every_s):
         signal.signal(signal.SIGALRM, before)
 
 
-def test_interrupting_a_program_that_waits_loses_nothing():
-    batches, got, interrupted = 300, [], 0
+def test_interrupting_a_blocked_receive_loses_no_message():
+    batches, received, interrupted = 300, [], 0
     was_interrupted = threading.Event()
-    with pair() as (_, _, there, here), ThreadPoolExecutor() as threads:
+    with pair() as (_, _, outgoing, incoming), ThreadPoolExecutor() as threads:
 
         def send():
             for number in range(batches):
                 if number % 25 == 0:  # however the threads are scheduled, some waits are cut short
                     was_interrupted.clear()
                     was_interrupted.wait(30)
-                there.send(numbered(number, 1))
+                outgoing.send(numbered(number, 1))
 
         sending = threads.submit(send)
         with interrupted_waits(every_s=0.002):
-            while len(got) < batches:
+            while len(received) < batches:
                 try:
-                    _, message = next(here)
+                    _, message = next(incoming)
                 except Interruption:
                     interrupted += 1
                     was_interrupted.set()
                 else:
-                    got += rows_of(message.batch)
+                    received += rows_of(message.batch)
         sending.result()
-    assert got == list(range(batches))
+    assert received == list(range(batches))
     assert interrupted > 10
 
 
@@ -162,52 +162,52 @@ def test_no_thread_waits_for_the_source_while_an_item_is_prefetched():
 
 
 def test_several_threads_share_an_exchange():
-    with pair() as (_, _, there, here), ThreadPoolExecutor(8) as threads:
+    with pair() as (_, _, outgoing, incoming), ThreadPoolExecutor(8) as threads:
 
         def take(_):
-            return [row for _, m in here if isinstance(m, Data) for row in rows_of(m.batch)]
+            return [row for _, m in incoming if isinstance(m, Data) for row in rows_of(m.batch)]
 
         taking = [threads.submit(take, number) for number in range(4)]
-        list(threads.map(lambda number: there.send(numbered(number, 1)), range(1000)))
-        there.end()
+        list(threads.map(lambda number: outgoing.send(numbered(number, 1)), range(1000)))
+        outgoing.end()
         rows = [row for taken in taking for row in taken.result(10)]
     assert sorted(rows) == list(range(1000))
 
 
-def test_what_came_before_a_loss_is_delivered_before_the_error():
+def test_rows_sent_before_a_peer_loss_are_delivered_before_the_error():
     with member("b") as b:
         with member("a", b.local_addr) as a:
             b.ready(2, timeout_s=10)
             a.ready(2, timeout_s=10)
-            here = b.exchange("x", SinglePartitioner("b"), inputs=["a"])
-            there = a.exchange("x", SinglePartitioner("b"), inputs=["a"])
-            there.send(numbered(0, 5))
-        assert rows_of(next(here)[1].batch) == list(range(5))
+            incoming = b.exchange("x", SinglePartitioner("b"), inputs=["a"])
+            outgoing = a.exchange("x", SinglePartitioner("b"), inputs=["a"])
+            outgoing.send(numbered(0, 5))
+        assert rows_of(next(incoming)[1].batch) == list(range(5))
         with pytest.raises(PeerLostError, match="peer a left"):
-            next(here)
-        assert list(here) == []  # no input is left
+            next(incoming)
+        assert list(incoming) == []  # no input is left
 
 
-def test_who_waits_when_a_node_is_closed_hears_of_it():
+def test_closing_a_node_fails_blocked_and_later_calls():
     with ThreadPoolExecutor() as threads:
         with member("a") as a:
-            here = a.exchange("x", SinglePartitioner("a"), inputs=["a", "b"])
-            waiting = [threads.submit(next, here), threads.submit(a.ready, 2)]
+            incoming = a.exchange("x", SinglePartitioner("a"), inputs=["a", "b"])
+            waiting = [threads.submit(next, incoming), threads.submit(a.ready, 2)]
         for each in waiting:
             with pytest.raises(ClosedError):
                 each.result(10)
-    for call in (a.members, a.ready, here.end, lambda: next(here), lambda: a.kv):
+    for call in (a.members, a.ready, incoming.end, lambda: next(incoming), lambda: a.kv):
         with pytest.raises(ClosedError):
             call()
 
 
-def test_an_exception_of_the_block_comes_out_as_it_is_and_ends_the_thread():
+def test_an_exception_in_the_block_propagates_unchanged_and_ends_the_thread():
     with pytest.raises(ValueError, match="the user's own"), member("a"):
         raise ValueError("the user's own")
     assert not [thread for thread in threading.enumerate() if thread.name.startswith("laminar")]
 
 
-def test_an_exchange_is_closed_with_its_block_and_goes_on_in_the_next_epoch():
+def test_an_exchange_is_closed_with_its_block_and_reopens_in_the_next_epoch():
     to_itself = SinglePartitioner("a")
     with member("a") as a:
         for epoch in range(3):
@@ -224,16 +224,16 @@ def test_a_reader_is_pulled_in_the_calling_thread():
         yield numbered(0, len(a.members()))
 
     caller = threading.current_thread()
-    with pair() as (a, _, there, here):
-        there.send(pa.RecordBatchReader.from_batches(numbered(0, 0).schema, batches()))
-        assert rows_of(next(here)[1].batch) == [0, 1]
+    with pair() as (a, _, outgoing, incoming):
+        outgoing.send(pa.RecordBatchReader.from_batches(numbered(0, 0).schema, batches()))
+        assert rows_of(next(incoming)[1].batch) == [0, 1]
 
 
 def test_one_exchange_feeds_the_next_through_duckdb():
-    with pair() as (_, b, there, here), duckdb.connect() as db:
-        with there.sending():
-            there.send(numbered(0, 100))
-        batches = (message.batch for _, message in here if isinstance(message, Data))
+    with pair() as (_, b, outgoing, incoming), duckdb.connect() as db:
+        with outgoing.sending():
+            outgoing.send(numbered(0, 100))
+        batches = (message.batch for _, message in incoming if isinstance(message, Data))
         db.register("t", pa.RecordBatchReader.from_batches(numbered(0, 0).schema, batches))
         with b.exchange("y", SinglePartitioner("b")) as second:
             second.send(db.sql("select max(row) as row from t"))

@@ -1,7 +1,7 @@
-"""Whatever hands something over loses nothing when it is cancelled, and can be cancelled.
+"""Every receive call can be cancelled, and loses no message when it is.
 
-A call that takes a message and then awaits anything loses it there: asyncio's own cancellation,
-unlike that of trio and anyio, respects no shield. So such calls checkpoint first and take last.
+A call that dequeues a message and then awaits anything can lose it: asyncio's native cancellation,
+unlike that of trio and anyio, ignores shields. So such calls checkpoint first and dequeue last.
 """
 
 import asyncio
@@ -53,7 +53,7 @@ class Stream:
         self.sent = 0
 
     def feed(self):
-        """Send the next; what is to come out of it."""
+        """Send the next batch; returns the values that the receiver should get."""
         number, self.sent = self.sent, self.sent + 1
         batch = numbered(number, 1, 4 * KIB if number // 3 % 2 else 0)
         starts, buffers, _ = self.encoder.encode(batch)
@@ -63,7 +63,7 @@ class Stream:
         return [number]
 
 
-def told(envelope):
+def first_row(envelope):
     message = envelope[1]
     assert isinstance(message, Data)
     return rows_of(message.batch)[0]
@@ -72,13 +72,13 @@ def told(envelope):
 @asynccontextmanager
 async def inbox():
     target = Inbox()
-    yield Stream(target).feed, target.recv, told
+    yield Stream(target).feed, target.recv, first_row
 
 
 @asynccontextmanager
 async def receiver():
     async with ShuffleReceiver.bind("b") as target:
-        yield Stream(aiter(target)).feed, target.recv, told
+        yield Stream(aiter(target)).feed, target.recv, first_row
 
 
 @asynccontextmanager
@@ -88,16 +88,16 @@ async def exchange():
         aligned = Exchange(
             "x", sender=sender, receiver=target, partitioner=partitioner, inputs=["a"]
         )
-        yield Stream(target.channel("x")).feed, aligned.__anext__, told
+        yield Stream(target.channel("x")).feed, aligned.__anext__, first_row
 
 
 @asynccontextmanager
 async def job_exchange():
     participant = SimpleNamespace(use=lambda: None)
-    async with exchange() as (feed, take, read):
+    async with exchange() as (feed, receive, read):
         job = JobExchange(
             participant,
-            take.__self__,
+            receive.__self__,
             sends=False,
             receives=False,
             forwards=True,
@@ -120,17 +120,17 @@ async def watcher():
         yield feed, changes.__anext__, lambda change: change
 
 
-HAND_OVER = {
+RECEIVERS = {
     Inbox: inbox,
     ShuffleReceiver: receiver,
     Exchange: exchange,
     JobExchange: job_exchange,
     Watcher: watcher,
 }
-"""Every class that hands things over one by one, and how to feed it."""
+"""Every class with ``recv`` or ``__anext__``, and how to feed it."""
 
 
-def test_nothing_that_hands_over_is_missing_here():
+def test_every_class_with_a_receive_method_is_covered():
     found, within = set(), ""
     for path in Path(laminar.__file__).parent.rglob("*.py"):
         for line in path.read_text().splitlines():
@@ -138,12 +138,12 @@ def test_nothing_that_hands_over_is_missing_here():
                 within = name[1]
             elif re.match(r"    async def (__anext__|recv)\b", line):
                 found.add(within)
-    assert found == {kind.__name__ for kind in HAND_OVER}
+    assert found == {kind.__name__ for kind in RECEIVERS}
 
 
 @asynccontextmanager
 async def within_limit():
-    """Who lost a message would wait for it for ever."""
+    """Fail instead of waiting forever for a lost message."""
     with anyio.fail_after(TEST_LIMIT_S):
         yield
 
@@ -174,7 +174,7 @@ async def cancelled_at(call, wait, at_first_wait=lambda: None):
 
     ``at_first_wait`` is called about then.
     """
-    got = []
+    received = []
 
     async def run(cancel):
         def act(number):
@@ -183,7 +183,7 @@ async def cancelled_at(call, wait, at_first_wait=lambda: None):
             if number == wait:
                 cancel()
 
-        got.append(await Interrupted(call, act))
+        received.append(await Interrupted(call, act))
 
     try:
         soon = asyncio.get_running_loop().call_soon
@@ -196,48 +196,50 @@ async def cancelled_at(call, wait, at_first_wait=lambda: None):
         await asyncio.wait([task])
         if not task.cancelled():
             task.result()
-    return got
+    return received
 
 
 @pytest.mark.parametrize("wait", [1, 2, 3])
-@pytest.mark.parametrize("kind", HAND_OVER, ids=lambda kind: kind.__name__)
-async def test_a_call_that_is_cancelled_loses_nothing_of_what_is_here(kind, wait):
-    async with within_limit(), HAND_OVER[kind]() as (feed, take, read):
+@pytest.mark.parametrize("kind", RECEIVERS, ids=lambda kind: kind.__name__)
+async def test_a_cancelled_receive_loses_no_queued_message(kind, wait):
+    async with within_limit(), RECEIVERS[kind]() as (feed, receive, read):
         expected = list(chain.from_iterable(feed() for _ in range(MESSAGES)))
-        got, cancelled = [], 0
-        while len(got) < len(expected):
-            taken = await cancelled_at(take(), wait)
+        received, cancelled = [], 0
+        while len(received) < len(expected):
+            taken = await cancelled_at(receive(), wait)
             cancelled += not taken
-            got += map(read, taken or [await take()])
-        assert got == expected
-        assert cancelled or wait > 1, "it never lets others run"
+            received += map(read, taken or [await receive()])
+        assert received == expected
+        assert cancelled or wait > 1, "the call never yields to the event loop"
 
 
 @pytest.mark.parametrize("wait", [1, 2, 3])
-@pytest.mark.parametrize("kind", HAND_OVER, ids=lambda kind: kind.__name__)
-async def test_a_call_that_is_cancelled_loses_nothing_of_what_comes_just_then(kind, wait):
-    async with within_limit(), HAND_OVER[kind]() as (feed, take, read):
-        expected, got = [], []
+@pytest.mark.parametrize("kind", RECEIVERS, ids=lambda kind: kind.__name__)
+async def test_a_cancelled_receive_loses_no_concurrently_arriving_message(kind, wait):
+    async with within_limit(), RECEIVERS[kind]() as (feed, receive, read):
+        expected, received = [], []
         for _ in range(MESSAGES):
             known = len(expected)
-            got += map(read, await cancelled_at(take(), wait, lambda: expected.extend(feed())))
+            received += map(
+                read, await cancelled_at(receive(), wait, lambda: expected.extend(feed()))
+            )
             while len(expected) == known:
                 await checkpoint()
-            while len(got) < len(expected):
-                got.append(read(await take()))
-        assert got == expected
+            while len(received) < len(expected):
+                received.append(read(await receive()))
+        assert received == expected
 
 
 @pytest.mark.parametrize("through", [ShuffleSender, Exchange], ids=lambda kind: kind.__name__)
-async def test_who_always_finds_room_lets_others_run(through):
-    """Else it fills the window before anything is sent, and nobody can stop it."""
-    async with ShuffleReceiver.bind("b") as near, ShuffleSender("a") as sender:
-        sender.register_peer("b", near.local_addr)
+async def test_a_sender_that_never_blocks_yields_to_the_event_loop(through):
+    """Otherwise it would fill the window before anything is sent, and could not be cancelled."""
+    async with ShuffleReceiver.bind("b") as local, ShuffleSender("a") as sender:
+        sender.register_peer("b", local.local_addr)
         mark = Watermark(0, "x")
         send = partial(sender.send_to, "b", mark)
         if through is Exchange:
             aligned = Exchange(
-                "x", sender=sender, receiver=near, partitioner=SinglePartitioner("b"), inputs=[]
+                "x", sender=sender, receiver=local, partitioner=SinglePartitioner("b"), inputs=[]
             )
             send = partial(aligned.send, numbered(0, 1))
         await send()
@@ -247,8 +249,8 @@ async def test_who_always_finds_room_lets_others_run(through):
         pytest.fail("half a window was filled without a pause")
 
 
-async def test_who_sends_small_batches_on_many_channels_lets_others_run():
-    """Each of them takes thousands, which are only joined, before it is full."""
+async def test_small_sends_on_many_channels_yield_to_the_event_loop():
+    """Each channel coalesces thousands of batches before its window is full."""
     rows, sent, others_ran_at = numbered(0, 1), 0, 0
 
     async def others():
@@ -258,11 +260,11 @@ async def test_who_sends_small_batches_on_many_channels_lets_others_run():
             await checkpoint()
 
     async with (
-        ShuffleReceiver.bind("b") as near,
+        ShuffleReceiver.bind("b") as local,
         ShuffleSender("a") as sender,
         anyio.create_task_group() as tasks,
     ):
-        sender.register_peer("b", near.local_addr)
+        sender.register_peer("b", local.local_addr)
         tasks.start_soon(others)
         messages = [Data(rows, f"channel {number}") for number in range(100)]
         for message in messages * 1500:
@@ -272,30 +274,30 @@ async def test_who_sends_small_batches_on_many_channels_lets_others_run():
         tasks.cancel_scope.cancel()
 
 
-@pytest.mark.parametrize("kind", HAND_OVER, ids=lambda kind: kind.__name__)
-async def test_a_time_limit_ends_who_always_finds_something(kind):
-    async with HAND_OVER[kind]() as (feed, take, _):
-        gives_up = time.monotonic() + 5
+@pytest.mark.parametrize("kind", RECEIVERS, ids=lambda kind: kind.__name__)
+async def test_a_timeout_cancels_a_receiver_that_never_blocks(kind):
+    async with RECEIVERS[kind]() as (feed, receive, _):
+        deadline = time.monotonic() + 5
         with anyio.move_on_after(0.005) as scope:
-            while time.monotonic() < gives_up:
+            while time.monotonic() < deadline:
                 for _ in feed():
-                    await take()
+                    await receive()
         assert scope.cancelled_caught
 
 
 @pytest.mark.parametrize("wait", [1, 2, 3])
 async def test_an_exchange_whose_block_is_cancelled_is_closed(wait):
-    """Also while it is entered: else its name would be taken for good."""
-    async with ShuffleReceiver.bind("b") as near, ShuffleSender("b") as sender:
-        sender.register_peer("a", near.local_addr)
-        ends = {"sender": sender, "receiver": near, "partitioner": SinglePartitioner("a")}
+    """Also during ``__aenter__``: otherwise its name would never be released."""
+    async with ShuffleReceiver.bind("b") as local, ShuffleSender("b") as sender:
+        sender.register_peer("a", local.local_addr)
+        ends = {"sender": sender, "receiver": local, "partitioner": SinglePartitioner("a")}
 
-        async def take_part():
+        async def participate():
             async with Exchange("x", **ends) as aligned:
                 await aligned.watermark(1)
                 await anext(aligned)
 
         with anyio.fail_after(5):
-            assert not await cancelled_at(take_part(), wait)
+            assert not await cancelled_at(participate(), wait)
         async with Exchange("x", **ends, epoch=1):
             pass

@@ -45,7 +45,7 @@ def test_limits_are_positive(name, value):
 
 
 @pytest.mark.parametrize("name", [name for name in LIMITS if name.endswith("_s")])
-def test_a_time_is_a_number(name):
+def test_a_duration_must_not_be_nan(name):
     with pytest.raises(ConfigError, match=name):
         ShuffleConfig(**{name: math.nan})
 
@@ -68,7 +68,7 @@ def test_frames_are_ordered_by_size(coalesce, target, largest):
     "settings",
     [
         {"max_frame_bytes": 2**31},  # Arrow and the kernel count in 32 bits
-        {"channels_max": 1025},  # a greeting names them all
+        {"channels_max": 1025},  # the handshake lists all channels
         {"backoff_initial_s": 3.0, "backoff_max_s": 2.0},
         {"compression": "gzip"},
         {"compression": ""},
@@ -86,7 +86,7 @@ def test_frames_are_ordered_by_size(coalesce, target, largest):
     ],
     ids=lambda settings: next(iter(settings)),
 )
-def test_refused(settings):
+def test_invalid_settings_are_refused(settings):
     with pytest.raises(ConfigError, match=next(iter(settings))):
         ShuffleConfig(**settings)
 
@@ -110,7 +110,7 @@ def test_refused(settings):
     ],
     ids=lambda settings: next(iter(settings)),
 )
-def test_accepted(settings):
+def test_valid_settings_are_accepted(settings):
     config = ShuffleConfig(**settings)
     assert {name: getattr(config, name) for name in settings} == settings
 
@@ -137,7 +137,7 @@ def test_a_key_is_never_shown():
     ],
     ids=str,
 )
-def test_values_are_checked_unless_peers_are_known(settings, values):
+def test_values_are_validated_by_default_unless_peers_are_authenticated(settings, values):
     assert ShuffleConfig(**settings).validates_values is values
 
 
@@ -188,6 +188,6 @@ def test_gossip_limits_are_greater_than_zero(name, value):
         GossipConfig(**{name: value})
 
 
-def test_a_threshold_that_no_silence_reaches_is_refused():
+def test_an_unreachable_phi_threshold_is_refused():
     with pytest.raises(ConfigError, match="at most 100"):
         GossipConfig(phi_threshold=101)

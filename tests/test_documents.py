@@ -1,4 +1,4 @@
-"""What the documents show works, and what they point at is there."""
+"""The examples in the docs run, and their links and paths exist."""
 
 import os
 import pkgutil
@@ -25,7 +25,7 @@ def programs():
 
 
 @pytest.mark.parametrize("code", list(programs()))
-def test_programs_run_as_they_stand(code):
+def test_complete_programs_run_unmodified(code):
     done = subprocess.run(
         [sys.executable, "-W", "error", "-c", code],
         capture_output=True,
@@ -63,7 +63,7 @@ def test_marked_examples_run_in_order(page, tmp_path):
 
 
 @pytest.mark.parametrize("page", PAGES, ids=lambda page: page.name)
-def test_links_lead_somewhere(page):
+def test_links_to_pages_resolve(page):
     for target in re.findall(r"\]\(([^)#]+)[^)]*\)", page.read_text()):
         if "://" not in target and (page.parent / target).suffix == ".md":
             assert (page.parent / target).exists(), f"{page.name} points at {target}"
@@ -76,7 +76,7 @@ def sources():
 
 @pytest.mark.skipif(not (ROOT / "laminar").exists(), reason="the sources are not here")
 @pytest.mark.parametrize("page", [ROOT / "CONTRIBUTING.md", *PAGES], ids=lambda page: page.name)
-def test_files_that_are_named_are_there(page):
+def test_mentioned_files_and_modules_exist(page):
     """Whole paths, and names of modules alone."""
     files = sources()
     for name in re.findall(r"`([\w./]+\.py|(?:laminar|tests|fuzz)/[\w./]+)`", page.read_text()):

@@ -4,7 +4,7 @@ from laminar.error_groups import root_cause
 from laminar.errors import InputError, PeerLostError
 
 
-def test_a_broken_queue_explains_less_than_what_broke_it():
+def test_root_cause_prefers_the_original_error_to_its_consequences():
     lost, broken = PeerLostError("gone"), anyio.BrokenResourceError()
     for leaves in ([broken, lost], [lost, broken]):
         assert root_cause(ExceptionGroup("", leaves)) is lost

@@ -1,4 +1,4 @@
-"""Errors say who is to blame, and survive being moved between processes."""
+"""Errors are classified as local or remote, and can be pickled."""
 
 import copy
 import pickle
@@ -21,7 +21,7 @@ def test_a_protocol_error_has_a_reason_and_a_detail():
     assert str(error) == "gap: frame 3 follows frame 1"
 
 
-def test_a_fan_out_error_names_every_peer_and_why():
+def test_a_fan_out_error_names_every_peer_and_its_failure():
     failures = {"a": PeerLostError("a is gone"), "b": PeerLostError("b too")}
     error = FanOutError("barrier 7", failures)
     assert str(error) == "barrier 7 failed for 2 peer(s): a: a is gone; b: b too"
@@ -41,14 +41,14 @@ def test_a_fan_out_error_names_every_peer_and_why():
     ids=lambda error: type(error).__name__,
 )
 @pytest.mark.parametrize("move", [copy.copy, lambda e: pickle.loads(pickle.dumps(e))])
-def test_errors_travel_between_processes(error, move):
+def test_errors_survive_copying_and_pickling(error, move):
     moved = move(error)
     assert type(moved) is type(error)
     assert str(moved) == str(error)
     assert moved.peer == error.peer
 
 
-def test_who_is_to_blame():
+def test_errors_have_the_expected_base_classes():
     assert issubclass(errors.ConfigError, ValueError)
     assert issubclass(errors.UnknownPeerError, LookupError)
     assert issubclass(errors.BatchTooLargeError, ValueError)

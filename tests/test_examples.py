@@ -1,4 +1,4 @@
-"""Each example runs as a newcomer would run it, and prints what its page says.
+"""Each example runs as a new user would run it, and prints what its page says.
 
 Those that kill processes take long; ``make test-wheel`` runs them, too.
 """
@@ -121,11 +121,11 @@ def output_of(name: str) -> str:
     "name",
     [pytest.param(name, marks=[pytest.mark.nightly] if name in LONG else []) for name in PRINTS],
 )
-def test_an_example_prints_what_it_says(name):
+def test_an_example_prints_the_expected_output(name):
     assert re.fullmatch(PRINTS[name].lstrip("\n"), output_of(name))
 
 
-def test_each_name_of_the_two_nodes_is_on_one_node_with_all_its_orders():
+def test_two_nodes_example_puts_all_orders_of_a_name_on_one_node():
     found = re.findall(r"(\w+) has all orders of (\w+): (\d+)", output_of("two_nodes.py"))
     assert {node for node, _, _ in found} == {"lima", "tokyo"}
     assert sorted((name, int(total)) for _, name, total in found) == [

@@ -25,7 +25,7 @@ HEAVY = (
 
 @pytest.mark.filterwarnings("ignore:laminar.* is deprecated")
 @pytest.mark.parametrize("name", laminar.__all__)
-def test_every_name_is_there_and_says_what_it_is(name):
+def test_every_export_exists_and_has_a_docstring(name):
     value = getattr(laminar, name)
     if inspect.isclass(value) or inspect.isfunction(value):
         assert inspect.getdoc(value), f"laminar.{name} has no docstring"
@@ -41,7 +41,7 @@ def test_all_errors_are_public():
     assert defined <= set(laminar.__all__)
 
 
-def test_the_error_tree_in_the_docstring_is_the_tree():
+def test_the_error_tree_in_the_docstring_matches_the_classes():
     drawn, above = {"LaminarError": "Exception"}, {0: "LaminarError"}
     for indent, name in re.findall(r"^    ([ │]*)[├└]── (\w+)", errors.__doc__ or "", re.MULTILINE):
         depth = len(indent) // 4 + 1
@@ -56,14 +56,14 @@ def test_the_error_tree_in_the_docstring_is_the_tree():
 
 
 @pytest.mark.parametrize("package", ["laminar.shuffle", "laminar.cluster"])
-def test_what_a_package_exports_is_what_laminar_does(package):
+def test_subpackage_exports_match_the_top_level(package):
     module = importlib.import_module(package)
     for name in module.__all__:
         assert getattr(module, name) is getattr(laminar, name)
     assert not hasattr(module, "nonsense")
 
 
-def test_dir_lists_what_is_not_loaded_yet():
+def test_dir_lists_lazy_exports():
     assert set(laminar.__all__) <= set(dir(laminar))
 
 
@@ -75,7 +75,7 @@ def test_an_unknown_name_is_an_attribute_error():
 @pytest.mark.parametrize(
     "statement", ["import laminar", "import laminar; laminar.NodeId; laminar.ConfigError"]
 )
-def test_importing_costs_nothing_heavy(statement):
+def test_importing_loads_no_heavy_dependency(statement):
     program = f"{statement}; import sys; print(sorted(set(sys.modules) & {set(HEAVY)!r}))"
     done = subprocess.run(
         [sys.executable, "-c", program], capture_output=True, text=True, check=True

@@ -18,12 +18,12 @@ VISIBLE = string.ascii_letters + string.digits + string.punctuation
 @example("a")
 @example("!" * NODE_ID_LENGTH_MAX)
 @example("~")
-def test_a_node_id_is_kept_as_it_is(text):
+def test_a_valid_node_id_is_returned_unchanged(text):
     assert node_id(text) == text
 
 
 @pytest.mark.parametrize("text", ["", "x" * (NODE_ID_LENGTH_MAX + 1)])
-def test_length(text):
+def test_an_empty_or_too_long_node_id_is_refused(text):
     with pytest.raises(ConfigError, match=f"1 to 128 characters, got {len(text)}"):
         node_id(text)
 
@@ -44,10 +44,10 @@ def test_anything_but_visible_ascii_is_refused(before, odd, after):
             node_id(text)
 
 
-@pytest.mark.parametrize("thing", [None, 1, b"a", ["a"]])
-def test_a_node_id_is_a_string(thing):
+@pytest.mark.parametrize("value", [None, 1, b"a", ["a"]])
+def test_a_node_id_is_a_string(value):
     with pytest.raises(ConfigError, match="must be a string"):
-        node_id(thing)
+        node_id(value)
 
 
 def test_config_errors_are_value_errors():
@@ -70,13 +70,13 @@ def test_flags_combine():
     assert BarrierFlags.STOP in both
 
 
-def test_a_certificate_names_a_node_in_one_way():
+def test_node_uris_are_escaped_and_unambiguous():
     assert node_uri("prod", "b-1.example") == "laminar://prod/b-1.example"
     assert node_uri("a/b c", "x/../y?") == "laminar://a%2Fb%20c/x%2F..%2Fy%3F"
     assert node_uri("a/b", "c") != node_uri("a", "b/c")
 
 
 @given(st.text(min_size=1), st.text(min_size=1))
-def test_a_node_uri_can_be_taken_apart(cluster, node):
+def test_a_node_uri_can_be_parsed_back(cluster, node):
     _, _, *parts = node_uri(cluster, node).split("/")
     assert [unquote(part) for part in parts] == [cluster, node]

@@ -183,9 +183,9 @@ def service(server, monkeypatch, tmp_path):
 
 @pytest.fixture
 def search(service, tmp_path, capfd, caplog):
-    """Looks through everything that was written, printed or logged."""
+    """Searches everything that was written, printed or logged for the secret."""
 
-    def look():
+    def check_all():
         import fastavro
 
         assert_no_secret("the output", "".join(capfd.readouterr()) + caplog.text)
@@ -197,7 +197,7 @@ def search(service, tmp_path, capfd, caplog):
             if name.endswith(".avro"):  # compressed
                 assert_no_secret(name, repr(list(fastavro.reader(pa.BufferReader(content)))))
 
-    return look
+    return check_all
 
 
 def stream(source, sink, store="state"):

@@ -1,4 +1,4 @@
-"""Files are read again when they change, however they do, and what is broken changes nothing."""
+"""Files are reloaded however they change, and an invalid file keeps the previous value."""
 
 import logging
 import os
@@ -58,7 +58,7 @@ class Plain:
 
 
 @pytest.mark.parametrize("kind", [Mounted, Plain])
-def test_a_change_is_taken_over_and_a_broken_one_is_told(kind, tmp_path, caplog):
+def test_a_change_is_reloaded_and_an_invalid_one_is_logged_once(kind, tmp_path, caplog):
     file = kind(tmp_path)
     file.put("one")
     found = Reloadable([file.path], lambda: load(file.path))
@@ -68,8 +68,8 @@ def test_a_change_is_taken_over_and_a_broken_one_is_told(kind, tmp_path, caplog)
     file.put("broken")
     with caplog.at_level(logging.WARNING, "laminar"):
         assert [found.refresh() for _ in range(3)] == [False] * 3
-    (told,) = caplog.messages  # once
-    assert f"{file.path} is broken" in told
+    (warning,) = caplog.messages  # once
+    assert f"{file.path} is broken" in warning
     assert found.value == "two"
     statistics = found.statistics()
     assert (statistics.reloads, statistics.failures) == (1, 1)
@@ -79,8 +79,8 @@ def test_a_change_is_taken_over_and_a_broken_one_is_told(kind, tmp_path, caplog)
     assert found.statistics().last_failure is None
 
 
-def test_a_file_that_may_be_read_at_last_is_read(tmp_path):
-    """Neither its text nor the time of its change differs then."""
+def test_a_file_is_reloaded_after_its_permissions_are_fixed(tmp_path):
+    """A chmod changes neither the content nor the modification time."""
     path = tmp_path / "file"
 
     def load_private():

@@ -1,4 +1,4 @@
-"""Watches: the newest state of each key, once, to everybody who watches."""
+"""Watches deliver the newest state of each key, once, to every watcher."""
 
 import anyio
 import pytest
@@ -10,7 +10,7 @@ from laminar.watching import Watcher, Watchers
 from tests.wiring import TEST_LIMIT_S
 
 
-async def told(changes, count):
+async def receive(changes, count):
     with anyio.fail_after(TEST_LIMIT_S):
         return [await anext(changes) for _ in range(count)]
 
@@ -19,8 +19,8 @@ async def told(changes, count):
     st.dictionaries(st.sampled_from("abc"), st.integers()),
     st.lists(st.none() | st.tuples(st.sampled_from("abc"), st.integers()), max_size=40),
 )
-def test_whoever_lags_hears_the_newest_of_each_key_and_no_more(known, steps):
-    """``None`` is a reading: the key that has waited longest is told."""
+def test_a_lagging_watcher_receives_only_the_newest_value_of_each_key(known, steps):
+    """``None`` is a read, which returns the key that has been pending longest."""
 
     async def run():
         watchers = Watchers()
@@ -32,7 +32,7 @@ def test_whoever_lags_hears_the_newest_of_each_key_and_no_more(known, steps):
                     watchers.changed(key, (key, number))
                     pending[key] = (key, number)
                 elif pending:
-                    assert await told(changes, 1) == [pending.pop(next(iter(pending)))]
+                    assert await receive(changes, 1) == [pending.pop(next(iter(pending)))]
             assert not pending
             with anyio.move_on_after(0) as scope:
                 await anext(changes)
@@ -41,15 +41,15 @@ def test_whoever_lags_hears_the_newest_of_each_key_and_no_more(known, steps):
     anyio.run(run)
 
 
-async def test_everybody_who_watches_is_told_and_nobody_else():
+async def test_only_open_watchers_are_notified():
     watchers = Watchers()
     async with watchers.watch({"a": "old"}) as first:
         async with watchers.watch({}) as second:
             watchers.changed("b", "new")
-            assert await told(first, 2) == ["old", "new"]
-            assert await told(second, 1) == ["new"]
+            assert await receive(first, 2) == ["old", "new"]
+            assert await receive(second, 1) == ["new"]
         watchers.changed("c", "later")
-        assert await told(first, 1) == ["later"]
+        assert await receive(first, 1) == ["later"]
         with pytest.raises(ClosedError):
             await anext(second)
 
@@ -60,21 +60,21 @@ async def test_a_cancelled_reader_loses_nothing():
         with anyio.move_on_after(0):
             await anext(changes)
         watchers.changed("a", 1)
-        got = []
+        received = []
         with anyio.CancelScope() as scope:
             scope.cancel()
-            got.append(await anext(changes))
-        assert (got or await told(changes, 1)) == [1]
+            received.append(await anext(changes))
+        assert (received or await receive(changes, 1)) == [1]
 
 
-async def test_all_who_wait_are_woken():
-    pending, got, ended = [], [], []
+async def test_all_waiting_readers_are_woken():
+    pending, received, ended = [], [], []
     watcher = Watcher(lambda: pending.pop() if pending else None)
 
     async def read():
         try:
             async for change in watcher:
-                got.append(change)
+                received.append(change)
         except ClosedError:
             ended.append(True)
 
@@ -86,6 +86,6 @@ async def test_all_who_wait_are_woken():
             pending += ["x", "y"]
             watcher.wake()
             await anyio.wait_all_tasks_blocked()
-            assert sorted(got) == ["x", "y"]
+            assert sorted(received) == ["x", "y"]
             watcher.close()
     assert ended == [True] * 3

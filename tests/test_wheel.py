@@ -41,7 +41,7 @@ def test_types_are_shipped():
 
 
 @pytest.mark.skipif(not ON_WHEEL, reason="only `make test-wheel` has a wheel")
-def test_the_wheel_is_what_is_tested():
+def test_the_package_is_imported_from_the_wheel():
     assert Path(laminar.__file__).is_relative_to(sys.prefix)
 
 

@@ -1,7 +1,7 @@
 """A job that takes some seconds, to be killed: numbers the rows of each user, one by one.
 
 In whatever order workers get them, a user with n rows has the numbers 1 to n in the output, each
-once: a row that is lost or counted twice shows. It crawls while its folder has a file ``linger``,
+once: a lost or duplicated row is detected. It slows down while its folder has a file ``linger``,
 and raises when that has a file ``fail``.
 """
 
@@ -24,11 +24,11 @@ PAUSE_S = float(os.environ.get("KILLED_JOB_PAUSE_S", "0.005"))
 
 
 CUTS_S = float(os.environ.get("KILLED_JOB_CUTS_S", "0"))
-"""How often a worker loses one of its connections, in the mean."""
+"""The mean interval between cuts of a worker's connections."""
 
 
 def cut_connections():
-    """End connections of this process, one after the other, as a bad network does."""
+    """Shut down random connections of this process, to simulate an unreliable network."""
     while True:
         time.sleep(random.expovariate(1 / CUTS_S))
         numbers = [found.fd for found in psutil.Process().net_connections("tcp") if found.raddr]
@@ -39,12 +39,12 @@ def cut_connections():
 
 
 def slowly(batch):
-    pid = FOLDER / "pids" / str(os.getpid())  # whom to kill
+    pid = FOLDER / "pids" / str(os.getpid())  # tells the test which processes to kill
     if CUTS_S and not pid.exists():
         threading.Thread(target=cut_connections, daemon=True).start()
     pid.touch()
     if (FOLDER / "fail").exists():
-        raise ValueError("told to fail")
+        raise ValueError("injected failure")
     time.sleep(1.0 if (FOLDER / "linger").exists() else PAUSE_S)
     return batch
 

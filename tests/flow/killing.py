@@ -29,7 +29,7 @@ class KilledJob:
     def __init__(
         self, folder: Path, rows: int, seed: int = 0, *, cuts_s: float = 0.0, on: Sequence[str] = ()
     ) -> None:
-        """Every ``cuts_s`` a process loses a connection; ``on`` is put in front of commands."""
+        """Every ``cuts_s`` a process loses a connection; ``on`` is a command prefix."""
         self.folder = folder
         self._environment = {"KILLED_JOB": str(folder), "KILLED_JOB_CUTS_S": str(cuts_s)}
         self._on = on
@@ -40,7 +40,7 @@ class KilledJob:
 
     @contextmanager
     def run(self, workers: int, *options: str) -> Iterator[subprocess.Popen[str]]:
-        """The command that runs the job, or goes on with it."""
+        """Start or resume the job, and yield its process."""
         command = [
             *self._on,
             sys.executable,
@@ -63,9 +63,9 @@ class KilledJob:
                 process.kill()
 
     def workers(self) -> list[int]:
-        """The processes that have had rows, and live."""
+        """The running processes that have received rows."""
         pids = [int(path.name) for path in (self.folder / "pids").iterdir()]
-        return [pid for pid in pids if _lives(pid)]
+        return [pid for pid in pids if _is_alive(pid)]
 
     def wait_for_rows(self, process: subprocess.Popen[str]) -> bool:
         """Wait until workers have rows; whether the job is still running."""
@@ -85,13 +85,13 @@ class KilledJob:
 
     def difference(self) -> tuple[int, int]:
         """How many rows the output lacks, and how many it has too many."""
-        wanted = (
+        expected = (
             'select "user", row_number() over (partition by "user") as number '
             f"from '{self.folder}/in/*.parquet'"
         )
-        made = f"select * from '{self.folder}/out/*.parquet'"
+        actual = f"select * from '{self.folder}/out/*.parquet'"
         found = []
-        for one, other in ((wanted, made), (made, wanted)):
+        for one, other in ((expected, actual), (actual, expected)):
             query = f"select count(*) from ({one} except all {other})"
             found.append(duckdb.sql(query).fetchall()[0][0])
         return found[0], found[1]
@@ -105,12 +105,12 @@ def kill_until_finished(
     while True:
         with job.run(workers=rng.choice((1, 2, 2, 3))) as process:
             while left and job.wait_for_rows(process):
-                time.sleep(rng.random() * 0.8)  # a random moment is what this is about
+                time.sleep(rng.random() * 0.8)  # kill at a random moment
                 _kill(left.pop(0), job.workers(), process, rng, pause_s_max)
             out, err = process.communicate(timeout=120)
             job.wait_for_the_end_of_workers()
             if process.returncode == 0:
-                assert len(left) < len(victims), "it was finished before the first kill"
+                assert len(left) < len(victims), "the job finished before the first kill"
                 return
             if process.returncode != -signal.SIGKILL:
                 raise AssertionError(f"{process.returncode}: {out}{err}")
@@ -141,7 +141,7 @@ def _signal(pid: int, number: int) -> None:
         os.kill(pid, number)
 
 
-def _lives(pid: int) -> bool:
+def _is_alive(pid: int) -> bool:
     try:
         os.kill(pid, 0)
     except ProcessLookupError:

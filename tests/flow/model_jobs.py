@@ -122,7 +122,7 @@ class ModelJob:
             "due": pa.timestamp(rng.choice(["us", "ns"]), rng.choice(ZONES)),
         }
         options = {"min_delay": min(delays) / SECOND} if rng.random() < 0.4 else {}
-        function, on_timer = partial(set_timers, time, delays), partial(ring, time, period)
+        function, on_timer = partial(set_timers, time, delays), partial(on_due, time, period)
         return keyed.fold(function, state, timer="due", on_timer=on_timer, **options)
 
     def _aggregate(self, stream):
@@ -263,7 +263,7 @@ def set_timers(time, delays, state, batch):
     return timer_output(emitted, time)
 
 
-def ring(time, period, state, due):
+def on_due(time, period, state, due):
     rows = rows_of(due)
     if period is not None:
         state.put(batch_of([row | {"due": row["due"] + period} for row in rows], state.schema))

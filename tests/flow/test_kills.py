@@ -1,4 +1,4 @@
-"""Jobs whose processes are killed: every row counts once, whatever dies and when."""
+"""Exactly-once output, whichever processes of a job are killed and when."""
 
 import random
 import subprocess
@@ -17,7 +17,7 @@ __all__ = ["catalog"]
 
 
 @pytest.mark.timeout(300)
-def test_every_row_counts_once_whatever_is_killed(tmp_path):
+def test_output_is_exactly_once_after_kills(tmp_path):
     job = KilledJob(tmp_path / "job", rows=30_000)
     kill_until_finished(job, ["worker", "all"], random.Random(1))
     assert job.difference() == (0, 0)
@@ -26,7 +26,7 @@ def test_every_row_counts_once_whatever_is_killed(tmp_path):
 @pytest.mark.nightly
 @pytest.mark.timeout(600)
 @pytest.mark.parametrize("seed", range(100))
-def test_a_hundred_times(tmp_path, seed):
+def test_output_is_exactly_once_after_random_kills_pauses_and_cuts(tmp_path, seed):
     """In every second run connections are cut all the time, in every tenth pauses are long."""
     rng = random.Random(seed)
     job = KilledJob(tmp_path / "job", rows=150_000, seed=seed, cuts_s=0.3 * (seed % 2))
@@ -42,7 +42,9 @@ def test_a_hundred_times(tmp_path, seed):
 @pytest.mark.timeout(600)
 @pytest.mark.parametrize("seed", range(3))
 @pytest.mark.parametrize("sink", ["rolled", "delta", "iceberg"])
-def test_rolled_files_and_tables(tmp_path, monkeypatch, catalog, sink, seed):
+def test_rolled_files_and_tables_are_exactly_once_after_kills(
+    tmp_path, monkeypatch, catalog, sink, seed
+):
     monkeypatch.setenv("KILLED_JOB_SINK", sink)
     monkeypatch.setenv("KILLED_JOB_PAUSE_S", "0.05")
     table = catalog.create_table("shop.t", pa.schema({"user": pa.int64(), "number": pa.int64()}))
@@ -67,7 +69,7 @@ def test_rolled_files_and_tables(tmp_path, monkeypatch, catalog, sink, seed):
 
 @lan.missing
 @pytest.mark.nightly
-def test_a_full_disk_ends_it_and_it_goes_on_when_there_is_room(tmp_path):
+def test_a_job_fails_on_a_full_disk_and_resumes_when_space_is_freed(tmp_path):
     state = tmp_path / "job" / "state"
     with lan.Lan("a") as hosts:
         job = KilledJob(tmp_path / "job", rows=150_000, on=hosts.inside("a"))
@@ -77,9 +79,9 @@ def test_a_full_disk_ends_it_and_it_goes_on_when_there_is_room(tmp_path):
         with job.run(workers=2) as process:
             assert job.wait_for_rows(process)
             subprocess.run(fill, check=False)
-            _, said = process.communicate(timeout=120)
+            _, stderr = process.communicate(timeout=120)
         assert process.returncode == 1
-        assert "No space left on device" in said
+        assert "No space left on device" in stderr
         subprocess.run([*hosts.inside("a"), "rm", f"{state}/full"], check=True)
         with job.run(workers=2) as process:
             assert process.wait(120) == 0

@@ -55,7 +55,7 @@ def tables():
 
 
 @pytest.mark.parametrize("name", QUERIES)
-def test_query(name, tables):
+def test_query_matches_duckdb(name, tables):
     inputs = []
 
     def read(table, *columns):

@@ -34,7 +34,7 @@ def run_in_process(case):
 
 
 @seeds(18, 450)
-def test_in_one_process(seed, monkeypatch):
+def test_random_jobs_match_duckdb_in_one_process(seed, monkeypatch):
     case = RandomJob(seed)
     monkeypatch.setattr(grouping, "EXPANDED_ROWS_MAX", case.rng.choice([50, 10**6]))
     monkeypatch.setattr(row_buffer, "SEPARATE_RUN_ROWS_MIN", (1, 8192)[seed % 2])
@@ -48,7 +48,7 @@ def test_rows_in_order_give_the_output_of_the_row_model(seed):
 
 
 @seeds(1, 6)
-def test_on_real_workers_that_are_killed_and_rescaled(seed, tmp_path):
+def test_random_jobs_match_their_oracles_after_rescaling_real_workers(seed, tmp_path):
     def build(**options):
         # The order of a running top's updates is not kept across files.
         ordered = [n for n, it in enumerate(model_jobs.SHAPES) if it != "top"]

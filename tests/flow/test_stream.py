@@ -69,7 +69,7 @@ def test_a_stream_can_be_used_again():
         (lambda: flow.parquet("out", file_age_s=-1), "file_age_s must be a number of seconds"),
     ],
 )
-def test_jobs_that_cannot_be_are_refused_at_once(build, reason):
+def test_invalid_jobs_are_refused_when_they_are_built(build, reason):
     with pytest.raises(ConfigError, match=reason):
         build()
 

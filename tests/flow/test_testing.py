@@ -24,7 +24,7 @@ def test_no_source_sink_or_store_is_opened(tmp_path, monkeypatch):
         (lambda test: test.restart(0), "1 or more"),
     ],
 )
-def test_mistakes_are_errors(mistake, reason):
+def test_misuse_of_the_tester_raises_config_error(mistake, reason):
     test = start(flow.read(LEFT).union(flow.read(RIGHT)))
     test.finish(RIGHT)
     with pytest.raises(ConfigError, match=reason):

@@ -97,7 +97,7 @@ def test_store_contract(lake, check):
 
 
 @pytest.mark.parametrize("restarted", [False, True])
-async def test_resume(minio, lake, restarted):
+async def test_a_shuffle_resumes_from_its_checkpoint(minio, lake, restarted):
     job = {"inputs": (f"{lake}/in",), "by": ("id",), "out": f"{lake}/out", "workers": 1}
     job |= {"partitions": 2, "save_every_s": 0.01}
     await stop_at_the_first_save(JobSpec(**job))

@@ -71,7 +71,7 @@ def spark_rows(frame):
     return frame.schema, frame._jdf.showString(100, 0, True).replace(" ", "").splitlines()
 
 
-def test_spark(spark, tmp_path):
+def test_spark_types_round_trip(spark, tmp_path):
     from pyspark.ml.functions import array_to_vector
 
     columns = ["id", "int(id % 2) part", "array(double(id)) vector"]
@@ -103,7 +103,7 @@ def test_spark_legacy_calendar(spark, tmp_path):
         laminar.run_shuffle([tmp_path / "old", tmp_path / "new"], out=tmp_path / "both", **options)
 
 
-def test_duckdb(tmp_path):
+def test_duckdb_types_round_trip(tmp_path):
     with duckdb.connect() as db:
         db.sql(f"""
             copy (
@@ -168,7 +168,7 @@ def pandas_frame():
     return pd.DataFrame(columns).set_axis(pd.RangeIndex(100, 92, -2, name="row"))
 
 
-def test_pandas(tmp_path):
+def test_pandas_types_round_trip(tmp_path):
     frame = pandas_frame()
     frame.attrs["unit"] = "m"
     (tmp_path / "in").mkdir()
@@ -217,7 +217,7 @@ def polars_frame():
     )
 
 
-def test_polars(tmp_path):
+def test_polars_types_round_trip(tmp_path):
     frame = polars_frame()
     frame.write_parquet(tmp_path / "in", partition_by="part")
     laminar.run_shuffle(frame, by="id", out=tmp_path / "direct", partitions=8, workers=1)
@@ -226,7 +226,7 @@ def test_polars(tmp_path):
         assert_frame_equal(found, frame, check_column_order=False, check_exact=True)
 
 
-def test_arrow_files(tmp_path):
+def test_arrow_files_round_trip(tmp_path):
     options = {"by": "id", "partitions": 1, "workers": 1, "output_format": "arrow"}
     pandas_frame().to_feather(tmp_path / "pandas.feather", chunksize=1)
     laminar.run_shuffle(tmp_path / "pandas.feather", out=tmp_path / "pandas", **options)

@@ -52,7 +52,7 @@ def values(rows):
 @pytest.mark.parametrize(
     "folders", [[], ["bool", "long", "short_decimal", "text", "day", "local", "instant"]]
 )
-def test_deltalake(tmp_path, folders):
+def test_delta_types_round_trip(tmp_path, folders):
     rows = wide(COMMON | {"byte": (pa.int8(), [-128, 127]), "short": (pa.int16(), [-32768, 32767])})
     source, batch, stream = (tmp_path / name for name in ("source", "batch", "stream"))
     write_deltalake(source, rows, partition_by=folders or None)
@@ -83,7 +83,7 @@ def test_a_variant_in_a_delta_table(tmp_path):
 
 
 @pytest.mark.parametrize("version", ["1", "2"])
-def test_pyiceberg(catalog, tmp_path, version):
+def test_iceberg_types_round_trip(catalog, tmp_path, version):
     own = {
         "time": (pa.time64("us"), [0, 86_399_999_999]),
         "fixed": (pa.binary(2), [b"\0\0", b"\xff\xff"]),

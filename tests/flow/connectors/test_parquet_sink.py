@@ -22,24 +22,24 @@ def sink(tmp_path):
     return flow.parquet(tmp_path / "out").planned(resuming=False)
 
 
-def shown(sink):
+def visible_files(sink):
     return sorted(name for name in os.listdir(sink.path) if not name.startswith("."))
 
 
-def test_rows_are_seen_once_they_are_committed(sink):
+def test_rows_are_visible_only_after_the_commit(sink):
     transaction = sink.begin(1, "a-1")
     transaction.write(rows(1, 2))
     transaction.write(rows(3))
     prepared = transaction.prepare()
-    assert shown(sink) == []
+    assert visible_files(sink) == []
     for _ in range(2):  # again, after a failure
         sink.commit([prepared])
-        assert shown(sink) == ["000001-a-1.parquet"]
+        assert visible_files(sink) == ["000001-a-1.parquet"]
     assert pq.read_table(sink.path)["n"].to_pylist() == [1, 2, 3]
 
 
-def test_every_file_is_whole_when_it_is_synchronised(sink, monkeypatch):
-    """What Python still buffers then, such as a footer, is lost when the power fails."""
+def test_every_file_is_complete_before_fsync(sink, monkeypatch):
+    """Bytes that Python still buffers at the fsync, such as a footer, are lost on power failure."""
     synchronised = []
     monkeypatch.setattr(os, "fsync", lambda file: synchronised.append(os.fstat(file)))
     transaction = sink.begin(1, "a-1")
@@ -50,7 +50,7 @@ def test_every_file_is_whole_when_it_is_synchronised(sink, monkeypatch):
         assert sizes[file.stat().st_ino] == file.stat().st_size
 
 
-def test_a_rename_that_a_crash_has_undone_is_done_again(sink):
+def test_a_rename_lost_in_a_crash_is_repeated(sink):
     transaction = sink.begin(1, "a-1")
     transaction.write(rows(1, 2))
     prepared = transaction.prepare()
@@ -61,7 +61,7 @@ def test_a_rename_that_a_crash_has_undone_is_done_again(sink):
     assert pq.read_table(sink.path)["n"].to_pylist() == [1, 2]
 
 
-def test_published_files_may_be_taken_away(sink):
+def test_published_files_may_be_deleted(sink):
     for number in (1, 2):
         transaction = sink.begin(1, f"a-{number}")
         transaction.write(rows(number))
@@ -70,7 +70,7 @@ def test_published_files_may_be_taken_away(sink):
         os.unlink(os.path.join(sink.path, f"{prepared}.parquet"))
     sink.abandon(2, [prepared])
     sink.commit([prepared])  # again, after a failure
-    assert shown(sink) == []
+    assert visible_files(sink) == []
     sink.abandon(3, [])
     assert os.listdir(sink.path) == []
 
@@ -80,7 +80,7 @@ def test_no_rows_make_no_file(sink):
     assert os.listdir(sink.path) == []
 
 
-def test_a_prepared_file_that_is_gone_is_an_error(sink):
+def test_a_missing_prepared_file_is_an_error(sink):
     transaction = sink.begin(1, "a-1")
     transaction.write(rows(1))
     prepared = transaction.prepare()
@@ -89,18 +89,18 @@ def test_a_prepared_file_that_is_gone_is_an_error(sink):
         sink.commit([prepared])
 
 
-def test_leftovers_of_earlier_epochs_are_removed_but_for_those_to_be_committed(sink):
+def test_abandon_removes_files_of_earlier_epochs_except_pending_commits(sink):
     transactions = [sink.begin(epoch, "a-1") for epoch in (1, 2, 3)]
     for transaction in transactions:
         transaction.write(rows(1))
     prepared = [transaction.prepare() for transaction in transactions]
     sink.abandon(3, [prepared[1]])
     sink.commit(prepared[1:])
-    assert shown(sink) == ["000002-a-1.parquet", "000003-a-1.parquet"]
+    assert visible_files(sink) == ["000002-a-1.parquet", "000003-a-1.parquet"]
     assert not [name for name in os.listdir(sink.path) if name.endswith("a-1")]
 
 
-def test_a_job_that_begins_anew_needs_an_empty_folder(tmp_path, sink):
+def test_a_new_job_requires_an_empty_folder(tmp_path, sink):
     transaction = sink.begin(1, "a-1")
     transaction.write(rows(1))
     sink.commit([transaction.prepare()])
@@ -112,7 +112,7 @@ def test_a_job_that_begins_anew_needs_an_empty_folder(tmp_path, sink):
         flow.parquet(tmp_path / "file").planned(resuming=False)
 
 
-def test_rows_of_other_types_than_before_are_refused(sink):
+def test_a_changed_column_type_is_refused(sink):
     transaction = sink.begin(1, "a-1")
     transaction.write(rows(1))
     with pytest.raises(OutputError, match=r"had the columns n int64, and now have n double"):
@@ -153,7 +153,7 @@ def checkpoint(sink, number, *batches, last=False):
 
 
 def contents(sink):
-    return [pq.read_table(f"{sink.path}/{name}")["n"].to_pylist() for name in shown(sink)]
+    return [pq.read_table(f"{sink.path}/{name}")["n"].to_pylist() for name in visible_files(sink)]
 
 
 def test_a_file_spans_checkpoints_until_it_is_old_enough(tmp_path, monkeypatch):
@@ -191,7 +191,7 @@ def test_one_file_for_each_derived_folder(tmp_path, monkeypatch):
     assert duckdb.sql(query).fetchall() == [(40, 20)]
 
 
-def test_an_impossible_folder_fails_before_the_checkpoint(tmp_path):
+def test_a_too_long_partition_folder_name_fails_before_the_checkpoint(tmp_path):
     transaction = flow.parquet(tmp_path, partition_by="p").begin(1, "a-1")
     transaction.write(pa.record_batch({"n": [1], "p": ["x" * 300]}))
     with pytest.raises(OutputError, match="is too long"):

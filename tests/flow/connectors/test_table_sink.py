@@ -111,7 +111,7 @@ def test_exactly_once_through_crashes_and_rescaling(kind, seed, tmp_path, reques
 
 
 @pytest.mark.parametrize("kind", ["delta", "iceberg"])
-def test_a_commit_that_loses_a_race_with_its_repetition(kind, tmp_path, request, monkeypatch):
+def test_a_commit_that_races_with_its_retry_is_applied_once(kind, tmp_path, request, monkeypatch):
     job = Job(kind, tmp_path, request)
     slow, fast = job.worker(), job.worker()
     for number in (1, 2):  # into an empty table, and on top of a snapshot

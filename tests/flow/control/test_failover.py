@@ -1,4 +1,4 @@
-"""A job of three nodes goes on whichever of them dies. ``benchmarks/outage.py`` says how soon."""
+"""A job on three nodes survives the loss of any one. ``benchmarks/outage.py`` times it."""
 
 import signal
 import time
@@ -33,7 +33,7 @@ def job(tmp_path):
 
 @pytest.fixture
 def nodes(job, tmp_path):
-    """Their processes once there is output, first the one that runs the job."""
+    """The node processes once there is output; the coordinator's is first."""
     addrs = {name: free_addr() for name in "abc"}
     with ExitStack() as stack:
         processes = []
@@ -53,25 +53,25 @@ def wait_for_files(job, more):
     before = len(list(job.folder.glob("out/*.parquet")))
     while len(list(job.folder.glob("out/*.parquet"))) < before + more:
         assert time.monotonic() < deadline
-        time.sleep(0.02)  # a folder tells nobody
+        time.sleep(0.02)  # there is no event to wait for
 
 
 def finish(job, processes):
-    """What each has said."""
+    """Let the job finish and check its output; returns the stderr of each process."""
     (job.folder / "linger").unlink()
-    said = [process.communicate(timeout=120)[1] for process in processes]
-    assert {process.returncode for process in processes} == {0}, said
+    stderr = [process.communicate(timeout=120)[1] for process in processes]
+    assert {process.returncode for process in processes} == {0}, stderr
     assert job.difference() == (0, 0)
-    return said
+    return stderr
 
 
-def test_another_node_goes_on_when_that_of_the_coordinator_dies(job, nodes):
+def test_another_node_takes_over_when_the_coordinator_dies(job, nodes):
     nodes[0].kill()
     finish(job, nodes[1:])
 
 
 @pytest.mark.nightly
-def test_a_coordinator_that_stood_still_gives_way_to_its_successor(job, nodes):
+def test_a_paused_coordinator_steps_down_for_its_successor(job, nodes):
     nodes[0].send_signal(signal.SIGSTOP)
     wait_for_files(job, 3)
     nodes[0].send_signal(signal.SIGCONT)
@@ -80,7 +80,7 @@ def test_a_coordinator_that_stood_still_gives_way_to_its_successor(job, nodes):
 
 
 @pytest.mark.nightly
-def test_the_job_goes_on_while_nobody_leads(job, nodes):
+def test_the_job_continues_without_a_leader(job, nodes):
     for other in nodes[1:]:
         other.kill()
     wait_for_files(job, 4)  # a second apart: it has stepped down by then
@@ -88,14 +88,14 @@ def test_the_job_goes_on_while_nobody_leads(job, nodes):
 
 
 @pytest.mark.nightly
-def test_a_job_that_fails_ends_on_all_nodes_with_the_reason(job, nodes):
+def test_a_failed_job_exits_with_its_error_on_all_nodes(job, nodes):
     (job.folder / "fail").touch()
     for process in nodes:
-        assert "told to fail" in process.communicate(timeout=120)[1]
+        assert "injected failure" in process.communicate(timeout=120)[1]
         assert process.returncode == 1
 
 
-def test_a_store_that_fails_at_first_is_asked_again(tmp_path):
+def test_the_outcome_is_read_again_after_a_store_failure(tmp_path):
     store = FolderStore(tmp_path / "state")
     Outcome(store, "job").fail("of an earlier run")
     (tmp_path / "state").rename(tmp_path / "away")

@@ -212,7 +212,7 @@ def test_rows_of_the_checkpoint_that_no_longer_fit_are_not_dropped(run):
         run(untimed.deduplicate(), state={"0-held-log": CHUNKS})
 
 
-def test_steps_that_nothing_tells_apart_resume_in_order_with_a_note(run):
+def test_indistinguishable_steps_resume_in_order_with_a_note(run):
     job = flow.read(flow.batches(iter)).union(flow.read(flow.batches(iter)))
     assert lineages(run(job)) == lineages(run(job))
     assert "only their order tells the steps like the batches source apart" in run.notes[0]

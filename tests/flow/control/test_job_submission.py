@@ -37,16 +37,16 @@ def counting(folder: Path, **aggregates: object) -> flow.Job:
     return keyed.aggregate(**(aggregates or {"count": "count"})).write(flow.parquet(folder / "out"))
 
 
-def test_a_job_runs_once(numbers):
+def test_a_finished_job_does_not_run_again(numbers):
     first = flow.run(counting(numbers), workers=2, store=numbers / "state", on_event=print)
     assert (first.rows_read, first.rows_written, first.restarts) == (20_000, 100, 0)
     made = f"select * from '{numbers}/out/*.parquet'"
     answer = f"select n, count(*) from '{numbers}/in/*.parquet' group by 1"
     assert duckdb.sql(f"{answer} except all {made}").fetchall() == []
-    said = []
-    again = flow.run(counting(numbers), workers=2, store=numbers / "state", on_event=said.append)
+    events = []
+    again = flow.run(counting(numbers), workers=2, store=numbers / "state", on_event=events.append)
     assert again is None
-    assert "has already finished" in said[0]
+    assert "has already finished" in events[0]
     with pytest.raises(ConfigError, match="changed since its checkpoint"):
         flow.run(counting(numbers, sum=("n", "sum")), workers=2, store=numbers / "state")
     pq.write_table(pa.table({"n": [1]}), numbers / "in" / "b.parquet")
@@ -54,15 +54,15 @@ def test_a_job_runs_once(numbers):
         flow.run(counting(numbers), workers=2, store=numbers / "state")
 
 
-def test_an_error_of_a_function_ends_the_job_with_its_reason(numbers):
+def test_an_error_in_a_user_function_fails_the_job_with_its_traceback(numbers):
     def broken(batch):
         return batch.append_column("half", pc.divide(batch["n"], 0))
 
-    said = []
+    events = []
     job = flow.read(flow.files(numbers / "in")).map(broken).write(flow.parquet(numbers / "out"))
     with pytest.raises(JobError, match="divide by zero"):
-        flow.run(job, workers=1, store=numbers / "state", on_event=said.append)
-    assert re.search(r"^(\[.+\] )Traceback .*\n\1 .*in broken", "\n".join(said), re.MULTILINE)
+        flow.run(job, workers=1, store=numbers / "state", on_event=events.append)
+    assert re.search(r"^(\[.+\] )Traceback .*\n\1 .*in broken", "\n".join(events), re.MULTILINE)
     assert list((numbers / "out").glob("*.parquet")) == []
 
 
@@ -70,7 +70,7 @@ def prepare(folder: Path, job: flow.Job, *, resuming: bool) -> None:
     prepared(job, FolderStore(folder / "state"), "job", resuming=resuming)
 
 
-def test_a_job_goes_on_as_it_was(numbers):
+def test_a_job_resumes_unchanged_but_not_with_a_replaced_aggregate(numbers):
     prepare(numbers, counting(numbers), resuming=False)
     prepare(numbers, counting(numbers), resuming=True)
     with pytest.raises(
@@ -98,12 +98,12 @@ def test_changed_inputs_are_named(numbers):
         prepare(numbers, counting(numbers), resuming=True)
 
 
-def test_a_job_that_never_got_to_a_checkpoint_may_change(numbers):
+def test_a_job_without_a_checkpoint_may_change(numbers):
     prepare(numbers, counting(numbers), resuming=False)
     prepare(numbers, counting(numbers, sum=("n", "sum")), resuming=False)
 
 
-def test_what_cannot_be_pickled_is_told_before_the_job_begins(numbers):
+def test_an_unpicklable_function_is_refused_before_the_job_starts(numbers):
     lock = threading.Lock()
     rows = flow.read(flow.files(numbers / "in")).filter(lambda batch: lock and pc.field("n") > 0)
     with pytest.raises(ConfigError, match=r"cannot be sent to workers: .*lock.*Create connections"):
@@ -118,12 +118,12 @@ def test_an_output_folder_that_is_in_use_is_refused(numbers):
 
 
 @pytest.mark.parametrize("workers", [0, 1000])
-def test_a_number_of_workers_that_makes_no_sense(numbers, workers):
+def test_an_invalid_worker_count_is_refused(numbers, workers):
     with pytest.raises(ConfigError, match="workers must be between"):
         flow.run(counting(numbers), workers=workers, store=numbers / "state")
 
 
-async def test_a_job_can_be_run_where_an_event_loop_runs():
+async def test_a_job_can_be_run_inside_a_running_event_loop():
     async def name():
         return anyio.get_current_task().name
 
@@ -131,7 +131,7 @@ async def test_a_job_can_be_run_where_an_event_loop_runs():
 
 
 class Table:
-    """A sink for a database: a transaction is in it once, whatever is committed again."""
+    """A database sink whose commits are idempotent."""
 
     kind = "table"
 
@@ -154,7 +154,7 @@ class Table:
                     database.executemany("insert into numbers values (?, ?)", rows)
 
     def abandon(self, epoch, prepared):
-        """What was prepared is in the checkpoints, and nowhere else."""
+        """Nothing to do: prepared rows exist only in the checkpoints."""
 
 
 class Rows:
@@ -168,12 +168,12 @@ class Rows:
         return [self.name, self.rows] if self.rows else None
 
 
-def test_a_database_takes_the_rows_of_each_job_once(numbers):
+def test_a_database_sink_commits_the_rows_of_each_job_once(numbers):
     cloudpickle.register_pickle_by_value(sys.modules[__name__])
     source = flow.files(numbers / "in")
     keyed = flow.read(source).key_by("n").at_end()
     job = keyed.aggregate(count="count").write(Table(numbers / "db"))
-    for store in ("state", "anew"):  # no transaction is taken for one of the job before
+    for store in ("state", "second"):  # transaction names must differ between the jobs
         flow.run(job, workers=2, store=numbers / store, on_event=print)
     with closing(sqlite3.connect(numbers / "db")) as database:
         found = database.execute("select count(*), sum(count) from numbers").fetchall()

@@ -20,7 +20,7 @@ PROGRESS = Progress(
 )
 
 
-def test_one_line_says_it_all():
+def test_the_progress_line_has_all_counters():
     assert describe(PROGRESS) == (
         "4 s  2,000,000 rows read (500,000/s)  1,000 written  3 late  1.2 s behind  "
         "checkpoint 7 (3.0 MiB, 0.04 s)  2 workers  1 replaced"

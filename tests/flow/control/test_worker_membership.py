@@ -2,7 +2,7 @@ from laminar.flow.control.worker_membership import SPARE_AFTER_S, WorkerMembersh
 
 
 def started(wanted: int = 2) -> WorkerMembership:
-    """All workers and the spare one are ready."""
+    """All workers and the spare are ready."""
     membership = WorkerMembership(wanted)
     for now in (0.0, SPARE_AFTER_S):
         for name in membership.missing(now):
@@ -10,7 +10,7 @@ def started(wanted: int = 2) -> WorkerMembership:
     return membership
 
 
-def test_the_spare_one_comes_when_the_job_has_run_for_a_while():
+def test_the_spare_worker_starts_after_a_delay():
     membership = WorkerMembership(2)
     assert membership.missing(0.0) == ["worker-1", "worker-2"]
     assert membership.missing(0.0) == []
@@ -23,14 +23,14 @@ def test_the_spare_one_comes_when_the_job_has_run_for_a_while():
     assert membership.missing(membership.wake_at) == ["worker-3"]
 
 
-def test_the_spare_one_takes_the_place_of_the_dead_at_once():
+def test_the_spare_worker_replaces_a_dead_one_at_once():
     membership = started()
     membership.left("worker-1", 5.0)
     assert membership.members == ("worker-2", "worker-3")
     assert (membership.missing(5.0), membership.restarts) == (["worker-4"], 1)
 
 
-def test_without_a_spare_one_the_others_go_on_alone():
+def test_the_remaining_workers_continue_without_a_spare():
     membership = started()
     membership.left("worker-1", 5.0)
     membership.left("worker-2", 5.0)
@@ -39,7 +39,7 @@ def test_without_a_spare_one_the_others_go_on_alone():
     assert len(membership.members) == 2
 
 
-def test_when_all_are_dead_the_next_ones_take_over():
+def test_a_replacement_takes_over_when_all_workers_are_dead():
     membership = started(1)
     for name in ("worker-1", "worker-2"):
         membership.left(name, 5.0)

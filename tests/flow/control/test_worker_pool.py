@@ -12,7 +12,7 @@ from laminar.hosting.network import WorkerNetwork
 
 
 class Process:
-    """A worker that says something once, if it is ready, and ends when it is told to."""
+    """A fake worker that reports once, if it is ready, and exits when ``end`` is set."""
 
     pid, name, why, machine = 1, "it", "", ""
 
@@ -22,9 +22,9 @@ class Process:
     async def write(self, data):
         pass
 
-    async def follow(self, heard, say):
+    async def follow(self, on_stdout, on_stderr):
         if self.ready:
-            heard(b'{"counts": {}, "watermark": null, "links": []}')
+            on_stdout(b'{"counts": {}, "watermark": null, "links": []}')
         await self.end.wait()
         return -9 if self.why else 0
 
@@ -40,7 +40,7 @@ class Process:
 
 
 class Host:
-    """Runs one worker; whoever comes after the first takes for ever to load."""
+    """Runs one worker; later ones never become ready."""
 
     workers = 1
     network = WorkerNetwork("")
@@ -64,7 +64,7 @@ class Links:
         pass
 
 
-async def test_the_end_of_a_job_does_not_wait_for_a_worker_that_stands_by(monkeypatch):
+async def test_the_end_of_a_job_does_not_wait_for_the_spare_worker(monkeypatch):
     monkeypatch.setattr(worker_membership, "SPARE_AFTER_S", 0.0)
     host = Host()
     pool = JobWorkers(host, assign=str, on_event=print)
@@ -79,13 +79,13 @@ async def test_the_end_of_a_job_does_not_wait_for_a_worker_that_stands_by(monkey
 
 
 @pytest.mark.parametrize("anyio_backend", [("trio", {"clock": MockClock(autojump_threshold=0)})])
-async def test_a_worker_that_stands_still_is_named_and_then_replaced(anyio_backend):
-    host, said = Host(), []
+async def test_an_unresponsive_worker_is_reported_and_then_replaced(anyio_backend):
+    host, events = Host(), []
     async with anyio.create_task_group() as tasks:
-        tasks.start_soon(JobWorkers(host, assign=str, on_event=said.append).run, Links())
+        tasks.start_soon(JobWorkers(host, assign=str, on_event=events.append).run, Links())
         await host.started["worker-3"].wait()
         tasks.cancel_scope.cancel()
-    assert said == [
+    assert events == [
         "it has been unresponsive for 10 s; kill it to have it replaced now",
         "has been unresponsive for 300 s: it is suspended or hung, or its machine is overloaded",
     ]

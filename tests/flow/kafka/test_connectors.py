@@ -1,4 +1,4 @@
-"""What needs no real broker; the rest is in ``tests/interop/kafka``."""
+"""Tests that need no real broker; the others are in ``tests/interop/kafka``."""
 
 import pickle
 from collections import defaultdict
@@ -53,7 +53,7 @@ def test_start_offsets_are_requested_again_while_a_leader_moves():
         def __init__(self, *codes):
             self.codes = list(codes)
 
-        def offsets_for_times(self, asked, timeout):
+        def offsets_for_times(self, requested, timeout):
             if self.codes:
                 raise KafkaException(KafkaError(self.codes.pop()))
             return [TopicPartition("t", 0, 7)]

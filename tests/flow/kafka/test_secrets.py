@@ -108,14 +108,14 @@ def test_a_job_writes_no_secret_and_resumes_after_a_rotation(servers, registry, 
         dead = flow.parquet(tmp_path / "dead")
         source = kafka.source(servers, "in", endless=bool(options), dead_letters=dead, **common)
         job = flow.read(source).write(kafka.sink(servers, "t", **common))
-        shown.append(repr(job))
-        store, report = tmp_path / "state", shown.append
+        exposed.append(repr(job))
+        store, report = tmp_path / "state", exposed.append
         flow.run(job, workers=1, store=store, checkpoint_every_s=0.1, on_event=report, **options)
 
     def read_pages():
         for path in ("", "metrics", "statistics", "kv"):
             with urlopen(f"http://{admin}/{path}") as page:
-                shown.append(page.read().decode())
+                exposed.append(page.read().decode())
 
     def interrupt(_):
         if not pages and list(tmp_path.glob("dead/*.parquet")):
@@ -124,14 +124,14 @@ def test_a_job_writes_no_secret_and_resumes_after_a_rotation(servers, registry, 
             raise InterruptError(pages[0].result())
 
     caplog.set_level(logging.INFO)
-    header, admin, shown, pages = register(registry, record("R", n="long")), free_addr(), [], []
+    header, admin, exposed, pages = register(registry, record("R", n="long")), free_addr(), [], []
     produce(servers, "in", [header + b"\2", b"undecodable"])
     with ThreadPoolExecutor() as pool, pytest.raises(InterruptError):
         run(SECRET, admin=admin, on_progress=interrupt)
     produce(servers, "in", [header + b"\4"])
     run(f"{SECRET} rotated")
     stored = [it.read_bytes().decode("latin-1") for it in tmp_path.rglob("*") if it.is_file()]
-    assert_clean(" ".join([*stored, *shown, caplog.text]))
+    assert_clean(" ".join([*stored, *exposed, caplog.text]))
     assert registry.authorization == f"Basic {basic(f'{SECRET} rotated')}"
-    assert "1 rows read" in shown[-1]
-    assert any('laminar_job_dead_letters_total{job="job"} 1' in it for it in shown)
+    assert "1 rows read" in exposed[-1]
+    assert any('laminar_job_dead_letters_total{job="job"} 1' in it for it in exposed)

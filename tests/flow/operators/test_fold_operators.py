@@ -21,7 +21,7 @@ def batch(**columns):
     return pa.record_batch(columns)
 
 
-def test_aggregates_go_on_over_batches_and_skip_nulls():
+def test_aggregates_accumulate_across_batches_and_skip_nulls():
     job = KEYED.aggregate(
         n="count",
         priced=("price", "count"),
@@ -62,13 +62,13 @@ def test_a_sum_that_overflows_is_an_error():
     ],
     ids=lambda value: str(value.type) if isinstance(value, pa.Array) else "",
 )
-def test_aggregates_of_each_type_go_on_over_batches(function, values, expected):
+def test_aggregates_of_each_type_accumulate_across_batches(function, values, expected):
     job = KEYED.aggregate(made=("value", function)).write(SINK)
     made = outputs(job, [batch(user=["a", "a"], value=values)] * 2)
     assert made[-1] == {"user": "a", "made": expected}
 
 
-def test_what_cannot_be_aggregated_is_named():
+def test_an_unsupported_aggregate_type_is_named():
     job = KEYED.aggregate(made=("page", "sum")).write(SINK)
     with pytest.raises(
         InputError, match=r"cannot aggregate made=sum\(page\), where page is string"
@@ -76,7 +76,7 @@ def test_what_cannot_be_aggregated_is_named():
         outputs(job, [batch(user=["a"], page=["x"])])
 
 
-def test_at_the_end_of_the_input_each_key_comes_once():
+def test_at_end_emits_each_key_once():
     job = KEYED.at_end().aggregate(n="count").write(SINK)
     test = flow.JobTester(job)
     test.send({"user": ["a", "b"]})
@@ -86,7 +86,7 @@ def test_at_the_end_of_the_input_each_key_comes_once():
     assert sorted(tuples(test)) == [("a", 2), ("b", 1)]
 
 
-def test_a_fold_of_ones_own_keeps_what_it_likes():
+def test_a_custom_fold_keeps_its_state_across_batches():
     def last_page(state, rows):
         before = state.get(rows.select(["user"]))
         state.put(rows)
@@ -97,7 +97,7 @@ def test_a_fold_of_ones_own_keeps_what_it_likes():
     assert [row["before"] for row in made] == [None, "x", None]
 
 
-def test_columns_that_do_not_fit_are_named():
+def test_a_conflicting_or_missing_key_column_is_named():
     with pytest.raises(ConfigError, match="'user' is a key"):
         KEYED.aggregate(user="count")
     with pytest.raises(ConfigError, match="'user' is a key"):
@@ -115,7 +115,7 @@ def test_a_fold_that_groups_with_arrow_sees_one_zero():
     assert sorted(map(str, tuples(test))) == ["(0.0, 2)", "(None, 1)", "(nan, 2)"]
 
 
-def test_first_and_last_go_by_arrival_without_event_time():
+def test_first_and_last_use_arrival_order_without_event_time():
     test = start(KEYED.aggregate(first=("v", "first"), last=("v", "last")))
     test.send({"user": [1, 1, 1], "v": [None, "a", "b"]})
     test.send({"user": [1, 1], "v": ["c", None]})
@@ -129,7 +129,7 @@ def test_a_running_top_emits_the_ranking_of_each_updated_key():
     assert tuples(test) == [(1, 5, 1), (1, 3, 2), (2, 9, 1), (1, 5, 1), (1, 4, 2)]
 
 
-def test_a_ttl_forgets_only_keys_without_recent_rows():
+def test_a_ttl_expires_only_keys_without_recent_rows():
     test = start(TIMED.ttl(8).deduplicate())
     test.send(rows(("a", 0), ("b", 0), ("b", 5)))
     test.restart(2)
@@ -149,7 +149,7 @@ def test_a_ttl_drops_distinct_values_with_their_key():
 
 
 def with_timer(period_s, **options):
-    def ring(state, due):
+    def on_due(state, due):
         if period_s is not None:
             later = pc.add(due["due"], timedelta(seconds=period_s))
             state.put(pa.table({"key": due["key"], "due": later}))
@@ -158,7 +158,7 @@ def with_timer(period_s, **options):
     def set_timer(state, batch):
         state.put(batch.select(["key", "due"]))
 
-    return start(TIMED.fold(set_timer, {"due": TIME}, timer="due", on_timer=ring, **options))
+    return start(TIMED.fold(set_timer, {"due": TIME}, timer="due", on_timer=on_due, **options))
 
 
 def timers(*triples):

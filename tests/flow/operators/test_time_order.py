@@ -48,7 +48,7 @@ def test_waiting_does_not_make_a_row_late():
     assert (sorted(tuples(test)), test.late_rows) == ([("a", 0), ("a", 100), ("b", 90)], 0)
 
 
-def test_a_timer_without_the_event_time_column_is_warned_of(caplog):
+def test_a_timer_without_the_event_time_column_logs_a_warning(caplog):
     renamed = flow.read(LEFT).event_time("at").map(lambda it: it.rename_columns(["key", "due"]))
     state = {"due": pa.timestamp("us")}
     test = start(

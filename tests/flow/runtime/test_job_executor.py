@@ -54,7 +54,7 @@ def rows(query):
     return sorted(duckdb.sql(query).fetchall())
 
 
-def test_windows_over_a_join_are_those_of_duckdb_though_a_worker_is_killed(tmp_path):
+def test_windows_over_a_join_match_duckdb_after_a_worker_is_killed(tmp_path):
     rng = np.random.default_rng(1)
     views, clicks = (events(tmp_path / f"{of}.parquet", rng, 3000) for of in ("views", "clicks"))
     pairs = views.key_by("user").join(clicks.key_by("user"), within=2)
@@ -103,22 +103,22 @@ def test_a_shared_source_feeds_windows_past_an_idle_worker(tmp_path):
 def test_metrics_have_the_lag_and_the_checkpoints_of_a_running_job(tmp_path):
     views = events(tmp_path / "views.parquet", np.random.default_rng(3), 1)
     job = views.key_by("user").aggregate(n="count").write(flow.parquet(tmp_path / "out"))
-    admin, asked = free_addr(), []
+    admin, scrapes = free_addr(), []
 
     def scrape():
-        with urlopen(f"http://{admin}/metrics") as answer:
-            lines = answer.read().decode().splitlines()
+        with urlopen(f"http://{admin}/metrics") as response:
+            lines = response.read().decode().splitlines()
         (tmp_path / "hurry").touch()
         return {line.partition("{")[0]: line.split()[-1] for line in lines}
 
-    def ask(progress):
-        if progress.checkpoint_bytes and progress.lag_s and not asked:
-            asked.append(thread.submit(scrape))
+    def start_scrape(progress):
+        if progress.checkpoint_bytes and progress.lag_s and not scrapes:
+            scrapes.append(thread.submit(scrape))
 
     with ThreadPoolExecutor(1) as thread:
-        flow.run(job, workers=1, store=tmp_path / "state", admin=admin, on_progress=ask)
+        flow.run(job, workers=1, store=tmp_path / "state", admin=admin, on_progress=start_scrape)
     for name in ("lag_seconds", "checkpoint_duration_seconds", "checkpoint_bytes"):
-        assert float(asked[0].result()[f"laminar_job_{name}"]) > 0
+        assert float(scrapes[0].result()[f"laminar_job_{name}"]) > 0
 
 
 @pytest.mark.nightly

@@ -11,27 +11,27 @@ def item(split, at, *numbers):
     return split, at, pa.record_batch({"n": pa.array(numbers, pa.int64())})
 
 
-def taken(ahead):
-    """What comes until the end, each as its split, position and rows."""
+def drain(ahead):
+    """The remaining items, each as its split, position and row count."""
     return [(split, at, len(batch)) for split, at, batch in filter(None, ahead)]
 
 
-def gathered(items, **options):
-    """Everything is read before anything is taken."""
+def prefetched(items, **options):
+    """A ``ReadAhead`` that has already read all items."""
     ahead = ReadAhead(iter(items), **options)
     with ahead._changed:
         ahead._changed.wait_for(lambda: ahead._ended)
     return ahead
 
 
-def test_small_batches_of_one_split_become_one():
+def test_small_batches_of_one_split_are_merged():
     items = [item("a", 1, 1), item("a", 2, 2, 3), item("b", 1, 4), item("a", 3, 5)]
-    assert taken(gathered(items)) == [("a", 2, 3), ("b", 1, 1), ("a", 3, 1)]
+    assert drain(prefetched(items)) == [("a", 2, 3), ("b", 1, 1), ("a", 3, 1)]
 
 
 def test_interleaved_splits_of_an_unordered_source_are_merged_but_not_past_a_new_split():
     splits = [*"ab" * 50, "new", "a", "new", "a"]
-    ahead = gathered([item(split, at, at) for at, split in enumerate(splits)], ordered=False)
+    ahead = prefetched([item(split, at, at) for at, split in enumerate(splits)], ordered=False)
     assert [(split, at, batch["n"].to_pylist()) for split, at, batch in ahead] == [
         ("a", 0, [0]),
         ("b", 99, [*range(1, 100, 2)]),
@@ -41,17 +41,17 @@ def test_interleaved_splits_of_an_unordered_source_are_merged_but_not_past_a_new
     ]
 
 
-def test_the_last_of_merged_batches_says_whether_there_is_a_backlog():
+def test_a_merged_batch_has_the_backlog_flag_of_its_last_part():
     items = [Backlog(*item("a", 1, 1)), item("a", 1), item("b", 1, 2), Backlog(*item("b", 2, 3))]
-    assert [isinstance(it, Backlog) for it in gathered(items)] == [False, True]
+    assert [isinstance(it, Backlog) for it in prefetched(items)] == [False, True]
 
 
-def test_other_columns_begin_another_batch():
+def test_batches_with_different_columns_are_not_merged():
     other = ("a", 2, pa.record_batch({"m": [1]}))
-    assert taken(gathered([item("a", 1, 1), other])) == [("a", 1, 1), ("a", 2, 1)]
+    assert drain(prefetched([item("a", 1, 1), other])) == [("a", 1, 1), ("a", 2, 1)]
 
 
-def test_it_reads_no_farther_than_its_limit():
+def test_read_ahead_is_bounded():
     read = []
 
     def source():
@@ -62,30 +62,30 @@ def test_it_reads_no_farther_than_its_limit():
     ahead = ReadAhead(source())
     next(filter(None, ahead))
     assert len(read) <= 2
-    assert [at for _, at, _ in taken(ahead)] == [1, 2, 3, 4]
+    assert [at for _, at, _ in drain(ahead)] == [1, 2, 3, 4]
 
 
-def test_nobody_waits_for_a_slow_source_and_it_is_let_go():
-    begun, closed, go_on = threading.Event(), threading.Event(), threading.Event()
+def test_a_slow_source_does_not_block_the_reader_and_is_closed():
+    started, closed, resume = threading.Event(), threading.Event(), threading.Event()
 
     def source():
         try:
-            begun.set()
-            go_on.wait()
+            started.set()
+            resume.wait()
             yield item("a", 1, 1)
             yield item("a", 2, 1)
         finally:
             closed.set()
 
     ahead = ReadAhead(source())
-    begun.wait()
+    started.wait()
     assert next(ahead) is None
     ahead.close()
-    go_on.set()
+    resume.set()
     assert closed.wait(10)
 
 
-def test_an_error_comes_behind_the_rows_before_it():
+def test_an_error_is_raised_after_the_preceding_rows():
     def source():
         yield item("a", 1, 1)
         raise ValueError("no more")

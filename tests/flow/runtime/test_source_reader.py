@@ -83,7 +83,7 @@ def test_the_watermark_does_not_go_back_on_resume_even_with_a_new_split(splits):
 
 
 @pytest.mark.parametrize(("partitions", "watermark"), [(1, 9 * S), (2, BEGIN_OF_TIME)])
-def test_an_old_checkpoint_tells_an_added_partition_from_an_empty_one(partitions, watermark):
+def test_an_old_checkpoint_distinguishes_added_and_empty_partitions(partitions, watermark):
     topic = Topic("unused", "t", True, {}, {"0": 1, "1": 0}).resumed(["t", partitions])
     stream = flow.read(topic).event_time("at")
     resumed = Worker(stream, {"0/0": {"at": 1, "time": 9 * S}})

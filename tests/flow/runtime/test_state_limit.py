@@ -11,7 +11,7 @@ from laminar.errors import JobError
 BATCHES, ROWS = 30, 50_000
 
 
-def test_growing_state_is_warned_of_then_stopped_and_can_resume(tmp_path):
+def test_growing_state_warns_then_fails_the_job_which_can_resume(tmp_path):
     def job(free_bytes):
         def keys(start):
             from laminar.state import memory_guard

@@ -243,11 +243,11 @@ def test_murmur2_agrees_with_the_java_client(broker, worker, tmp_path):
     assert {message.partition() for message in broker.messages(topic)} == {found[""]}
 
 
-def test_source_and_sink_ride_out_an_outage(broker, worker, monkeypatch, caplog):
+def test_source_and_sink_survive_a_broker_outage(broker, worker, monkeypatch, caplog):
     topic = broker.create()
-    sink, impatient = worker(topic), worker(topic, 1, outage_timeout_s=0)
+    sink, no_retry_sink = worker(topic), worker(topic, 1, outage_timeout_s=0)
     source, _ = kafka.source(broker.servers, topic, settings=broker.settings).planned()
-    hasty, _ = kafka.source(broker.servers, topic, outage_timeout_s=0).planned()
+    no_retry_source, _ = kafka.source(broker.servers, topic, outage_timeout_s=0).planned()
     sink.commit([prepare(sink, [1])])
     with closing(source.read({"0": None})) as items, ThreadPoolExecutor() as pool:
         values = (it for item in items if item for it in item[2]["value"].to_pylist())
@@ -259,9 +259,9 @@ def test_source_and_sink_ride_out_an_outage(broker, worker, monkeypatch, caplog)
             committing = pool.submit(sink.commit, [prepare(sink, [2])])
             reading = pool.submit(next, values)
             with pytest.raises(OutputError, match="has been unavailable"):
-                impatient.commit([prepare(impatient, [3])])
+                no_retry_sink.commit([prepare(no_retry_sink, [3])])
             with pytest.raises(InputError, match="has been unavailable"):
-                list(hasty.read({"0": None}))
+                list(no_retry_source.read({"0": None}))
             until(lambda: "is unavailable, retrying" in caplog.text)
         finally:
             broker.start()
