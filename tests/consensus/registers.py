@@ -1,9 +1,9 @@
-"""A voter whose metadata store is read and written as it is told.
+"""A voter that reads and writes its metadata store on request.
 
-Its settings are one argument, in JSON. A line of its input is a number, a key and a value to write,
-or null to read: ``[7, "x", 5]``. The answer has the number again, what became of it, and who leads:
-``[7, "done", 5, "a"]``, or ``[7, "lost", null, "a"]`` when nobody knows. It leaves when its input
-ends.
+Its settings are one JSON argument. Each input line is a request number, a key, and a value to write
+or null to read: ``[7, "x", 5]``. The response has the number, the outcome, the value and the
+leader: ``[7, "done", 5, "a"]``, or ``[7, "lost", null, "a"]`` if the outcome is unknown. It exits
+at the end of its input.
 """
 
 import json
@@ -27,7 +27,7 @@ SHUFFLE = ShuffleConfig(
 )
 
 
-async def answer(node, number, key, value):
+async def handle_request(node, number, key, value):
     outcome = "lost"
     with suppress(MetadataUnavailableError):
         if value is None:
@@ -58,7 +58,7 @@ async def main(consensus, seeds, voters, **settings):
                 break
             *lines, rest = (rest + data).split(b"\n")
             for line in lines:
-                tasks.start_soon(answer, node, *json.loads(line))
+                tasks.start_soon(handle_request, node, *json.loads(line))
         tasks.cancel_scope.cancel()
 
 

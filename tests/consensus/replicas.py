@@ -1,6 +1,6 @@
 """Three voters, on hosts and disks of their own, and clients that never pause.
 
-What goes wrong is a context manager: it does in the block, and not any more behind it.
+Each fault is a context manager, and lasts for its block.
 """
 
 import json
@@ -25,19 +25,19 @@ DISK_BYTES = 1 << 20
 CONSENSUS = {"election_timeout_s": 0.5, "heartbeat_s": 0.05, "compact_bytes": 50_000}
 CLIENTS = 4
 KEYS = 2
-"""That are used at a time."""
-PATIENCE_S = 0.3
-"""After so long a client does something else, whatever becomes of that."""
+"""The number of keys in use at a time."""
+REQUEST_TIMEOUT_S = 0.3
+"""After this, a client starts its next operation and leaves the current one pending."""
 PAUSE_S = 0.002
 OPERATIONS = 10
-"""That have to follow each other before something else goes wrong, or nothing any more."""
+"""Consecutive operations that must complete before a fault is healed or the next one starts."""
 
 
 class RegisterProcess:
     """A process of :mod:`tests.consensus.registers`."""
 
     def __init__(self, settings, inside):
-        self._answers, self._numbers, self._lock = {}, count(), threading.Lock()
+        self._responses, self._numbers, self._lock = {}, count(), threading.Lock()
         self._ended = False
         self.process = subprocess.Popen(
             [*inside, sys.executable, "-m", "tests.consensus.registers", json.dumps(settings)],
@@ -49,18 +49,18 @@ class RegisterProcess:
         self._reader = threading.Thread(target=self._read)
         self._reader.start()
 
-    def ask(self, key, value):
-        """Write ``value``, or read; the result is what became of it, the value, and who leads."""
-        answer = Future()
+    def request(self, key, value):
+        """Write ``value``, or read; returns a future of the outcome, the value and the leader."""
+        response = Future()
         with self._lock:
             if self._ended:
-                answer.set_result(["refused", None, None])
-                return answer
+                response.set_result(["refused", None, None])
+                return response
             number = next(self._numbers)
-            self._answers[number] = answer
+            self._responses[number] = response
             with suppress(BrokenPipeError):  # then the reader is about to notice
                 self.process.stdin.write(json.dumps([number, key, value]).encode() + b"\n")
-        return answer
+        return response
 
     def kill(self):
         """As a crash would."""
@@ -72,18 +72,18 @@ class RegisterProcess:
     def _read(self):
         with self.process.stdout as lines:
             for line in lines:
-                number, *answer = json.loads(line)
-                self._answers.pop(number).set_result(answer)
+                number, *response = json.loads(line)
+                self._responses.pop(number).set_result(response)
         with self._lock:
             self._ended = True
-        for answer in self._answers.values():
-            answer.set_result(["lost", None, None])
+        for response in self._responses.values():
+            response.set_result(["lost", None, None])
 
 
 class Replicas:
     """A context manager: the nodes and clients live in its block.
 
-    ``histories`` has what the clients saw, by key.
+    ``histories`` holds the clients' operations, by key.
     """
 
     def __init__(self, lan, folder, rng):
@@ -94,11 +94,11 @@ class Replicas:
         self._values = count(1)
         self._round = 0
         self._done_until = 0.0
-        """When the latest operation began that is done."""
-        self._news = threading.Condition()
+        """The latest start time of a completed operation."""
+        self._updated = threading.Condition()
         self._ended = False
         self._clients = [
-            threading.Thread(target=self._operate, args=[Random(rng.random())])
+            threading.Thread(target=self._run_client, args=[Random(rng.random())])
             for _ in range(CLIENTS)
         ]
 
@@ -110,15 +110,15 @@ class Replicas:
             self._start(name)
         for client in self._clients:
             client.start()
-        self.wait_done()  # to begin with, all are needed
+        self.wait_done()  # bootstrap needs all voters
         return self
 
     def __exit__(self, *_):
-        self._end_clients()
+        self._stop_clients()
         for node in self._nodes.values():
             node.kill()
 
-    def _end_clients(self):
+    def _stop_clients(self):
         self._ended = True
         for client in self._clients:
             client.join()
@@ -136,64 +136,64 @@ class Replicas:
 
     # -- clients -----------------------------------------------------------------------------------
 
-    def _operate(self, rng):
+    def _run_client(self, rng):
         """Read and write, one after the other."""
         while not self._ended:
             key, writes = f"{self._round}-{rng.randrange(KEYS)}", rng.random() < 0.5
             with suppress(TimeoutError):
-                self._begin(rng.choice(NAMES), key, writes).result(PATIENCE_S)
+                self._start_operation(rng.choice(NAMES), key, writes).result(REQUEST_TIMEOUT_S)
             time.sleep(PAUSE_S)
 
-    def _begin(self, name, key, writes):
-        """Ask ``name``, and have the answer in the history whenever it comes."""
+    def _start_operation(self, name, key, writes):
+        """Send a request to ``name``, and record the response whenever it arrives."""
         value = next(self._values) if writes else None
         operation = Operation(writes, value, time.monotonic())
-        answer = self._nodes[name].ask(key, value)
-        answer.add_done_callback(lambda _: self._note(key, operation, *answer.result()))
-        return answer
+        response = self._nodes[name].request(key, value)
+        response.add_done_callback(lambda _: self._record(key, operation, *response.result()))
+        return response
 
-    def _note(self, key, operation, outcome, value, leader):
+    def _record(self, key, operation, outcome, value, leader):
         if outcome == "done":
             self.leader = leader or self.leader
             operation.value, operation.ended = value, time.monotonic()
-            with self._news:
+            with self._updated:
                 self._done_until = max(self._done_until, operation.began)
-                self._news.notify_all()
+                self._updated.notify_all()
         if outcome == "done" or (operation.writes and outcome == "lost"):
             self.histories[key].append(operation)
 
     def wait_done(self, operations=1):
-        """Until so many are done, each begun when the one before was."""
+        """Wait for ``operations`` operations, each started after the previous one completed."""
         for _ in range(operations):
             self._wait_done_since(time.monotonic())
 
     def _wait_done_since(self, begin):
-        with self._news:
-            answered = self._news.wait_for(lambda: self._done_until > begin, LIMIT_S)
-        assert answered, "nobody answers"
+        with self._updated:
+            completed = self._updated.wait_for(lambda: self._done_until > begin, LIMIT_S)
+        assert completed, "no operation completes"
 
-    # -- what goes wrong ---------------------------------------------------------------------------
+    # -- faults ------------------------------------------------------------------------------------
 
-    def suffer(self, fault):
-        """One round of ``fault``, which mostly strikes the leader."""
+    def inject(self, fault):
+        """Run one round of ``fault``, usually on the leader."""
         self._round += 1
         victim = self.leader if self._rng.random() < 0.7 else self._rng.choice(NAMES)
         with fault(self, victim):
             self.wait_done(OPERATIONS)
             for number in range(KEYS):  # it may not know yet that it was replaced
-                self._begin(victim, f"{self._round}-{number}", writes=False)
+                self._start_operation(victim, f"{self._round}-{number}", writes=False)
         self.wait_done(OPERATIONS)
 
     @contextmanager
     def killed(self, name):
-        """Its process is gone."""
+        """Kill the process, and restart it after the block."""
         self._nodes[name].kill()
         yield
         self._start(name)
 
     @contextmanager
     def all_killed(self, _):
-        """All are gone at once, and come back."""
+        """Kill all processes at once, and restart them."""
         for node in self._nodes.values():
             node.kill()
         for name in NAMES:
@@ -201,23 +201,23 @@ class Replicas:
         yield
 
     @contextmanager
-    def stopped(self, name):
-        """It stands still, and then does not know for how long it did."""
+    def paused(self, name):
+        """Suspend the process; it resumes unaware of the pause."""
         process = self._nodes[name].process
         process.send_signal(signal.SIGSTOP)
         yield
         process.send_signal(signal.SIGCONT)
 
     @contextmanager
-    def cut_off(self, name):
-        """It hears nobody, and nobody hears it."""
+    def partitioned(self, name):
+        """Drop the node's traffic in both directions."""
         self._lan.unplug(name)
         yield
         self._lan.plug(name)
 
     @contextmanager
-    def unheard(self, name):
-        """It hears the others, and they do not hear it."""
+    def outbound_blocked(self, name):
+        """Drop only the node's outbound traffic."""
         others = [other for other in NAMES if other != name]
         for other in others:
             self._lan.block(name, other)
@@ -227,7 +227,7 @@ class Replicas:
 
     @contextmanager
     def disk_full(self, name):
-        """There is no room on its disk."""
+        """Fill the node's disk."""
         filler = self._folder / name / "filler"
         inside = self._lan.inside(name)
         fill = [*inside, "dd", "if=/dev/zero", f"of={filler}"]
@@ -238,23 +238,23 @@ class Replicas:
     # -- checking ----------------------------------------------------------------------------------
 
     def check(self):
-        """All live; who reads now finds what was acknowledged, and all was as if at one node."""
-        self._end_clients()
+        """Check that all nodes run, acknowledged writes survive, and histories are linearizable."""
+        self._stop_clients()
         for key in list(self.histories):
-            answer = self._begin(self._rng.choice(NAMES), key, writes=False)
-            assert answer.result(LIMIT_S)[0] == "done"
+            response = self._start_operation(self._rng.choice(NAMES), key, writes=False)
+            assert response.result(LIMIT_S)[0] == "done"
         for name, node in self._nodes.items():
             assert node.process.poll() is None, f"{name} has ended"
-            node.kill()  # nothing is answered later
+            node.kill()  # no late response changes the history
         for key, history in self.histories.items():
             assert find_anomaly(history) is None, key
 
 
 FAULTS = (
     Replicas.killed,
-    Replicas.stopped,
-    Replicas.cut_off,
-    Replicas.unheard,
+    Replicas.paused,
+    Replicas.partitioned,
+    Replicas.outbound_blocked,
     Replicas.disk_full,
 )
-"""Of one node."""
+"""The faults that affect a single node."""

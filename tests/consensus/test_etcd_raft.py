@@ -42,7 +42,7 @@ def quorums(command):
 
 
 @pytest.mark.parametrize("name", ["majority_commit", "joint_commit"])
-def test_what_a_majority_has_reached(name):
+def test_the_quorum_commit_index_matches_etcd(name):
     for command, _, expected in cases(name):
         halves, known = quorums(command)
         values = {voter: int(index) for voter, index in known.items()}
@@ -52,7 +52,7 @@ def test_what_a_majority_has_reached(name):
 
 
 @pytest.mark.parametrize("name", ["majority_vote", "joint_vote"])
-def test_who_wins_an_election(name):
+def test_the_vote_result_matches_etcd(name):
     for command, _, expected in cases(name):
         halves, known = quorums(command)
         votes = {voter: VOTES[vote] for voter, vote in known.items()}
@@ -72,13 +72,13 @@ CHANGES = {
 @pytest.mark.parametrize(
     "name", ["simple_idempotency", "simple_promote_demote", "simple_safety", "update", "zero"]
 )
-def test_one_change_of_the_membership_at_a_time(name):
+def test_simple_membership_changes_match_etcd(name):
     membership, progress = ReplicaSet(()), {}
     for number, (command, changes, expected) in enumerate(cases(name)):
         assert command == "simple"
         after = membership
         for change in changes.split():
-            if change[1:] != "0":  # theirs for nobody
+            if change[1:] != "0":  # etcd's id for no node
                 after = CHANGES[change[0]](after, change[1:])
         try:
             check_change(membership, after)
@@ -91,7 +91,7 @@ def test_one_change_of_the_membership_at_a_time(name):
 
 
 def describe(membership, progress):
-    """As etcd does."""
+    """The membership and progress in etcd's format."""
     learners = f" learners=({' '.join(membership.learners)})" if membership.learners else ""
     lines = [f"voters=({' '.join(membership.voters)}){learners}"]
     for replica in sorted(progress):

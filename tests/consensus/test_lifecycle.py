@@ -1,4 +1,4 @@
-"""How a replica finds its cluster, and whom it listens to."""
+"""How a replica bootstraps or joins its cluster, and which messages it accepts."""
 
 from random import Random
 
@@ -12,16 +12,16 @@ from laminar.consensus.messages import AppendRequest, Envelope, JoinRequest, Vot
 from laminar.errors import ConfigError, ProtocolError
 
 
-def lifecycle(replica, voters="abc"):
+def new_lifecycle(replica, voters="abc"):
     return Lifecycle(replica, voters, f"of {replica}", ConsensusConfig(), Random(0), 0.0)
 
 
-def exchange(*lives, now=0.0):
-    """Let all of ``lives`` say what they have to say, until nobody has."""
-    by_node = {life.id[0]: life for life in lives}
-    for life in lives:
-        life.tick(now)
-    messages = [(life, each) for life in lives for each in life.take_messages()]
+def exchange(*lifecycles, now=0.0):
+    """Deliver messages among ``lifecycles`` until none is left."""
+    by_node = {lifecycle.id[0]: lifecycle for lifecycle in lifecycles}
+    for lifecycle in lifecycles:
+        lifecycle.tick(now)
+    messages = [(lifecycle, each) for lifecycle in lifecycles for each in lifecycle.take_messages()]
     while messages:
         sender, (node, data) = messages.pop(0)
         if node in by_node:
@@ -29,13 +29,13 @@ def exchange(*lives, now=0.0):
             messages += [(by_node[node], each) for each in by_node[node].take_messages()]
 
 
-def join(life):
-    saved = PersistentState(Snapshot(0, 0, life.join_reply.membership))
-    life.start(life.join_reply.cluster, saved, 0.0)
+def join(lifecycle):
+    saved = PersistentState(Snapshot(0, 0, lifecycle.join_reply.membership))
+    lifecycle.start(lifecycle.join_reply.cluster, saved, 0.0)
 
 
-def test_a_cluster_is_founded_when_all_are_there():
-    a, b, c = map(lifecycle, ("a@1", "b@1", "c@1"))
+def test_a_cluster_is_bootstrapped_once_all_voters_are_present():
+    a, b, c = map(new_lifecycle, ("a@1", "b@1", "c@1"))
     exchange(a, b)
     assert (a.join_reply, b.join_reply) == (None, None)
     exchange(a, b, c, now=2.0)
@@ -46,19 +46,19 @@ def test_a_cluster_is_founded_when_all_are_there():
     assert b.join_reply.cluster == "of a@1"
 
 
-def test_a_blank_disk_founds_nothing_where_there_is_a_cluster():
-    a, b, c = map(lifecycle, ("a@1", "b@1", "c@1"))
-    for now, life in enumerate((a, b, c)):
+def test_a_blank_disk_joins_the_existing_cluster_instead_of_bootstrapping():
+    a, b, c = map(new_lifecycle, ("a@1", "b@1", "c@1"))
+    for now, lifecycle in enumerate((a, b, c)):
         exchange(a, b, c, now=2.0 * now)
-        join(life)
-    wiped = lifecycle("a@2")
+        join(lifecycle)
+    wiped = new_lifecycle("a@2")
     exchange(wiped, c)
     assert wiped.join_reply.cluster == "of a@1"
     assert "a@2" not in wiped.join_reply.membership.replicas
 
 
-def test_a_single_voter_waits_for_nobody():
-    alone = lifecycle("a@1", "a")
+def test_a_single_voter_bootstraps_alone():
+    alone = new_lifecycle("a@1", "a")
     exchange(alone)
     assert alone.join_reply.membership.voters == ("a@1",)
 
@@ -71,35 +71,37 @@ REFUSED = [
 
 
 @pytest.mark.parametrize(("envelope", "reason"), REFUSED)
-def test_strangers_are_refused(envelope, reason):
-    life = lifecycle("a@1")
-    replica = life.start("mine", PersistentState(Snapshot(0, 0, ReplicaSet(("a@1", "b@1")))), 0.0)
+def test_a_wrong_cluster_recipient_or_sender_is_refused(envelope, reason):
+    lifecycle = new_lifecycle("a@1")
+    replica = lifecycle.start(
+        "mine", PersistentState(Snapshot(0, 0, ReplicaSet(("a@1", "b@1")))), 0.0
+    )
     with pytest.raises(ProtocolError) as caught:
-        life.receive("b", encode(envelope), 5.0)
+        lifecycle.receive("b", encode(envelope), 5.0)
     assert caught.value.reason == reason
     assert replica.term == 0
 
 
-def test_what_makes_no_sense_is_an_error_and_no_more():
-    life = lifecycle("a@1")
+def test_a_malformed_message_raises_protocol_error():
+    lifecycle = new_lifecycle("a@1")
     for data in (
         b"",
         b"\xc1",
         encode(Envelope("mine", "b@1", None, AppendRequest(1, 0, 0, 0, 1)))[:-1],
     ):
         with pytest.raises(ProtocolError):
-            life.receive("b", data, 0.0)
+            lifecycle.receive("b", data, 0.0)
 
 
-def test_a_cluster_founded_with_an_old_voter_has_version_1():
-    a = lifecycle("a@1", "ab")
+def test_a_cluster_bootstrapped_with_an_old_voter_has_version_1():
+    a = new_lifecycle("a@1", "ab")
     a.receive("b", encode(Envelope("", "b@1", None, JoinRequest())), 0.0)
     assert a.join_reply.membership.version == 1
 
 
 def test_an_old_replica_is_neither_elected_nor_promoted_after_the_upgrade():
-    life = lifecycle("a@1")
-    replica = life.start(
+    lifecycle = new_lifecycle("a@1")
+    replica = lifecycle.start(
         "mine", PersistentState(Snapshot(0, 0, ReplicaSet(("a@1", "b@1"), version=2))), 0.0
     )
     for envelope in (
@@ -107,8 +109,8 @@ def test_an_old_replica_is_neither_elected_nor_promoted_after_the_upgrade():
         Envelope("", "b@2", None, JoinRequest()),
     ):
         with pytest.raises(ProtocolError, match="b runs a release that does not support"):
-            life.receive("b", encode(envelope), 5.0)
+            lifecycle.receive("b", encode(envelope), 5.0)
     assert replica.term == 0
-    life.receive("d", encode(Envelope("", "d@1", None, JoinRequest())), 5.0)
+    lifecycle.receive("d", encode(Envelope("", "d@1", None, JoinRequest())), 5.0)
     with pytest.raises(ConfigError, match="upgrade it"):
-        life.set_voter(replica, "d", votes=True)
+        lifecycle.set_voter(replica, "d", votes=True)

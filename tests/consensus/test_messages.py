@@ -1,4 +1,4 @@
-"""Whatever another replica says, this one refuses it or goes on."""
+"""A replica rejects or handles any message from another replica."""
 
 from contextlib import suppress
 from random import Random
@@ -31,7 +31,7 @@ memberships = st.builds(ReplicaSet, st.lists(replicas, unique=True).map(tuple))
 
 
 @st.composite
-def requests_to_append(draw):
+def append_requests(draw):
     previous = draw(numbers)
     entries = tuple(
         Entry(previous + place, draw(numbers), b"x", draw(st.none() | memberships))
@@ -45,7 +45,7 @@ def requests_to_append(draw):
 messages = st.one_of(
     st.builds(VoteRequest, numbers, numbers, numbers, flags),
     st.builds(VoteReply, numbers, flags, flags),
-    requests_to_append(),
+    append_requests(),
     st.builds(AppendReply, numbers, flags, numbers, numbers),
     st.builds(
         SnapshotRequest, numbers, numbers, numbers, memberships, numbers, numbers, st.binary()
@@ -57,16 +57,16 @@ messages = st.one_of(
 
 
 @given(st.lists(st.tuples(replicas, messages)))
-def test_nothing_that_a_replica_says_ends_another_one(said):
-    life = Lifecycle("a@1", "abc", "", ConsensusConfig(), Random(0), 0.0)
+def test_no_message_sequence_crashes_a_replica(received):
+    lifecycle = Lifecycle("a@1", "abc", "", ConsensusConfig(), Random(0), 0.0)
     entries = tuple(Entry(index, 1, b"x") for index in (1, 2))
     saved = PersistentState(Snapshot(0, 0, ReplicaSet(("a@1", "b@1", "c@1"))), 1, entries=entries)
-    replica = life.start("mine", saved, 0.0)
-    for now, (sender, message) in enumerate(said):
+    replica = lifecycle.start("mine", saved, 0.0)
+    for now, (sender, message) in enumerate(received):
         with suppress(ProtocolError):
-            life.receive(sender[0], encode(Envelope("mine", sender, None, message)), now)
-        life.tick(now)
+            lifecycle.receive(sender[0], encode(Envelope("mine", sender, None, message)), now)
+        lifecycle.tick(now)
         output = replica.take(now)
-        life.send(output.messages)
+        lifecycle.send(output.messages)
         if output.write is not None:
             replica.written(output.write.number, now)

@@ -1,4 +1,4 @@
-"""Rules of the replicated log that chance seldom tries."""
+"""Raft rules that randomized tests rarely exercise."""
 
 from random import Random
 
@@ -24,14 +24,14 @@ THREE = ReplicaSet(("a@1", "b@1", "c@1"))
 
 
 def replica(name="a@1", *, terms=(), membership=THREE, term=None, now=0.0):
-    """One whose log has entries of ``terms``."""
+    """A replica whose log has entries of ``terms``."""
     entries = tuple(Entry(index, each, b"x") for index, each in enumerate(terms, 1))
     saved = PersistentState(Snapshot(0, 0, membership), max((*terms, term or 0)), entries=entries)
     return Replica(name, saved, CONFIG, Random(0), now)
 
 
 def step(replica, now):
-    """Do what is to be done, with a disk that needs no time; return what was sent."""
+    """Run the replica's pending actions with an instant disk; return the sent messages."""
     sent = []
     while True:
         output = replica.take(now)
@@ -56,7 +56,7 @@ def replies(sent):
     return [message for _, message in sent if isinstance(message, VoteReply | AppendReply)]
 
 
-def test_a_vote_is_sent_when_it_is_on_disk():
+def test_a_vote_is_sent_only_after_it_is_persisted():
     voter = replica()
     voter.receive("b@1", VoteRequest(1, 0, 0), 2.0)
     output = voter.take(2.0)
@@ -73,7 +73,7 @@ def test_one_vote_in_a_term():
         assert replies(step(voter, 2.0)) == [VoteReply(1, granted)]
 
 
-def test_an_answer_from_a_newer_term_is_no_vote():
+def test_a_reply_from_a_newer_term_makes_a_candidate_a_follower():
     candidate = replica()
     candidate.tick(5.0)
     candidate.receive("b@1", VoteReply(1, True, trial=True), 5.0)
@@ -83,7 +83,7 @@ def test_an_answer_from_a_newer_term_is_no_vote():
     assert (candidate.role, candidate.term) == (Role.FOLLOWER, 2)
 
 
-def test_nobody_votes_for_a_shorter_log():
+def test_a_candidate_with_an_outdated_log_gets_no_vote():
     voter = replica(terms=(1, 1, 2))
     for last_index, last_term, granted in ((9, 1, False), (2, 2, False), (3, 2, True)):
         voter.receive("b@1", VoteRequest(3, last_index, last_term), 2.0)
@@ -91,7 +91,7 @@ def test_nobody_votes_for_a_shorter_log():
 
 
 @pytest.mark.parametrize("trial", [True, False])
-def test_who_was_cut_off_does_not_depose_a_leader(trial):
+def test_a_partitioned_replica_does_not_disrupt_the_leader(trial):
     follower = replica(term=1)
     follower.receive("b@1", AppendRequest(1, 0, 0, 0, 1), 5.0)
     step(follower, 5.0)
@@ -100,7 +100,7 @@ def test_who_was_cut_off_does_not_depose_a_leader(trial):
     assert (follower.term, follower.leader) == (1, "b@1")
 
 
-def test_a_leader_alone_steps_down_before_another_can_be_elected():
+def test_an_isolated_leader_steps_down_before_another_can_be_elected():
     leader = replica()
     elect(leader, now=5.0)
     assert leader.leads_until == 6.0
@@ -136,7 +136,7 @@ def test_a_read_waits_for_a_round_that_began_after_it():
     assert leader.take(5.03).reads == [(number, 1)]
 
 
-def test_voters_change_one_at_a_time_and_when_they_have_the_log():
+def test_voters_change_one_at_a_time_and_only_after_catching_up():
     leader = replica()
     elect(leader)
     with pytest.raises(Backpressure, match="not committed"):
@@ -174,7 +174,7 @@ def test_a_replica_on_a_new_disk_takes_the_place_of_the_old_one():
     ]
 
 
-def test_answers_of_a_replaced_disk_do_not_count():
+def test_replies_from_a_replaced_disk_do_not_count():
     leader = replica()
     elect(leader)
     leader.receive("b@2", AppendReply(1, True, 1), 5.0)
@@ -190,7 +190,7 @@ def test_two_leaders_in_a_term_are_an_error_and_change_nothing():
     assert follower.leader == "b@1"
 
 
-def test_no_more_is_taken_than_can_be_kept():
+def test_empty_proposals_and_proposals_beyond_the_log_limit_are_refused():
     leader = replica()
     elect(leader)
     with pytest.raises(ConfigError, match="bytes"):
@@ -217,19 +217,19 @@ def test_a_new_leader_sends_a_snapshot_from_its_beginning():
     assert follower.log.snapshot.state == b"newest"
 
 
-def test_news_of_what_is_committed_is_not_answered():
+def test_a_commit_notification_gets_no_reply():
     leader, follower = replica(), replica("b@1", terms=(1, 1))
     elect(leader)
     leader.propose(b"x")
     newest = max(message.round for _, message in step(leader, 5.0))
     leader.receive("b@1", AppendReply(1, accepted=True, index=2, round=newest), 5.0)
-    (news,) = [message for voter, message in step(leader, 5.0) if voter == "b@1"]
-    follower.receive("a@1", news, 5.0)
+    (notification,) = [message for voter, message in step(leader, 5.0) if voter == "b@1"]
+    follower.receive("a@1", notification, 5.0)
     assert step(follower, 5.0) == []
     assert follower.commit == 2
 
 
-def test_a_leader_hands_over_to_who_has_everything():
+def test_leadership_is_transferred_to_an_up_to_date_voter():
     leader = replica()
     elect(leader)
     leader.propose(b"x")
@@ -244,19 +244,19 @@ def test_a_leader_hands_over_to_who_has_everything():
     assert step(leader, 5.0) == [("b@1", HandOver(1))]
 
 
-def test_who_is_handed_the_lead_is_elected_at_once():
-    heir, voter = replica("b@1", term=1), replica("c@1", term=1)
-    for follower in (heir, voter):
+def test_the_target_of_a_leadership_transfer_is_elected_at_once():
+    successor, voter = replica("b@1", term=1), replica("c@1", term=1)
+    for follower in (successor, voter):
         follower.receive("a@1", AppendRequest(1, 0, 0, 0, 1), 5.0)
         step(follower, 5.0)
-    heir.receive("a@1", HandOver(1), 5.1)
-    request = next(message for to, message in step(heir, 5.1) if to == "c@1")
-    voter.receive("b@1", request, 5.1)  # though it has heard a leader a moment ago
+    successor.receive("a@1", HandOver(1), 5.1)
+    request = next(message for to, message in step(successor, 5.1) if to == "c@1")
+    voter.receive("b@1", request, 5.1)  # despite recent contact with a leader
     assert replies(step(voter, 5.1)) == [VoteReply(2, granted=True)]
 
 
 @pytest.mark.parametrize(("index_term", "last"), [(1, 5), (2, 3)])
-def test_entries_behind_a_late_snapshot_stay_if_they_follow_from_it(index_term, last):
+def test_entries_after_a_late_snapshot_are_kept_if_they_match_it(index_term, last):
     """They were acknowledged, so the leader may have committed them."""
     follower = replica(terms=(1,) * 5)
     follower.receive("b@1", SnapshotRequest(2, 3, index_term, THREE, 1, 0, b"s"), 0.0)

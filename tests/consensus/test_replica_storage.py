@@ -1,4 +1,4 @@
-"""What a replica finds on its disk when it starts again."""
+"""The state that a replica loads after a restart."""
 
 from contextlib import closing
 
@@ -26,7 +26,7 @@ def restart(folder, *writes):
         return ReplicaStorage(disk, "a", "2").saved
 
 
-def test_newer_entries_take_the_place_of_older_ones(tmp_path):
+def test_newer_entries_overwrite_conflicting_ones(tmp_path):
     saved = restart(
         tmp_path,
         Write(1, 1, None, 0, entries((1, 1), (2, 1), (3, 1))),
@@ -40,7 +40,7 @@ def test_newer_entries_take_the_place_of_older_ones(tmp_path):
     ("commit", "second", "why"),
     [(0, entries((3, 1)), "has a gap"), (3, entries((2, 1)), "lacks entries that were committed")],
 )
-def test_a_log_that_is_not_whole_is_refused_and_not_shortened(tmp_path, commit, second, why):
+def test_an_incomplete_log_is_refused_instead_of_truncated(tmp_path, commit, second, why):
     with pytest.raises(CorruptObjectError, match=why):
         restart(
             tmp_path,

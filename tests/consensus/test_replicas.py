@@ -1,4 +1,4 @@
-"""Processes that keep registers together while everything goes wrong, as clients see it."""
+"""Linearizability of registers on three voter processes under faults."""
 
 from random import Random
 
@@ -11,18 +11,18 @@ pytestmark = missing
 ROUNDS = 200
 
 
-def test_nothing_acknowledged_is_lost_whatever_happens_to_one_node(tmp_path):
+def test_no_acknowledged_write_is_lost_under_single_node_faults(tmp_path):
     with Lan(*NAMES) as lan, Replicas(lan, tmp_path, Random(1)) as replicas:
         for fault in FAULTS:
-            replicas.suffer(fault)
+            replicas.inject(fault)
         replicas.check()
 
 
 @pytest.mark.nightly
 @pytest.mark.timeout(3600)
-def test_nothing_acknowledged_is_lost_in_hundreds_of_rounds(tmp_path):
+def test_no_acknowledged_write_is_lost_in_hundreds_of_rounds(tmp_path):
     rng = Random(2)
     with Lan(*NAMES) as lan, Replicas(lan, tmp_path, rng) as replicas:
         for _ in range(ROUNDS):
-            replicas.suffer(rng.choice([*FAULTS, Replicas.all_killed]))
+            replicas.inject(rng.choice([*FAULTS, Replicas.all_killed]))
         replicas.check()

@@ -23,7 +23,7 @@ QUICK = ConsensusConfig(election_timeout_s=0.4, heartbeat_s=0.04, compact_bytes=
 
 
 class Texts:
-    """A state machine: all commands so far, also when somebody was not sure and repeated one."""
+    """A state machine that lists its commands and deduplicates retries."""
 
     def __init__(self):
         self.texts = []
@@ -43,11 +43,11 @@ class Texts:
 
 async def until(condition):
     with anyio.fail_after(30):
-        while not condition():  # noqa: ASYNC110 - nothing tells
+        while not condition():  # noqa: ASYNC110 - there is no event to await
             await anyio.sleep(0.01)
 
 
-class Trio:
+class Cluster:
     """Three nodes, of which some run."""
 
     def __init__(self, folder, config=QUICK):
@@ -78,7 +78,7 @@ class Trio:
         return next(log for log in self.logs.values() if self.role(log) == "leader")
 
     async def propose(self, command):
-        """Ask whoever leads. On a busy machine that may change."""
+        """Propose on the current leader, which can change on a busy machine."""
         while True:
             with suppress(NotLeaderError):
                 return await (await self.leader()).propose(command)
@@ -88,28 +88,28 @@ class Trio:
         return log.statistics(lambda _: True).role
 
 
-async def test_what_one_proposes_all_apply(tmp_path):
-    trio = Trio(tmp_path)
-    async with trio.running("a"), trio.running("b"), trio.running("c"):
-        assert await trio.propose(b"one") == 1
-        assert await trio.propose(b"two") == 2
-        await until(lambda: all(each.texts == ["one", "two"] for each in trio.machines.values()))
-        follower = next(log for log in trio.logs.values() if trio.role(log) == "follower")
+async def test_all_replicas_apply_the_leaders_proposals(tmp_path):
+    cluster = Cluster(tmp_path)
+    async with cluster.running("a"), cluster.running("b"), cluster.running("c"):
+        assert await cluster.propose(b"one") == 1
+        assert await cluster.propose(b"two") == 2
+        await until(lambda: all(each.texts == ["one", "two"] for each in cluster.machines.values()))
+        follower = next(log for log in cluster.logs.values() if cluster.role(log) == "follower")
         with pytest.raises(NotLeaderError, match="is not the leader"):
             await follower.propose(b"three")
 
 
-async def test_who_was_away_gets_what_was_compacted(tmp_path, caplog):
+async def test_a_lagging_replica_installs_a_snapshot(tmp_path, caplog):
     caplog.set_level("INFO", replicated_log.__name__)
-    trio = Trio(tmp_path, replace(QUICK, entries_kept_max=1))
-    async with trio.running("a"), trio.running("b"):
-        async with trio.running("c") as log:
-            await trio.propose(b"0")
-            await until(lambda: trio.machines["c"].texts)
+    cluster = Cluster(tmp_path, replace(QUICK, entries_kept_max=1))
+    async with cluster.running("a"), cluster.running("b"):
+        async with cluster.running("c") as log:
+            await cluster.propose(b"0")
+            await until(lambda: cluster.machines["c"].texts)
         for number in range(1, 100):
-            await trio.propose(b"%d " % number * 20)
-        async with trio.running("c"):
-            await until(lambda: trio.machines["c"].texts == trio.machines["a"].texts)
+            await cluster.propose(b"%d " % number * 20)
+        async with cluster.running("c"):
+            await until(lambda: cluster.machines["c"].texts == cluster.machines["a"].texts)
     for step in (
         "has joined the cluster",
         "loaded the log up to entry",
@@ -118,67 +118,67 @@ async def test_who_was_away_gets_what_was_compacted(tmp_path, caplog):
         assert f"{log.statistics(bool).replica} {step}" in caplog.text
 
 
-async def test_who_lost_its_disk_is_taken_in_again(tmp_path):
-    trio = Trio(tmp_path)
-    async with trio.running("a"), trio.running("b"):
-        async with trio.running("c") as log:
-            await trio.propose(b"one")
+async def test_a_replica_that_lost_its_disk_rejoins(tmp_path):
+    cluster = Cluster(tmp_path)
+    async with cluster.running("a"), cluster.running("b"):
+        async with cluster.running("c") as log:
+            await cluster.propose(b"one")
             before = log.statistics(bool).replica
         shutil.rmtree(tmp_path / "c")
-        async with trio.running("c") as log:
-            assert trio.role(log) == "joining"
-            await until(lambda: trio.role(log) == "follower")  # it was a learner until it had all
+        async with cluster.running("c") as log:
+            assert cluster.role(log) == "joining"
+            await until(lambda: cluster.role(log) == "follower")  # after catching up as a learner
             assert log.statistics(bool).replica != before
             assert log.statistics(bool).voters == ("a", "b", "c")
-            assert trio.machines["c"].texts == ["one"]
+            assert cluster.machines["c"].texts == ["one"]
 
 
-async def test_a_single_node_leads_at_once_and_remembers(tmp_path):
-    trio = Trio(tmp_path)
-    for life in range(1, 4):
-        async with trio.running("a", "a") as log:
+async def test_a_single_voter_leads_at_once_and_keeps_its_state_across_restarts(tmp_path):
+    cluster = Cluster(tmp_path)
+    for run in range(1, 4):
+        async with cluster.running("a", "a") as log:
             with anyio.fail_after(5):
                 async with log.lead("reports") as term:
-                    assert term == life
-                    assert await log.propose(b"%d" % life) == life
+                    assert term == run
+                    assert await log.propose(b"%d" % run) == run
                     await log.read()
 
 
-async def test_one_block_of_a_name_runs_at_a_time(tmp_path):
-    trio, begun = Trio(tmp_path), []
+async def test_lead_blocks_of_one_name_are_mutually_exclusive(tmp_path):
+    cluster, started = Cluster(tmp_path), []
 
     async def lead(log, name):
         async with log.lead(name):
-            begun.append(name)
+            started.append(name)
 
     async with (
-        trio.running("a", "a") as log,
+        cluster.running("a", "a") as log,
         anyio.create_task_group() as tasks,
         log.lead("reports"),
     ):
         tasks.start_soon(lead, log, "reports")
         await lead(log, "invoices")
         await anyio.wait_all_tasks_blocked()
-        assert begun == ["invoices"]
+        assert started == ["invoices"]
 
 
-async def test_a_block_ends_when_its_node_is_alone(tmp_path):
-    trio = Trio(tmp_path)
-    async with trio.running("a"), trio.running("b"), trio.running("c"):
-        leader = await trio.leader()
+async def test_a_lead_block_ends_when_the_leader_is_partitioned(tmp_path):
+    cluster = Cluster(tmp_path)
+    async with cluster.running("a"), cluster.running("b"), cluster.running("c"):
+        leader = await cluster.leader()
 
         async def lead():
             async with leader.lead("reports"):
-                trio.cut = True
+                cluster.cut = True
                 await anyio.sleep_forever()
 
         with pytest.raises(NotLeaderError, match="is no longer the leader"), anyio.fail_after(5):
             await lead()
-        assert trio.role(leader) != "leader"
+        assert cluster.role(leader) != "leader"
 
 
-async def test_a_full_disk_is_a_slow_disk(tmp_path, monkeypatch):
-    trio, refused = Trio(tmp_path), []
+async def test_a_write_to_a_full_disk_is_retried(tmp_path, monkeypatch):
+    cluster, refused = Cluster(tmp_path), []
     write = FolderDisk.write
 
     def fail_once(disk, name, offset, data):
@@ -189,13 +189,13 @@ async def test_a_full_disk_is_a_slow_disk(tmp_path, monkeypatch):
 
     monkeypatch.setattr(FolderDisk, "write", fail_once)
     monkeypatch.setattr(replicated_log, "_RETRY_S", 0.01)
-    async with trio.running("a", "a") as log, log.lead("reports"):
+    async with cluster.running("a", "a") as log, log.lead("reports"):
         assert await log.propose(b"big") == 1
     assert refused
 
 
 async def test_a_vote_that_cannot_be_saved_is_not_cast(tmp_path, monkeypatch):
-    trio, refused = Trio(tmp_path), []
+    cluster, refused = Cluster(tmp_path), []
     write = FolderDisk.write
 
     def fail(disk, name, offset, data):
@@ -205,50 +205,50 @@ async def test_a_vote_that_cannot_be_saved_is_not_cast(tmp_path, monkeypatch):
         write(disk, name, offset, data)
 
     monkeypatch.setattr(replicated_log, "_RETRY_S", 0.01)
-    async with trio.running("a"), trio.running("b"):  # each needs the other's vote
-        async with trio.running("c"):
-            await trio.propose(b"one")
+    async with cluster.running("a"), cluster.running("b"):  # each needs the other's vote
+        async with cluster.running("c"):
+            await cluster.propose(b"one")
         with monkeypatch.context() as patch:
             patch.setattr(FolderDisk, "write", fail)
-            trio.cut = True
-            await until(lambda: "leader" not in map(trio.role, trio.logs.values()))
-            trio.cut = False
+            cluster.cut = True
+            await until(lambda: "leader" not in map(cluster.role, cluster.logs.values()))
+            cluster.cut = False
             await until(lambda: len(refused) > 50)
-            assert "leader" not in map(trio.role, trio.logs.values())
-        await trio.propose(b"two")
+            assert "leader" not in map(cluster.role, cluster.logs.values())
+        await cluster.propose(b"two")
 
 
-async def test_a_failed_fsync_is_the_end(tmp_path, monkeypatch):
-    trio = Trio(tmp_path)
+async def test_a_failed_fsync_is_fatal(tmp_path, monkeypatch):
+    cluster = Cluster(tmp_path)
 
     def fail(_, name):
         raise NotDurableError(f"{name} may be lost")
 
-    async with trio.running("a", "a") as log:
+    async with cluster.running("a", "a") as log:
         async with log.lead("reports"):
             pass
         monkeypatch.setattr(FolderDisk, "sync", fail)
         with pytest.raises(NotDurableError):
             await log.propose(b"one")
-        assert [type(error) for error in trio.errors] == [NotDurableError]
+        assert [type(error) for error in cluster.errors] == [NotDurableError]
 
 
 async def test_a_folder_belongs_to_one_node(tmp_path):
-    trio = Trio(tmp_path)
-    async with trio.running("a", "a"):
+    cluster = Cluster(tmp_path)
+    async with cluster.running("a", "a"):
         with pytest.raises(ConfigError, match="another process"):
-            await trio.running("a", "a").__aenter__()
+            await cluster.running("a", "a").__aenter__()
     (tmp_path / "a").rename(tmp_path / "b")
     with pytest.raises(ConfigError, match="belongs to the node a"):
-        await trio.running("b", "b").__aenter__()
+        await cluster.running("b", "b").__aenter__()
 
 
-async def test_damage_is_refused_with_what_to_do(tmp_path):
-    trio = Trio(tmp_path)
-    async with trio.running("a", "a") as log, log.lead("reports"):
+async def test_a_damaged_log_is_refused_with_a_remedy(tmp_path):
+    cluster = Cluster(tmp_path)
+    async with cluster.running("a", "a") as log, log.lead("reports"):
         await log.propose(b"one")
     content = bytearray((tmp_path / "a/log").read_bytes())
     content[-3] ^= 1
     (tmp_path / "a/log").write_bytes(content)
     with pytest.raises(CorruptObjectError, match=r"a/log is damaged at byte .* keep the folder"):
-        await trio.running("a", "a").__aenter__()
+        await cluster.running("a", "a").__aenter__()

@@ -1,6 +1,6 @@
-"""Runs seeds of the simulator of replicated logs, and says how to repeat those that fail.
+"""Runs seeds of the consensus simulator, and prints how to reproduce each failure.
 
-python -m tests.consensus_simulation 1234             one seed, with what happened
+python -m tests.consensus_simulation 1234             one seed, with its trace
 python -m tests.consensus_simulation 0 50000 --jobs 2 from the first, up to the second
 """
 
@@ -12,8 +12,8 @@ from multiprocessing import get_context
 
 from tests.consensus_simulation.plan import FAULTS, run_seed
 
-SEEDS_ENOUGH = 1000
-"""In so many runs everything has to go wrong."""
+COVERAGE_SEEDS_MIN = 1000
+"""With this many seeds, every fault must fire."""
 
 
 def main() -> int:
@@ -27,31 +27,31 @@ def main() -> int:
     parser.add_argument("--jobs", type=int, default=1, help="processes (default: 1)")
     args = parser.parse_args()
     if args.end is None:
-        for now, *what in run_seed(args.first).trace:
-            print(f"{now:9.4f} {' '.join(map(str, what))}")
+        for now, *details in run_seed(args.first).trace:
+            print(f"{now:9.4f} {' '.join(map(str, details))}")
         return 0
-    seeds, failed, struck = range(args.first, args.end), 0, Counter[str]()
+    seeds, failed, fired = range(args.first, args.end), 0, Counter[str]()
     with ProcessPoolExecutor(args.jobs, get_context("fork")) as pool:
         for seed, (why, faults) in zip(seeds, pool.map(run, seeds, chunksize=50), strict=True):
-            struck.update(faults)
+            fired.update(faults)
             if why:
                 failed += 1
                 repeat = f"python -m tests.consensus_simulation {seed}"
                 print(f"seed {seed}: {why}\n    repeat: {repeat}", flush=True)
     print(f"{len(seeds)} seeds from {args.first}: {failed} failed")
-    print("seeds in which each fault struck:", dict(struck.most_common()))
-    spared = FAULTS - struck.keys()
-    if spared and len(seeds) >= SEEDS_ENOUGH:
-        print(f"never struck: {', '.join(sorted(spared))}")
+    print("seeds in which each fault fired:", dict(fired.most_common()))
+    never_fired = FAULTS - fired.keys()
+    if never_fired and len(seeds) >= COVERAGE_SEEDS_MIN:
+        print(f"never fired: {', '.join(sorted(never_fired))}")
         return 1
     return 1 if failed else 0
 
 
 def run(seed: int) -> tuple[str, list[str]]:
-    """Why ``seed`` failed, if it did, and which faults struck."""
+    """Why ``seed`` failed, if it did, and which faults fired."""
     try:
         return "", list(run_seed(seed).fired)
-    except Exception as error:  # noqa: BLE001 - whatever it is, it is of this seed
+    except Exception as error:  # noqa: BLE001 - any error fails this seed
         return repr(error), []
 
 

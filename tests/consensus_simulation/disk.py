@@ -1,13 +1,13 @@
-"""A disk that loses, tears, misplaces and damages what it is given."""
+"""A simulated disk with lost, torn and misdirected writes, and corruption."""
 
 from laminar.storage.local.append_log import PAGE, START, _decode_mark
 
 SECTOR = 512
-"""Written as a whole or not at all; what of a write was in it may also come out as garbage."""
+"""The unit of atomic writes; an interrupted write can also leave garbage in it."""
 
 
 class CrashError(Exception):
-    """The process was gone in the middle of a call."""
+    """The process crashed during a disk call."""
 
 
 class SimulatedDisk:
@@ -15,13 +15,13 @@ class SimulatedDisk:
 
     def __init__(self, rng, name):
         self.crash_in = None
-        """In how many calls that change something the process is gone."""
+        """The number of mutating calls before the process crashes."""
         self.misdirects = False
-        """Whether the next write that is synchronised lands elsewhere in its file."""
+        """Whether the next synchronised write lands at a wrong offset."""
         self.misreads = False
         """Whether the next file that is read comes out damaged."""
         self.fragile = False
-        """Whether a write was misplaced that could still be taken for an unfinished one."""
+        """Whether a misdirected write is still indistinguishable from a torn tail."""
         self._rng, self._name = rng, name
         self._durable, self._cache, self._pending, self._fingerprints = {}, {}, {}, {}
 
@@ -35,7 +35,7 @@ class SimulatedDisk:
         data = bytearray(self._cache[name])
         if self.misreads:
             self.misreads = False
-            data[self._place(name, data)] ^= 0x55
+            data[self._pick_offset(name, data)] ^= 0x55
         return bytes(data)
 
     def write(self, name, offset, data):
@@ -66,31 +66,31 @@ class SimulatedDisk:
     def fingerprint(self, name):
         return str(self._fingerprints[name])
 
-    # -- what goes wrong ---------------------------------------------------------------------------
+    # -- faults ------------------------------------------------------------------------------------
 
     def lose_power(self):
-        """Forget the cache. Of what was not synchronised any part may be on disk."""
+        """Drop the cache. Any part of an unsynchronised write may have reached the disk."""
         for name, writes in self._pending.items():
             for offset, data in writes:
                 for start, piece in _sectors(offset, data):
-                    fate = self._rng.random()
-                    if fate < 0.45:
+                    draw = self._rng.random()
+                    if draw < 0.45:
                         _overwrite(self._durable[name], start, piece)
-                    elif fate < 0.55:
+                    elif draw < 0.55:
                         _overwrite(self._durable[name], start, self._rng.randbytes(len(piece)))
             self._pending[name] = []
             self._cache[name] = bytearray(self._durable[name])
 
     def damage(self):
-        """Change a byte of what is on disk, as one sees that has nothing in its cache."""
+        """Corrupt a durable byte, and drop the file's cache."""
         name = self._rng.choice(sorted(self._durable) + ["log", "log"] * ("log" in self._durable))
-        self._durable[name][self._place(name, self._durable[name])] ^= 0x55
+        self._durable[name][self._pick_offset(name, self._durable[name])] ^= 0x55
         self._cache[name] = bytearray(self._durable[name])
 
-    def _place(self, name, data):
-        """Any byte that counts.
+    def _pick_offset(self, name, data):
+        """The offset of a byte whose corruption is detectable.
 
-        But a log does not tell its last write from an unfinished one until the mark behind it is on
+        A log cannot distinguish its last write from a torn tail until the following mark is on
         disk.
         """
         if name != "log":

@@ -1,10 +1,10 @@
-"""What a replicated log promises, looked at whenever a replica does something."""
+"""The Raft safety invariants, checked after every step of a replica."""
 
 from tests.consensus_simulation.linearizability import find_anomaly
 
 
 class Violation(AssertionError):
-    """A promise was broken."""
+    """An invariant was violated."""
 
     def __init__(self, invariant, detail):
         super().__init__(f"{invariant}: {detail}")
@@ -16,7 +16,7 @@ class Ledger:
         self.committed = {}
         """By index: the entry that was applied."""
         self._committed_in = {}
-        """By index: the term in which that was known first."""
+        """By index: the term in which it was first known to be committed."""
         self.operations = []
         self._leaders = {}
         """By term."""
@@ -30,7 +30,7 @@ class Ledger:
             detail = f"{leader} and {replica.id} both lead in term {replica.term}"
             raise Violation("election safety", detail)
         for index, entry in self.committed.items():
-            # Who is elected late, in an old term, cannot have what was committed in a later one.
+            # A leader elected late, in an old term, cannot have entries committed in a later one.
             due = index > replica.log.snapshot.index and self._committed_in[index] < replica.term
             if due and replica.log.term_at(index) != entry.term:
                 detail = f"{replica.id} leads in term {replica.term} without entry {index}"

@@ -21,7 +21,7 @@ class Operation:
 
 
 def find_anomaly(operations, initial=0):
-    """Why there is no order of ``operations`` that a register would have had, or ``None``."""
+    """Why ``operations`` are not linearizable, or ``None``."""
     by_value = {initial: [Operation(True, initial, -inf, -inf)]}
     for operation in operations:
         if operation.writes:

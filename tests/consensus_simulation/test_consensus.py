@@ -1,6 +1,6 @@
-"""A replicated log under everything that goes wrong at once: each seed is a run of its own.
+"""The replicated log under combined faults; each seed is an independent run.
 
-``make simulate-consensus`` runs many more, and sees to it that every fault strikes.
+``make simulate-consensus`` runs many more, and checks that every fault fires.
 ``python -m tests.consensus_simulation SEED`` repeats one.
 """
 
@@ -11,12 +11,12 @@ from tests.consensus_simulation.test_planted_bugs import BUGS
 
 
 @pytest.mark.parametrize("seed", sorted({seed for seed, _ in BUGS.values()}))
-def test_every_promise_is_kept_where_mistakes_would_show(seed):
+def test_invariants_hold_on_the_seeds_that_find_planted_bugs(seed):
     """The second run of a seed is the same as the first."""
     assert run_seed(seed) == run_seed(seed)
 
 
 @pytest.mark.parametrize("first", range(0, 500, 50))
-def test_every_promise_is_kept(first):
+def test_invariants_hold_under_faults(first):
     for seed in range(first, first + 50):
         run_seed(seed)

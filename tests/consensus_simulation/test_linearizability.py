@@ -1,4 +1,4 @@
-"""The fast check of a history, against one that tries all orders."""
+"""The fast linearizability checker, against a brute-force one."""
 
 from itertools import permutations
 from math import inf
@@ -10,7 +10,7 @@ from tests.consensus_simulation.linearizability import Operation, find_anomaly
 
 
 def is_linearizable(operations):
-    """Whether a register would have done it in some order; without an end, maybe not at all."""
+    """Whether some order is valid for a register; a pending write may never take effect."""
     ended = [operation for operation in operations if operation.ended < inf]
     pending = [each for each in operations if each.ended == inf and each.writes]
     for chosen in range(2 ** len(pending)):
@@ -48,5 +48,5 @@ def histories(draw):
 
 
 @given(histories())
-def test_it_finds_what_no_register_does(operations):
+def test_the_fast_checker_agrees_with_brute_force(operations):
     assert (find_anomaly(operations) is None) == is_linearizable(operations)

@@ -1,4 +1,4 @@
-"""The simulator finds what it is there for: mistakes that others have made, planted here."""
+"""The simulator detects known bugs of other systems when they are planted in this one."""
 
 import pytest
 
@@ -11,7 +11,7 @@ from tests.consensus_simulation.plan import Violation, run_seed
 from tests.simulation.test_planted_bugs import plant
 
 SEEDS = 1000
-"""In so many each of these is found."""
+"""Each bug is found within this many seeds."""
 
 BUGS = {
     "a vote is sent before it is on disk": (
@@ -76,7 +76,7 @@ BUGS = {
             (Leadership.read, "max(commit, self.first_index)", "commit"),
         ],
     ),
-    "damage is taken for an unfinished end": (
+    "corruption is mistaken for a torn tail": (
         120,
         [
             (AppendLog._scan, "end < synced", "end < synced and not records"),
@@ -88,19 +88,19 @@ BUGS = {
             (AppendLog.append, "self._disk.sync(self._name)", "pass"),
         ],
     ),
-    "a removed voter gives up before others have what it has": (
+    "a removed voter stops campaigning before its removal is committed": (
         401,
         [
             (MemoryLog.is_electable, "index <= commit", "True"),
         ],
     ),
-    "a transaction that is asked for again is done again": (
+    "a retried transaction is applied twice": (
         32,
         [
             (MetadataState._once, "result is None", "True"),
         ],
     ),
-    "a snapshot goes on where another leader has stopped": (
+    "a snapshot continues the transfer of another leader": (
         15,
         [
             (Replica._receive_part, "or request.offset == 0", ""),
@@ -111,7 +111,7 @@ BUGS = {
 
 
 def finds(seed):
-    """Whether ``seed`` shows that something is wrong."""
+    """Whether ``seed`` violates an invariant."""
     try:
         run_seed(seed)
     except Violation:

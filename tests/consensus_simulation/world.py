@@ -1,6 +1,6 @@
-"""Nodes with a metadata store, a network and disks between which everything goes wrong.
+"""Simulated nodes with a metadata store, on a faulty network and faulty disks.
 
-The production code runs but for its driver: :class:`SimulatedNode` takes that one's place.
+The production code runs, except that :class:`SimulatedNode` replaces its driver.
 """
 
 from collections import Counter
@@ -34,14 +34,14 @@ CONFIG = ConsensusConfig(
     entries_kept_max=4,
 )
 KEY = "k"
-"""What everybody reads and writes."""
+"""The key that all clients read and write."""
 
 PADDING = bytes(500)
 """Makes a snapshot travel in parts."""
 
 
 class Link:
-    """How messages of one node to another fare."""
+    """The faults on the link from one node to another."""
 
     def __init__(self):
         self.cut = False
@@ -55,11 +55,11 @@ class World:
         self.rng = Random(seed)
         self.now = 0.0
         self.fired = Counter()
-        """How often each fault struck something."""
+        """How often each fault fired."""
         self.ledger = Ledger()
         self.trace = []
-        self.voters = self.founders = voters
-        """The configuration, and what blank nodes still have."""
+        self.voters = self.bootstrap_voters = voters
+        """The configured voters, and those that blank nodes still bootstrap with."""
         self.links = {(a, b): Link() for a in names for b in names if a != b}
         self._events, self._order = [], 0
         self.nodes = {name: SimulatedNode(self, name) for name in names}
@@ -70,15 +70,15 @@ class World:
         heappush(self._events, (self.now + delay_s, self._order, action, arguments))
 
     def run_until(self, end):
-        """Let things happen."""
+        """Run the scheduled events up to the time ``end``."""
         while self._events and self._events[0][0] <= end:
             self.now, _, action, arguments = heappop(self._events)
             action(*arguments)
         self.now = end
 
-    def note(self, *what):
-        """For the trace."""
-        self.trace.append((self.now, *what))
+    def record(self, *details):
+        """Append an event to the trace."""
+        self.trace.append((self.now, *details))
 
     def transmit(self, sender, recipient, data):
         link = self.links[sender, recipient]
@@ -119,32 +119,32 @@ class SimulatedNode:
         self.name, self._world, self._rng = name, world, world.rng
         self.disk = SimulatedDisk(self._rng, f"{name}'s disk")
         self.refused = None
-        """Why it does not start."""
+        """The error that prevents it from starting."""
         self.id = None
-        """Of the replica that it was last."""
+        """The id of its latest replica."""
         self.clock_offset, self.clock_rate = 0.0, 1.0
         self.write_delay_s = 0.002
         self.paused_until = -inf
         self.lifecycle = None
-        self._life = 0
+        self._incarnation = 0
 
     def _clear(self):
         self.lifecycle = self._storage = None
-        self._life += 1
+        self._incarnation += 1
         self._writes, self._writing = [], False
         self._wake_at = inf
         self._term_led = 0
         self.applied, self.machine = 0, MetadataState(0)
         self._waiting, self._reads = {}, {}
 
-    # -- life --------------------------------------------------------------------------------------
+    # -- lifecycle ---------------------------------------------------------------------------------
 
     @property
     def replica(self):
         return None if self.lifecycle is None else self.lifecycle.replica
 
     @property
-    def runs(self):
+    def is_running(self):
         return self.lifecycle is not None
 
     @property
@@ -153,11 +153,11 @@ class SimulatedNode:
 
     @property
     def local_now(self):
-        """What its own clock shows."""
+        """The time on the node's own clock."""
         return self._world.now * self.clock_rate + self.clock_offset
 
     def start(self):
-        if self.runs:
+        if self.is_running:
             return
         self._clear()
         self.refused = None
@@ -166,7 +166,7 @@ class SimulatedNode:
             self._storage = ReplicaStorage(self.disk, self.name, f"{rng.getrandbits(32):08x}")
         except CorruptObjectError as error:
             self.refused = error
-            self._world.note(self.name, "refuses", str(error))
+            self._world.record(self.name, "refuses", str(error))
             return
         except CrashError:
             self.disk.lose_power()
@@ -174,10 +174,10 @@ class SimulatedNode:
             return
         self.disk.crash_in = None
         self.id = self._storage.replica
-        self._world.note("start", self.id)
+        self._world.record("start", self.id)
         self.lifecycle = Lifecycle(
             self._storage.replica,
-            self._world.founders,
+            self._world.bootstrap_voters,
             f"{rng.getrandbits(32):08x}",
             CONFIG,
             rng,
@@ -186,16 +186,16 @@ class SimulatedNode:
         if self._storage.saved is not None:
             self.lifecycle.start(self._storage.cluster, self._storage.saved, self.local_now)
             self.lifecycle.voters = self._world.voters
-        self._turn()
+        self._step()
 
     def hand_over(self):
-        with suppress(NotLeaderError):  # it does already
+        with suppress(NotLeaderError):  # a transfer is already in progress
             self.replica.hand_over()
-            self._turn()
+            self._step()
 
     def crash(self, *, power=False):
-        """Be gone, maybe in the middle of a write; with ``power`` lost, the disk's cache too."""
-        if not self.runs:
+        """Crash, possibly during a write; ``power`` also loses the disk's cache."""
+        if not self.is_running:
             return
         if self._writes and self._rng.random() < 0.7:
             self.disk.crash_in = self._rng.randrange(5)
@@ -207,11 +207,11 @@ class SimulatedNode:
         power = power and not self.disk.fragile
         if power:
             self.disk.lose_power()
-        self._world.note(self.name, "loses power" if power else "is killed")
+        self._world.record(self.name, "loses power" if power else "is killed")
         self._clear()
 
     def replace_disk(self):
-        """Begin anew, on a blank disk."""
+        """Restart with a blank disk."""
         self.disk = SimulatedDisk(self._rng, f"{self.name}'s next disk")
         self.start()
 
@@ -225,36 +225,36 @@ class SimulatedNode:
         except ProtocolError as error:
             if error.reason == "consensus":
                 raise Violation("honest peers", str(error)) from error
-        self._turn()
+        self._step()
 
     def _delayed(self, action, *arguments):
-        """Whether the node is gone, or stands still and ``action`` comes later."""
-        if self.runs and self.paused_until > self._world.now:
+        """Whether the node is down, or is paused and ``action`` is deferred."""
+        if self.is_running and self.paused_until > self._world.now:
             self._world.fired["pause"] += 1
             backlog_s = self._rng.random() * 0.01
             self._world.at(self.paused_until - self._world.now + backlog_s, action, *arguments)
             return True
-        return not self.runs
+        return not self.is_running
 
     def wake(self):
-        """Its clock was changed."""
+        """Recompute the timer after a clock change."""
         self._wake_at = inf
-        self._wake(self._life)
+        self._wake(self._incarnation)
 
-    def _wake(self, life):
-        if life != self._life or self._delayed(self._wake, life):
+    def _wake(self, incarnation):
+        if incarnation != self._incarnation or self._delayed(self._wake, incarnation):
             return
         self._wake_at = inf
         self.lifecycle.tick(self.local_now)
-        self._turn()
+        self._step()
 
-    def _turn(self):
-        """Do whatever is to be done."""
+    def _step(self):
+        """Execute the pending actions, and set the timer."""
         lifecycle = self.lifecycle
         if lifecycle.join_reply is not None:
-            invitation = lifecycle.join_reply
-            saved = self._storage.join(invitation.cluster, invitation.membership)
-            lifecycle.start(invitation.cluster, saved, self.local_now)
+            reply = lifecycle.join_reply
+            saved = self._storage.join(reply.cluster, reply.membership)
+            lifecycle.start(reply.cluster, saved, self.local_now)
             lifecycle.voters = self._world.voters
         if lifecycle.replica is not None:
             self._take(lifecycle.replica)
@@ -263,14 +263,14 @@ class SimulatedNode:
         delay_s = max(0.0, lifecycle.wake_at - self.local_now) / self.clock_rate
         if self._world.now + delay_s < self._wake_at - 1e-9:
             self._wake_at = self._world.now + delay_s
-            self._world.at(delay_s + 1e-9, self._wake, self._life)
+            self._world.at(delay_s + 1e-9, self._wake, self._incarnation)
 
     def _take(self, replica):
         ledger = self._world.ledger
         output = replica.take(self.local_now)
         if replica.leadership is not None and replica.term != self._term_led:
             self._term_led = replica.term
-            self._world.note(self.name, "leads in term", replica.term)
+            self._world.record(self.name, "leads in term", replica.term)
             ledger.check_leader(replica)
         self.lifecycle.send(output.messages)
         if output.write is not None:
@@ -297,15 +297,15 @@ class SimulatedNode:
         if not self._writing:
             self._writing = True
             delay_s = self.write_delay_s * (0.5 + self._rng.random())
-            self._world.at(delay_s, self._write, self._life)
+            self._world.at(delay_s, self._write, self._incarnation)
 
-    def _write(self, life):
-        if life != self._life or self._delayed(self._write, life):
+    def _write(self, incarnation):
+        if incarnation != self._incarnation or self._delayed(self._write, incarnation):
             return
         writes, self._writes, self._writing = self._writes, [], False
         self._storage.save(writes)
         self.lifecycle.replica.written(writes[-1].number, self.local_now)
-        self._turn()
+        self._step()
 
     # -- the store ---------------------------------------------------------------------------------
 
@@ -324,29 +324,30 @@ class SimulatedNode:
                 done(int(item.value) if item is not None else 0)
 
     def propose(self, command, done):
-        """Have ``done`` called with what ``command`` comes to, or ``None`` when it is lost.
+        """Call ``done`` with the result of ``command``, or with ``None`` if it is lost.
 
-        Or never, if that stays unknown. Returns ``False`` when the node does not take it.
+        ``done`` is never called if the outcome stays unknown. Returns ``False`` if the node rejects
+        the command.
         """
-        if not self.runs or self.replica is None or self.paused_until > self._world.now:
+        if not self.is_running or self.replica is None or self.paused_until > self._world.now:
             return False
         try:
             entry = self.replica.propose(encode_command(command))
         except (NotLeaderError, Backpressure):
             return False
         self._waiting[entry.index] = entry.term, done
-        self._turn()
+        self._step()
         return True
 
     def read(self, done):
-        """Have ``done`` called with the value, or ``None`` when it has to be tried again."""
+        """Call ``done`` with the value, or with ``None`` if the read must be retried."""
         if self.replica is None or self.paused_until > self._world.now:
             return False
         try:
             self._reads[self.replica.read()] = done, None
         except NotLeaderError:
             return False
-        self._turn()
+        self._step()
         return True
 
     def change_membership(self, membership):
@@ -355,5 +356,5 @@ class SimulatedNode:
             self.replica.change_membership(membership)
         except (NotLeaderError, Backpressure, ConfigError):
             return False
-        self._turn()
+        self._step()
         return True

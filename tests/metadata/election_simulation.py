@@ -92,7 +92,7 @@ class World:
         finally:
             self.holder = None
 
-    async def live(self, name):
+    async def run_node(self, name):
         while True:
             self.hosts[name] = self.network.host(name)
             async with node_on(self.hosts[name]) as node:
@@ -111,7 +111,7 @@ class World:
                     with self.granted(name, token):
                         await anyio.sleep(self.rng.choice([0.1, 1, 15]))
 
-    async def strike(self):
+    async def inject_fault(self):
         fault = self.rng.choice(["partition", "one way", "reset", "crash", "restart", "pause"])
         leader = self.nodes["a"].statistics().consensus.leader
         victim = self.rng.choice([self.holder, leader, None]) or self.rng.choice(NODES)
@@ -137,10 +137,10 @@ class World:
     async def run(self):
         async with anyio.create_task_group() as tasks:
             for name in NODES:
-                tasks.start_soon(self.live, name)
+                tasks.start_soon(self.run_node, name)
             await anyio.sleep(4)
             for _ in range(5):
-                await self.strike()
+                await self.inject_fault()
                 if self.old:
                     name = self.rng.choice(sorted(self.old))
                     self.old.remove(name)

@@ -1,4 +1,4 @@
-"""As much of the API server of Kubernetes as one ConfigMap needs, with its rules on versions."""
+"""A fake Kubernetes API server for one ConfigMap, with its resource version rules."""
 
 import asyncio
 import json
@@ -14,16 +14,16 @@ PATH = "/api/v1/namespaces/default/configmaps"
 class KubernetesServer:
     def __init__(self, folder):
         self.folder = folder
-        """That of the service account."""
+        """The service account's folder."""
         for name, content in {"token": TOKEN, "namespace": "default"}.items():
             (folder / name).write_text(content)
         self.allowed = True
         self.busy = False
-        self.answers_lost = 0
-        """How many changes are made without an answer."""
+        self.responses_lost = 0
+        """The number of writes that are applied without a response."""
         self.objects = {}
         self.events = []
-        """All changes: the version, and what a watch is told."""
+        """All changes, as the version and the watch event."""
         self.compacted = 0
         """Versions up to this one cannot be watched from."""
         self.watchers = asyncio.Queue()
@@ -50,10 +50,10 @@ class KubernetesServer:
             await runner.cleanup()
 
     def delete(self, name):
-        self._note("DELETED", self.objects.pop(name))
+        self._record("DELETED", self.objects.pop(name))
 
     def compact(self):
-        """Forget what has changed."""
+        """Discard the change history."""
         self.compacted = self.events[-1][0]
 
     def _check(self, request):
@@ -64,15 +64,18 @@ class KubernetesServer:
         if not self.allowed:
             raise web.HTTPForbidden(text="configmaps is forbidden")
 
-    def _note(self, kind, whole):
+    def _record(self, kind, resource):
         version = next(self._versions)
-        whole = {**whole, "metadata": {**whole["metadata"], "resourceVersion": str(version)}}
+        resource = {
+            **resource,
+            "metadata": {**resource["metadata"], "resourceVersion": str(version)},
+        }
         if kind != "DELETED":
-            self.objects[whole["metadata"]["name"]] = whole
-        self.events.append((version, {"type": kind, "object": whole}))
+            self.objects[resource["metadata"]["name"]] = resource
+        self.events.append((version, {"type": kind, "object": resource}))
         self._changed.set()
         self._changed = asyncio.Event()
-        return whole
+        return resource
 
     async def _get(self, request):
         self._check(request)
@@ -82,25 +85,25 @@ class KubernetesServer:
 
     async def _create(self, request):
         self._check(request)
-        whole = await request.json()
-        if whole["metadata"]["name"] in self.objects:
+        resource = await request.json()
+        if resource["metadata"]["name"] in self.objects:
             raise web.HTTPConflict
-        whole["metadata"]["uid"] = f"uid-{len(self.events)}"
-        return web.json_response(self._note("ADDED", whole), status=201)
+        resource["metadata"]["uid"] = f"uid-{len(self.events)}"
+        return web.json_response(self._record("ADDED", resource), status=201)
 
     async def _replace(self, request):
         self._check(request)
-        whole = await request.json()
+        resource = await request.json()
         current = self.objects.get(request.match_info["name"])
         if current is None:
             raise web.HTTPNotFound
-        if whole["metadata"]["resourceVersion"] != current["metadata"]["resourceVersion"]:
+        if resource["metadata"]["resourceVersion"] != current["metadata"]["resourceVersion"]:
             raise web.HTTPConflict
-        answer = self._note("MODIFIED", whole)
-        if self.answers_lost:
-            self.answers_lost -= 1
+        stored = self._record("MODIFIED", resource)
+        if self.responses_lost:
+            self.responses_lost -= 1
             request.transport.abort()
-        return web.json_response(answer)
+        return web.json_response(stored)
 
     async def _watch(self, request):
         self._check(request)

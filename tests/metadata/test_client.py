@@ -1,4 +1,4 @@
-"""The store that voters keep, as their nodes and others use it."""
+"""The voters' metadata store, used from voters and from other nodes."""
 
 from contextlib import AsyncExitStack, asynccontextmanager
 
@@ -18,7 +18,7 @@ QUICK = ConsensusConfig(election_timeout_s=0.5, heartbeat_s=0.05)
 
 @asynccontextmanager
 async def running(folder, voters, others=()):
-    """Nodes, those that do not lead first."""
+    """Running nodes, with the leader last."""
     names = [*voters, *others]
 
     def settings(name):
@@ -31,7 +31,7 @@ async def running(folder, voters, others=()):
 
 
 async def test_contract(tmp_path):
-    """As a voter that does not lead has it, and a node that does not vote."""
+    """Through a follower and a non-voter."""
     async with running(tmp_path, "abc", "x") as nodes:
         follower, *_ = nodes
         other = next(node for node in nodes if node.id == "x")
@@ -45,8 +45,8 @@ async def test_contract(tmp_path):
         await check_metadata(stores)
 
 
-def test_a_lease_outlives_a_leader_that_is_cut_off_for_longer_than_it_lasts(tmp_path, monkeypatch):
-    """Neither the new leader ends it, which saw no renewal before, nor the old one on return."""
+def test_a_lease_survives_a_leader_partition_longer_than_its_duration(tmp_path, monkeypatch):
+    """Neither the new leader, which saw no earlier renewal, nor the old one expires it."""
     names, duration_s = "abc", 6
 
     async def write(log):  # virtual time does not wait for the disk's thread

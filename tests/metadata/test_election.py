@@ -44,14 +44,14 @@ async def check_turns(**authority):
     assert len(turns) == 6
 
 
-async def test_one_block_at_a_time_with_growing_terms_in_kubernetes(tmp_path):
+async def test_leadership_is_exclusive_with_increasing_terms_in_kubernetes(tmp_path):
     async with KubernetesServer(tmp_path).running() as server:
         config = KubernetesConfig(api_server=server.url, account_folder=str(server.folder))
         await check_turns(kubernetes=config)
 
 
 @etcd_server.missing
-async def test_one_block_at_a_time_with_growing_terms_in_etcd(etcd):
+async def test_leadership_is_exclusive_with_increasing_terms_in_etcd(etcd):
     await check_turns(etcd=EtcdConfig((etcd.endpoint,)))
 
 

@@ -49,32 +49,32 @@ async def test_contract(server):
     await check_metadata(stores)
 
 
-def lose_answers(monkeypatch, count):
-    """The next ``count`` answers do not arrive, though etcd has done what it was asked for."""
+def lose_responses(monkeypatch, count):
+    """Drop the next ``count`` responses after etcd has applied their requests."""
     receive, lost = EtcdClient._body, iter(range(count))
 
     async def body(client, response):
-        answer = await receive(client, response)
+        result = await receive(client, response)
         if next(lost, None) is not None:
             raise KvUnavailableError("the answer is lost")
-        return answer
+        return result
 
     monkeypatch.setattr(EtcdClient, "_body", body)
 
 
-async def test_a_transaction_without_an_answer_is_done_once(server, monkeypatch):
+async def test_a_transaction_whose_response_is_lost_is_applied_once(server, monkeypatch):
     async with store(server) as metadata:
         first = await metadata.commit({"k": b"1"})
-        lose_answers(monkeypatch, 3)
+        lose_responses(monkeypatch, 3)
         second = await metadata.commit({"k": b"2"}, {"k": first})
         assert await metadata.get("k") == Item(b"2", second)
-        lose_answers(monkeypatch, 3)
+        lose_responses(monkeypatch, 3)
         with pytest.raises(ConflictError) as raised:
             await metadata.commit({"k": b"3"}, {"k": first})
         assert raised.value.found == second
 
 
-async def test_a_watch_goes_on_when_etcd_does(server):
+async def test_a_watch_resumes_after_an_etcd_restart(server):
     async with store(server) as metadata, metadata.watch("k") as updates:
         assert (await anext(updates)).complete
         revision = await metadata.commit({"k": b"1"})
@@ -84,13 +84,13 @@ async def test_a_watch_goes_on_when_etcd_does(server):
             await anext(updates)
         server.start()
         revision = await metadata.commit({"k": b"2"})
-        told = await anext(updates)
-        while told.revision < revision:
-            told = await anext(updates)
-        assert told == Update(revision, {"k": Item(b"2", revision)})
+        update = await anext(updates)
+        while update.revision < revision:
+            update = await anext(updates)
+        assert update == Update(revision, {"k": Item(b"2", revision)})
 
 
-async def test_a_watch_tells_when_etcd_has_lost_everything(server):
+async def test_a_watch_resynchronises_after_etcd_loses_its_data(server):
     async with store(server) as metadata, metadata.watch("k") as updates:
         assert (await anext(updates)).complete
         for number in range(3):
@@ -106,18 +106,18 @@ async def test_a_watch_tells_when_etcd_has_lost_everything(server):
         assert await anext(updates) == Update(revision, {"k": Item(b"3", revision)})
 
 
-async def test_who_is_behind_a_compaction_is_told_everything_again(server):
+async def test_a_watch_behind_a_compaction_gets_a_full_snapshot(server):
     async with store(server) as metadata, metadata.watch("k") as updates:
         assert (await anext(updates)).complete
         for number in range(3):
             revision = await metadata.commit({"k": b"%d" % number})
         await metadata._client.call("kv/compaction", {"revision": str(revision)})
-        told = await anext(updates)
-        assert told.complete
-        assert told.items == {"k": Item(b"2", revision)}
+        update = await anext(updates)
+        assert update.complete
+        assert update.items == {"k": Item(b"2", revision)}
 
 
-async def test_an_etcd_that_is_away_is_unavailable(server):
+async def test_a_stopped_etcd_is_reported_as_unavailable(server):
     async with store(server, request_timeout_s=0.2) as metadata:
         server.kill()
         with pytest.raises(MetadataUnavailableError, match="did not respond"):

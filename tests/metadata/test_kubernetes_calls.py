@@ -49,10 +49,10 @@ async def test_contract(server):
     await check_metadata(stores)
 
 
-async def test_a_transaction_without_an_answer_is_done_once(server):
+async def test_a_transaction_whose_response_is_lost_is_applied_once(server):
     async with store(server) as metadata:
         first = await metadata.commit({"k": b"1"})
-        server.answers_lost = 2
+        server.responses_lost = 2
         second = await metadata.commit({"k": b"2"}, {"k": first})
         assert second == first + 1
         assert await metadata.get("k") == Item(b"2", second)
@@ -60,14 +60,14 @@ async def test_a_transaction_without_an_answer_is_done_once(server):
             await metadata.commit({"k": b"3"}, {"k": first})
 
 
-async def test_who_gets_no_answer_hears_whose_fault_it_is(server):
+async def test_a_timeout_names_the_api_servers_error(server):
     async with store(server, request_timeout_s=1) as metadata:
         server.busy = True
         with pytest.raises(MetadataUnavailableError, match=r"within 1 s: .*503"):
             await metadata.commit({"k": b"1"})
 
 
-async def test_who_knew_an_object_that_was_deleted_is_told_everything_again(server):
+async def test_a_watch_resynchronises_after_the_config_map_is_deleted(server):
     async with store(server) as other, store(server) as metadata, metadata.watch() as updates:
         await other.commit({"k": b"1"})
         assert (await anext(updates)).complete
@@ -76,20 +76,20 @@ async def test_who_knew_an_object_that_was_deleted_is_told_everything_again(serv
         server.delete("metadata")
         server.compact()
         revision = await other.commit({"l": b"1"})
-        told = await anext(updates)
-        while not told.items:
-            told = await anext(updates)
-        assert told == Update(revision, {"l": Item(b"1", revision)}, complete=told.complete)
+        update = await anext(updates)
+        while not update.items:
+            update = await anext(updates)
+        assert update == Update(revision, {"l": Item(b"1", revision)}, complete=update.complete)
         assert await metadata.scan() == {"l": Item(b"1", revision)}
 
 
-async def test_leases_end_by_the_word_of_others(server):
+async def test_another_client_expires_an_abandoned_lease(server):
     async with store(server) as other:
-        with anyio.CancelScope() as life:
+        with anyio.CancelScope() as scope:
             async with store(server) as metadata:
                 granted = await metadata._call(Grant(1.0), Done)
                 await metadata.commit({"mine": b""}, lease=granted.number)
-                life.cancel()
+                scope.cancel()
         async with other.watch("mine") as updates:
             assert (await anext(updates)).items
             assert (await anext(updates)).items == {"mine": None}
@@ -108,19 +108,19 @@ async def test_closing_does_not_leave_a_tls_shutdown_pending(tmp_path, monkeypat
         return [it for it in psutil.Process().net_connections() if server.port in it.raddr]
 
     async with KubernetesServer(tmp_path).running(tls) as server:
-        with anyio.CancelScope() as life:
+        with anyio.CancelScope() as scope:
             async with store(server):
                 watch = await server.watchers.get()
                 watch.pause_reading()  # never answers the client's close_notify
                 assert connections()
                 if cancelled:
-                    life.cancel()
+                    scope.cancel()
         left = connections()
         watch.abort()
     assert left == []
 
 
-async def test_who_may_not_is_told_what_it_needs(server):
+async def test_a_forbidden_request_names_the_required_permissions(server):
     server.allowed = False
     with pytest.raises(ConfigError, match=r"403 .* needs get, create, update and watch"):
         await store(server).__aenter__()

@@ -1,10 +1,10 @@
-"""When the leader says that a lease has ended."""
+"""Lease expiry on the leader."""
 
 from laminar.metadata.lease_clock import TICK_S, LeaseClock
 
 
 def ticks(clock, leases, start, end):
-    """What ends, and when."""
+    """The expiry time of each lease that expires."""
     ended, now = {}, start
     while now < end:
         now += TICK_S
@@ -13,14 +13,14 @@ def ticks(clock, leases, start, end):
     return ended
 
 
-def test_who_is_silent_loses_its_lease():
+def test_a_lease_expires_unless_renewed():
     clock, leases = LeaseClock(0.0), {1: 2.0, 2: 5.0}
     assert ticks(clock, leases, 0, 1.5) == {}
     clock.renewed(1)
     assert ticks(clock, leases, 1.5, 10) == {1: 3.75, 2: 5.25}
 
 
-def test_time_in_which_the_leader_stood_still_does_not_count():
+def test_a_pause_of_the_leader_does_not_count_against_a_lease():
     clock, leases = LeaseClock(0.0), {1: 2.0}
     assert clock.tick(leases, 0.25) == ()
     assert clock.tick(leases, 100.0) == ()

@@ -1,4 +1,4 @@
-"""``MetadataState`` against a model that is too simple to be wrong."""
+"""``MetadataState`` against a dictionary model."""
 
 import hypothesis.strategies as st
 import pytest
@@ -46,20 +46,20 @@ changes = st.dictionaries(
 steps = st.lists(
     st.tuples(st.just("commit"), changes, st.booleans())
     | st.tuples(st.just("conditional"), changes, st.sampled_from(KEYS[1:]), st.integers(-1, 1))
-    | st.tuples(st.sampled_from(["save", "again", "grant", "end"])),
+    | st.tuples(st.sampled_from(["save", "retry", "grant", "end"])),
     max_size=30,
 )
 
 
 class Model:
-    """Does the same with a dictionary."""
+    """Applies each step to the state and to a dictionary."""
 
     def __init__(self, history):
         self.store, self.items = Store(history), {}
         self.lease, self.leased = 0, set()
         self.last = Done(self.store.session), Begin(1)
-        self.told = {prefix: {} for prefix in KEYS}
-        self.told_at = 0
+        self.watched = {prefix: {} for prefix in KEYS}
+        self.watched_at = 0
 
     def save(self):
         saved = self.store.state.save()
@@ -75,7 +75,7 @@ class Model:
             del self.items[key]
         self.lease, self.leased = 0, set()
 
-    def again(self):
+    def retry(self):
         result, command = self.last
         before = self.store.state.revision
         if isinstance(command, Transaction):
@@ -109,32 +109,32 @@ class Model:
 
     def check(self):
         state = self.store.state
-        for prefix, told in self.told.items():
+        for prefix, watched in self.watched.items():
             expected = {
                 key: self.items[key] for key in sorted(self.items) if key.startswith(prefix)
             }
             assert list(state.items(prefix)) == list(expected.items())
-            updates = state.updates(prefix, self.told_at)
+            updates = state.updates(prefix, self.watched_at)
             if updates is None:
-                told.clear()
-                told.update(expected)
+                watched.clear()
+                watched.update(expected)
             for update in updates or ():
-                apply(update, told)
-            assert told == expected
-        self.told_at = state.revision
+                apply(update, watched)
+            assert watched == expected
+        self.watched_at = state.revision
         assert state.bytes == sum(len(key) + len(item.value) + 64 for key, item in state.items())
         assert len(state) == len(self.items)
 
 
 @given(steps, st.sampled_from([0, 300, MIB]))
-def test_it_is_a_dictionary_with_revisions(steps, history):
+def test_the_state_matches_a_dictionary_with_revisions(steps, history):
     model = Model(history)
     for kind, *details in steps:
         getattr(model, kind)(*details)
         model.check()
 
 
-def test_a_transaction_that_comes_again_is_done_once():
+def test_a_retried_transaction_is_applied_once():
     store = Store()
     first, transaction = store.commit({"k": b"1"})
     store.commit({"k": b"2"})
@@ -142,24 +142,24 @@ def test_a_transaction_that_comes_again_is_done_once():
     assert store.state.get("k").value == b"2"
     _, late = store.commit({"k": b"3"})
     store.commit({"k": b"4"}, answered=store.number)
-    assert store.do(late) == Refused("late")  # whoever asked for it has its answer
+    assert store.do(late) == Refused("late")  # the client already has its response
     assert store.state.get("k").value == b"4"
 
 
-def test_a_session_that_was_forgotten_is_refused():
+def test_an_evicted_session_is_refused():
     store = Store()
     store.state = MetadataState(0, sessions_max=2)
     first, second = (store.do(Begin(1)).number for _ in range(2))
     store.session = first
     assert store.commit({"k": b"1"})[0] == Done(2)
-    store.do(Begin(1))  # in the place of the second, which has not written for longest
+    store.do(Begin(1))  # evicts the second, the least recently used
     store.session = second
     assert store.commit({"k": b"2"})[0] == Refused("session")
     store.session = first
     assert store.commit({"k": b"2"})[0] == Done(3)
 
 
-def test_a_full_store_takes_what_makes_it_smaller():
+def test_a_full_store_accepts_a_transaction_that_shrinks_it():
     store = Store()
     store.commit({"k": bytes(100)}, bytes_max=200)
     assert store.commit({"l": bytes(100)}, bytes_max=200)[0] == Refused("full")
@@ -173,7 +173,7 @@ def test_a_lease_that_ended_is_refused():
     assert store.commit({"k": b""}, lease=lease)[0] == Refused("lease")
 
 
-def test_the_keys_of_a_large_lease_go_in_steps():
+def test_the_keys_of_a_large_lease_are_deleted_in_batches():
     store = Store()
     lease = store.do(Grant(1.0)).number
     for start in range(0, 250, 50):
@@ -185,7 +185,7 @@ def test_the_keys_of_a_large_lease_go_in_steps():
 
 
 @pytest.mark.parametrize("missed", [0, 1, 2])
-def test_who_follows_another_copy_remembers_the_difference(missed):
+def test_a_follower_copy_keeps_the_history_unless_it_skipped_a_revision(missed):
     store, copy = Store(), MetadataState(MIB)
     store.commit({"k": b"1", "l": b"1"})
     copy.load(store.state.save())

@@ -1,4 +1,4 @@
-"""Who keeps the store: asked and changed while it is used."""
+"""Querying and changing the voters while the store is in use."""
 
 import errno
 import re
@@ -20,7 +20,7 @@ async def joined(node):
 
 
 @limited
-async def test_a_node_gets_a_vote_and_another_loses_its(tmp_path, caplog):
+async def test_voters_are_added_and_removed(tmp_path, caplog):
     async with running(tmp_path, "abc", "x") as nodes:
         other = next(node for node in nodes if node.id == "x")
         leader = (await other.voters.status()).leader
@@ -44,28 +44,30 @@ async def test_a_node_gets_a_vote_and_another_loses_its(tmp_path, caplog):
             await other.voters.remove("d")
             while (
                 "d" not in (await other.voters.status()).voters
-            ):  # it asks when it misses a leader
+            ):  # it requests to join once it loses the leader
                 with suppress(ConfigError):
                     await other.voters.add("d")
 
 
 @limited
-async def test_another_node_leads_before_the_leader_stops(tmp_path):
-    """Otherwise it would have to be missed first, for a minute here."""
-    patient = ConsensusConfig(election_timeout_s=60.0, heartbeat_s=0.05)
+async def test_a_stopping_leader_transfers_leadership(tmp_path):
+    """Otherwise the followers would wait for the election timeout, a minute here."""
+    slow_elections = ConsensusConfig(election_timeout_s=60.0, heartbeat_s=0.05)
 
     def config(name, *seeds):
         folder = tmp_path / name
-        return config_of(name, *seeds, voters=("a",), replica_folder=folder, consensus=patient)
+        return config_of(
+            name, *seeds, voters=("a",), replica_folder=folder, consensus=slow_elections
+        )
 
-    async def found(*, task_status):
+    async def run_first_voter(*, task_status):
         async with Node(config("a")) as a:  # alone, it need not wait for others to elect it
             task_status.started(a)
             await leaving.wait()
 
     leaving = anyio.Event()
     async with anyio.create_task_group() as tasks:
-        a = await tasks.start(found)
+        a = await tasks.start(run_first_voter)
         async with Node(config("b", a.local_addr)) as b, Node(config("c", a.local_addr)) as c:
             for node in (b, c):
                 await joined(node)

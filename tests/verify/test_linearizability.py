@@ -1,4 +1,4 @@
-"""What clients saw while things went wrong, as porcupine judges it."""
+"""Client histories under faults, checked by porcupine."""
 
 import json
 import shutil
@@ -28,17 +28,17 @@ pytestmark = [
     ),
 ]
 
-JUDGE = Path(__file__).parent / "linearizability"
+CHECKER = Path(__file__).parent / "linearizability"
 SEEDS = 500
 ROUNDS = 30
 
 
 def reduced(history):
-    """A history that is linearizable just if this one is, with fewer orders to try.
+    """An equivalent history for linearizability, with fewer orders to try.
 
-    A write was done at the latest when a read of its value ended; one that was neither answered nor
-    read counts for nothing. One that nobody has read fits right before any write within its time,
-    and a read right behind any operation on its value within its time.
+    A write took effect by the time a read of its value ended; one that was neither acknowledged nor
+    read is dropped. An unread write can be ordered just before any write within its interval, and a
+    read just after any operation on its value within its interval.
     """
     read = defaultdict(lambda: inf)
     for each in history:
@@ -59,7 +59,7 @@ def reduced(history):
     return kept
 
 
-def judge(file, histories):
+def check_histories(file, histories):
     """The verdict on ``histories``, by key: ``Ok``, ``Illegal`` or ``Unknown``."""
     with file.open("w") as lines:
         for key, history in histories.items():
@@ -69,26 +69,32 @@ def judge(file, histories):
                 line = {"key": str(key), **asdict(each), "reads": reads[each.value]}
                 lines.write(json.dumps(line) + "\n")
     command = ["go", "run", ".", str(file)]
-    said = subprocess.run(command, cwd=JUDGE, capture_output=True, text=True, check=False)
-    assert said.returncode == 0, said.stderr
-    return said.stdout.split()[-1]
+    result = subprocess.run(command, cwd=CHECKER, capture_output=True, text=True, check=False)
+    assert result.returncode == 0, result.stderr
+    return result.stdout.split()[-1]
 
 
 def simulate(seed):
-    """What the clients of the simulator saw."""
+    """The client history of a simulated run."""
     plan = Plan(seed)
-    with suppress(Violation):  # that is for somebody else to say
+    with suppress(Violation):  # porcupine gives the verdict here
         plan.run()
     return plan.world.ledger.operations
 
 
 def test_simulated_histories_are_linearizable(tmp_path):
-    assert judge(tmp_path / "history", {seed: simulate(seed) for seed in range(SEEDS)}) == "Ok"
+    assert (
+        check_histories(tmp_path / "history", {seed: simulate(seed) for seed in range(SEEDS)})
+        == "Ok"
+    )
 
 
 def test_a_stale_read_is_found(tmp_path, monkeypatch):
     plant(monkeypatch, Leadership._confirm, "self._reads[0][1] <= reached", "True")
-    assert judge(tmp_path / "history", {seed: simulate(seed) for seed in range(50)}) == "Illegal"
+    assert (
+        check_histories(tmp_path / "history", {seed: simulate(seed) for seed in range(50)})
+        == "Illegal"
+    )
 
 
 @missing
@@ -96,6 +102,6 @@ def test_histories_of_real_processes_are_linearizable(tmp_path):
     rng = Random(3)
     with Lan(*NAMES) as lan, Replicas(lan, tmp_path, rng) as replicas:
         for _ in range(ROUNDS):
-            replicas.suffer(rng.choice(FAULTS))
+            replicas.inject(rng.choice(FAULTS))
         replicas.check()
-    assert judge(tmp_path / "history", replicas.histories) == "Ok"
+    assert check_histories(tmp_path / "history", replicas.histories) == "Ok"

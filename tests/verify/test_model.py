@@ -1,4 +1,4 @@
-"""The protocol as a model, in all states that it can get into; see ``model/src/main.rs``."""
+"""Exhaustive model checking of the protocol; see ``model/src/main.rs``."""
 
 import shutil
 import subprocess
@@ -15,8 +15,8 @@ MODEL = Path(__file__).parent / "model"
     shutil.which("cargo") is None,
     reason="NOT TESTED WITH stateright: no `cargo` on the path (https://rustup.rs)",
 )
-def test_the_model_is_safe_and_mistakes_in_it_are_found(pytestconfig):
+def test_the_model_is_safe_and_planted_bugs_are_found(pytestconfig):
     target = pytestconfig.cache.mkdir("model")
     command = ["cargo", "run", "--quiet", "--release", "--locked", "--target-dir", str(target)]
-    said = subprocess.run(command, cwd=MODEL, capture_output=True, text=True, check=False)
-    assert said.returncode == 0, said.stdout + said.stderr
+    result = subprocess.run(command, cwd=MODEL, capture_output=True, text=True, check=False)
+    assert result.returncode == 0, result.stdout + result.stderr
