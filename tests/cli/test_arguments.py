@@ -38,13 +38,13 @@ def test_open_quotes_are_refused(text):
 
 
 @given(st.lists(st.text(st.characters(exclude_characters="\r\n\0")), min_size=1))
-def test_what_a_csv_writer_quotes_comes_back(names):
+def test_columns_quoted_by_a_csv_writer_round_trip(names):
     line = io.StringIO()
     csv.writer(line, quoting=csv.QUOTE_ALL, lineterminator="").writerow(names)
     assert columns(line.getvalue()) == names
 
 
-def test_words_are_utf8_whatever_the_locale(monkeypatch):
+def test_arguments_are_utf8_in_any_locale(monkeypatch):
     assert utf8("ключ", "--by") == "ключ"
     with pytest.raises(ConfigError, match="--by is not UTF-8 text"):
         utf8(os.fsdecode(b"\xff"), "--by")

@@ -1,4 +1,4 @@
-"""The commands of a cluster's operators, as processes: nodes, and those who ask them."""
+"""The cluster commands as processes: ``laminar node`` and the admin clients."""
 
 import json
 import os
@@ -39,14 +39,14 @@ def run(*arguments):
     )
 
 
-class Running:
-    """A node in a process of its own, and what it has told so far."""
+class RunningNode:
+    """A node process and its event log."""
 
     def __init__(self, process):
         self.process = process
-        self.addr = self.until("listening")["addr"]
+        self.addr = self.wait_event("listening")["addr"]
 
-    def until(self, event, **fields):
+    def wait_event(self, event, **fields):
         """The next event of that kind."""
         for line in self.process.stdout:
             found = json.loads(line)
@@ -76,7 +76,7 @@ def start(settings):
             line, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True
         ) as process:
             try:
-                yield Running(process)
+                yield RunningNode(process)
             finally:
                 process.kill()
 
@@ -87,11 +87,11 @@ def start(settings):
 def pair(start):
     """Two nodes that know each other, and the first one's admin address."""
     with start("a") as a:
-        a.admin = a.until("admin")["addr"]
+        a.admin = a.wait_event("admin")["addr"]
         with start("b", "--seed", a.addr) as b:
-            b.admin = b.until("admin")["addr"]
-            b.until("joined", node="a")
-            a.until("joined", node="b")
+            b.admin = b.wait_event("admin")["addr"]
+            b.wait_event("joined", node="a")
+            a.wait_event("joined", node="b")
             yield a, b
 
 
@@ -99,11 +99,11 @@ def pair(start):
 def a(start):
     """A seed for tests that leave dead nodes behind, which the pair would remember."""
     with start("a") as a:
-        a.admin = a.until("admin")["addr"]
+        a.admin = a.wait_event("admin")["addr"]
         yield a
 
 
-# -- asking -------------------------------------------------------------------------------------
+# -- admin commands -----------------------------------------------------------------------------
 
 
 def test_members(pair):
@@ -126,7 +126,7 @@ def test_members_as_json(pair):
     assert (found["a"]["self"], found["b"]["self"]) == (True, False)
 
 
-def test_keys_and_values(pair):
+def test_kv_get_and_scan(pair):
     a, b = pair
     done = run("kv", "get", "b", "shuffle:addr", "--admin", a.admin)
     assert (done.returncode, done.stdout) == (0, f"{b.addr}\n")
@@ -140,11 +140,11 @@ def test_keys_and_values(pair):
     assert done.stderr == "laminar: node b has no key 'nothing'\n"
 
 
-def test_what_the_cluster_agrees_on(start, tmp_path):
+def test_metadata_status_and_voters_commands(start, tmp_path):
     voter = tmp_path / "voter.toml"
     voter.write_text(f'voters = ["v"]\nreplica_folder = "replica"\n{SETTINGS}')
     with start("v", "--config", voter) as v:
-        admin = "--admin", v.until("admin")["addr"]
+        admin = "--admin", v.wait_event("admin")["addr"]
         done = run("metadata", "set", "reports/owner", "a b", *admin)
         assert (done.returncode, done.stderr) == (0, "")
         revision = done.stdout.split()[1]
@@ -166,7 +166,7 @@ def test_metadata_is_watched_while_a_voter_is_added_and_removed(start, tmp_path)
         return start(name, "--config", file, *arguments)
 
     with voter("v") as v, voter("w", "--seed", v.addr):
-        admin = "--admin", v.until("admin")["addr"]
+        admin = "--admin", v.wait_event("admin")["addr"]
         line = command("metadata", "watch", "reports/", *admin)
         with subprocess.Popen(line, stdout=subprocess.PIPE, text=True) as watch:
             try:
@@ -187,17 +187,17 @@ def test_metadata_is_watched_while_a_voter_is_added_and_removed(start, tmp_path)
         assert watch.returncode == 130
 
 
-def test_watching_until_stopped(pair, start):
+def test_members_watch_prints_changes_until_interrupted(pair, start):
     a, _ = pair
     line = command("members", "--watch", "--json", "--admin", a.admin)
     with subprocess.Popen(line, stdout=subprocess.PIPE, text=True) as members:
         assert json.loads(members.stdout.readline())["node"] == "a"
         with start("w", "--seed", a.addr, "--admin", "none") as w:
-            w.until("joined", node="a")
+            w.wait_event("joined", node="a")
             assert w.stop()[0] == 0
         states = []
-        for told in members.stdout:
-            found = json.loads(told)
+        for event in members.stdout:
+            found = json.loads(event)
             states += [found["state"]] if found["node"] == "w" else []
             if states[-1:] == ["left"]:
                 break
@@ -209,7 +209,7 @@ def test_watching_until_stopped(pair, start):
 
 @linux
 @pytest.mark.parametrize("line", ["members | true", "members --watch | true", "kv scan >&-"])
-def test_nobody_has_to_listen(pair, line):
+def test_a_closed_stdout_is_not_an_error(pair, line):
     laminar = shlex.join(command())
     done = subprocess.run(
         ["bash", "-o", "pipefail", "-c", f"{laminar} {line}"],
@@ -222,7 +222,7 @@ def test_nobody_has_to_listen(pair, line):
     assert (done.returncode, done.stderr) == (0, "")
 
 
-def test_nobody_to_ask():
+def test_an_unreachable_admin_server_is_reported():
     addr = free_addr()
     done = run("members", "--admin", addr)
     assert (done.returncode, done.stdout) == (1, "")
@@ -230,7 +230,7 @@ def test_nobody_to_ask():
     assert done.stderr.count("\n") == 1
 
 
-def test_somebody_else_to_ask(pair):
+def test_an_address_that_is_not_an_admin_server_is_reported(pair):
     done = run("members", "--admin", pair[0].addr)
     assert done.returncode == 1
     assert "is not from a Laminar admin server" in done.stderr
@@ -245,33 +245,33 @@ def members_of(node):
 # -- the doctor ---------------------------------------------------------------------------------
 
 
-def examine(*arguments):
+def run_doctor(*arguments):
     done = run("doctor", *arguments, "--json")
     found = json.loads(done.stdout) if done.stdout else {"verdicts": []}
     return done, {it["about"]: it["text"] for it in found["verdicts"] if it["level"] == "wrong"}
 
 
-def test_the_doctor_finds_all_well(pair, settings):
-    done, wrong = examine("--config", settings, "--seed", pair[0].addr)
+def test_doctor_finds_no_problems_in_a_healthy_cluster(pair, settings):
+    done, wrong = run_doctor("--config", settings, "--seed", pair[0].addr)
     assert (done.returncode, wrong) == (0, {})
     assert json.loads(done.stdout)["views"]["a"]["b"] == "alive"
     shown = run("doctor", "--seed", pair[1].addr, "--expect", "a,b").stdout
     assert shown.endswith("ok     members: 2 answered: a, b, as expected\n\nno problems found\n")
 
 
-def test_the_doctor_on_another_cluster(pair, settings):
+def test_doctor_reports_a_cluster_name_mismatch(pair, settings):
     seed = pair[0].addr
-    done, wrong = examine("--config", settings, "--seed", seed, "--cluster", "other")
+    done, wrong = run_doctor("--config", settings, "--seed", seed, "--cluster", "other")
     assert done.returncode == 1
     assert "cluster is not 'other'" in wrong[f"seed {seed}"]
-    assert "--cluster" in pair[0].until("connections_refused", reason="cluster")["text"]
+    assert "--cluster" in pair[0].wait_event("connections_refused", reason="cluster")["text"]
 
 
 def test_the_doctor_finds_the_configured_node_without_a_live_seed(pair, tmp_path):
     def with_config(listen, *seeds):
         file = tmp_path / "node.toml"
         file.write_text(f'node = "a"\nlisten = "{listen}"\nseeds = {json.dumps(seeds)}\n')
-        done, wrong = examine("--config", file)
+        done, wrong = run_doctor("--config", file)
         return sorted(json.loads(done.stdout)["views"]), sorted(wrong)
 
     up, down = pair[0].addr, free_addr()
@@ -281,7 +281,7 @@ def test_the_doctor_finds_the_configured_node_without_a_live_seed(pair, tmp_path
     assert with_config(down) == ([], ["members", f"seed {down}"])
 
 
-def test_the_doctor_is_told_whom_to_examine():
+def test_doctor_without_a_cluster_is_a_usage_error():
     done = run("doctor")
     assert done.returncode == 2
     assert done.stderr.startswith("laminar: no cluster to check:")
@@ -294,53 +294,53 @@ def keyed(start, tmp_path_factory):
     files = [folder / "a.keys", folder / "b.keys"]
     keyring_file.save(files[1], keyring_file.create(files[0]))
     with start("a", "--keys", files[0]) as a:
-        a.admin = a.until("admin")["addr"]
+        a.admin = a.wait_event("admin")["addr"]
         with start("b", "--seed", a.addr, "--keys", files[1]) as b:
-            b.until("joined", node="a")
-            a.until("joined", node="b")
+            b.wait_event("joined", node="a")
+            a.wait_event("joined", node="b")
             yield a, files
 
 
-def test_the_doctor_with_another_key(keyed, settings, tmp_path):
+def test_doctor_reports_a_key_mismatch(keyed, settings, tmp_path):
     a, _ = keyed
     keyring_file.create(tmp_path / "other.keys")
     other = ("--config", settings, "--seed", a.addr, "--keys", tmp_path / "other.keys")
-    done, wrong = examine(*other)
+    done, wrong = run_doctor(*other)
     assert done.returncode == 1
     assert "offers no matching key" in wrong[f"seed {a.addr}"]
-    told = a.until("connections_refused")
-    assert (told["reason"], "--keys" in told["text"]) == ("key", True)
+    refusal = a.wait_event("connections_refused")
+    assert (refusal["reason"], "--keys" in refusal["text"]) == ("key", True)
 
 
 # -- nodes --------------------------------------------------------------------------------------
 
 
-def test_coming_and_going_are_told_with_new_lives(a, start):
+def test_join_leave_restart_and_death_are_logged(a, start):
     with start("c", "--seed", a.addr, "--admin", "none") as c:
-        joined = a.until("joined", node="c")
+        joined = a.wait_event("joined", node="c")
         assert joined["addr"] == c.addr
         assert c.stop() == (0, "")
-    a.until("left", node="c")
+    a.wait_event("left", node="c")
     with start("c", "--seed", a.addr, "--admin", "none") as c:
-        back = a.until("returned", node="c")
-        assert back["restarted"]
-        assert back["incarnation"] > joined["incarnation"]
+        returned = a.wait_event("returned", node="c")
+        assert returned["restarted"]
+        assert returned["incarnation"] > joined["incarnation"]
         c.process.kill()
-        a.until("suspected", node="c")
-        died = datetime.fromisoformat(a.until("died", node="c")["time"])
+        a.wait_event("suspected", node="c")
+        died = datetime.fromisoformat(a.wait_event("died", node="c")["time"])
     shown = datetime.fromisoformat(members_of(a)["c"]["since"])
     assert abs(shown - died) < timedelta(seconds=2)
 
 
-def test_a_node_says_that_no_seed_answers(pair, start):
+def test_a_node_logs_that_no_seed_responds(pair, start):
     seed = pair[0].addr
     with start("x", "--seed", seed, "--cluster", "other", "--admin", "none") as x:
-        assert "laminar doctor" in x.until("alone")["text"]
+        assert "laminar doctor" in x.wait_event("alone")["text"]
 
 
-def test_an_id_that_is_taken_later_ends_the_node(a, start):
+def test_a_node_exits_when_a_newer_node_takes_its_id(a, start):
     with start("d", "--seed", a.addr) as earlier:
-        admin = earlier.until("admin")["addr"]
+        admin = earlier.wait_event("admin")["addr"]
         while rounds(admin) < 30:  # until it is settled
             pass
         with start("d", "--seed", a.addr, "--admin", "none"):
@@ -351,31 +351,31 @@ def test_an_id_that_is_taken_later_ends_the_node(a, start):
 
 
 def rounds(admin):
-    """How many rounds a node has gossiped, asked once a round."""
+    """The node's count of gossip rounds, polled once per round."""
     time.sleep(0.1)
-    with urllib.request.urlopen(f"http://{admin}/statistics") as answer:
-        return json.load(answer)["discovery"]["gossip"]["rounds"]
+    with urllib.request.urlopen(f"http://{admin}/statistics") as response:
+        return json.load(response)["discovery"]["gossip"]["rounds"]
 
 
 def test_a_second_signal_ends_a_node_at_once(start):
-    """It says goodbye to somebody who does not listen, and would wait for that."""
-    with start("deaf") as deaf, start("g", "--seed", deaf.addr, "--admin", "none") as g:
-        g.until("joined", node="deaf")
-        deaf.process.send_signal(signal.SIGSTOP)
+    """The node would wait for a paused peer to acknowledge its leave."""
+    with start("paused") as paused, start("g", "--seed", paused.addr, "--admin", "none") as g:
+        g.wait_event("joined", node="paused")
+        paused.process.send_signal(signal.SIGSTOP)
         g.process.send_signal(signal.SIGTERM)
-        g.until("leaving")
-        time.sleep(2 * REPEAT_S)  # right behind the first it would be the same wish
+        g.wait_event("leaving")
+        time.sleep(2 * REPEAT_S)  # an immediate second signal counts as a duplicate
         assert g.stop(signal.SIGINT)[0] == 130
 
 
-def test_a_taken_admin_port_names_the_flag(pair, settings):
+def test_an_admin_port_in_use_names_the_flag(pair, settings):
     done = run("node", "--config", settings, "--id", "e", "--admin", pair[0].admin)
     assert (done.returncode, done.stdout) == (1, "")
     assert "(--admin) to another HOST:PORT, or to none" in done.stderr
     assert done.stderr.count("\n") == 1
 
 
-def test_a_taken_port_is_told(pair, settings):
+def test_a_listen_port_in_use_is_reported(pair, settings):
     taken = pair[0].addr
     done = run("node", "--config", settings, "--id", "e", "--listen", taken)
     assert done.returncode == 1
@@ -384,22 +384,22 @@ def test_a_taken_port_is_told(pair, settings):
 
 
 @linux
-def test_a_node_goes_on_when_nobody_reads_it(pair, settings):
+def test_a_node_keeps_running_when_its_stdout_is_closed(pair, settings):
     line = shlex.join(command("node", "--config", settings, "--id", "f", "--seed", pair[0].addr))
     with subprocess.Popen(["bash", "-c", f"{line} | head -1"], stdout=subprocess.PIPE) as shell:
         assert shell.stdout.readline()
-        pair[0].until("joined", node="f")
+        pair[0].wait_event("joined", node="f")
         found = run("members", "--json", "--admin", pair[0].admin).stdout
         assert {"f": "alive"}.items() <= {
             member["node"]: member["state"] for member in json.loads(found)
         }.items()
         subprocess.run(["pkill", "-P", str(shell.pid)], check=True)
-    pair[0].until("left", node="f")
+    pair[0].wait_event("left", node="f")
 
 
-def test_a_signal_sent_twice_at_once_is_one_wish(start):
-    with start("twin") as twin, start("h", "--seed", twin.addr, "--admin", "none") as h:
-        h.until("joined", node="twin")
+def test_a_duplicated_signal_still_leaves_gracefully(start):
+    with start("peer") as peer, start("h", "--seed", peer.addr, "--admin", "none") as h:
+        h.wait_event("joined", node="peer")
         h.process.send_signal(signal.SIGTERM)
         assert h.stop(signal.SIGTERM)[0] == 0
-        twin.until("left", node="h")
+        peer.wait_event("left", node="h")

@@ -39,7 +39,7 @@ def test_the_bar_shows_rows_bytes_rate_and_workers():
     assert "worker 1  starting" in second
 
 
-def test_without_a_row_count_bytes_tell_how_far_it_is():
+def test_without_a_row_count_progress_is_measured_in_bytes():
     assert share(snapshot(rows_total=None)) == 0.5
     assert share(snapshot(workers=[progress(2000)])) == 1.0
     starting = Snapshot("starting", 0.0, None, 0, 0, (None,), (1,), (0.0,))

@@ -29,7 +29,7 @@ def test_sizes(text, bytes_):
 
 
 @pytest.mark.parametrize("text", ["", "much", "1 XiB", "-1MiB", "1e9", "MiB"])
-def test_nonsense_sizes(text):
+def test_invalid_sizes_are_refused(text):
     with pytest.raises(argparse.ArgumentTypeError, match="not a size"):
         size(text)
 
@@ -99,10 +99,10 @@ def test_bad_usage_is_one_line_and_code_2(line, capsys, tmp_path, monkeypatch):
     except SystemExit as exit_:
         code = exit_.code
     assert code == 2
-    said = capsys.readouterr()
-    assert said.out == ""
-    assert said.err.count("\n") == 1
-    assert said.err.startswith("laminar")
+    captured = capsys.readouterr()
+    assert captured.out == ""
+    assert captured.err.count("\n") == 1
+    assert captured.err.startswith("laminar")
     assert os.listdir(tmp_path) == []
 
 
@@ -178,7 +178,7 @@ def test_flags_of_a_node_are_settings():
     assert node_settings(build_parser().parse_args(["node"])) == {}
 
 
-def test_the_environment_says_whom_to_ask(monkeypatch):
+def test_the_admin_address_defaults_to_the_environment(monkeypatch):
     assert build_parser().parse_args(["members"]).admin == "127.0.0.1:7947"
     monkeypatch.setenv("LAMINAR_ADMIN", "127.0.0.1:1234")
     assert build_parser().parse_args(["members"]).admin == "127.0.0.1:1234"
@@ -186,14 +186,14 @@ def test_the_environment_says_whom_to_ask(monkeypatch):
 
 
 @pytest.mark.parametrize("line", [["members"], ["kv", "scan"]])
-def test_a_node_without_admin_server_cannot_be_asked(line, monkeypatch, capsys):
+def test_admin_address_none_is_a_usage_error(line, monkeypatch, capsys):
     monkeypatch.setenv("LAMINAR_ADMIN", "none")
     with pytest.raises(SystemExit) as exit_:
         main(line)
     assert exit_.value.code == 2
-    told = capsys.readouterr().err
-    assert "the admin address is 'none', set by LAMINAR_ADMIN: pass --admin HOST:PORT" in told
-    assert told.count("\n") == 1
+    stderr = capsys.readouterr().err
+    assert "the admin address is 'none', set by LAMINAR_ADMIN: pass --admin HOST:PORT" in stderr
+    assert stderr.count("\n") == 1
     assert build_parser().parse_args([*line, "--admin", "b:1"]).admin == "b:1"
     monkeypatch.delenv("LAMINAR_ADMIN")
     with pytest.raises(SystemExit):
@@ -245,7 +245,7 @@ sys.exit(main())
         "anyio._backends._asyncio",
     ],
 )
-def test_an_interrupt_while_it_loads_is_no_traceback(module, tmp_path):
+def test_an_interrupt_during_import_prints_no_traceback(module, tmp_path):
     program = [sys.executable, "-c", INTERRUPTED.format(module=module)]
     done = subprocess.run(program, cwd=tmp_path, capture_output=True, text=True, check=False)
     assert (done.returncode, done.stdout, done.stderr) == (130, "", "")

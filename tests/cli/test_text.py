@@ -52,12 +52,12 @@ def test_duration(seconds, text):
     assert duration(seconds) == text
 
 
-def test_numbers_of_things():
+def test_count_and_plural():
     assert count(6_001_215) == "6,001,215"
     assert [plural(n, "file") for n in (0, 1, 1600)] == ["0 files", "1 file", "1,600 files"]
 
 
-def test_the_summary_says_it_all():
+def test_the_summary_lists_rows_bytes_and_memory():
     summary = Summary(
         rows=6_001_215,
         seconds=2.9,
@@ -80,12 +80,12 @@ def test_the_summary_says_it_all():
     assert "shuffled 900 MiB of rows\n" in "\n".join(summary_lines(alone))
 
 
-def test_text_of_others_cannot_move_the_cursor():
+def test_control_characters_are_escaped():
     assert printable("naïve 10.0.0.1:1") == "naïve 10.0.0.1:1"
     assert printable("a\x1b[2Jb\n\u202e") == "a\\x1b[2Jb\\n\\u202e"
 
 
-def test_cells_are_below_one_another():
+def test_table_columns_are_aligned():
     assert table([("ID", "STATE"), ("abc", "up"), ("b", "")]) == ["ID   STATE", "abc  up", "b"]
 
 

@@ -74,5 +74,5 @@ def _move_superblock(path):
 
 
 def etcd_call(server, method, **request):
-    with urlopen(f"{server.endpoint}/v3/kv/{method}", json.dumps(request).encode()) as answer:
-        return json.load(answer)
+    with urlopen(f"{server.endpoint}/v3/kv/{method}", json.dumps(request).encode()) as response:
+        return json.load(response)

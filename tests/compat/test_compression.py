@@ -9,7 +9,7 @@ from laminar import Data, ShuffleReceiver, ShuffleSender
 from laminar.shuffle.compression.codec import Level
 from laminar.shuffle.compression.rule import CompressionRule
 from tests.compat.releases import PEER_RELEASES
-from tests.compat.test_data_plane import KEY, beside
+from tests.compat.test_data_plane import KEY, with_release_peer
 from tests.wiring import QUICK, eventually, limited, numbered
 
 ECHO = """
@@ -29,7 +29,7 @@ def _slow_link(monkeypatch):
 @pytest.mark.parametrize("commit", PEER_RELEASES)
 @limited
 async def test_a_release_is_a_peer_with_every_setting(commit):
-    async with beside(commit, ECHO) as (node, address, _):
+    async with with_release_peer(commit, ECHO) as (node, address, _):
         for compression in ("auto", "lz4", "zstd"):
             config = replace(QUICK, compression=compression, keys=(KEY,))
             async with ShuffleSender(compression, config=config) as sender:
@@ -47,7 +47,7 @@ async def test_a_release_is_a_peer_with_every_setting(commit):
 async def test_a_release_replaces_a_peer_that_received_compressed_frames(commit):
     config = replace(QUICK, compression="auto", keys=(KEY,))
     async with (
-        beside(commit, ECHO) as (node, address, _),
+        with_release_peer(commit, ECHO) as (node, address, _),
         ShuffleSender("source", config=config) as sender,
         AsyncExitStack() as stack,
     ):

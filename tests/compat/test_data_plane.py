@@ -58,12 +58,12 @@ async def play(sender, receiver):
 
 
 @asynccontextmanager
-async def beside(commit, play):
-    """A node of today, and a function that returns the next line printed by one of ``commit``."""
+async def with_release_peer(commit, program):
+    """A current node, and a function that reads the next line from a peer of ``commit``."""
     old = release(commit)
     async with AsyncExitStack() as stack:
         (node,) = (await cluster(stack, ["new"], replace(SMALL, keys=(KEY,)))).values()
-        command = [*old.python, "-uc", PEER.format(play), node.receiver.local_addr]
+        command = [*old.python, "-uc", PEER.format(program), node.receiver.local_addr]
         with subprocess.Popen(  # noqa: ASYNC220
             command, env=old.environment, stdout=subprocess.PIPE, text=True
         ) as peer:
@@ -82,14 +82,16 @@ async def beside(commit, play):
 @pytest.mark.parametrize("commit", PEER_RELEASES)
 @limited
 async def test_a_release_exchanges_rows_in_both_directions(commit):
-    async with beside(commit, EXCHANGES) as (node, _, line):
+    async with with_release_peer(commit, EXCHANGES) as (node, _, line):
         async with node.exchange(["new", "old"], "rows") as exchange:
             await exchange.send(numbered(0, 100))
             await exchange.end()
-            here = [n async for _, m in exchange if isinstance(m, Data) for n in rows_of(m.batch)]
-        there = list(map(int, (await line()).split()))
-        assert sorted(here + there) == sorted([*range(100)] * 2)
-        assert not set(here) & set(there)
+            local_rows = [
+                n async for _, m in exchange if isinstance(m, Data) for n in rows_of(m.batch)
+            ]
+        peer_rows = list(map(int, (await line()).split()))
+        assert sorted(local_rows + peer_rows) == sorted([*range(100)] * 2)
+        assert not set(local_rows) & set(peer_rows)
         async with node.exchange(["new", "old"], "fails") as exchange:
             while not isinstance((await anext(exchange))[1], End):
                 await node.sender.flush()
@@ -101,7 +103,7 @@ async def test_a_release_exchanges_rows_in_both_directions(commit):
 @limited
 async def test_5d7eed5_is_reported_as_too_old_in_both_directions(caplog):
     too_old = "runs Laminar release 5d7eed5, which is too old"
-    async with beside("5d7eed5", DIALS) as (node, address, line):
+    async with with_release_peer("5d7eed5", DIALS) as (node, address, line):
         assert f"this node {too_old}" in await line()
         await eventually(lambda: too_old in caplog.text)
         await node.sender.send_to("old", End())

@@ -21,14 +21,14 @@ from tests.seeds import seeds
 pytestmark = pytest.mark.filterwarnings("ignore:GossipAgent.* is deprecated")
 
 OLD, NEW, NEWER = b"o" * 32, b"n" * 32, b"N" * 32
-STORM = DatagramFaults(delay_s=(0.001, 1.0), loss=0.3, duplication=0.2, corruption=0.1)
+HEAVY_FAULTS = DatagramFaults(delay_s=(0.001, 1.0), loss=0.3, duplication=0.2, corruption=0.1)
 
 
 class Cluster:
     def __init__(self, seed, stack):
-        self.weather = DatagramWeather(Random(seed))
+        self.fault_model = DatagramWeather(Random(seed))
         self.rings, self.agents = [], []
-        self._network, self._stack = SimulatedDatagrams(self.weather), stack
+        self._network, self._stack = SimulatedDatagrams(self.fault_model), stack
         self._seeds = count(seed * 100)
 
     def agent(self, name, **options):
@@ -42,9 +42,9 @@ class Cluster:
         self.agents.append(await self._stack.enter_async_context(self.agent(name)))
 
     def isolate(self, agent):
-        everyone = [each.local_addr for each in self.agents]
-        self.weather.cut([agent.local_addr], everyone)
-        self.weather.cut(everyone, [agent.local_addr])
+        addrs = [each.local_addr for each in self.agents]
+        self.fault_model.cut([agent.local_addr], addrs)
+        self.fault_model.cut(addrs, [agent.local_addr])
 
     @property
     def keys(self):
@@ -56,7 +56,7 @@ class Cluster:
             await anyio.sleep(0.2)
 
 
-def play(scenario, seed=0):
+def run_scenario(scenario, seed=0):
     async def run(_):
         async with AsyncExitStack() as stack:
             cluster = Cluster(seed, stack)
@@ -81,10 +81,10 @@ def test_no_datagram_is_rejected_and_no_key_is_visible_in_the_kv():
             assert await agent.kv.scan() == {}
             assert [it.ids for it in agent.key_reports().values()] == [(key_id(NEW),)] * 3
 
-    play(scenario)
+    run_scenario(scenario)
 
 
-def test_each_step_alone():
+def test_install_use_and_remove_work_separately():
     async def scenario(cluster, a, b, c):
         old = cluster.rings[0].primary
         await a.install_key(NEW)
@@ -103,7 +103,7 @@ def test_each_step_alone():
             with pytest.raises(ConfigError, match=message):
                 await call(argument)
 
-    play(scenario)
+    run_scenario(scenario)
 
 
 async def competing_rotations(cluster, a, b, c):
@@ -115,7 +115,7 @@ async def competing_rotations(cluster, a, b, c):
             await agent.rotate_key(key, timeout_s=200)
             finished.append(key)
 
-    cluster.weather.faults = STORM
+    cluster.fault_model.faults = HEAVY_FAULTS
     async with anyio.create_task_group() as checker:
         checker.start_soon(cluster.check_invariant)
         async with anyio.create_task_group() as tasks:
@@ -124,17 +124,17 @@ async def competing_rotations(cluster, a, b, c):
             await anyio.sleep(rng.uniform(3, 15))
             cluster.isolate(rng.choice(cluster.agents))
             await anyio.sleep(15)
-            cluster.weather.heal()
+            cluster.fault_model.heal()
         checker.cancel_scope.cancel()
     assert cluster.keys == {(finished[-1] if finished else OLD,)}
 
 
 @seeds(2, 50)
 def test_members_always_share_a_key_despite_loss_partitions_and_two_coordinators(seed):
-    play(competing_rotations, seed)
+    run_scenario(competing_rotations, seed)
 
 
-def test_the_invariant_check_finds_a_rotation_that_waits_for_nobody(monkeypatch):
+def test_the_invariant_check_finds_a_rotation_that_ignores_other_members(monkeypatch):
     lacking = KeyRotation.lacking
 
     def only_itself(self, order, stage, members):
@@ -142,7 +142,7 @@ def test_the_invariant_check_finds_a_rotation_that_waits_for_nobody(monkeypatch)
 
     monkeypatch.setattr(KeyRotation, "lacking", only_itself)
     with pytest.RaisesGroup(AssertionError, allow_unwrapped=True, flatten_subgroups=True):
-        play(competing_rotations)
+        run_scenario(competing_rotations)
 
 
 def test_a_node_that_joins_with_the_old_key_during_a_rotation_gets_the_new_one():
@@ -157,7 +157,7 @@ def test_a_node_that_joins_with_the_old_key_during_a_rotation_gets_the_new_one()
                 await anyio.sleep(40)
         assert cluster.keys == {(NEW,)}
 
-    play(scenario)
+    run_scenario(scenario)
 
 
 def test_a_dead_member_blocks_the_rotation_unless_skipped():
@@ -171,7 +171,7 @@ def test_a_dead_member_blocks_the_rotation_unless_skipped():
         assert (await a.rotate_key(NEW, skip_dead=True)).skipped == ("c",)
         assert [ring.keys for ring in cluster.rings] == [(NEW,), (NEW,), (OLD,)]
 
-    play(scenario)
+    run_scenario(scenario)
 
 
 def test_a_key_that_one_member_cannot_save_is_not_used(tmp_path, monkeypatch):
@@ -192,7 +192,7 @@ def test_a_key_that_one_member_cannot_save_is_not_used(tmp_path, monkeypatch):
             await d.rotate_key()
 
     monkeypatch.setattr(anyio.to_thread, "run_sync", inline)
-    play(scenario)
+    run_scenario(scenario)
 
 
 def test_invalid_orders_change_nothing():
@@ -208,4 +208,4 @@ def test_invalid_orders_change_nothing():
         assert "no key" in a.key_reports()["a"].trouble
         assert cluster.keys == {(OLD,)}
 
-    play(scenario)
+    run_scenario(scenario)

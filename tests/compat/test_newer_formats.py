@@ -38,7 +38,7 @@ def newer_rows_in_flight(record):
         (newer_rows_in_flight, "state chunk"),
     ],
 )
-async def test_a_newer_checkpoint(rewrite, name, tmp_path):
+async def test_a_newer_checkpoint_is_refused(rewrite, name, tmp_path):
     newest = max(archives.unpack("964ac68", "unaligned", tmp_path).glob("state/job/log/*"))
     newest.write_bytes(rewrite(decode_record(newest.name, newest.read_bytes(), "job")))
     before = contents(tmp_path)
@@ -50,7 +50,7 @@ async def test_a_newer_checkpoint(rewrite, name, tmp_path):
 @pytest.mark.parametrize(
     ("setting", "name"), [("keys_file", "keyring"), ("state_file", "incarnation")]
 )
-def test_a_newer_node_file(setting, name, tmp_path):
+def test_a_newer_node_file_is_refused(setting, name, tmp_path):
     path, data = tmp_path / "file", b"laminar %b 2\n\xff" % name.encode()
     path.touch(0o600)
     path.write_bytes(data)

@@ -153,8 +153,8 @@ async def test_the_etcd_layout_is_continued(tmp_path, unpack):
 async def test_the_config_map_layout_is_continued(tmp_path, unpack):
     objects = json.loads((unpack("config_map", tmp_path) / "objects.json").read_text())
     async with KubernetesServer(tmp_path).running() as server:
-        for whole in objects.values():
-            server._note("ADDED", whole)
+        for resource in objects.values():
+            server._record("ADDED", resource)
         async with Node(programs.config_map_node("new", server.url, tmp_path)) as node:
             await continue_metadata(node, **last(tmp_path))
 

@@ -62,7 +62,7 @@ def test_planted_breaks_in_the_code_are_found(monkeypatch):
         ("metric laminar_members\tstate gone", "changed its labels"),
     ],
 )
-def test_planted_facts_in_the_record_are_missed(line, expected):
+def test_planted_facts_in_the_record_are_reported_as_breaks(line, expected):
     assert surface.breaks([line]) == [line.partition("\t")[0] + " " + expected]
 
 

@@ -1,4 +1,4 @@
-"""Azure's storage, as its own emulator has it."""
+"""Azure Blob Storage, emulated by Azurite."""
 
 import shutil
 import subprocess
@@ -17,7 +17,7 @@ missing = pytest.mark.skipif(
     reason="NOT TESTED AGAINST Azure: no `azurite-blob` on the path (npm install -g azurite)",
 )
 
-# Everybody's: https://learn.microsoft.com/azure/storage/common/storage-use-azurite
+# Public: https://learn.microsoft.com/azure/storage/common/storage-use-azurite
 ACCOUNT = "devstoreaccount1"
 KEY = "Eby8vdM02xNOcqFlqUwJPLlmEtlCDXJ1OUzFT50uSRZ6IFsuFq2UVErCz4I6tq/K1SZFPTOtr/KBHBeksoGMGw=="
 

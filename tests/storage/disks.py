@@ -1,8 +1,8 @@
-"""What tests do to disks."""
+"""Disk faults for tests."""
 
 
 def crash(disk, rng):
-    """Kill the process, or take the power from the machine."""
+    """Kill the process, or cut the machine's power."""
     disk.crash_in = None
     if rng.random() < 0.5:
         disk.lose_power()

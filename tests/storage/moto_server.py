@@ -1,4 +1,4 @@
-"""S3 by moto, with requests that go wrong."""
+"""S3 emulated by moto, with fault injection."""
 
 import re
 import threading
@@ -22,7 +22,7 @@ NO_UPLOAD = "404 Not Found", b"<Error><Code>NoSuchUpload</Code></Error>"
 class MotoServer:
     """A service with the bucket ``lake``, as a context manager that serves it.
 
-    See :meth:`refuse` for the other kind.
+    See :meth:`refuse` for failing requests.
     """
 
     def __init__(self):
@@ -57,12 +57,12 @@ class MotoServer:
         self._server.shutdown()
         self._server.server_close()
 
-    def refuse(self, times, pattern, answer=SLOW_DOWN):
+    def refuse(self, times, pattern, response=SLOW_DOWN):
         """Refuse the next ``times`` requests whose method and address match ``pattern``."""
-        self.refusals, self._pattern, self._refusal = times, pattern, answer
+        self.refusals, self._pattern, self._refusal = times, pattern, response
 
     def hold(self, pattern):
-        """Answer the first request that matches after :meth:`release`; it sets ``held``."""
+        """Hold the first matching request until :meth:`release`; its arrival sets ``held``."""
         self._held_pattern, self.held, self.release_held = pattern, Event(), Event()
 
     def release(self):
@@ -115,13 +115,13 @@ class MotoServer:
 
     def objects(self, prefix=""):
         """Names of objects, as every reader sees them."""
-        answer = self.client.list_objects_v2(Bucket="lake", Prefix=prefix)
-        return [entry["Key"].removeprefix(prefix) for entry in answer.get("Contents", ())]
+        response = self.client.list_objects_v2(Bucket="lake", Prefix=prefix)
+        return [entry["Key"].removeprefix(prefix) for entry in response.get("Contents", ())]
 
     def uploads(self, prefix):
         """Names of unfinished uploads."""
-        answer = self.client.list_multipart_uploads(Bucket="lake", Prefix=prefix)
-        return sorted(entry["Key"] for entry in answer.get("Uploads", ()))
+        response = self.client.list_multipart_uploads(Bucket="lake", Prefix=prefix)
+        return sorted(entry["Key"] for entry in response.get("Uploads", ()))
 
     def environment(self, monkeypatch):
         """Have this process, and those it starts, find the service."""

@@ -1,4 +1,4 @@
-"""A small S3 server: as much of it as a store needs, and requests that go wrong."""
+"""A minimal S3 server for the object store, with fault injection."""
 
 import re
 import socket
@@ -16,17 +16,17 @@ _ENTRY = (
 class S3Server(ThreadingHTTPServer):
     """One bucket, as a context manager that serves it.
 
-    ``troubles`` are what happens to the next objects that are put: ``throttled``, ``conflict``, or
-    ``unanswered``, which is done, but the connection closes without an answer. ``resets`` says
-    for the next requests of any kind whether the connection is reset ``before`` or ``after`` the
-    request is applied, or not at all (None).
+    ``faults`` apply to the next PUT requests: ``throttled``, ``conflict``, or ``unanswered``, which
+    stores the object and closes the connection without a response. ``resets`` gives for the next
+    requests of any kind whether the connection is reset ``before`` or ``after`` the request is
+    applied, or not at all (None).
     """
 
     def __init__(self):
         super().__init__(("127.0.0.1", 0), _Handler)
         self.url = f"http://127.0.0.1:{self.server_port}"
         self.objects = {}
-        self.troubles = []
+        self.faults = []
         self.resets = []
         self.lock = threading.Lock()
 
@@ -66,18 +66,18 @@ class _Handler(BaseHTTPRequestHandler):
         server = self.server
         content = self.rfile.read(int(self.headers["Content-Length"]))
         with server.lock:
-            trouble = server.troubles.pop(0) if server.troubles else None
-            if trouble == "throttled":
-                return self.answer(503)
-            if trouble == "conflict":
-                return self.answer(409)
+            fault = server.faults.pop(0) if server.faults else None
+            if fault == "throttled":
+                return self.respond(503)
+            if fault == "conflict":
+                return self.respond(409)
             if self.headers["If-None-Match"] == "*" and self.name in server.objects:
-                return self.answer(412)
+                return self.respond(412)
             server.objects[self.name] = content
-        if trouble == "unanswered":
+        if fault == "unanswered":
             self.close_connection = True
             return None
-        return self.answer(200)
+        return self.respond(200)
 
     def do_GET(self):
         url = urlsplit(self.path)
@@ -85,27 +85,27 @@ class _Handler(BaseHTTPRequestHandler):
             prefix = parse_qs(url.query).get("prefix", [""])[0]
             found = {n: c for n, c in self.server.objects.items() if n.startswith(prefix)}
             entries = "".join(_ENTRY.format(name, len(content)) for name, content in found.items())
-            return self.answer(200, f"<ListBucketResult>{entries}</ListBucketResult>".encode())
+            return self.respond(200, f"<ListBucketResult>{entries}</ListBucketResult>".encode())
         content = self.server.objects.get(self.name)
         if content is None:
-            return self.answer(404)
+            return self.respond(404)
         if "Range" not in self.headers:
-            return self.answer(200, content)
+            return self.respond(200, content)
         first, last = self.headers["Range"].removeprefix("bytes=").split("-")
         part = content[int(first) : int(last or len(content)) + 1]
         stop = int(first) + len(part)
-        return self.answer(206, part, f"bytes {first}-{stop - 1}/{len(content)}")
+        return self.respond(206, part, f"bytes {first}-{stop - 1}/{len(content)}")
 
     def do_POST(self):
         """Objects are deleted several at a time."""
-        asked = self.rfile.read(int(self.headers["Content-Length"])).decode()
+        body = self.rfile.read(int(self.headers["Content-Length"])).decode()
         deleted = ""
-        for name in re.findall("<Key>(.*?)</Key>", asked):
+        for name in re.findall("<Key>(.*?)</Key>", body):
             self.server.objects.pop(name, None)
             deleted += f"<Deleted><Key>{name}</Key></Deleted>"
-        self.answer(200, f"<DeleteResult>{deleted}</DeleteResult>".encode())
+        self.respond(200, f"<DeleteResult>{deleted}</DeleteResult>".encode())
 
-    def answer(self, status, content=b"", content_range=None):
+    def respond(self, status, content=b"", content_range=None):
         if self.reset == "after":
             self.reset_connection()
             return
@@ -119,4 +119,4 @@ class _Handler(BaseHTTPRequestHandler):
         self.wfile.write(content)
 
     def log_message(self, *arguments):
-        """Say nothing."""
+        """Disable request logging."""

@@ -1,4 +1,4 @@
-"""What a setting for a store may be."""
+"""The values that ``open_store`` accepts."""
 
 import sys
 
@@ -9,24 +9,24 @@ from laminar.storage.local.folder_store import FolderStore
 from laminar.storage.opening import open_store
 
 
-def test_a_path_is_a_folder(tmp_path):
+def test_a_path_opens_a_folder_store(tmp_path):
     open_store(tmp_path).create("a", b"x")
     open_store(f"{tmp_path}/").create("b", b"x")
     assert open_store(tmp_path).names() == ["a", "b"]
 
 
-def test_a_store_is_itself(tmp_path):
+def test_a_store_is_returned_unchanged(tmp_path):
     store = FolderStore(tmp_path)
     assert open_store(store) is store
 
 
-def test_a_bucket_takes_a_package(monkeypatch):
+def test_a_bucket_requires_obstore(monkeypatch):
     monkeypatch.setitem(sys.modules, "obstore", None)
     with pytest.raises(ConfigError, match=r"s3://bucket requires obstore.*laminar-fabric\[objects"):
         open_store("s3://bucket")
 
 
-def test_an_unknown_kind_is_refused():
+def test_an_unknown_scheme_is_refused():
     pytest.importorskip("obstore")
     with pytest.raises(ConfigError, match="ftp://host is not a valid store"):
         open_store("ftp://host")

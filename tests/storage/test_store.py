@@ -7,7 +7,7 @@ from laminar.errors import CorruptObjectError
 from laminar.storage.store import checksum, verify
 
 
-def test_the_checksum_is_the_known_one_however_the_data_is_cut():
+def test_the_checksum_is_crc32_however_the_data_is_split():
     assert checksum(b"123456789") == 0xCBF43926
     assert checksum([b"1234", pa.py_buffer(b""), memoryview(b"56789")]) == 0xCBF43926
 

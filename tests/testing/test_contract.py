@@ -1,4 +1,4 @@
-"""A broken promise is told with its name."""
+"""A contract violation is reported with the name of its check."""
 
 from contextlib import asynccontextmanager
 
@@ -17,7 +17,7 @@ async def subject(log):
 
 
 @limited
-async def test_a_promise_that_holds_is_checked_once_on_something_fresh():
+async def test_a_passing_check_runs_once_on_a_fresh_subject():
     log = []
 
     async def holds(made):
@@ -28,16 +28,16 @@ async def test_a_promise_that_holds_is_checked_once_on_something_fresh():
 
 
 @limited
-async def test_what_does_not_come_in_time_is_a_broken_promise():
-    async def never_comes(made):
+async def test_a_check_that_times_out_fails():
+    async def never_returns(made):
         await anyio.sleep_forever()
 
-    with pytest.raises(AssertionError, match=r"never_comes: timed out after 0.01 s"):
-        await hold_to(never_comes, subject([]), 0.01)
+    with pytest.raises(AssertionError, match=r"never_returns: timed out after 0.01 s"):
+        await hold_to(never_returns, subject([]), 0.01)
 
 
 @limited
-async def test_a_broken_promise_names_its_check():
+async def test_a_failure_names_its_check():
     async def is_eight(made):
         expect(made, 8)
 

@@ -15,12 +15,12 @@ from laminar.testing.simulation import simulate
 A, B = "10.0.0.1:1", "10.0.0.2:1"
 
 
-def weather(**faults):
+def fault_model(**faults):
     return DatagramWeather(random.Random(1), DatagramFaults(**faults))
 
 
 @pytest.mark.parametrize(
-    ("faults", "struck"),
+    ("faults", "fault"),
     [
         ({"loss": 1.0}, "loss"),
         ({"duplication": 1.0}, "duplication"),
@@ -30,37 +30,37 @@ def weather(**faults):
         ({"corruption": 1.0}, "corruption"),
     ],
 )
-def test_faults_strike_and_are_counted(faults, struck):
-    sky = weather(**faults)
-    arrived = [sky.carry(A, B, b"hello", float(number)) for number in range(20)]
-    assert sky.struck[struck] > 0
-    if struck in ("loss", "mtu"):
+def test_faults_are_injected_and_counted(faults, fault):
+    model = fault_model(**faults)
+    arrived = [model.carry(A, B, b"hello", float(number)) for number in range(20)]
+    assert model.struck[fault] > 0
+    if fault in ("loss", "mtu"):
         assert arrived == [[]] * 20
-    if struck == "duplication":
+    if fault == "duplication":
         assert {len(copies) for copies in arrived} == {2}
-    if struck == "corruption":
+    if fault == "corruption":
         assert all(datagram != b"hello" for ((_, datagram),) in arrived)
-    if struck == "reordering":
+    if fault == "reordering":
         times = [when for ((when, _),) in arrived]
         assert times != sorted(times)
 
 
-def test_ways_are_cut_and_healed():
-    sky = weather(delay_s=(0.001, 0.001))
-    sky.cut([A], [B])
-    assert sky.carry(A, B, b"x", 0.0) == []
-    assert len(sky.carry(B, A, b"x", 0.0)) == 1
-    sky.cut([B], [A])
-    assert sky.carry(B, A, b"x", 0.0) == []
-    assert sky.struck == {"one_way_partition": 1, "partition": 1}
-    sky.heal()
-    assert len(sky.carry(A, B, b"x", 0.0)) == 1
-    assert set(sky.struck) <= set(FAULTS)
+def test_links_are_cut_and_healed():
+    model = fault_model(delay_s=(0.001, 0.001))
+    model.cut([A], [B])
+    assert model.carry(A, B, b"x", 0.0) == []
+    assert len(model.carry(B, A, b"x", 0.0)) == 1
+    model.cut([B], [A])
+    assert model.carry(B, A, b"x", 0.0) == []
+    assert model.struck == {"one_way_partition": 1, "partition": 1}
+    model.heal()
+    assert len(model.carry(A, B, b"x", 0.0)) == 1
+    assert set(model.struck) <= set(FAULTS)
 
 
 def test_datagrams_take_virtual_time():
     async def scenario(simulation):
-        network = SimulatedDatagrams(weather(delay_s=(60.0, 60.0)))
+        network = SimulatedDatagrams(fault_model(delay_s=(60.0, 60.0)))
         a, b = await network.bind("10.0.0.1:0"), await network.bind(B)
         with pytest.raises(StreamBrokenError, match="cannot bind"):
             await network.bind(B)
@@ -82,9 +82,9 @@ def test_datagrams_take_virtual_time():
     simulate(1, scenario)
 
 
-def test_agents_find_one_another_through_bad_weather():
+def test_agents_find_each_other_despite_datagram_faults():
     async def scenario(simulation):
-        network = SimulatedDatagrams(weather(loss=0.2, duplication=0.2, corruption=0.1))
+        network = SimulatedDatagrams(fault_model(loss=0.2, duplication=0.2, corruption=0.1))
         network.names["seed:7946"] = ["10.0.0.1:7946"]
         first = GossipAgent("n1", "10.0.0.1:7946", network=network)
         second = GossipAgent("n2", "10.0.0.2:7946", seeds=["seed:7946"], network=network)

@@ -1,4 +1,4 @@
-"""A store that fails on purpose: what its callers may rely on all the same."""
+"""The fault-injecting store, and the guarantees that it keeps."""
 
 from collections import Counter
 from random import Random
@@ -16,7 +16,7 @@ def test_without_faults_it_keeps_the_contract(check):
 
 
 def outcome(fault):
-    """What creating an object says, and how often it is there then, and later."""
+    """Count the errors of creating objects with ``fault``, and the resulting contents."""
     store = FaultyStore(Random(1), StoreFaults(**{fault: 1.0}))
     seen = Counter()
     for number in range(100):
@@ -28,7 +28,7 @@ def outcome(fault):
     return seen, store
 
 
-def test_each_fault_is_what_it_says():
+def test_each_fault_has_its_documented_effect():
     assert outcome("refused")[0] == {StoreError: 100, None: 100}
     assert outcome("answer_lost")[0] == {StoreError: 100, b"content": 100}
     seen, _ = outcome("sync_failed")
@@ -38,7 +38,7 @@ def test_each_fault_is_what_it_says():
     assert seen[b"cont"] > 0 == seen[b"content"]
 
 
-def test_a_late_object_comes_unless_the_name_is_taken():
+def test_a_late_object_appears_unless_the_name_is_taken():
     seen, store = outcome("late")
     assert seen[None] > 20
     store.faults = StoreFaults()
@@ -56,7 +56,7 @@ def test_a_late_object_comes_unless_the_name_is_taken():
     assert {bytes(store.read("log/1")) for _ in range(50)} == {winner}
 
 
-def test_repeating_a_create_ends_well():
+def test_a_retried_create_succeeds():
     store = FaultyStore(Random(2), StoreFaults(refused=0.2, answer_lost=0.2, late=0.2))
     for number in range(100):
         while True:
@@ -71,7 +71,7 @@ def test_repeating_a_create_ends_well():
     assert set(store.happened) == {"refused", "answer_lost", "late"}
 
 
-def test_chances_are_chances():
+def test_invalid_probabilities_are_refused():
     with pytest.raises(ConfigError, match="sum to at most 1"):
         StoreFaults(refused=0.6, torn=0.6)
     with pytest.raises(ConfigError, match="sum to at most 1"):

@@ -1,4 +1,4 @@
-"""Each fault does what it says, and is counted when it bites and only then."""
+"""Each network fault has its documented effect, and is counted only when it takes effect."""
 
 import random
 from contextlib import asynccontextmanager, closing
@@ -41,14 +41,14 @@ async def connected(network):
         yield near, far
 
 
-async def nothing_comes(stream, seconds):
+async def receive_times_out(stream, seconds):
     with anyio.move_on_after(seconds) as scope:
         await stream.receive_into(memoryview(bytearray(1)))
     return scope.cancelled_caught
 
 
 @simulated(delay_s=2.0)
-async def test_bytes_take_their_time(network, near, far):
+async def test_bytes_arrive_after_the_delay(network, near, far):
     started = anyio.current_time()
     assert started == 4.0  # there and back, to connect
     await near.send_vectored([b"x"])
@@ -66,7 +66,7 @@ async def test_jitter_does_not_change_the_order(network, near, far):
 
 
 @simulated(delay_s=0.0, buffer_bytes=10)
-async def test_a_connection_holds_so_much_and_no_more(network, near, far):
+async def test_a_full_buffer_blocks_the_sender(network, near, far):
     await near.send_vectored([bytes(10)])
     assert not network.fired
     with anyio.move_on_after(100) as scope:
@@ -96,7 +96,7 @@ async def test_a_slow_reader(network, near, far):
 
 
 @simulated(reset=1.0, reset_bytes_max=1, delay_s=1.0)
-async def test_a_reset_breaks_both_ends_and_loses_what_is_under_way(network, near, far):
+async def test_a_reset_breaks_both_ends_and_loses_bytes_in_flight(network, near, far):
     assert not network.fired
     await near.send_vectored([b"x"])
     assert network.fired == {"reset": 1}
@@ -108,7 +108,7 @@ async def test_a_reset_breaks_both_ends_and_loses_what_is_under_way(network, nea
 
 
 @simulated(reset=1.0, one_sided=1.0, reset_bytes_max=1, delay_s=1.0)
-async def test_a_reset_that_one_end_hears_of(network, near, far):
+async def test_a_one_sided_reset_breaks_only_one_end(network, near, far):
     await near.send_vectored([b"x"])
     assert network.fired == {"one_sided_reset": 1}
     with pytest.raises(StreamBrokenError):
@@ -119,16 +119,16 @@ async def test_a_reset_that_one_end_hears_of(network, near, far):
 
 
 @simulated(half_open=1.0, half_open_bytes_max=1)
-async def test_a_half_open_connection_swallows_one_direction_without_a_word(network, near, far):
+async def test_a_half_open_connection_silently_drops_one_direction(network, near, far):
     dead, live = (near, far) if near.outgoing.dead_after == 1 else (far, near)
     await dead.send_vectored([b"xyz"])
     await live.send_vectored([b"abc"])
     assert await receive_exactly(dead, 3) == b"abc"
     assert await receive_exactly(live, 1) == b"x"
-    assert await nothing_comes(live, 1000)
+    assert await receive_times_out(live, 1000)
     assert network.fired["half_open"] == 1
-    dead.close()  # and nobody hears of it
-    assert await nothing_comes(live, 1000)
+    dead.close()  # the other end is not notified
+    assert await receive_times_out(live, 1000)
 
 
 @pytest.mark.parametrize("one_way", [False, True])
@@ -139,11 +139,11 @@ def test_a_partition_delays_and_loses_nothing(one_way):
     async def run(network, near, far):
         network.cut("a", "b", one_way=one_way)
         await anyio.sleep(1)
-        assert not network.fired  # nothing was under way
+        assert not network.fired  # nothing was in flight
         await near.send_vectored([b"there"])
         await far.send_vectored([b"back"])
-        assert await nothing_comes(far, 1000)
-        assert await nothing_comes(near, 1000) is not one_way
+        assert await receive_times_out(far, 1000)
+        assert await receive_times_out(near, 1000) is not one_way
         assert network.fired[name] == (1 if one_way else 2)
         network.heal("a", "b")
         assert await receive_exactly(far, 5) == b"there"
@@ -169,7 +169,7 @@ async def test_a_dial_waits_for_the_partition_to_end(network, near, far):
 async def test_a_paused_host_does_nothing(network, near, far):
     network.host("b").pause()
     await near.send_vectored([b"x"])
-    assert await nothing_comes(far, 1000)
+    assert await receive_times_out(far, 1000)
     assert network.fired["pause"] == 1
     with anyio.move_on_after(1000) as scope:
         await far.send_vectored([b"y"])
@@ -200,7 +200,7 @@ async def test_refused_and_unanswered_dials(network, near, far):
     network.fired.clear()
     with pytest.raises(StreamBrokenError, match="refused"):
         await a.connect(addr)
-    assert not network.fired  # nobody listens there: that is no fault of the network
+    assert not network.fired  # a closed port is not a network fault
 
 
 @simulated()
@@ -217,7 +217,7 @@ async def test_a_crash_closes_everything_of_a_host(network, near, far):
 
 
 @simulated()
-async def test_connections_can_be_broken_by_hand(network, near, far):
+async def test_connections_can_be_reset_explicitly(network, near, far):
     network.reset_connections("b", "a")
     with pytest.raises(StreamBrokenError):
         await receive_exactly(far, 1)
@@ -238,7 +238,7 @@ def test_every_fault_is_explained():
 
 
 @pytest.mark.parametrize("name", CHANCES)
-def test_a_chance_is_from_0_to_1(name):
+def test_a_probability_is_from_0_to_1(name):
     Faults(**{name: 1.0})
     with pytest.raises(ConfigError, match=name):
         Faults(**{name: 1.1})
@@ -247,11 +247,11 @@ def test_a_chance_is_from_0_to_1(name):
 @pytest.mark.parametrize(
     ("name", "value"), [("delay_s", -1.0), ("buffer_bytes", 0), ("slow_bytes_per_s", 0.0)]
 )
-def test_what_cannot_be_is_refused(name, value):
+def test_invalid_fault_settings_are_refused(name, value):
     with pytest.raises(ConfigError, match=name):
         Faults(**{name: value})
 
 
-def test_a_host_has_a_name_that_fits_an_address():
+def test_a_host_name_with_a_colon_is_refused():
     with pytest.raises(ConfigError):
         SimulatedNetwork(random.Random(1)).host("a:b")

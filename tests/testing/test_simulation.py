@@ -1,4 +1,4 @@
-"""The runner: the same seed is the same run, time is free, and nothing hangs unseen."""
+"""The simulation runner: determinism, virtual time and hang detection."""
 
 import subprocess
 import sys
@@ -11,7 +11,7 @@ from laminar.testing.simulation import SimulationHungError, simulate
 
 
 async def race(simulation):
-    """Tasks whose order is nobody's but the scheduler's."""
+    """Tasks whose order only the scheduler determines."""
     order = []
 
     async def runner(number):
@@ -28,14 +28,14 @@ async def race(simulation):
     return order
 
 
-def test_equal_seeds_are_equal_runs_and_others_are_not():
+def test_a_run_is_determined_by_its_seed():
     first, second, other = simulate(7, race), simulate(7, race), simulate(8, race)
     assert first == second
     assert first.result != other.result
     assert first.digest != other.digest
 
 
-def test_time_costs_nothing():
+def test_sleep_advances_virtual_time():
     async def scenario(simulation):
         await anyio.sleep(80_000)
         return anyio.current_time()
@@ -51,9 +51,9 @@ def test_time_costs_nothing():
         lambda simulation: anyio.Event().wait(),
         lambda simulation: _spin(),
     ],
-    ids=["sleeps", "waits", "turns in circles"],
+    ids=["sleeps", "waits", "spins"],
 )
-def test_a_hang_is_told_with_its_seed(scenario):
+def test_a_hang_is_reported_with_its_seed(scenario):
     with pytest.raises(SimulationHungError) as caught:
         simulate(42, scenario, turns_max=1000)
     assert "seed 42" in caught.value.__notes__[0]
@@ -64,7 +64,7 @@ async def _spin():
         await checkpoint()
 
 
-def test_an_error_tells_the_seed_and_what_came_before():
+def test_an_error_has_the_seed_and_the_trace_as_notes():
     async def scenario(simulation):
         simulation.trace.record("the", "last", "words")
         raise ValueError("broken")
@@ -75,7 +75,7 @@ def test_an_error_tells_the_seed_and_what_came_before():
     assert "the last words" in caught.value.__notes__[1]
 
 
-def test_the_scheduler_is_left_as_it_was():
+def test_the_trio_scheduler_is_restored():
     from trio._core import _run
 
     before = (_run._ALLOW_DETERMINISTIC_SCHEDULING, _run._r.getstate())
@@ -95,7 +95,7 @@ except ConfigError as error:
 """
 
 
-def test_without_trio_it_says_what_to_install():
+def test_without_trio_the_error_names_the_extra():
     done = subprocess.run(
         [sys.executable, "-c", WITHOUT_TRIO], capture_output=True, text=True, check=True
     )

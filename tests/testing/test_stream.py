@@ -1,4 +1,4 @@
-"""The contract of streams, put to every network there is."""
+"""The stream contract, checked on every network implementation."""
 
 import random
 import types
@@ -25,8 +25,8 @@ async def simulated():
 
 
 @asynccontextmanager
-async def simulated_badly():
-    """Everything that a stream must bear without showing it."""
+async def simulated_with_faults():
+    """All faults that a stream must hide from its user."""
     faults = Faults(
         delay_s=0.0001,
         jitter_s=0.0002,
@@ -40,12 +40,12 @@ async def simulated_badly():
 
 
 @pytest.mark.parametrize("check", STREAM_CHECKS, ids=lambda check: check.__name__)
-@pytest.mark.parametrize("network", [tcp, simulated, simulated_badly])
+@pytest.mark.parametrize("network", [tcp, simulated, simulated_with_faults])
 async def test_the_contract(network, check):
     await run_check(check, network)
 
 
-def spoiled(method, replacement):
+def with_planted_bug(method, replacement):
     """A network whose dialled and accepted streams have ``method`` replaced."""
 
     @asynccontextmanager
@@ -53,20 +53,20 @@ def spoiled(method, replacement):
         host = SimulatedNetwork(random.Random(1), Faults(delay_s=0)).host("a")
         join = host.network._join
 
-        def spoil(*ends):
+        def join_with_bug(*ends):
             near = join(*ends)
             for stream in (near, near.peer):
-                healthy = getattr(stream, method)
-                setattr(stream, method, types.MethodType(replacement(healthy), stream))
+                original = getattr(stream, method)
+                setattr(stream, method, types.MethodType(replacement(original), stream))
             return near
 
-        host.network._join = spoil
+        host.network._join = join_with_bug
         yield host
 
     return network
 
 
-def takes_before_it_can_be_cancelled(receive_into):
+def loses_data_on_cancellation(receive_into):
     async def receive(self, buffer):
         count = await receive_into(buffer)
         await checkpoint()
@@ -75,14 +75,14 @@ def takes_before_it_can_be_cancelled(receive_into):
     return receive
 
 
-def forgets_short_buffers(send_vectored):
+def drops_short_buffers(send_vectored):
     async def send(self, buffers):
         await send_vectored([buffer for buffer in buffers if len(buffer) != 3])
 
     return send
 
 
-def leaves_who_waits(close):
+def does_not_wake_waiters(close):
     def close_without_waking(self):
         self.wake = lambda: None
         close()
@@ -94,14 +94,14 @@ def leaves_who_waits(close):
     ("network", "check"),
     [
         (
-            spoiled("receive_into", takes_before_it_can_be_cancelled),
+            with_planted_bug("receive_into", loses_data_on_cancellation),
             "a_cancelled_receive_loses_nothing",
         ),
-        (spoiled("send_vectored", forgets_short_buffers), "all_bytes_arrive_in_order"),
-        (spoiled("close", leaves_who_waits), "closing_wakes_who_waits"),
+        (with_planted_bug("send_vectored", drops_short_buffers), "all_bytes_arrive_in_order"),
+        (with_planted_bug("close", does_not_wake_waiters), "closing_wakes_who_waits"),
     ],
 )
-async def test_a_broken_promise_is_named(network, check):
+async def test_a_contract_violation_names_its_check(network, check):
     with pytest.raises(AssertionError) as caught:
         await check_stream(network, timeout_seconds=2.0)
     assert check in str(caught.value) + "".join(getattr(caught.value, "__notes__", []))

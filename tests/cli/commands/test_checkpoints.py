@@ -1,4 +1,4 @@
-"""Checkpoints by the command."""
+"""``laminar checkpoints``."""
 
 import json
 
@@ -40,7 +40,7 @@ def test_checkpoints_are_listed_and_shown(tmp_path, store, capsys):
     assert [each["id"] for each in json.loads(capsys.readouterr().out)] == [1]
 
 
-def test_damage_is_named(tmp_path, store, capsys):
+def test_verify_names_damaged_objects(tmp_path, store, capsys):
     assert main(["checkpoints", "verify", str(tmp_path)]) == 0
     assert "all checkpoints are intact" in capsys.readouterr().out
     store.delete("sums/state/2/a/totals")
@@ -53,29 +53,33 @@ def test_damage_is_named(tmp_path, store, capsys):
 
 
 @pytest.mark.parametrize(
-    ("arguments", "complaint"),
+    ("arguments", "message"),
     [
         (["list", "{}/nowhere"], "is not a folder"),
         (["list", "{}", "--job", "other"], "has no job other; available jobs: sums"),
         (["show", "{}", "99"], "no such checkpoint"),
     ],
 )
-def test_what_is_not_there_is_said(tmp_path, store, capsys, arguments, complaint):
+def test_a_missing_store_job_or_checkpoint_is_a_usage_error(
+    tmp_path, store, capsys, arguments, message
+):
     arguments = [each.format(tmp_path) for each in arguments]
     assert main(["checkpoints", *arguments]) == 2
-    assert complaint in capsys.readouterr().err
+    assert message in capsys.readouterr().err
 
 
 @pytest.mark.parametrize("moment", ["log/000000000002", "state/1/a/totals"])
-def test_what_a_running_job_deletes_meanwhile_is_no_damage(tmp_path, store, monkeypatch, moment):
+def test_verify_ignores_objects_that_retention_deletes_concurrently(
+    tmp_path, store, monkeypatch, moment
+):
     log, read = StoreLog(store, "sums"), FolderStore.read
     log.append(4, checkpoint(3))
 
-    def read_behind_retention(self, name, *span):
+    def read_after_retention(self, name, *span):
         if name.endswith(moment):
             log.trim(4)
             store.delete("sums/state/1/a/totals")
         return read(self, name, *span)
 
-    monkeypatch.setattr(FolderStore, "read", read_behind_retention)
+    monkeypatch.setattr(FolderStore, "read", read_after_retention)
     assert main(["checkpoints", "verify", str(tmp_path)]) == 0

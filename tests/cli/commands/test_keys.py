@@ -1,4 +1,4 @@
-"""Keyring files by the command."""
+"""``laminar keys``."""
 
 import json
 import os
@@ -11,7 +11,7 @@ from laminar.security import keyring_file
 from laminar.security.keyring import Keyring
 
 
-def test_a_new_file_is_the_owners_only_and_never_overwrites(tmp_path, capsys):
+def test_a_new_file_is_private_and_never_overwrites(tmp_path, capsys):
     path = tmp_path / "laminar.keys"
     assert main(["keys", "new", str(path)]) == 0
     identity = keyring_file.load(path).ids[0].hex()
@@ -34,7 +34,7 @@ def test_ids_are_shown_and_never_keys(tmp_path, capsys):
 
 
 @pytest.mark.parametrize(
-    ("text", "mode", "said"),
+    ("text", "mode", "message"),
     [
         ("nonsense!", 0o600, "line 1"),
         ("", 0o600, "not a keyring: it contains no key; create one with `laminar keys new"),
@@ -42,21 +42,21 @@ def test_ids_are_shown_and_never_keys(tmp_path, capsys):
         ("", 0o644, "chmod 600"),
     ],
 )
-def test_no_keyring_is_bad_usage(text, mode, said, tmp_path, capsys):
+def test_an_invalid_keyring_is_a_usage_error(text, mode, message, tmp_path, capsys):
     path = tmp_path / "laminar.keys"
     path.write_text(text)
     path.chmod(mode)
     assert main(["keys", "show", str(path)]) == 2
-    assert said in capsys.readouterr().err
+    assert message in capsys.readouterr().err
 
 
-def test_a_folder_is_no_keyring(tmp_path, capsys):
+def test_a_folder_is_refused_as_a_keyring(tmp_path, capsys):
     assert main(["keys", "show", str(tmp_path)]) == 2
-    told = capsys.readouterr().err
-    assert told == f"laminar: {tmp_path} is not a keyring: it is a folder; name a file in it\n"
+    stderr = capsys.readouterr().err
+    assert stderr == f"laminar: {tmp_path} is not a keyring: it is a folder; name a file in it\n"
 
 
-def test_a_key_is_replaced_step_by_step(tmp_path, capsys):
+def test_a_key_is_rotated_step_by_step(tmp_path, capsys):
     """No step can be taken in a way that leaves two nodes without a common key."""
     path = tmp_path / "laminar.keys"
 
@@ -68,7 +68,7 @@ def test_a_key_is_replaced_step_by_step(tmp_path, capsys):
     _, new = ids("add")
     assert ids("remove", old, code=2) == [old, new]
     assert f"key {old} is the primary key" in capsys.readouterr().err
-    for _ in range(2):  # a step that is repeated does nothing
+    for _ in range(2):  # each step is idempotent
         assert ids("use", new) == [new, old]
     assert "laminar kv scan node:keys" in capsys.readouterr().out
     assert ids("remove", old) == [new]

@@ -1,4 +1,4 @@
-"""How ``laminar node`` is set up, and how it prints what is logged."""
+"""The configuration and log output of ``laminar node``."""
 
 import json
 import logging
@@ -21,7 +21,7 @@ from laminar.node.events import Event
         ([], {"LAMINAR_ADMIN_SERVER_ALLOW_REMOTE": "true"}, ADMIN_ADDR, True),
     ],
 )
-def test_who_may_ask_the_admin_server(flags, environ, admin, remote):
+def test_flags_and_environment_configure_the_admin_server(flags, environ, admin, remote):
     arguments = build_parser().parse_args(["node", "--id", "a", *flags])
     config = read_node_config(arguments, environ)
     assert (config.admin, config.admin_server.allow_remote) == (admin, remote)

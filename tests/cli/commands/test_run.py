@@ -17,12 +17,12 @@ SINK = "from laminar import flow\nSINK = flow.parquet({!r})\n"
 
 
 @pytest.fixture(autouse=True)
-def _as_before(monkeypatch):
+def _restore_imports(monkeypatch):
     monkeypatch.setattr(sys, "path", [*sys.path])
     monkeypatch.delitem(sys.modules, "helper", raising=False)
 
 
-def test_a_file_defines_a_job_and_may_import_what_is_beside_it(tmp_path):
+def test_a_job_file_can_import_sibling_modules(tmp_path):
     (tmp_path / "helper.py").write_text(SINK.format(str(tmp_path / "out")))
     (tmp_path / "job.py").write_text(JOB)
     assert load(tmp_path / "job.py").last.operation.sink.path == str(tmp_path / "out")
@@ -34,16 +34,16 @@ def test_a_file_without_a_job_is_refused(tmp_path):
         load(tmp_path / "job.py")
 
 
-def test_without_a_checkpoint_there_is_nothing_to_go_on_with(tmp_path, capsys):
+def test_a_non_empty_output_is_refused_without_a_checkpoint(tmp_path, capsys):
     (tmp_path / "out").mkdir()
     (tmp_path / "out" / "precious").touch()
     (tmp_path / "helper.py").write_text(SINK.format(str(tmp_path / "out")))
     (tmp_path / "job.py").write_text(JOB)
     assert main(["run", str(tmp_path / "job.py"), "--store", str(tmp_path / "state")]) == 1
-    (told,) = capsys.readouterr().err.splitlines()
-    assert "is not empty" in told
+    (error,) = capsys.readouterr().err.splitlines()
+    assert "is not empty" in error
 
 
-def test_a_file_that_is_not_there_is_named(capsys):
+def test_a_missing_job_file_is_named(capsys):
     assert main(["run", "nowhere.py"]) == 2
     assert "nowhere.py: No such file" in capsys.readouterr().err

@@ -1,4 +1,4 @@
-"""The command as its users meet it: a process, its exit code, and what it says where."""
+"""``laminar shuffle`` as a process: its exit code, stdout and stderr."""
 
 import json
 import os
@@ -69,8 +69,8 @@ def test_json_and_quiet(source, tmp_path):
     out = tmp_path / "out"
     done = run(source, "--by", "id,text", "--out", out, "--workers", 2, "--json", "--quiet")
     assert (done.returncode, done.stderr) == (0, "")
-    said = json.loads(done.stdout)
-    assert said.keys() == {
+    summary = json.loads(done.stdout)
+    assert summary.keys() == {
         "rows",
         "seconds",
         "rows_per_second",
@@ -83,15 +83,15 @@ def test_json_and_quiet(source, tmp_path):
         "peak_rss_bytes",
         "output",
     }
-    assert (said["rows"], said["workers"], said["partitions"]) == (ROWS, 2, 16)
-    assert said["output"] == str(out)
-    assert said["rows_per_second"] == pytest.approx(ROWS / said["seconds"], rel=0.01)
-    assert said["bytes_shuffled"] > ROWS * 8
-    assert said["peak_rss_bytes"] > 10 << 20
+    assert (summary["rows"], summary["workers"], summary["partitions"]) == (ROWS, 2, 16)
+    assert summary["output"] == str(out)
+    assert summary["rows_per_second"] == pytest.approx(ROWS / summary["seconds"], rel=0.01)
+    assert summary["bytes_shuffled"] > ROWS * 8
+    assert summary["peak_rss_bytes"] > 10 << 20
     assert run(source, "--by", "id", "--out", tmp_path / "2", "--quiet").stdout == ""
 
 
-def test_a_dry_run_shows_what_would_be_done_and_writes_nothing(source, tmp_path):
+def test_a_dry_run_prints_the_plan_and_writes_nothing(source, tmp_path):
     options = ["--partition-by", "text", "--out", tmp_path / "out", "--workers", 2, "--dry-run"]
     done = run(source, *options)
     assert (done.returncode, done.stderr) == (0, "")
@@ -100,15 +100,15 @@ def test_a_dry_run_shows_what_would_be_done_and_writes_nothing(source, tmp_path)
     assert column == "  id  int64"
     assert f"to 16 partitions in {tmp_path}/out/text=…/" in done.stdout
     assert last == "nothing was written"
-    said = json.loads(run(source, *options, "--json").stdout)
-    assert (said["rows"], said["schema"], said["folders"]) == (3_000, {"id": "int64"}, ["text"])
+    plan = json.loads(run(source, *options, "--json").stdout)
+    assert (plan["rows"], plan["schema"], plan["folders"]) == (3_000, {"id": "int64"}, ["text"])
     missing = run(source, "--by", "nope", "--out", tmp_path / "out", "--dry-run")
     assert missing.returncode == 1
     assert "has no column 'nope'" in missing.stderr
     assert list(tmp_path.iterdir()) == []
 
 
-def test_a_bar_on_a_terminal(source, tmp_path):
+def test_a_terminal_shows_a_progress_bar(source, tmp_path):
     ours, theirs = pty.openpty()
     arguments = command(source, "--by", "id", "--out", tmp_path / "out", "--workers", 1)
     with subprocess.Popen(
@@ -118,21 +118,21 @@ def test_a_bar_on_a_terminal(source, tmp_path):
         env={**os.environ, "TERM": "xterm", "COLUMNS": "80"},
     ) as process:
         os.close(theirs)
-        shown = b""
+        output = b""
         while True:
             try:
                 data = os.read(ours, 4096)
-            except OSError:  # the last one at the other end has closed it
+            except OSError:  # all writers have closed the terminal
                 break
             if not data:
                 break
-            shown += data
+            output += data
         out, _ = process.communicate()
     os.close(ours)
     assert process.returncode == 0
-    assert "░".encode() in shown
-    assert b"worker 0" in shown
-    assert shown.endswith(b"\x1b[0J")
+    assert "░".encode() in output
+    assert b"worker 0" in output
+    assert output.endswith(b"\x1b[0J")
     assert out.startswith(b"3,000 rows")
 
 
@@ -151,7 +151,7 @@ def bad_inputs(tmp_path, source):
 
 
 @pytest.mark.parametrize(
-    ("given", "by", "out", "said"),
+    ("given", "by", "out", "message"),
     [
         ("{source}", "nope", "{tmp}/out", "no column 'nope'; it has: id, text"),
         ("{tmp}/missing.parquet", "id", "{tmp}/out", "No such file or directory"),
@@ -166,20 +166,22 @@ def bad_inputs(tmp_path, source):
         ("{tmp}/bad/mixed", "id", "{tmp}/bad/mixed/out", "is inside the input"),
     ],
 )
-def test_bad_input_is_one_line_code_1_and_no_output(source, tmp_path, capfd, given, by, out, said):
+def test_bad_input_is_one_line_code_1_and_no_output(
+    source, tmp_path, capfd, given, by, out, message
+):
     bad_inputs(tmp_path, source)
     before = sorted(map(str, tmp_path.rglob("*")))
     given, out = (text.format(tmp=tmp_path, source=source) for text in (given, out))
     assert main(["shuffle", given, "--by", by, "--out", out, "--quiet", "--workers", "1"]) == 1
-    told = capfd.readouterr()
-    assert told.out == ""
-    assert told.err.startswith("laminar: ")
-    assert told.err.count("\n") == 1
-    assert said in told.err
+    captured = capfd.readouterr()
+    assert captured.out == ""
+    assert captured.err.startswith("laminar: ")
+    assert captured.err.count("\n") == 1
+    assert message in captured.err
     assert sorted(map(str, tmp_path.rglob("*"))) == before
 
 
-def test_a_disk_that_cannot_be_written(large, tmp_path):
+def test_a_write_error_fails_the_run_and_leaves_no_output(large, tmp_path):
     def small_files_only():
         resource.setrlimit(resource.RLIMIT_FSIZE, (100_000, 100_000))
 
@@ -199,17 +201,17 @@ def test_a_disk_that_cannot_be_written(large, tmp_path):
         pytest.param(signal.SIGTERM, marks=pytest.mark.nightly),
     ],
 )
-def test_an_interruption_ends_it_and_cleans_up(large, tmp_path, number):
+def test_a_signal_stops_the_run_and_cleans_up(large, tmp_path, number):
     arguments = command(large, "--by", "a", "--out", tmp_path / "out", "--workers", 2)
 
-    def heed():  # also where the tests themselves run under nohup
+    def restore_default_handler():  # also where the tests themselves run under nohup
         signal.signal(number, signal.SIG_DFL)
 
     with subprocess.Popen(
         arguments,
         stderr=subprocess.PIPE,
         text=True,
-        preexec_fn=heed,  # noqa: PLW1509
+        preexec_fn=restore_default_handler,  # noqa: PLW1509
     ) as process:
         for line in process.stderr:
             if line.startswith("shuffling"):
@@ -253,7 +255,7 @@ def shell(tmp_path, source, rest):
 
 @linux
 @pytest.mark.parametrize(
-    ("rest", "code", "said"),
+    ("rest", "code", "message"),
     [
         ("2>&1 | head -1", 0, "starting"),
         (">&- 2>&-", 0, ""),
@@ -261,10 +263,10 @@ def shell(tmp_path, source, rest):
         ("--json > /dev/full", 3, "cannot be written: No space left on device; the output in"),
     ],
 )
-def test_nobody_has_to_listen(source, tmp_path, rest, code, said):
+def test_closed_or_full_output_streams_do_not_stop_the_run(source, tmp_path, rest, code, message):
     done = shell(tmp_path, source, rest)
     assert done.returncode == code
-    assert said in done.stdout + done.stderr
+    assert message in done.stdout + done.stderr
     assert "Traceback" not in done.stderr
     assert "Exception ignored" not in done.stderr
     assert len(os.listdir(tmp_path / "out")) == 16
@@ -272,13 +274,13 @@ def test_nobody_has_to_listen(source, tmp_path, rest, code, said):
 
 @linux
 @pytest.mark.parametrize("rest", ["2>&-", "2> /dev/full"])
-def test_an_error_that_nobody_hears_keeps_its_code(tmp_path, rest):
+def test_an_error_keeps_its_exit_code_when_stderr_is_unwritable(tmp_path, rest):
     done = shell(tmp_path, tmp_path / "missing.parquet", rest)
     assert (done.returncode, done.stdout, done.stderr) == (1, "", "")
 
 
 @linux
-def test_help_that_nobody_reads(tmp_path):
+def test_help_to_an_unwritable_stdout_prints_no_error(tmp_path):
     for rest in ("| true", "> /dev/full"):
         line = f"{shlex.join(command('--help'))} {rest}"
         done = subprocess.run(["bash", "-c", line], capture_output=True, text=True, check=False)
@@ -295,7 +297,7 @@ def test_workers_do_not_outlive_a_killed_job(large, tmp_path):
         workers = {os.pidfd_open(pid) for pid in _children(process.pid)}
         assert len(workers) == 2
         process.kill()
-        while workers:  # a descriptor of a process is readable when the process has ended
+        while workers:  # a pidfd becomes readable when its process exits
             ended, _, _ = select.select(workers, [], [], 20)
             assert ended, "a worker outlived its job"
             for descriptor in ended:
@@ -305,16 +307,16 @@ def test_workers_do_not_outlive_a_killed_job(large, tmp_path):
     assert all(name.startswith(".out.laminar-staging-") for name in leftovers)
 
 
-def test_an_interrupted_run_says_how_to_go_on(large, tmp_path):
+def test_an_interrupted_run_prints_a_resume_hint_and_resumes(large, tmp_path):
     given = (large, "--by", "a", "--out", tmp_path / "out", "--workers", 2, "--save-every", 0.01)
     with subprocess.Popen(command(*given), stderr=subprocess.PIPE, text=True) as process:
         while not list(tmp_path.glob(".out*/.laminar-manifest")):
             assert process.poll() is None
             time.sleep(0.01)
         process.send_signal(signal.SIGINT)
-        _, said = process.communicate(timeout=30)
+        _, stderr = process.communicate(timeout=30)
     assert process.returncode == 130
-    interrupted, hint = said.splitlines()[-2:]
+    interrupted, hint = stderr.splitlines()[-2:]
     assert interrupted == "laminar: interrupted; there is no output"
     rows = re.fullmatch(
         r"laminar: ([\d,]+) rows are in finished files: the same command with --resume continues "
@@ -370,6 +372,6 @@ def test_any_locale_and_any_column_name(tmp_path):
     done = run(*given, "--out", out, "--workers", 1, env={**os.environ, **locale})
     assert (done.returncode, json.loads(done.stdout)["output"]) == (0, str(out))
     assert pq.read_table(out).num_rows == 3
-    shown = run(*given[:-1], "--out", tmp_path / "2", "--by", "нет", env={**os.environ, **locale})
-    assert shown.returncode == 1
-    assert "has no column" in shown.stderr.splitlines()[-1]
+    output = run(*given[:-1], "--out", tmp_path / "2", "--by", "нет", env={**os.environ, **locale})
+    assert output.returncode == 1
+    assert "has no column" in output.stderr.splitlines()[-1]

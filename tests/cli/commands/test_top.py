@@ -47,15 +47,15 @@ def source(tmp_path_factory):
 
 @contextmanager
 def running(*arguments):
-    """A run with a dashboard, and where that is."""
+    """Start a run with a dashboard; yields the process and the dashboard's URL."""
     line = command("shuffle", *arguments, "--dashboard", "--quiet")
     with subprocess.Popen(line, stderr=subprocess.PIPE, text=True) as process:
-        told = process.stderr.readline()
-        yield process, re.fullmatch(r"dashboard: (http://127\.0\.0\.1:\d+/)\n", told)[1]
+        announcement = process.stderr.readline()
+        yield process, re.fullmatch(r"dashboard: (http://127\.0\.0\.1:\d+/)\n", announcement)[1]
 
 
 @limited
-async def test_elsewhere_than_on_a_terminal_it_answers_once():
+async def test_without_a_terminal_top_prints_one_snapshot():
     async with served(Run()) as (_, server):
         done = await anyio.run_process(command("top", "--json", "--admin", server.local_addr))
         assert json.loads(done.stdout)["headline"]["title"] == Run.EVIL
@@ -64,7 +64,7 @@ async def test_elsewhere_than_on_a_terminal_it_answers_once():
 
 
 @limited
-async def test_a_terminal_follows_until_the_end(monkeypatch):
+async def test_on_a_terminal_top_redraws_until_the_run_ends(monkeypatch):
     monkeypatch.setenv("TERM", "xterm")
     ours, theirs = pty.openpty()
     run = Run()
@@ -86,16 +86,16 @@ async def test_a_terminal_follows_until_the_end(monkeypatch):
 
 
 def last_event(url):
-    """What is shown at last."""
-    with urlopen(f"{url}events") as answer:
-        *_, last = (line for line in answer if line.startswith(b"data: "))
+    """The dashboard's final event."""
+    with urlopen(f"{url}events") as response:
+        *_, last = (line for line in response if line.startswith(b"data: "))
     return json.loads(last.removeprefix(b"data: "))
 
 
 @pytest.mark.parametrize(
     "option", [("--split-hot-keys",), pytest.param((), marks=pytest.mark.nightly)]
 )
-def test_the_last_of_a_run_is_the_whole_truth(source, tmp_path, option):
+def test_the_final_event_has_the_complete_results(source, tmp_path, option):
     arguments = (source, "--by", "key", "--out", tmp_path / "out", "--workers", 2)
     with running(*arguments, *option) as (process, url):
         last = last_event(url)
@@ -107,7 +107,7 @@ def test_the_last_of_a_run_is_the_whole_truth(source, tmp_path, option):
     assert [worker["state"] for worker in last["workers"]] == ["done", "done"]
 
 
-def test_who_looks_is_told_why_a_run_failed(source, tmp_path):
+def test_the_dashboard_shows_why_a_run_failed(source, tmp_path):
     (tmp_path / "bad.parquet").write_text("hello")
     with running(tmp_path / "bad.parquet", "--by", "key", "--out", tmp_path / "out") as (run, url):
         state = last_event(url)["headline"]["state"]
@@ -116,7 +116,7 @@ def test_who_looks_is_told_why_a_run_failed(source, tmp_path):
     assert "bad.parquet" in state
 
 
-def test_an_address_that_cannot_be_had_is_told(source, tmp_path):
+def test_a_dashboard_address_in_use_is_a_usage_error(source, tmp_path):
     arguments = ("shuffle", source, "--by", "key", "--out", tmp_path / "out")
     with socket.create_server(("127.0.0.1", 0)) as taken:
         line = command(*arguments, "--dashboard-listen", f"127.0.0.1:{taken.getsockname()[1]}")
@@ -145,7 +145,7 @@ def overview():
     return recorder.add(run_activity(SPEC, NOW))
 
 
-def test_a_terminal_shows_what_the_page_shows():
+def test_the_terminal_view_has_the_content_of_the_dashboard():
     text = " ".join(" ".join(render(overview(), 120)).split())
     for part in (
         "a … → out shuffling 10.0 s",
@@ -165,13 +165,13 @@ def test_no_line_is_wider_than_the_terminal(width):
     assert all(len(text) <= max(20, width - 1) for text in render(overview(), width))
 
 
-def test_names_of_others_do_nothing_to_a_terminal():
+def test_control_characters_in_a_title_are_escaped():
     found = overview()
     found = replace(found, headline=replace(found.headline, title="\x1b[2J"))
     assert "\x1b" not in "".join(render(found, 80))
 
 
-def test_many_values_in_few_steps():
+def test_a_sparkline_has_a_bounded_width_and_keeps_peaks():
     assert steps([]) == ""
     assert steps([0, 0]) == "▁▁"
     assert steps([0, 4, 8]) == "▁▅█"

@@ -50,7 +50,7 @@ def test_all_options():
 
 
 @pytest.mark.parametrize(
-    ("options", "said"),
+    ("options", "message"),
     [
         (("--select", '"id'), "--select has an unclosed or misplaced quote"),
         (("--select", "a"), "--select leaves out 'id'"),
@@ -59,6 +59,6 @@ def test_all_options():
         (("--csv-delimiter", ""), "one ASCII character"),
     ],
 )
-def test_what_makes_no_sense(options, said):
-    with pytest.raises(ConfigError, match=said):
+def test_invalid_options_are_refused(options, message):
+    with pytest.raises(ConfigError, match=message):
         reading(*options)

@@ -19,7 +19,7 @@ def config(monkeypatch, tmp_path):
     return file
 
 
-def test_the_uri_beats_the_environment_and_that_the_profile(monkeypatch):
+def test_the_uri_overrides_the_environment_which_overrides_the_profile(monkeypatch):
     assert aws_settings("s3://b") == {ENDPOINT: "https://profile", "aws_access_key_id": "100%"}
     monkeypatch.setenv("AWS_ENDPOINT_URL", "https://variable")
     monkeypatch.setenv("AWS_ACCESS_KEY_ID", "every library reads it")
@@ -47,7 +47,7 @@ def test_a_profile_that_cannot_be_read_is_named(config, text, why):
         aws_settings("s3://b")
 
 
-def test_the_profile_does_not_beat_what_libraries_read_themselves(monkeypatch, config):
+def test_the_profile_does_not_override_variables_that_libraries_read(monkeypatch, config):
     monkeypatch.setenv("AWS_ENDPOINT", "https://variable")
     monkeypatch.setenv("AWS_WEB_IDENTITY_TOKEN_FILE", "token")
     assert aws_settings("s3://b") == {}

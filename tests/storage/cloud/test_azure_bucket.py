@@ -23,13 +23,13 @@ def lake(service, monkeypatch):
 
 
 @azurite.missing
-def test_an_upload_shows_when_somebody_else_completes_it(lake):
+def test_an_upload_becomes_visible_when_another_client_completes_it(lake):
     bucket = open_bucket(f"{lake}/a")
     upload = bucket.begin("whole")
     tags = [bucket.send(upload, i, io.BytesIO(part)) for i, part in enumerate([b"x", b"y"], 1)]
     assert list(bucket.names()) == []
     assert list(bucket.uploads()) == [upload]
-    for _ in range(2):  # the answer to the first may have been lost
+    for _ in range(2):  # the first response may have been lost
         open_bucket(f"{lake}/a", known=True).complete(upload, tags)
     assert bucket.read("whole") == b"xy"
     assert list(bucket.uploads()) == []
@@ -41,7 +41,7 @@ def test_an_upload_shows_when_somebody_else_completes_it(lake):
         open_bucket("az://none")
 
 
-def test_an_account_is_named_as_tools_of_azure_want_it(monkeypatch):
+def test_the_account_comes_from_the_uri_or_azure_variables(monkeypatch):
     for name in ("CONNECTION_STRING", "ACCOUNT", "ACCOUNT_NAME", "KEY", "ACCOUNT_KEY"):
         monkeypatch.delenv(f"AZURE_STORAGE_{name}", raising=False)
     with pytest.raises(ConfigError, match="names no storage account"):

@@ -68,7 +68,7 @@ def servers():
             self.do_GET()
 
         def log_message(self, *arguments):
-            """Say nothing."""
+            """Disable request logging."""
 
     with ExitStack() as stack:
         for source in SOURCES:

@@ -1,4 +1,4 @@
-"""Objects in a bucket: in memory, and of an S3 server on which requests go wrong."""
+"""The object store, in memory and on an S3 server that injects faults."""
 
 import random
 from datetime import timedelta
@@ -53,24 +53,24 @@ def test_s3_keeps_the_contract(check, server):
     check(ObjectStore(bucket_of(server)))
 
 
-def test_a_throttled_request_is_repeated(server):
+def test_a_throttled_request_is_retried(server):
     store = ObjectStore(bucket_of(server))
-    server.troubles = ["throttled", "throttled"]
+    server.faults = ["throttled", "throttled"]
     store.create("a", b"content")
     assert server.objects == {"a": b"content"}
-    assert not server.troubles
+    assert not server.faults
 
 
-def test_an_object_whose_answer_was_lost_is_ours(server):
+def test_a_create_whose_response_was_lost_succeeds(server):
     store = ObjectStore(bucket_of(server))
-    server.troubles = ["unanswered"]
+    server.faults = ["unanswered"]
     store.create("a", b"mine")
     with pytest.raises(AlreadyExistsError):
         store.create("a", b"yours")
 
 
-def test_an_error_is_short_and_says_where(server):
-    server.troubles = ["throttled"]
+def test_an_error_is_one_line_and_names_the_object(server):
+    server.faults = ["throttled"]
     store = ObjectStore(bucket_of(server, retry_config={"max_retries": 0}))
     with pytest.raises(StoreError, match=r"^cannot write S3Store\(.*bucket.*\)/a: .*503.*$"):
         store.create("a", b"")
@@ -78,7 +78,7 @@ def test_an_error_is_short_and_says_where(server):
 
 def test_a_conflicting_put_is_retried(server, three_attempts):
     store = ObjectStore(bucket_of(server))
-    server.troubles = ["conflict"] * 5
+    server.faults = ["conflict"] * 5
     with pytest.raises(StoreError, match="3 attempts conflicted"):
         store.create("a", b"record")
     store.create("a", b"record")

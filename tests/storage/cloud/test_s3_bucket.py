@@ -28,7 +28,7 @@ def bucket(service, monkeypatch, request):
     return open_bucket(f"s3://lake/{request.node.name}/")
 
 
-def test_objects_come_and_go(bucket):
+def test_objects_are_written_listed_read_and_deleted(bucket):
     bucket.write("b", b"1")
     bucket.write("a/c", b"2")
     bucket.write("b", b"3")
@@ -40,7 +40,7 @@ def test_objects_come_and_go(bucket):
         bucket.read("b")
 
 
-def test_an_upload_shows_when_somebody_else_completes_it(bucket, service):
+def test_an_upload_becomes_visible_when_another_client_completes_it(bucket, service):
     upload = bucket.begin("whole")
     content = b"x" * PART_BYTES, b"the rest"
     tags = [bucket.send(upload, i, io.BytesIO(part)) for i, part in enumerate(content, 1)]
@@ -48,7 +48,7 @@ def test_an_upload_shows_when_somebody_else_completes_it(bucket, service):
     assert list(bucket.uploads()) == [upload]
     other = open_bucket(str(bucket))
     other.complete(Upload(upload.name, upload.id), tags)
-    service.refuse(1, "POST .*uploadId", moto_server.NO_UPLOAD)  # the first answer was lost
+    service.refuse(1, "POST .*uploadId", moto_server.NO_UPLOAD)  # the first response was lost
     other.complete(upload, tags)
     assert service.refusals == 0
     assert bucket.read("whole") == b"".join(content)
@@ -67,7 +67,7 @@ def test_an_aborted_upload_cannot_be_completed(bucket, service):
     assert list(bucket.names()) == []
 
 
-def test_a_throttled_request_is_repeated(bucket, service):
+def test_a_throttled_request_is_retried(bucket, service):
     upload = bucket.begin("slow")
     service.refuse(3, "PUT .*partNumber")
     tag = bucket.send(upload, 1, io.BytesIO(b"content"))
@@ -76,7 +76,7 @@ def test_a_throttled_request_is_repeated(bucket, service):
     assert bucket.read("slow") == b"content"
 
 
-def test_an_address_can_say_where_the_service_is(service, monkeypatch):
+def test_the_uri_can_override_the_endpoint(service, monkeypatch):
     monkeypatch.setenv("AWS_EC2_METADATA_DISABLED", "true")
     host = service.url.removeprefix("http://")
     bucket = open_bucket(f"s3://key:secret@lake/there?endpoint_override={host}&scheme=http")
@@ -85,8 +85,8 @@ def test_an_address_can_say_where_the_service_is(service, monkeypatch):
     assert "secret" not in str(bucket)
 
 
-def test_google_takes_the_same_requests_with_its_own_token(service, monkeypatch):
-    """So its documentation says; there is no such service to test against."""
+def test_google_accepts_s3_requests_with_a_bearer_token(service, monkeypatch):
+    """According to its documentation; no such service is available to test against."""
     credentials = google.oauth2.credentials.Credentials("a-token")
     monkeypatch.setattr("google.auth.default", lambda scopes: (credentials, "project"))
     bucket = open_bucket(f"gs://lake/there?endpoint_override={service.url[7:]}&scheme=http")
@@ -98,7 +98,7 @@ def test_google_takes_the_same_requests_with_its_own_token(service, monkeypatch)
     assert "google" not in bucket.names()
 
 
-def test_what_is_wrong_is_said_in_a_line_within_seconds(service, monkeypatch, tmp_path):
+def test_open_errors_are_reported_in_one_line_within_seconds(service, monkeypatch, tmp_path):
     service.environment(monkeypatch)
     with pytest.raises(StoreError, match=r"^s3://other/x: there is no such bucket$"):
         open_bucket("s3://other/x")
@@ -117,7 +117,7 @@ def test_what_is_wrong_is_said_in_a_line_within_seconds(service, monkeypatch, tm
         open_bucket("s3://lake/x")
 
 
-def test_the_largest_object_has_a_limit_that_hardly_matters():
+def test_part_sizes_allow_objects_of_400_gib():
     assert sum(islice(part_sizes("s3://lake/out"), 10_000)) > 400 << 30
 
 

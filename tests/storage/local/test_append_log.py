@@ -1,4 +1,4 @@
-"""The log on a disk that loses, tears and damages what it is given."""
+"""The log on a disk with lost and torn writes, and corruption."""
 
 from random import Random
 
@@ -9,34 +9,36 @@ from laminar.storage.local.append_log import START, AppendLog
 from tests.consensus_simulation.disk import CrashError, SimulatedDisk
 from tests.storage.disks import change, crash
 
-LIVES = 12
+RESTARTS = 12
 
 
 @pytest.mark.parametrize("seed", range(150))
-def test_what_was_appended_survives_any_crash(seed):
+def test_appended_records_survive_any_crash(seed):
     rng = Random(seed)
     disk = SimulatedDisk(rng, "disk")
     AppendLog(disk, "log").create([b"first"])
-    certain, attempted = [b"first"], []
-    for life in range(LIVES):
+    durable, attempted = [b"first"], []
+    for restart in range(RESTARTS):
         try:
             disk.crash_in = rng.choice([None, 0, 1])
             log = AppendLog(disk, "log")
             records = log.open()
-            assert records[: len(certain)] == certain
-            assert (certain + attempted)[: len(records)] == records
-            certain, attempted = records, []
+            assert records[: len(durable)] == durable
+            assert (durable + attempted)[: len(records)] == records
+            durable, attempted = records, []
             for number in range(rng.randrange(4)):
                 disk.crash_in = rng.choice([None, None, 0, 1, 2])
-                attempted = [b"%d %d %d " % (life, number, i) * rng.randrange(99) for i in range(3)]
+                attempted = [
+                    b"%d %d %d " % (restart, number, i) * rng.randrange(99) for i in range(3)
+                ]
                 log.append(attempted)
-                certain, attempted = certain + attempted, []
+                durable, attempted = durable + attempted, []
         except CrashError:
             pass
         crash(disk, rng)
 
 
-def test_an_unfinished_end_is_cut_off(disk, tmp_path):
+def test_a_torn_tail_is_truncated(disk, tmp_path):
     log = AppendLog(disk, "log")
     log.create([b"one"])
     log.append([b"two"])
@@ -47,7 +49,7 @@ def test_an_unfinished_end_is_cut_off(disk, tmp_path):
 
 
 @pytest.mark.parametrize("place", [0, START + 2, START + 30, -1])
-def test_damage_is_not_taken_for_an_unfinished_end(disk, tmp_path, place):
+def test_corruption_is_not_mistaken_for_a_torn_tail(disk, tmp_path, place):
     log = AppendLog(disk, "log")
     log.create([b"one"])
     log.append([b"two", b"three"])
@@ -56,7 +58,7 @@ def test_damage_is_not_taken_for_an_unfinished_end(disk, tmp_path, place):
         AppendLog(disk, "log").open()
 
 
-def test_a_record_of_another_log_does_not_belong(disk, tmp_path):
+def test_a_record_of_another_log_is_refused(disk, tmp_path):
     for name in ("log", "other"):
         AppendLog(disk, name).create([b"one", b"two"])
     other = (tmp_path / "replica/other").read_bytes()[START:]

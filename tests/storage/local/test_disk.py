@@ -11,7 +11,7 @@ def test_two_processes_cannot_use_one_folder(disk, tmp_path):
         FolderDisk(tmp_path / "replica")
 
 
-def test_a_failed_fsync_is_no_ordinary_error(disk, monkeypatch):
+def test_a_failed_fsync_raises_not_durable_error(disk, monkeypatch):
     log = AppendLog(disk, "log")
     log.create([b"one"])
 
@@ -23,7 +23,7 @@ def test_a_failed_fsync_is_no_ordinary_error(disk, monkeypatch):
         log.append([b"two"])
 
 
-def test_a_full_disk_can_be_written_to_when_there_is_room_again(disk, monkeypatch):
+def test_a_write_succeeds_once_a_full_disk_has_space(disk, monkeypatch):
     log = AppendLog(disk, "log")
     log.create([b"one"])
     with monkeypatch.context() as full:

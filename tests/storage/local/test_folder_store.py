@@ -1,4 +1,4 @@
-"""A folder of objects: whole or not there, whatever the process or the disk does."""
+"""The folder store creates objects atomically, despite crashes and disk errors."""
 
 import errno
 import os
@@ -35,7 +35,7 @@ def test_an_object_is_an_ordinary_file_and_nothing_else_is_left(tmp_path):
     assert (tmp_path / "job/log/1").read_bytes() == b"one"
 
 
-def test_files_of_others_are_no_objects(tmp_path):
+def test_foreign_files_are_not_listed(tmp_path):
     store = FolderStore(tmp_path)
     store.create("a", b"")
     (tmp_path / ".DS_Store").touch()
@@ -59,17 +59,17 @@ def test_a_killed_writer_leaves_only_whole_objects(tmp_path):
         [sys.executable, "-c", KILLED, tmp_path], stdout=subprocess.PIPE
     ) as process:
         for _ in range(20):
-            told = int(process.stdout.readline())
+            acknowledged = int(process.stdout.readline())
         process.send_signal(signal.SIGKILL)
-        told = max([told, *map(int, process.stdout.read().split(b"\n")[:-1])])
+        acknowledged = max([acknowledged, *map(int, process.stdout.read().split(b"\n")[:-1])])
     store = FolderStore(tmp_path)
     names = store.names("log/")
-    assert {f"log/{number}" for number in range(told + 1)} <= set(names)
+    assert {f"log/{number}" for number in range(acknowledged + 1)} <= set(names)
     for name in names:
         assert bytes(store.read(name)) == name[4:].encode() * 50_000
 
 
-def test_what_dead_writers_left_is_deleted_once_it_is_old(tmp_path):
+def test_old_temporary_files_of_dead_writers_are_deleted(tmp_path):
     FolderStore(tmp_path).create("a", b"")
     old, new = tmp_path / ".unfinished" / "old", tmp_path / ".unfinished" / "new"
     old.write_bytes(b"half")
@@ -86,7 +86,7 @@ def fail(number):
     return raise_it
 
 
-def test_a_failed_sync_of_the_file_is_an_error_of_its_own_and_leaves_nothing(tmp_path, monkeypatch):
+def test_a_failed_file_sync_raises_not_durable_error_and_leaves_nothing(tmp_path, monkeypatch):
     store = FolderStore(tmp_path)
     store.create("a", b"")
     monkeypatch.setattr(os, "fsync", fail(errno.EIO))
@@ -97,7 +97,7 @@ def test_a_failed_sync_of_the_file_is_an_error_of_its_own_and_leaves_nothing(tmp
     assert files_in(tmp_path) == ["a"]
 
 
-def test_a_failed_sync_of_the_folder_is_one_too(tmp_path, monkeypatch):
+def test_a_failed_folder_sync_raises_not_durable_error(tmp_path, monkeypatch):
     store = FolderStore(tmp_path)
     store.create("a", b"")
     monkeypatch.setattr("laminar.storage.local.folder_store.sync_folder", fail(errno.EIO))
@@ -108,7 +108,7 @@ def test_a_failed_sync_of_the_folder_is_one_too(tmp_path, monkeypatch):
 
 
 def test_a_full_disk_leaves_nothing(tmp_path):
-    """With a real one of 64 KiB, where the machine lets us have it; otherwise /dev/full's error."""
+    """A file size limit of 64 KiB stands in for the full disk."""
     store = FolderStore(tmp_path)
     store.create("a", b"")
     resource = pytest.importorskip("resource")
