@@ -45,7 +45,7 @@ class _Captured:
 
 
 def row(split, number):
-    """What ``split`` has at ``number``."""
+    """Row ``number`` of ``split``."""
     draw = zlib.crc32(f"{split} {number}".encode())
     return {"key": KEYS[draw % len(KEYS)], "value": draw % 1000}
 
@@ -61,16 +61,16 @@ def expected(rows, splits=SPLITS):
 
 
 class Outcome:
-    """What the nodes of a job have done."""
+    """The results and progress of a job's nodes."""
 
     def __init__(self):
         self.totals = {}
         """By node, once it is done."""
         self.saves = 0
-        self.may_begin = None
+        self.may_start = None
         """An event, if sources are to wait for one."""
         self.may_end = anyio.Event()
-        """Before it is set, no source ends."""
+        """Sources do not end until it is set."""
         self._changed = anyio.Event()
 
     def changed(self):
@@ -81,7 +81,7 @@ class Outcome:
         while not condition():
             await self._changed.wait()
 
-    async def further_saves(self, count):
+    async def wait_saves(self, count):
         enough = self.saves + count
         await self.until(lambda: self.saves >= enough)
 
@@ -125,8 +125,8 @@ class Sums:
 
     async def read(self, epoch, rows):
         async with rows.source() as source:
-            if self.outcome.may_begin is not None:
-                await self.outcome.may_begin.wait()
+            if self.outcome.may_start is not None:
+                await self.outcome.may_start.wait()
             for split in self.share(epoch):
                 for first in range(epoch.positions.get(split, 0), self.rows, self.batch_rows):
                     until = min(self.rows, first + self.batch_rows)

@@ -1,4 +1,4 @@
-"""The coordinator against random events: lost messages, deaths, and others who coordinate too."""
+"""The coordinator under random faults: lost messages, crashes and competing coordinators."""
 
 import random
 from collections import Counter
@@ -26,20 +26,20 @@ CONFIG = JobConfig(
 )
 NAMES = ("a", "b", "c")
 ROWS = 30
-HAPPENS = ("fenced", "restart", "lost", "successor", "overtaken")
+EVENT_KINDS = ("fenced", "restart", "lost", "successor", "overtaken")
 
 
 class Log(StoreLog):
-    """A log in memory, and all that must hold of its records."""
+    """An in-memory log that checks the invariants of its records."""
 
     def __init__(self):
         super().__init__(FaultyStore(random.Random(0)), "job")
         self.records = {}
         self.ids = set()
         self.begun = {}
-        """The epoch of each checkpoint that was ever begun."""
+        """The epoch of each checkpoint that was triggered."""
         self.overtaken = set()
-        """Checkpoints whose barriers were to overtake rows."""
+        """Checkpoints that were switched to unaligned."""
 
     def append(self, number, record):
         super().append(number, record)
@@ -55,7 +55,7 @@ class Log(StoreLog):
     def check(self, record):
         epoch = max(each for each, found in self.records.items() if isinstance(found, Generation))
         generation = self.records[epoch]
-        assert record.epoch == epoch, "a checkpoint of an epoch that is over"
+        assert record.epoch == epoch, "a checkpoint of a superseded epoch"
         assert set(record.nodes) == set(generation.nodes)
         assert record.id not in self.ids
         assert record.id > generation.ids_after
@@ -67,11 +67,11 @@ class Log(StoreLog):
 
 @dataclass
 class FakeNode:
-    """Reads one row at a time, and obeys."""
+    """Reads one row at a time, and follows the coordinator's orders."""
 
     name: str
     log: Log
-    life: int = 0
+    incarnation: int = 0
     number: int = 0
     follows: str = "boss"
     epoch: int = 0
@@ -83,15 +83,15 @@ class FakeNode:
     failure: Failure | None = None
 
     def restart(self):
-        self.life += 1
+        self.incarnation += 1
         self.epoch = self.position = 0
         self.orders = Orders(epoch=0)
         self.saved, self.failure = {}, None
         self.drained = self.done = False
 
-    def obey(self, orders):
+    def apply_orders(self, orders):
         if orders.epoch > self.epoch and self.name in orders.nodes:
-            generation = self.log.read(orders.epoch)  # nobody hears of an epoch before it is there
+            generation = self.log.read(orders.epoch)  # recorded before it is announced
             assert isinstance(generation, Generation)
             restored = generation.restores and self.log.read(generation.restores)
             self.epoch = orders.epoch
@@ -107,7 +107,7 @@ class FakeNode:
                 assert not orders.last or orders.begun[1:], "rows follow the last barrier"
                 self.log.overtaken.add(orders.overtakes)
             if orders.committed:
-                assert orders.committed in self.log.ids, "told of a commit before it was recorded"
+                assert orders.committed in self.log.ids, "commit announced before it was recorded"
 
     def work(self, rng):
         """Make some progress; checkpoints are saved in order."""
@@ -126,7 +126,7 @@ class FakeNode:
         self.number += 1
         saved = {id_: self.saved[id_] for id_ in self.orders.begun if id_ in self.saved}
         return Report(
-            incarnation=f"{self.name}{self.life}",
+            incarnation=f"{self.name}{self.incarnation}",
             number=self.number,
             follows=self.follows,
             epoch=self.epoch,
@@ -139,7 +139,7 @@ class FakeNode:
 
 
 class World:
-    """One job, its nodes, and all processes that take themselves for its coordinator."""
+    """One job, its nodes, and all processes that act as its coordinator."""
 
     def __init__(self, seed):
         self.rng = random.Random(seed)
@@ -147,17 +147,17 @@ class World:
         self.nodes = [FakeNode(name, self.log) for name in NAMES]
         self.coordinators = []
         self.now = 0.0
-        self.lives = 0
-        self.happened = Counter()
-        self.calm = False
+        self.incarnations = 0
+        self.event_counts = Counter()
+        self.faults_stopped = False
 
-    def begin(self):
-        """Another process begins to coordinate, whatever the others do."""
-        self.lives += 1
+    def start_coordinator(self):
+        """Start another coordinator without stopping the others."""
+        self.incarnations += 1
         history = read_history(self.log)
-        life = f"boss{self.lives}"
+        incarnation = f"boss{self.incarnations}"
         self.coordinators.append(
-            Coordinator("job", "boss", life, history, NAMES, 1, CONFIG, self.now)
+            Coordinator("job", "boss", incarnation, history, NAMES, 1, CONFIG, self.now)
         )
 
     def step(self, seconds=None):
@@ -168,61 +168,61 @@ class World:
             core.tick(self.now)
             self.write(core)
             for node in self.nodes:
-                if self.calm or self.rng.random() < 0.7:
+                if self.faults_stopped or self.rng.random() < 0.7:
                     core.reported(node.name, node.report(), self.now)
                 self.write(core)
-                if self.calm or self.rng.random() < 0.7:
-                    node.obey(core.orders)
-        if not self.calm:
-            self.trouble()
+                if self.faults_stopped or self.rng.random() < 0.7:
+                    node.apply_orders(core.orders)
+        if not self.faults_stopped:
+            self.inject_fault()
 
     def write(self, core):
-        if core.append is None or (not self.calm and self.rng.random() < 0.3):
+        if core.append is None or (not self.faults_stopped and self.rng.random() < 0.3):
             return
         try:
             self.log.append(*core.append)
             core.recorded(self.now)
         except AlreadyExistsError:
-            self.happened["fenced"] += 1
+            self.event_counts["fenced"] += 1
             self.coordinators.remove(core)
             core.append = None
             core.fail("replaced")
 
-    def trouble(self):
+    def inject_fault(self):
         node, core = self.rng.choice(self.nodes), self.rng.choice(self.coordinators or [None])
         drawn = self.rng.random()
         if drawn < 0.02:
             node.restart()
-            self.happened["restart"] += 1
+            self.event_counts["restart"] += 1
         elif drawn < 0.04 and core is not None:
             core.disconnected(node.name, self.now)
         elif drawn < 0.05 and core is not None:
             core.lost(node.name, "it died", self.now)
-            self.happened["lost"] += 1
+            self.event_counts["lost"] += 1
         elif drawn < 0.06:
             node.failure = Failure("PeerLostError: somebody", fatal=False)
         elif drawn < 0.07:
-            self.begin()
-            self.happened["successor"] += 1
+            self.start_coordinator()
+            self.event_counts["successor"] += 1
 
     def run(self):
-        self.begin()
+        self.start_coordinator()
         for _ in range(self.rng.choice((20, 100, 400))):
             self.step()
-        self.calm = True
+        self.faults_stopped = True
         self.coordinators.clear()
-        self.begin()
+        self.start_coordinator()
         for _ in range(2000):
             if isinstance(self.log.records.get(max(self.log.records, default=0)), Finished):
                 return
             self.step()
             if not self.coordinators:
-                self.begin()
+                self.start_coordinator()
         pytest.fail("the job does not end")
 
 
 def run_seeds(seeds):
-    happened = Counter()
+    event_counts = Counter()
     for seed in seeds:
         world = World(seed)
         try:
@@ -230,27 +230,27 @@ def run_seeds(seeds):
         except BaseException as error:
             error.add_note(f"seed {seed}")
             raise
-        happened += world.happened
-        happened["overtaken"] += len(world.log.overtaken)
-    return happened
+        event_counts += world.event_counts
+        event_counts["overtaken"] += len(world.log.overtaken)
+    return event_counts
 
 
-def test_nothing_breaks_the_log_and_what_can_progress_does():
-    happened = run_seeds(range(200))
-    assert min(happened[what] for what in HAPPENS) > 50
+def test_log_invariants_hold_and_the_job_finishes_under_faults():
+    event_counts = run_seeds(range(200))
+    assert min(event_counts[kind] for kind in EVENT_KINDS) > 50
 
 
 @pytest.mark.nightly
 @pytest.mark.parametrize("first", range(200, 5200, 250))
-def test_nothing_breaks_it_in_thousands_of_runs(first):
+def test_log_invariants_hold_in_thousands_of_runs(first):
     run_seeds(range(first, first + 250))
 
 
-def test_barriers_overtake_in_time_though_nobody_says_anything():
-    """As is to be expected when the operators are slow."""
+def test_a_checkpoint_becomes_unaligned_on_time_without_reports():
+    """Slow operators send no reports."""
     world = World(0)
-    world.calm = True
-    world.begin()
+    world.faults_stopped = True
+    world.start_coordinator()
     for _ in range(4):
         world.step(0.01)  # all get ready before the first checkpoint is due
     (core,) = world.coordinators
@@ -277,8 +277,8 @@ def test_checkpoints_behind_a_slow_store_are_bounded_by_count_and_bytes(changed_
     assert len(core.orders.begun) == in_flight
 
 
-def test_no_epoch_is_ended_for_a_node_that_came_and_has_no_connection_now():
-    """The next one would be without it as well, and so on, as fast as records are written."""
+def test_a_new_node_does_not_end_the_epoch_while_it_is_disconnected():
+    """The next epoch would lack it too, so epochs would restart as fast as records are written."""
     core = Coordinator("job", "boss", "", read_history(Log()), ["a"], 1, CONFIG, 0.0)
     for node in "ab":
         core.reported(node, Report(follows="boss", epoch=1, ready=True), 0.0)
@@ -291,22 +291,22 @@ def test_no_epoch_is_ended_for_a_node_that_came_and_has_no_connection_now():
 
 
 BUGS = {
-    "ids of checkpoints that failed are used again": (
+    "ids of failed checkpoints are reused": (
         Coordinator._used,
         "max(self._ids_after, begun)",
         "self._ids_after",
     ),
-    "whoever thinks that he coordinates can write": (
+    "a replaced coordinator is not fenced": (
         StoreLog.append,
         "self._store.create(",
         "self._store.delete(self.name(number)) or self._store.create(",
     ),
-    "nodes hear of an epoch before its record is there": (
+    "an epoch is announced before it is recorded": (
         Coordinator._write,
         "self.append =",
         "type(record) is Generation and self._begin(record, 0.0); self.append =",
     ),
-    "a checkpoint counts though a node has not saved its part": (
+    "a checkpoint is committed before every node has saved its part": (
         Coordinator._decide,
         "all(id_ in report.saved for report in reports)",
         "any(id_ in report.saved for report in reports)",

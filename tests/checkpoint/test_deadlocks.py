@@ -1,4 +1,4 @@
-"""Shapes of a job in which others waited for ever: each ends here, checkpoints included.
+"""Job topologies that are prone to deadlock: each must finish, checkpoints included.
 
 All windows hold a few rows only, and all rows go through a diamond: one exchange feeds two, which
 an operator joins.
@@ -21,7 +21,7 @@ TINY = ShuffleConfig(window_bytes=600, target_frame_bytes=300, coalesce_bytes=1)
 
 
 class Diamond(Sums):
-    """Sends each row both ways; ``pauses`` says how long each way takes for a batch."""
+    """Sends each row to both sides; ``pauses`` is each side's delay per batch."""
 
     def __init__(self, name, outcome, pauses, to=lambda epoch: ["key"]):
         super().__init__(name, outcome, 40, pause_s=0.01)
@@ -54,7 +54,7 @@ class Diamond(Sums):
         self.outcome.totals[self.name] = dict(self.sides["left"])
 
     async def join(self, side, rows):
-        """Take nothing that is behind a barrier before the other side has delivered it too."""
+        """Align barriers: consume nothing after one until the other side has delivered it."""
         async for _, message in rows:
             if isinstance(message, Data):
                 for each in message.batch.to_pylist():
@@ -79,21 +79,21 @@ async def run(cluster, works):
 
 
 @scenario
-async def test_barriers_get_through_behind_rows_without_credit(cluster):
+async def test_barriers_are_delivered_behind_rows_without_credit(cluster):
     pauses = {"left": 0.05, "right": 0.05}
     await run(cluster, {name: Diamond(name, cluster.outcome, pauses) for name in NAMES})
     assert cluster.outcome.sum() == expected(40)
 
 
 @scenario
-async def test_a_diamond_with_one_slow_side_whose_barriers_the_other_side_waits_for(cluster):
+async def test_barriers_align_in_a_diamond_with_one_slow_side(cluster):
     pauses = {"left": 0.0, "right": 0.1}
     await run(cluster, {name: Diamond(name, cluster.outcome, pauses) for name in NAMES})
     assert cluster.outcome.sum() == expected(40)
 
 
 @scenario
-async def test_a_node_that_sends_to_itself_with_a_full_window(cluster):
+async def test_a_node_that_sends_to_itself_with_a_full_window_finishes(cluster):
     def to_itself(epoch):
         return SinglePartitioner(epoch.node)
 
@@ -104,10 +104,10 @@ async def test_a_node_that_sends_to_itself_with_a_full_window(cluster):
 
 
 @scenario
-async def test_an_operator_that_drops_its_exchange_half_way(cluster):
-    """The others cannot go on; all begin again."""
+async def test_an_operator_that_abandons_its_exchange_restarts_the_epoch(cluster):
+    """The other nodes cannot make progress, so all restart."""
 
-    class Quitter(Diamond):
+    class FailsOnce(Diamond):
         async def join(self, side, rows):
             if self.calls == 1:
                 await anyio.sleep(0.5)
@@ -116,6 +116,6 @@ async def test_an_operator_that_drops_its_exchange_half_way(cluster):
 
     pauses = {"left": 0.0, "right": 0.0}
     works = {name: Diamond(name, cluster.outcome, pauses) for name in NAMES}
-    works["b"] = Quitter("b", cluster.outcome, pauses)
+    works["b"] = FailsOnce("b", cluster.outcome, pauses)
     await run(cluster, works)
     assert cluster.outcome.sum() == expected(40)

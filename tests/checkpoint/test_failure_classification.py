@@ -11,19 +11,19 @@ def test_a_peer_that_is_absent_ends_the_epoch_and_not_the_job(absent):
     assert not failure_of(absent, restoring=False).fatal
 
 
-def test_an_error_of_the_work_counts_more_than_a_peer_that_left_because_of_it():
+def test_a_user_error_takes_precedence_over_the_peer_loss_that_it_caused():
     error = ValueError("of the user")
     assert cause_of(ExceptionGroup("", [UnknownPeerError("w1"), error])) is error
     assert failure_of(error, restoring=False).fatal
 
 
-def test_what_cannot_be_read_is_damaged_only_while_it_is_restored():
+def test_a_corrupt_object_counts_as_damage_only_during_restore():
     error = CorruptObjectError("chunk")
     assert failure_of(error, restoring=True).damaged
     assert failure_of(error, restoring=False).fatal
 
 
-def test_an_exchange_that_an_error_closed_does_not_hide_it():
+def test_a_closed_exchange_does_not_mask_the_error_that_closed_it():
     closed, error = ClosedError("a send was cancelled half-way"), ValueError("the cause")
     assert cause_of(ExceptionGroup("", [closed, ExceptionGroup("", [error])])) is error
     assert cause_of(ExceptionGroup("", [closed])) is closed

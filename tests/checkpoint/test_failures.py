@@ -1,4 +1,4 @@
-"""What becomes of a job when something fails: whole nodes in virtual time."""
+"""Failure handling of a job, with whole nodes in virtual time."""
 
 import random
 from functools import partial
@@ -30,14 +30,14 @@ async def interrupted(cluster, saves=12):
     """Run the job, and kill all nodes after some checkpoints."""
     async with anyio.create_task_group() as tasks:
         tasks.start_soon(cluster.run_all)
-        await cluster.outcome.further_saves(saves)
+        await cluster.outcome.wait_saves(saves)
         for name in NAMES:
             cluster.network.host(name).crash()
             cluster.scopes[name].cancel()
 
 
 def fail_one_fsync(cluster, which):
-    """Of an object with ``which`` in its name. A second attempt would succeed, as on Linux."""
+    """Fail once for an object with ``which`` in its name. A retry would succeed, as on Linux."""
     create = cluster.store.create
 
     def fail(name, data):
@@ -50,7 +50,7 @@ def fail_one_fsync(cluster, which):
 
 
 @scenario
-async def test_a_job_whose_nodes_all_died_goes_on_and_then_is_finished(cluster):
+async def test_a_job_resumes_and_finishes_after_all_nodes_crash(cluster):
     await interrupted(cluster)
     before = read_history(StoreLog(cluster.store, "sums"))
     assert before.checkpoint.positions
@@ -75,7 +75,7 @@ async def test_rows_that_are_lost_after_their_sender_has_finished_end_the_epoch(
 
 
 @scenario
-async def test_the_functions_own_exception_is_raised_there_and_named_elsewhere(cluster):
+async def test_a_user_exception_is_raised_on_its_node_and_reported_on_the_others(cluster):
     async def fail(epoch):
         await anyio.sleep(0.5)
         raise SchemaError("column total has changed")
@@ -104,7 +104,7 @@ def test_an_error_in_a_superseded_epoch_does_not_fail_the_job(seed):
             with anyio.CancelScope(shield=True):  # a paused process sees no cancellation
                 async with anyio.create_task_group() as tasks:
                     tasks.start_soon(cluster.work(isolated), epoch)
-                    await cluster.outcome.further_saves(saves)
+                    await cluster.outcome.wait_saves(saves)
                     tasks.cancel_scope.cancel()
                 for name in NAMES:
                     cluster.jobs[name].set_nodes(set(NAMES) - {isolated})
@@ -139,7 +139,7 @@ async def test_a_failed_fsync_of_a_record_ends_the_coordinator(cluster):
 
 
 @scenario
-async def test_a_damaged_chunk_leads_to_the_checkpoint_before(cluster):
+async def test_a_damaged_chunk_falls_back_to_the_previous_checkpoint(cluster):
     await interrupted(cluster)
     cluster.damage("/state/")
     cluster.outcome.may_end.set()
@@ -157,7 +157,7 @@ async def test_a_damaged_chunk_is_refused_where_output_was_committed(cluster):
     works = {name: Transactional(name, cluster.outcome, 100, pause_s=0.02) for name in NAMES}
     async with anyio.create_task_group() as tasks:
         tasks.start_soon(cluster.run_all, works)
-        await cluster.outcome.further_saves(12)
+        await cluster.outcome.wait_saves(12)
         for name in NAMES:
             cluster.scopes[name].cancel()
     name = cluster.damage("/state/")
@@ -168,7 +168,7 @@ async def test_a_damaged_chunk_is_refused_where_output_was_committed(cluster):
 
 
 @scenario
-async def test_a_damaged_newest_record_is_named_and_the_one_before_is_used(cluster):
+async def test_a_damaged_newest_record_falls_back_to_the_previous_one(cluster):
     await interrupted(cluster)
     cluster.damage("/log/")
     cluster.outcome.may_end.set()
@@ -186,7 +186,7 @@ async def test_another_number_of_vnodes_is_refused_on_all_nodes(cluster):
 
 
 @scenario
-async def test_a_node_with_another_store_is_told(cluster):
+async def test_a_node_with_a_different_store_is_refused(cluster):
     async with anyio.create_task_group() as tasks:
         for name in NAMES:
             store = FaultyStore(random.Random(0)) if name == "c" else None
@@ -203,7 +203,7 @@ async def test_a_supervisor_replaces_a_node_by_another_one(cluster):
         tasks.start_soon(partial(cluster.run, "supervisor", **supervised))
         for name in NAMES:
             tasks.start_soon(partial(cluster.run, name, cluster.work(name), **supervised))
-        await cluster.outcome.further_saves(6)
+        await cluster.outcome.wait_saves(6)
         cluster.network.host("b").crash()
         cluster.scopes["b"].cancel()
         cluster.jobs["supervisor"].set_nodes(["a", "c"])
@@ -213,13 +213,13 @@ async def test_a_supervisor_replaces_a_node_by_another_one(cluster):
 
 
 @scenario
-async def test_whoever_coordinated_before_stops_when_he_wakes_up(cluster):
+async def test_a_replaced_coordinator_is_fenced(cluster):
     supervised = {"coordinator": "supervisor", "nodes": ["a"]}
     log = StoreLog(cluster.store, "sums")
     async with anyio.create_task_group() as tasks:
         tasks.start_soon(partial(cluster.run, "supervisor", **supervised))
         tasks.start_soon(partial(cluster.run, "a", cluster.work("a"), **supervised))
-        await cluster.outcome.further_saves(2)
+        await cluster.outcome.wait_saves(2)
         newest = log.numbers()[-1]
         log.append(newest + 1, log.read(1))  # as the next one would
         while cluster.raised["supervisor"] is None:  # noqa: ASYNC110
@@ -229,10 +229,10 @@ async def test_whoever_coordinated_before_stops_when_he_wakes_up(cluster):
 
 
 @scenario
-async def test_another_node_coordinates_when_the_store_fails_only_there(cluster):
-    """Its node lives on, and so do its connections."""
+async def test_another_node_takes_over_when_only_the_coordinators_store_fails(cluster):
+    """The coordinator's node and its connections stay up."""
 
-    class Refused:
+    class FailingStore:
         def __getattr__(self, name):
             return getattr(cluster.store, name)
 
@@ -243,10 +243,10 @@ async def test_another_node_coordinates_when_the_store_fails_only_there(cluster)
 
     async with anyio.create_task_group() as tasks:
         for name in NAMES:
-            how = {"store": Refused(), "linger_s": 20.0} if name == "a" else {}
+            how = {"store": FailingStore(), "linger_s": 20.0} if name == "a" else {}
             tasks.start_soon(partial(cluster.run, name, cluster.work(name), **how))
         with anyio.fail_after(10):
-            await cluster.outcome.further_saves(20)
+            await cluster.outcome.wait_saves(20)
         cluster.outcome.may_end.set()
     assert isinstance(cluster.raised["a"], StoreError)
     assert set(cluster.outcome.totals) == {"b", "c"}
@@ -254,24 +254,24 @@ async def test_another_node_coordinates_when_the_store_fails_only_there(cluster)
 
 
 @scenario
-async def test_who_waits_for_others_hears_of_the_end_though_the_store_fails_now_and_then(cluster):
-    """Nobody is left who would tell it; a store that fails once does not end the waiting."""
+async def test_a_waiting_node_sees_the_job_finish_despite_transient_store_errors(cluster):
+    """No peer is left to notify it, so it must keep polling the store after an error."""
     log, refused = StoreLog(cluster.store, "sums"), []
 
-    class Moody:
+    class FlakyStore:
         def __getattr__(self, name):
             return getattr(cluster.store, name)
 
         def names(self, prefix=""):
-            if anyio.current_time() > begun + 1 and len(refused) < 2:
+            if anyio.current_time() > started + 1 and len(refused) < 2:
                 refused.append(prefix)
                 raise StoreError("the store cannot be reached")
             return cluster.store.names(prefix)
 
     await interrupted(cluster)
-    begun = anyio.current_time()
+    started = anyio.current_time()
     async with anyio.create_task_group() as tasks:
-        tasks.start_soon(partial(cluster.run, "a", cluster.work("a"), store=Moody()))
+        tasks.start_soon(partial(cluster.run, "a", cluster.work("a"), store=FlakyStore()))
         await anyio.sleep(3)
         end = Finished(
             job="sums", epoch=1, coordinator="b", incarnation="b", restores=log.numbers()[-1]
@@ -282,7 +282,7 @@ async def test_who_waits_for_others_hears_of_the_end_though_the_store_fails_now_
 
 
 @scenario
-async def test_a_function_that_does_not_return_is_named(cluster):
+async def test_the_job_recovers_although_a_function_ignores_cancellation(cluster):
     stuck = anyio.Event()
 
     async def hang(epoch):
@@ -294,7 +294,7 @@ async def test_a_function_that_does_not_return_is_named(cluster):
 
     async with anyio.create_task_group() as tasks:
         tasks.start_soon(cluster.run_all, {"a": hang})
-        await cluster.outcome.further_saves(6)
+        await cluster.outcome.wait_saves(6)
         cluster.network.host("c").crash()
         cluster.scopes["c"].cancel()
         cluster.outcome.may_end.set()
@@ -303,22 +303,22 @@ async def test_a_function_that_does_not_return_is_named(cluster):
     assert set(cluster.outcome.totals) == {"a", "b"}
 
 
-def test_the_one_who_hangs_is_named_in_the_log(caplog):
-    test_a_function_that_does_not_return_is_named()
+def test_a_function_that_ignores_cancellation_is_logged(caplog):
+    test_the_job_recovers_although_a_function_ignores_cancellation()
     assert "the function on a has not returned 10 s after cancellation" in caplog.text
 
 
 @scenario
 async def test_a_send_that_was_cancelled_half_way_ends_the_job(cluster):
-    """Some nodes have a part of the batch, and no position says so."""
+    """Some nodes have part of the batch, and no source position records that."""
 
-    class Impatient(Sums):
+    class CancelledSend(Sums):
         async def read(self, epoch, rows):
             async with rows.source() as source:
                 source._torn = True  # as a cancelled send leaves it
                 await anyio.sleep_forever()
 
-    works = {"a": Impatient("a", cluster.outcome, 100)}
+    works = {"a": CancelledSend("a", cluster.outcome, 100)}
     await cluster.run_all(works)
     assert isinstance(cluster.raised["a"], ClosedError)
     assert "cancelled half-way" in str(cluster.raised["b"])
@@ -347,14 +347,14 @@ async def test_some_nodes_may_only_receive(cluster):
 
 
 @scenario
-async def test_nobody_listens_to_who_coordinated_an_earlier_epoch(cluster):
+async def test_orders_from_an_earlier_epoch_are_ignored(cluster):
     async with anyio.create_task_group() as tasks:
         tasks.start_soon(cluster.run_all)
-        await cluster.outcome.further_saves(6)
+        await cluster.outcome.wait_saves(6)
         stale = Orders(number=99, epoch=0, over=True, failure="nothing works here")
         for name in ("a", "c"):
             cluster.jobs["b"]._channel._send(name, stale)
-        await cluster.outcome.further_saves(6)
+        await cluster.outcome.wait_saves(6)
         cluster.outcome.may_end.set()
     assert cluster.outcome.sum() == expected(100)
 
@@ -367,7 +367,7 @@ async def test_a_job_is_run_once(cluster):
         await cluster.jobs["a"].run(None)
 
 
-def test_a_store_without_anything_to_go_back_to_is_refused():
+def test_a_log_without_a_valid_record_is_refused():
     store = FaultyStore(random.Random(0))
     store.create("sums/log/000000000001", b"what is this")
     with pytest.raises(CorruptObjectError, match="not a job log record"):

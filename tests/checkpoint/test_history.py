@@ -1,4 +1,4 @@
-"""What a coordinator that takes over makes of a log, whole or damaged."""
+"""How a new coordinator reads an intact or damaged log."""
 
 import pytest
 
@@ -11,7 +11,13 @@ from laminar.storage.local.folder_store import FolderStore
 
 
 def generation(**fields):
-    common = {"job": "sums", "coordinator": "a", "life": "1", "nodes": ("a", "b"), "vnodes": 8}
+    common = {
+        "job": "sums",
+        "coordinator": "a",
+        "incarnation": "1",
+        "nodes": ("a", "b"),
+        "vnodes": 8,
+    }
     return Generation(**common | fields)
 
 
@@ -21,7 +27,7 @@ def checkpoint(id_, **fields):
         "id": id_,
         "epoch": 1,
         "coordinator": "a",
-        "life": "1",
+        "incarnation": "1",
         "nodes": ("a", "b"),
         "vnodes": 8,
         "positions": {"split": id_},
@@ -64,7 +70,7 @@ def damage(tmp_path, number, how):
 DAMAGES = ["altered", "truncated", "emptied"]
 
 
-def test_an_empty_log_is_a_beginning(log):
+def test_an_empty_log_has_an_empty_history(log):
     assert read_history(log) == History()
     assert not is_finished(log)
 
@@ -84,7 +90,7 @@ def test_a_finished_job_is_known_by_its_last_record(log):
 
 
 @pytest.mark.parametrize("how", DAMAGES)
-def test_the_checkpoint_before_a_damaged_one_is_taken(tmp_path, log, how, caplog):
+def test_a_damaged_checkpoint_falls_back_to_the_previous_one(tmp_path, log, how, caplog):
     write(log, generation(), checkpoint(1), checkpoint(2))
     damage(tmp_path, 3, how)
     history = read_history(log)
@@ -94,7 +100,7 @@ def test_the_checkpoint_before_a_damaged_one_is_taken(tmp_path, log, how, caplog
 
 
 @pytest.mark.parametrize("how", DAMAGES)
-def test_nobody_goes_back_behind_output_that_may_be_committed(tmp_path, log, how):
+def test_fallback_past_possibly_committed_output_is_refused(tmp_path, log, how):
     write(log, generation(), checkpoint(1, transactional=True), checkpoint(2, transactional=True))
     damage(tmp_path, 3, how)
     with pytest.raises(CorruptObjectError, match=r"000000000003.*written twice"):
@@ -109,13 +115,13 @@ def test_a_damaged_log_without_an_earlier_checkpoint_is_refused(tmp_path, log, h
         read_history(log)
 
 
-def test_a_checkpoint_that_a_later_epoch_restores_may_be_damaged_too(tmp_path, log):
+def test_a_damaged_checkpoint_that_a_later_epoch_restores_is_skipped(tmp_path, log):
     write(log, generation(), checkpoint(1), checkpoint(2), generation(restores=3, ids_after=2))
     damage(tmp_path, 3, "altered")
     assert read_history(log).checkpoint.id == 1
 
 
-def test_a_checkpoint_whose_chunks_are_damaged_is_passed_over(log):
+def test_a_checkpoint_with_damaged_chunks_is_skipped(log):
     write(log, generation(), checkpoint(1), checkpoint(2), generation(restores=3, ids_after=2))
     assert read_history(log, before=3, reason="a chunk is torn").checkpoint.id == 1
     with pytest.raises(CorruptObjectError, match="a chunk is torn"):
@@ -133,8 +139,8 @@ def test_the_log_of_another_job_or_format_is_refused(store, tmp_path, log):
         read_history(StoreLog(store, "future"))
 
 
-def test_who_was_replaced_cannot_write_even_where_a_record_was_deleted(log):
-    """It slept while another one wrote so much that its own next number is free again."""
+def test_a_replaced_coordinator_is_fenced_after_the_log_is_trimmed(log):
+    """While it was paused, its successor trimmed the log past its next record number."""
     write(log, generation(), checkpoint(1), checkpoint(2), checkpoint(3, oldest=3))
     with pytest.raises(AlreadyExistsError):
         log.append(2, checkpoint(9))

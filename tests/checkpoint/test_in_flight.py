@@ -1,4 +1,4 @@
-"""Rows in flight: whoever has their vnodes gets them, whoever that is by now."""
+"""In-flight rows are restored on the current owner of their vnodes."""
 
 from random import Random
 from unittest.mock import patch
@@ -46,13 +46,13 @@ def test_each_row_goes_to_one_node_in_its_order(tmp_path):
     assert sorted(numbers[0] + numbers[1]) == list(range(105))
 
 
-def test_nothing_is_stored_of_batches_without_rows(tmp_path):
+def test_empty_batches_are_not_stored(tmp_path):
     store = FolderStore(tmp_path)
     assert RowsInFlight(BATCHES[1:2], []).write(store, "job/rows") == []
     assert store.names() == []
 
 
-def test_what_is_still_in_flight_is_not_stored_again(tmp_path):
+def test_rows_that_are_still_in_flight_are_not_stored_again(tmp_path):
     store, stored = FolderStore(tmp_path), []
     small, large = [BATCHES[0].slice(n, 10) for n in range(3)], batch_of(0, RUN_BYTES)
     before = RowsInFlight([*small, large], stored).write(store, "job/1")
@@ -66,11 +66,13 @@ def test_what_is_still_in_flight_is_not_stored_again(tmp_path):
 
 @given(st.lists(st.tuples(*[st.integers(0, 4)] * 4), min_size=1, max_size=6), st.data())
 def test_each_input_stays_in_order(steps, data):
-    """Two inputs, of which batches come and go between checkpoints."""
+    """Two inputs whose batches are added and consumed between checkpoints."""
     store, stored, inputs, count = FaultyStore(Random(0)), [], ([], []), 0
-    for checkpoint, (*come, first_gone, second_gone) in enumerate(steps):
-        for queue, new, gone in zip(inputs, come, (first_gone, second_gone), strict=True):
-            del queue[:gone]
+    for checkpoint, (*added, first_consumed, second_consumed) in enumerate(steps):
+        for queue, new, consumed in zip(
+            inputs, added, (first_consumed, second_consumed), strict=True
+        ):
+            del queue[:consumed]
             for _ in range(new):
                 size = data.draw(st.sampled_from((10, 700)))
                 queue.append(batch_of(count, size))
@@ -85,7 +87,7 @@ def test_each_input_stays_in_order(steps, data):
 
 
 async def test_a_job_without_the_exchange_is_refused(tmp_path):
-    """Their rows would be lost."""
+    """Its in-flight rows would be lost."""
     async with anyio.create_task_group() as tasks:
         driver = ParticipantDriver("a", 1, FolderStore(tmp_path), tasks, {}, lambda: None)
         driver.unclaimed = exchanges_in(["sums", in_flight_into("by user")])

@@ -20,14 +20,14 @@ from tests.node.clusters import cluster, config_of
 from tests.wiring import eventually, limited
 
 QUICK = JobConfig(checkpoint_every_s=0.05)
-HURRIED = replace(QUICK, unaligned_after_s=0.01)
+UNALIGNED = replace(QUICK, unaligned_after_s=0.01)
 NARROW = ShuffleConfig(window_bytes=2000, target_frame_bytes=500, coalesce_bytes=1)
 NAMES = ["a", "b", "c"]
 
 
 @pytest.mark.parametrize("voters", [(), ("a",)], ids=["store", "voters"])
 async def test_a_bounded_job_counts_every_row_and_finishes(tmp_path, voters):
-    """Whoever keeps its log."""
+    """With its log in the store or on the voters."""
     store, outcome = FolderStore(tmp_path / "store"), Outcome()
     outcome.may_end.set()
 
@@ -48,9 +48,9 @@ async def test_a_bounded_job_counts_every_row_and_finishes(tmp_path, voters):
 
 @pytest.mark.nightly
 @limited
-async def test_without_a_quorum_rows_go_on_and_decisions_wait(tmp_path, monkeypatch, caplog):
+async def test_without_a_quorum_rows_flow_and_checkpoints_wait(tmp_path, monkeypatch, caplog):
     store, outcome = FolderStore(tmp_path / "store"), Outcome()
-    outcome.may_begin = anyio.Event()
+    outcome.may_start = anyio.Event()
     works, jobs = [Sums(name, outcome, rows=100) for name in NAMES], []
     voters = cluster(
         *NAMES,
@@ -71,61 +71,61 @@ async def test_without_a_quorum_rows_go_on_and_decisions_wait(tmp_path, monkeypa
             caplog.clear()
             await eventually(lambda: "job sums is waiting" in caplog.text)
             decided, totals = [job.checkpoint for job in jobs], expected(100)
-            outcome.may_begin.set()
+            outcome.may_start.set()
             await eventually(lambda: sum((work.totals for work in works), Counter()) == totals)
             assert [job.checkpoint for job in jobs] == decided
         outcome.may_end.set()
     assert outcome.sum() == totals
 
 
-class Lives:
-    """Nodes of a job that can be ended and begun again."""
+class JobNodes:
+    """Nodes of a job that can be stopped and restarted."""
 
     def __init__(self, tasks, store, seed):
         self.tasks, self.store, self.seed = tasks, store, seed
         self.outcome, self.scopes, self.works = Outcome(), {}, {}
 
-    def begin(self, name):
+    def start(self, name):
         self.works[name] = Sums(name, self.outcome, 300, pause_s=0.01)
-        self.tasks.start_soon(self._live, name, self.works[name])
+        self.tasks.start_soon(self._run, name, self.works[name])
 
-    async def _live(self, name, work):
+    async def _run(self, name, work):
         with anyio.CancelScope() as self.scopes[name]:
             async with Node(config_of(name, self.seed)) as node:
                 await Job(node, "sums", NAMES, store=self.store, config=QUICK).run(work)
 
 
 @pytest.mark.parametrize("anyio_backend", ["asyncio"])
-async def test_a_job_goes_on_without_a_node_and_with_its_next_life(tmp_path):
+async def test_a_job_survives_the_loss_and_restart_of_a_node(tmp_path):
     async with anyio.create_task_group() as tasks, Node(config_of("seed")) as seed:
-        lives = Lives(tasks, FolderStore(tmp_path), seed.local_addr)
-        outcome = lives.outcome
+        job_nodes = JobNodes(tasks, FolderStore(tmp_path), seed.local_addr)
+        outcome = job_nodes.outcome
         for name in NAMES:
-            lives.begin(name)
+            job_nodes.start(name)
         with anyio.fail_after(30):
             for victim in ("c", "a"):  # a coordinates
-                await outcome.further_saves(12)
-                lives.scopes[victim].cancel()
-                await outcome.further_saves(12)
-                lives.begin(victim)
-            await outcome.until(lambda: all(work.totals for work in lives.works.values()))
+                await outcome.wait_saves(12)
+                job_nodes.scopes[victim].cancel()
+                await outcome.wait_saves(12)
+                job_nodes.start(victim)
+            await outcome.until(lambda: all(work.totals for work in job_nodes.works.values()))
             outcome.may_end.set()
             await outcome.until(lambda: len(outcome.totals) == len(NAMES))
     assert outcome.sum() == expected(300)
 
 
 @pytest.mark.parametrize("anyio_backend", ["asyncio"])
-async def test_rows_that_a_barrier_has_overtaken_come_first_after_a_recovery(tmp_path):
-    """On fewer nodes. Before it, windows are full, and operators would need minutes."""
+async def test_an_unaligned_checkpoint_is_restored_on_fewer_nodes(tmp_path):
+    """Before the restore, windows are full and the operators would need minutes."""
     store, outcome = FolderStore(tmp_path), Outcome()
     async with cluster(*NAMES, shuffle=NARROW) as nodes:
-        jobs = [Job(node, "sums", NAMES, store=store, config=HURRIED) for node in nodes]
+        jobs = [Job(node, "sums", NAMES, store=store, config=UNALIGNED) for node in nodes]
         with anyio.fail_after(30):
             async with anyio.create_task_group() as tasks:
                 for job, node in zip(jobs, nodes, strict=True):
                     tasks.start_soon(job.run, Sums(node.id, outcome, rows=3000, busy_s=0.05))
                 await outcome.until(lambda: any(job.checkpoint for job in jobs))
-                await outcome.further_saves(9)
+                await outcome.wait_saves(9)
                 tasks.cancel_scope.cancel()
     checkpoint = read_history(StoreLog(store, "sums")).checkpoint
     assert exchanges_in(checkpoint.state) == {"by key"}
@@ -134,6 +134,6 @@ async def test_rows_that_a_barrier_has_overtaken_come_first_after_a_recovery(tmp
         with anyio.fail_after(30):
             async with anyio.create_task_group() as tasks:
                 for node in nodes:
-                    job = Job(node, "sums", NAMES[:2], store=store, config=HURRIED)
+                    job = Job(node, "sums", NAMES[:2], store=store, config=UNALIGNED)
                     tasks.start_soon(job.run, Sums(node.id, outcome, rows=3000, batch_rows=100))
     assert outcome.sum() == expected(3000)

@@ -1,4 +1,4 @@
-"""The log of a job, wherever it is kept."""
+"""The job log, in a store and in the metadata store."""
 
 from contextlib import asynccontextmanager
 from functools import partial
@@ -27,19 +27,19 @@ async def in_metadata(folder):
         yield partial(MetadataLog, node.metadata, FolderStore(folder / "store"), "job")
 
 
-def record(life, reason=""):
+def record(incarnation, reason=""):
     return Generation(
-        job="job", coordinator="a", incarnation=life, nodes=("a",), vnodes=8, reason=reason
+        job="job", coordinator="a", incarnation=incarnation, nodes=("a",), vnodes=8, reason=reason
     )
 
 
 @pytest.mark.parametrize("place", [in_store, in_metadata])
-async def test_whoever_creates_the_next_record_owns_the_job(tmp_path, place):
+async def test_the_writer_of_the_next_record_owns_the_job(tmp_path, place):
     async with place(tmp_path) as log_of:
         ours, theirs = log_of(), log_of()
         large = record("1", "x" * RECORD_BYTES_MAX)
         await run_sync(ours.append, 1, large)
-        await run_sync(ours.append, 1, large)  # as after an answer that was lost
+        await run_sync(ours.append, 1, large)  # a retry after a lost response
         with pytest.raises(AlreadyExistsError):
             await run_sync(theirs.append, 1, record("2"))
         await run_sync(theirs.append, 2, record("2"))
@@ -52,5 +52,5 @@ async def test_whoever_creates_the_next_record_owns_the_job(tmp_path, place):
         assert await run_sync(ours.numbers) == [3]
         with pytest.raises(NotFoundError):
             await run_sync(ours.read, 1)
-        with pytest.raises(AlreadyExistsError):  # nobody takes it for new
+        with pytest.raises(AlreadyExistsError):  # a trimmed number is not reused
             await run_sync(ours.append, 2, record("1"))

@@ -22,7 +22,7 @@ def received(decoder, peer, parts):
     return [message for part in parts if (message := decoder.decode(peer, part)) is not None]
 
 
-def test_messages_of_any_size_arrive_as_they_were():
+def test_messages_of_any_size_round_trip():
     orders = Orders(epoch=3, nodes=("a", "b"), begun=(4, 5), last=True, committed=3)
     assert len(encode(LARGE)) > 3
     for message in (orders, LARGE, Report()):
@@ -37,7 +37,7 @@ def test_a_message_that_lost_a_part_is_dropped_and_the_next_one_is_not():
         assert received(decoder, "a", parts) == [LARGE]
 
 
-def test_peers_do_not_mix():
+def test_parts_from_different_peers_are_reassembled_separately():
     decoder, parts = Decoder(), encode(LARGE)
     for part in parts[:-1]:
         assert decoder.decode("a", part) is decoder.decode("b", part) is None
@@ -47,6 +47,6 @@ def test_peers_do_not_mix():
 @pytest.mark.parametrize(
     "payload", [b"", b"\x02\0\0\0\1{}", b"\1\0\0\0\1{}", b"\1\0\0\0\1[", b"\1\0"]
 )
-def test_what_is_no_message_is_refused(payload):
+def test_a_malformed_payload_is_refused(payload):
     with pytest.raises(ProtocolError):
         Decoder().decode("a", payload)

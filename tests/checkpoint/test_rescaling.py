@@ -1,4 +1,4 @@
-"""Nodes leave and join a running job; a job that cannot proceed says why."""
+"""Nodes leave and join a running job; a stalled job logs the reason."""
 
 from functools import partial
 
@@ -66,17 +66,17 @@ def test_a_removed_node_gives_up_its_state(steps, every_s):
 
 
 @pytest.mark.parametrize("coordinator", [None, "b"])
-@pytest.mark.parametrize("newcomer", ["a", "c"])
-def test_a_newcomer_gets_work(newcomer, coordinator):
+@pytest.mark.parametrize("joiner", ["a", "c"])
+def test_a_joining_node_gets_work(joiner, coordinator):
     async def run(cluster):
         works = {name: Keys() for name in NAMES}
-        first = [name for name in NAMES if name != newcomer]
+        first = [name for name in NAMES if name != joiner]
         start = partial(cluster.run, coordinator=coordinator, config=JobConfig())
         async with anyio.create_task_group() as tasks:
             for name in first:
                 tasks.start_soon(partial(start, name, works[name], nodes=first))
             await anyio.sleep(2)
-            await start(newcomer, works[newcomer])
+            await start(joiner, works[joiner])
         check(cluster, works, NAMES)
 
     scenario(run)()

@@ -1,4 +1,4 @@
-"""What is deleted of a store, and what never is."""
+"""Retention deletes only objects that no kept checkpoint needs."""
 
 import random
 
@@ -31,7 +31,7 @@ def store():
     return store
 
 
-def test_only_what_no_kept_checkpoint_needs_is_deleted(store):
+def test_only_objects_that_no_kept_checkpoint_needs_are_deleted(store):
     clean(store, StoreLog(store, "sums"), "sums")
     assert store.names() == [
         "others/state/000000000001-0-theirs",
@@ -46,7 +46,7 @@ def test_only_what_no_kept_checkpoint_needs_is_deleted(store):
 
 
 def test_nothing_is_deleted_while_a_record_cannot_be_read(store):
-    """Whatever it refers to would be lost with it."""
+    """The chunks that it refers to would be deleted."""
     store._objects["sums/log/000000000003"] = b""
     names = store.names()
     with pytest.raises(CorruptObjectError):

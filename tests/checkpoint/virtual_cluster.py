@@ -20,7 +20,7 @@ CONFIG = JobConfig(checkpoint_every_s=0.1, start_timeout_s=2.0)
 
 
 class Cluster:
-    """Nodes with one job; ``raised`` has what their runs have raised, or None."""
+    """Nodes with one job; ``raised`` maps each to the exception of its run, or None."""
 
     def __init__(self, simulation):
         self.network = simulation.network
@@ -37,7 +37,7 @@ class Cluster:
     async def run(
         self, name, work=None, *, nodes=NAMES, store=None, config=CONFIG, linger_s=0.0, **settings
     ):
-        """One life of a node."""
+        """Run one incarnation of a node."""
         peers = {other: f"{other}:1" for other in ALL if other != name}
         with anyio.CancelScope() as self.scopes[name]:
             async with Node(
@@ -50,7 +50,7 @@ class Cluster:
                 self.raised[name] = None
                 try:
                     await job.run(work)
-                except Exception as error:  # noqa: BLE001 - whatever it is
+                except Exception as error:  # noqa: BLE001 - the test checks it
                     self.raised[name] = error
                     await anyio.sleep(linger_s)
 

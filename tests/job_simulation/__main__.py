@@ -1,4 +1,4 @@
-"""Runs seeds of the jobs' simulator, and says how to repeat those that fail.
+"""Runs seeds of the job simulator, and prints how to reproduce each failure.
 
 python -m tests.job_simulation 1234             one seed, with its plan and the end of its trace
 python -m tests.job_simulation 0 5000 --jobs 2  from the first, up to the second, in two processes
@@ -25,10 +25,10 @@ def main() -> int:
     parser.add_argument("end", type=int, nargs="?", help="the first one not to run")
     parser.add_argument("--jobs", type=int, default=1, help="processes (default: 1)")
     args = parser.parse_args()
-    logging.disable()  # what goes wrong here is meant to
+    logging.disable()  # the injected faults would flood the log
     if args.end is None:
         print(plan_of(args.first))
-        print(failure(args.first, traceback.format_exc) or "all is well")
+        print(failure(args.first, traceback.format_exc) or "passed")
         return 0
     seeds = range(args.first, args.end)
     failed = 0
@@ -46,7 +46,7 @@ def failure(seed: int, describe=lambda: repr(sys.exception())) -> str:
     """Why ``seed`` failed, or nothing."""
     try:
         run_seed(seed)
-    except Exception:  # noqa: BLE001 - whatever it is, it is of this seed
+    except Exception:  # noqa: BLE001 - any error fails this seed
         return describe()
     return ""
 

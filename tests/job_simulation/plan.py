@@ -1,4 +1,4 @@
-"""What a seed stands for: a job, its nodes, and what goes wrong. All is drawn beforehand."""
+"""The plan of a seed: a job, its nodes and its faults, all drawn before the run."""
 
 import random
 from dataclasses import dataclass, replace
@@ -11,12 +11,12 @@ from laminar.testing.faulty_store import StoreFaults
 
 NAMES = ("a", "b", "c", "d")
 SUPERVISOR = "supervisor"
-CALM_S = 6.0
-"""From then on nothing goes wrong any more."""
+FAULTS_END_S = 6.0
+"""No fault is injected after this time."""
 
 
-class Trouble(NamedTuple):
-    """Something that goes wrong at a certain time on a node, or between two."""
+class FaultEvent(NamedTuple):
+    """A scheduled fault on a node, or between two."""
 
     at_s: float
     kind: Literal["crash", "pause", "partition", "one_way_partition", "reset"]
@@ -30,19 +30,19 @@ class Plan:
     seed: int
     nodes: tuple[str, ...]
     supervised: bool
-    """Whether a node that takes no part coordinates."""
+    """Whether the coordinator is a node that handles no rows."""
     chained: bool
     """Whether a second exchange follows the first."""
     splits: int
     rows: int
-    """Of each split."""
+    """Rows per split."""
     batch_rows: int
     pause_s: float
     """After each batch."""
     busy_s: float
-    """With each batch, so that rows pile up:"""
+    """The processing time per batch, so that rows pile up."""
     busy_last: bool
-    """behind the second exchange, and not the first."""
+    """Whether that time is spent after the second exchange instead of the first."""
     config: JobConfig
     shuffle: ShuffleConfig
     faults: Faults
@@ -51,16 +51,16 @@ class Plan:
     commit_delay_s: float
     lost_renames: float
     """The chance that a node loses power in a commit, of which only a part is on disk."""
-    troubles: tuple[Trouble, ...]
-    gone_at_s: float | None
-    """When the last node is killed for good, if it is."""
+    fault_events: tuple[FaultEvent, ...]
+    killed_at_s: float | None
+    """When the last node is killed permanently, if at all."""
 
 
 def plan_of(seed: int) -> Plan:
     rng = random.Random(seed)
     nodes = NAMES[: rng.choice((2, 3, 3, 4))]
     supervised = rng.random() < 0.5
-    hurry = random.Random(-seed - 1)
+    unaligned_rng = random.Random(-seed - 1)
     splits, batches, batch_rows = rng.randint(1, 6), rng.choice((2, 8, 20)), rng.choice((1, 5))
     return Plan(
         seed=seed,
@@ -70,12 +70,12 @@ def plan_of(seed: int) -> Plan:
         splits=splits,
         rows=batches * batch_rows,
         batch_rows=batch_rows,
-        pause_s=rng.choice((0.0, 1.0, CALM_S)) * len(nodes) / (splits * batches),
-        busy_s=hurry.choice((0.0, 0.0, CALM_S)) / (splits * batches),
-        busy_last=hurry.random() < 0.5,
+        pause_s=rng.choice((0.0, 1.0, FAULTS_END_S)) * len(nodes) / (splits * batches),
+        busy_s=unaligned_rng.choice((0.0, 0.0, FAULTS_END_S)) / (splits * batches),
+        busy_last=unaligned_rng.random() < 0.5,
         config=JobConfig(
             checkpoint_every_s=rng.choice((0.2, 0.5, 2.0)),
-            unaligned_after_s=hurry.choice((0.001, 0.1, inf)),
+            unaligned_after_s=unaligned_rng.choice((0.001, 0.1, inf)),
             checkpoints_in_flight_max=rng.choice((1, 2, 4)),
             checkpoints_in_flight_bytes_max=1 if seed % 5 == 4 else 1 << 30,
             checkpoints_kept_max=rng.choice((1, 2, 3)),
@@ -90,8 +90,8 @@ def plan_of(seed: int) -> Plan:
         store_delay_s=rng.choice((0.0, 0.01, 0.1)),
         commit_delay_s=1.5 if seed % 5 == 3 else 0.0,
         lost_renames=0.15 if seed % 4 == 3 else 0.0,
-        troubles=_troubles(rng, (*nodes, SUPERVISOR) if supervised else nodes),
-        gone_at_s=rng.uniform(0, 3)
+        fault_events=_fault_events(rng, (*nodes, SUPERVISOR) if supervised else nodes),
+        killed_at_s=rng.uniform(0, 3)
         if (supervised or len(nodes) > 2) and rng.random() < 0.3
         else None,
     )
@@ -113,11 +113,11 @@ def _shuffle(rng: random.Random) -> ShuffleConfig:
 
 
 def _faults(rng: random.Random) -> Faults:
-    calm = Faults(delay_s=rng.choice((0.0, 0.001, 0.02)), jitter_s=rng.choice((0.0, 0.01)))
+    latency_only = Faults(delay_s=rng.choice((0.0, 0.001, 0.02)), jitter_s=rng.choice((0.0, 0.01)))
     if rng.random() < 0.5:
-        return calm
+        return latency_only
     return replace(
-        calm,
+        latency_only,
         refused=rng.choice((0.0, 0.3)),
         reset=rng.choice((0.0, 0.3)),
         reset_bytes_max=rng.choice((2000, 20_000)),
@@ -132,11 +132,11 @@ def _store_faults(rng: random.Random) -> StoreFaults:
     return StoreFaults(**{rng.choice(names): rng.choice((0.01, 0.05, 0.2))})
 
 
-def _troubles(rng: random.Random, nodes: tuple[str, ...]) -> tuple[Trouble, ...]:
+def _fault_events(rng: random.Random, nodes: tuple[str, ...]) -> tuple[FaultEvent, ...]:
     kinds = ("crash", "crash", "crash", "pause", "partition", "one_way_partition", "reset")
-    troubles = []
+    fault_events = []
     for _ in range(rng.choice((0, 1, 2, 4, 8))):
         first, second = rng.sample(nodes, 2)
-        at_s, lasts_s = rng.uniform(0.0, CALM_S * 0.7), rng.choice((0.01, 0.2, 1.0, 4.0))
-        troubles.append(Trouble(at_s, rng.choice(kinds), first, second, lasts_s))
-    return tuple(sorted(troubles))
+        at_s, duration_s = rng.uniform(0.0, FAULTS_END_S * 0.7), rng.choice((0.01, 0.2, 1.0, 4.0))
+        fault_events.append(FaultEvent(at_s, rng.choice(kinds), first, second, duration_s))
+    return tuple(sorted(fault_events))

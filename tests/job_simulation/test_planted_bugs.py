@@ -1,4 +1,4 @@
-"""The simulator finds what it is there for: mistakes that others have made, planted here."""
+"""The simulator detects known bugs of other systems when they are planted in this one."""
 
 import pytest
 
@@ -24,7 +24,7 @@ BUGS = {
         ),
         1,
     ),
-    "barriers are awaited from others than those who send them": (
+    "barriers are awaited from a node that sends none": (
         (
             JobEpoch.exchange,
             "sources = partitioner.nodes if",

@@ -1,8 +1,8 @@
 """Runs a plan: whole nodes with a job on them, on a simulated network and a faulty store.
 
-What counts is what somebody outside sees: a table that takes part in the checkpoints. At the end
-every row is in it once, and every checkpoint ever decided is a consistent cut. All commits of a
-checkpoint precede any commit of a later one.
+The observable output is an external table that takes part in the checkpoints. At the end it has
+every row once, and every decided checkpoint is a consistent cut. All commits of a checkpoint
+precede any commit of a later one.
 """
 
 import json
@@ -28,7 +28,7 @@ from laminar.state.snapshot import ChunkRef
 from laminar.testing.faulty_store import FaultyStore, StoreFaults
 from laminar.testing.simulation import Outcome, Simulation, simulate
 from laminar.wire.messages import Barrier, Data
-from tests.job_simulation.plan import CALM_S, SUPERVISOR, Plan, plan_of
+from tests.job_simulation.plan import FAULTS_END_S, SUPERVISOR, Plan, plan_of
 from tests.simulation.world import strike
 
 LIMIT_S = 120.0
@@ -37,7 +37,7 @@ KEYS = [f"key-{number}" for number in range(12)]
 
 
 class Violation(AssertionError):
-    """A promise was broken."""
+    """An invariant was violated."""
 
 
 def key_of(split: str, number: int) -> str:
@@ -82,7 +82,7 @@ def read_chunk(store, chunk):
 
 
 class Table:
-    """A database outside."""
+    """An external database."""
 
     def __init__(self) -> None:
         self.prepared: dict[str, list] = {}
@@ -113,8 +113,8 @@ class World:
         self.simulation = simulation
         self.network = simulation.network
         self.rng = simulation.rng
-        chance = random.Random(self.rng.random())
-        self.store = WatchedStore(chance, plan.store_faults, self.look)
+        store_rng = random.Random(self.rng.random())
+        self.store = CheckedStore(store_rng, plan.store_faults, self.check_record)
         self.table = Table()
         self.names = (*plan.nodes, SUPERVISOR) if plan.supervised else plan.nodes
         self.scopes: dict[str, anyio.CancelScope] = {}
@@ -128,27 +128,27 @@ class World:
 
     async def run(self) -> None:
         async with anyio.create_task_group() as tasks:
-            tasks.start_soon(self.make_trouble)
-            async with anyio.create_task_group() as lives:
+            tasks.start_soon(self.inject_faults)
+            async with anyio.create_task_group() as nodes:
                 for name in self.plan.nodes:
-                    lives.start_soon(self.live, name)
+                    nodes.start_soon(self.run_node, name)
                 if self.plan.supervised:
-                    tasks.start_soon(self.live, SUPERVISOR)
+                    tasks.start_soon(self.run_node, SUPERVISOR)
             tasks.cancel_scope.cancel()
         self.check()
 
-    async def live(self, name: str) -> None:
-        """All lives of a node, until it has seen the end of the job."""
+    async def run_node(self, name: str) -> None:
+        """Restart a node until it has seen the job finish."""
         while name not in self.finished:
             with anyio.CancelScope() as self.scopes[name]:
                 try:
-                    await self.take_part(name)
+                    await self.run_incarnation(name)
                     self.finished.add(name)
                 except LaminarError as error:
                     self.errors[type(error).__name__] += 1
             await anyio.sleep(self.rng.choice((0.05, 0.5, 2.0)))
 
-    async def take_part(self, name: str) -> None:
+    async def run_incarnation(self, name: str) -> None:
         plan = self.plan
         peers = {other: f"{other}:1" for other in self.names if other != name}
         config = NodeConfig(name, f"{name}:1", peers=peers, shuffle=plan.shuffle)
@@ -165,23 +165,23 @@ class World:
                 await job.run(None if name == SUPERVISOR else Work(self, name))
                 if name != SUPERVISOR:
                     return
-                await anyio.sleep(0.1)  # somebody may come back who has not heard of the end
+                await anyio.sleep(0.1)  # a node may restart unaware that the job has finished
 
-    # -- trouble -------------------------------------------------------------------------------
+    # -- faults --------------------------------------------------------------------------------
 
-    async def make_trouble(self) -> None:
+    async def inject_faults(self) -> None:
         async with anyio.create_task_group() as tasks:
-            if self.plan.gone_at_s is not None:
-                tasks.start_soon(self.kill_for_good, self.plan.nodes[-1])
-            for trouble in self.plan.troubles:
-                await anyio.sleep(max(0.0, trouble.at_s - anyio.current_time()))
-                tasks.start_soon(self.trouble, trouble)
-            await anyio.sleep(CALM_S - anyio.current_time())
+            if self.plan.killed_at_s is not None:
+                tasks.start_soon(self.kill_permanently, self.plan.nodes[-1])
+            for event in self.plan.fault_events:
+                await anyio.sleep(max(0.0, event.at_s - anyio.current_time()))
+                tasks.start_soon(self.inject, event)
+            await anyio.sleep(FAULTS_END_S - anyio.current_time())
             self.network.calm()
             self.store.faults = StoreFaults()
 
-    async def kill_for_good(self, name: str) -> None:
-        await anyio.sleep(self.plan.gone_at_s)
+    async def kill_permanently(self, name: str) -> None:
+        await anyio.sleep(self.plan.killed_at_s)
         self.finished.add(name)
         self.crash(name)
 
@@ -191,19 +191,19 @@ class World:
 
     def commit(self, name: str, transactions) -> None:
         chance = self.plan.lost_renames
-        if chance and anyio.current_time() < CALM_S and self.rng.random() < chance:
+        if chance and anyio.current_time() < FAULTS_END_S and self.rng.random() < chance:
             transactions = self.rng.sample(transactions, self.rng.randrange(len(transactions)))
             self.crash(name)
         self.table.commit(transactions)
 
-    async def trouble(self, trouble) -> None:
-        _, kind, host, *_ = trouble
+    async def inject(self, event) -> None:
+        _, kind, host, *_ = event
         if kind == "crash":
             self.crash(host)
         else:
-            await strike(self.network, trouble)
+            await strike(self.network, event)
 
-    # -- what must hold ------------------------------------------------------------------------
+    # -- invariants ----------------------------------------------------------------------------
 
     def check(self) -> None:
         rows = self.table.rows()
@@ -219,10 +219,10 @@ class World:
                 f"{len(lost)} rows lost, {len(twice)} counted twice: {(lost + twice)[:5]}"
             )
 
-    def look(self, record) -> None:
+    def check_record(self, record) -> None:
         """The state of each checkpoint is that of exactly the rows before its positions.
 
-        But for those that were still on their way.
+        Rows in flight count as part of the state.
         """
         if not isinstance(record, Checkpoint):
             return
@@ -249,7 +249,7 @@ class World:
             )
 
     def in_flight(self, record, exchange, column):
-        """The rows that were on their way into ``exchange``, which is by ``column``."""
+        """The in-flight rows of ``exchange``, which partitions by ``column``."""
         for node in record.nodes:
             vnodes = vnodes_of(node, record.nodes, record.vnodes)
             parts = record.parts_of(in_flight_into(exchange), vnodes)
@@ -257,7 +257,7 @@ class World:
 
 
 class Work:
-    """What a node does: counts rows by key, and writes each to the table."""
+    """A node's function: counts rows by key, and writes each to the table."""
 
     def __init__(self, world: World, name: str) -> None:
         self.world, self.plan, self.name = world, world.plan, name
@@ -317,28 +317,28 @@ class Work:
                 written = []
 
 
-class WatchedStore(FaultyStore):
-    """Looks at each checkpoint once it is in the log."""
+class CheckedStore(FaultyStore):
+    """Checks each checkpoint once it is in the log."""
 
-    def __init__(self, rng: random.Random, faults: StoreFaults, look) -> None:
+    def __init__(self, rng: random.Random, faults: StoreFaults, check_record) -> None:
         super().__init__(rng, faults)
-        self._look = look
+        self._check_record = check_record
 
     def create(self, name, data) -> None:
         faults = self.faults
-        if "/log/" in name:  # nobody could know whether it counted: such a job is refused
+        if "/log/" in name:  # a torn record is ambiguous, so the job would be refused
             self.faults = replace(faults, torn=0.0)
         try:
             super().create(name, data)
         finally:
             self.faults = faults
             if "/log/" in name and name in self._objects:
-                self._look(decode_record(name, self._objects[name], "counts"))
+                self._check_record(decode_record(name, self._objects[name], "counts"))
 
 
 @contextmanager
 def repeatable(seed: int, delay_s: float, commit_delay_s: float = 0.0):
-    """Have everything that is not drawn from the simulation's chance come from ``seed`` too."""
+    """Derive from ``seed`` all randomness and timing that the simulation does not control."""
     rng = random.Random(seed)
 
     async def run_sync(function, *args, abandon_on_cancel=False, limiter=None):

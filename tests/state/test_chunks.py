@@ -40,7 +40,7 @@ def test_a_newer_chunk_is_refused_by_name(chunk, tmp_path):
     with pytest.raises(NewerFormatError, match=message):
         restored(newer, tmp_path)
     record = Checkpoint(
-        **dict.fromkeys(["job", "coordinator", "life"], "a"),
+        **dict.fromkeys(["job", "coordinator", "incarnation"], "a"),
         **dict.fromkeys(["id", "epoch", "vnodes"], 1),
         nodes=("a",),
         positions={},

@@ -1,4 +1,4 @@
-"""The hash index beside a dict, with hashes that collide in every way."""
+"""The hash index against a dict model, with every kind of hash collision."""
 
 import numpy as np
 import pytest
@@ -9,7 +9,7 @@ KEYS = 3000
 
 
 class Indexed:
-    """Keys are numbers; their hashes are as told, and a slot knows its key."""
+    """An index of integer keys with given hashes, and the key of each slot."""
 
     def __init__(self, hashes):
         self.hashes = hashes
@@ -24,7 +24,7 @@ class Indexed:
         return self.index.find(self.hashes[keys], self.same(keys))
 
     def add(self, keys):
-        """Keys that are not there, each perhaps several times."""
+        """Insert absent keys, which may repeat."""
         first = len(self.key_in)
         self.key_in = np.append(self.key_in, keys)
         if self.index.is_full(len(keys)):
@@ -56,7 +56,7 @@ HASHES = {
 
 
 @pytest.mark.parametrize("hashes", HASHES.values(), ids=HASHES)
-def test_it_finds_what_a_dict_does(hashes):
+def test_the_index_matches_a_dict(hashes):
     rng = np.random.default_rng(1)
     indexed = Indexed(hashes(rng))
     for _ in range(12):
@@ -64,8 +64,8 @@ def test_it_finds_what_a_dict_does(hashes):
         found = indexed.find(keys)
         assert found.tolist() == [indexed.slots.get(key, -1) for key in keys.tolist()]
         indexed.add(keys[found < 0])
-        there = np.array([*indexed.slots])
-        indexed.remove(rng.choice(there, len(there) // 3, replace=False))
+        present = np.array([*indexed.slots])
+        indexed.remove(rng.choice(present, len(present) // 3, replace=False))
     everything = np.arange(KEYS)
     wanted = [indexed.slots.get(key, -1) for key in everything.tolist()]
     assert indexed.find(everything).tolist() == wanted

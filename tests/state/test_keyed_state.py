@@ -1,4 +1,4 @@
-"""Keyed state does what a plain dict does, and goes back to any checkpoint, with any vnodes."""
+"""Keyed state matches a dict model, and restores any checkpoint with any vnodes."""
 
 import math
 from functools import cache
@@ -46,7 +46,7 @@ def some_rows(rng):
 
 
 def key_of(row):
-    """As a dict has it: a NaN is not equal to itself there."""
+    """The model's key; NaN is replaced because it is not equal to itself."""
     number, name = row[:2]
     return ("nan" if number != number else number, name)
 
@@ -75,7 +75,7 @@ def as_dict(state):
 
 
 class Program:
-    """Random operations on a state, and on a dict beside it."""
+    """Applies random operations to a state and to a dict model."""
 
     def __init__(self, rng):
         self.rng = rng
@@ -83,7 +83,7 @@ class Program:
         self.state = self.new_state()
         self.model = {}
         self.checkpoints = []
-        self.went_back = 0
+        self.rollbacks = 0
 
     def new_state(self):
         state = KeyedState(["number", "name"], placed_by=["name"])
@@ -103,7 +103,7 @@ class Program:
         self.model.update({key_of(row): row[2:] for row in rows})
 
     def change(self):
-        """As a fold does: with what was looked up before."""
+        """Read, modify and write, as a fold does."""
         found = self.state.get(table(some_keys(self.rng), KEYS))
         total = pc.add(pc.fill_null(found["total"], 0), 1)
         self.state.put(found.set_column(2, "total", total))
@@ -152,7 +152,7 @@ class Program:
             others = other.capture().write(self.store, f"job/{len(self.store.names())}")
             parts += [(others, tuple(set(range(VNODES)) - vnodes), VNODES)] if others else []
             vnodes = range(VNODES)
-        self.went_back += bool(parts) and list(chunks) in [c.refs for c in self.state._captured]
+        self.rollbacks += bool(parts) and list(chunks) in [c.refs for c in self.state._captured]
         self.state.restore(parts, self.store)
         self.model = {key: row for key, row in model.items() if vnode_of(key) in vnodes}
 
@@ -160,8 +160,8 @@ class Program:
 @pytest.mark.parametrize(
     "seeds", [range(30), pytest.param(range(30, 300), marks=[pytest.mark.nightly])], ids=str
 )
-def test_it_does_what_a_dict_does(seeds, monkeypatch):
-    went_back = 0
+def test_the_state_matches_a_dict_model(seeds, monkeypatch):
+    rollbacks = 0
     for seed in seeds:
         monkeypatch.setattr(keyed_state, "DELTAS_MAX", [1, 4, 64][seed % 3])
         monkeypatch.setattr(state_chunks, "BLOCK_BYTES", [500, 4 << 20][seed % 2])
@@ -171,11 +171,11 @@ def test_it_does_what_a_dict_does(seeds, monkeypatch):
         except BaseException as error:
             error.add_note(f"with seed {seed}")
             raise
-        went_back += program.went_back
-    assert went_back > len(seeds) / 2
+        rollbacks += program.rollbacks
+    assert rollbacks > len(seeds) / 2
 
 
-def is_kept(kind):
+def is_supported(kind):
     try:
         KeyedState(["k"]).expect(pa.schema([("k", pa.int8()), ("v", kind)]))
     except SchemaError:
@@ -184,16 +184,16 @@ def is_kept(kind):
 
 
 def stored(state, store):
-    """Another state, of what this one has stored."""
+    """A new state, restored from a checkpoint of this one."""
     chunks = state.capture().write(store, f"job/{len(store.names())}")
     other = KeyedState(state.by)
     other.restore([(chunks, range(VNODES), VNODES)] if chunks else [], store)
     return other
 
 
-@given(schemas().filter(lambda schema: all(map(is_kept, schema.types))), SEEDS)
+@given(schemas().filter(lambda schema: all(map(is_supported, schema.types))), SEEDS)
 def test_values_of_any_type(schema, rng):
-    """They come out as they went in, also when they were replaced, and when they were stored."""
+    """Values round-trip, also after an overwrite and after a restore."""
     names = [f"v{number}" for number in range(len(schema))]
     columns = [array_of(f.type, 60, rng, nullable=f.nullable) for f in schema]
     numbers = pa.array([*range(40), *range(0, 40, 2)])
@@ -220,9 +220,9 @@ def test_values_of_any_type(schema, rng):
             assert repr(gather(everything[name], order).to_pylist()) == repr(wanted)
 
 
-@given(TYPES.filter(lambda kind: is_key(kind) and is_kept(kind)), SEEDS)
+@given(TYPES.filter(lambda kind: is_key(kind) and is_supported(kind)), SEEDS)
 def test_keys_of_any_type(kind, rng):
-    """Rows are told apart as the hash contract says."""
+    """Key equality follows the hash contract."""
     keys = array_of(kind, 60, rng)
     last = {hash_: place for place, hash_ in enumerate(hash_array(keys).tolist())}
     rows = pa.table({"k": keys, "v": pa.array(range(60))})
@@ -267,9 +267,7 @@ def test_equal_hashes_are_not_equal_keys():
     assert sorted(state.rows()["v"].to_pylist()) == list(range(500, 1000))
 
 
-def test_a_fold_is_a_few_lines():
-    """As the documentation has it."""
-
+def test_the_documented_fold_works():
     def totals(state, batch):
         new = pa.table(batch).group_by("user").aggregate([("clicks", "sum")])
         old = state.get(new)
@@ -300,8 +298,8 @@ def test_rows_are_found_by_any_predicate():
     assert state.scan(pc.field(1) == "a").num_rows == 125
 
 
-def test_memory_of_values_that_are_gone_is_freed():
-    """Replaced and deleted ones, while checkpoints are taken."""
+def test_memory_of_replaced_and_deleted_values_is_freed():
+    """While checkpoints are taken."""
     state = KeyedState(["k"])
     before = pa.total_allocated_bytes()
     large = pa.array([b"x" * 100_000] * 100)
@@ -334,7 +332,7 @@ def test_columns_are_declared_or_those_of_the_first_rows():
     assert state.rows().to_pylist() == [{"user": "ann", "total": 1}]
 
 
-def test_what_cannot_be_kept_is_refused_at_once():
+def test_invalid_keys_and_columns_are_refused_at_once():
     with pytest.raises(ConfigError, match=r"placed_by \(window\) must be a subset .* \(user\)"):
         KeyedState(["user"], placed_by=["window"])
     with pytest.raises(UnsupportedKeyError, match="'k'"):
@@ -377,7 +375,7 @@ def test_state_of_another_operator_is_refused():
         state.restore(parts, store)
 
 
-def test_a_failed_write_is_made_up_for_by_the_next():
+def test_the_checkpoint_after_a_failed_write_is_complete():
     store = FaultyStore(Random(1), StoreFaults(refused=1.0))
     state = KeyedState(["k"])
     state.put(pa.table({"k": range(1000), "v": range(1000)}))
