@@ -28,11 +28,11 @@ def missing(kind):
 
 
 class _Servers:
-    """Processes that end with a block, and all that they have started."""
+    """Server processes that are killed, with their descendants, at the end of the block."""
 
     def __init__(self, folder: Path, cpus: int = 1) -> None:
         self.cpus = cpus
-        """Of each node."""
+        """CPUs per node."""
         self.folder = folder
         self._stack = ExitStack()
         self._started = []
@@ -44,7 +44,7 @@ class _Servers:
         self._stack.close()
 
     def workers(self):
-        """The processes that do the job, on all nodes."""
+        """The job's worker processes on all nodes."""
         found = []
         for root in self._started:
             with suppress(psutil.NoSuchProcess):
@@ -69,7 +69,7 @@ def _is_worker(process):
     return False
 
 
-def _texts(folder):
+def _read_logs(folder):
     return " ".join(
         path.read_text(errors="replace") for path in folder.glob("*log*") if path.is_file()
     )
@@ -118,13 +118,13 @@ class DaskServers(_Servers):
         )
 
     def connect(self, sizer=None):
-        """As a job does."""
+        """Connect as a job does."""
         from laminar.hosting.dask_cluster import DaskCluster
 
         return DaskCluster(self.address, sizer or one_per_core(1))
 
-    def told(self):
-        """What the cluster shows of its tasks, and logs."""
+    def task_details_and_logs(self):
+        """The task details that the cluster exposes, and its logs."""
 
         def tasks(dask_scheduler):
             return [
@@ -132,14 +132,14 @@ class DaskServers(_Servers):
                 for task in dask_scheduler.tasks.values()
             ]
 
-        return f"{self._client.run_on_scheduler(tasks)} {_texts(self.folder)}"
+        return f"{self._client.run_on_scheduler(tasks)} {_read_logs(self.folder)}"
 
     def kill_node(self, number):
-        """As a machine that fails."""
+        """Simulate a machine failure."""
         self.nodes[number].kill()
 
-    def mend(self):
-        """Have two nodes again."""
+    def restore_nodes(self):
+        """Replace killed nodes."""
         self.nodes = [node if node.poll() is None else self._node() for node in self.nodes]
         wait_for(lambda: len(self._client.scheduler_info(n_workers=-1)["workers"]) == 2)
 
@@ -152,7 +152,7 @@ head["dashboard_agent_listen_port"] = int(sys.argv[1])
 cluster = Cluster(initialize_head=True, head_node_args=head)
 nodes = []
 for line in sys.stdin:
-    if nodes and line == "mend\\n":
+    if nodes and line == "replace\\n":
         cluster.remove_node(nodes.pop(), allow_graceful=False)
     nodes.append(cluster.add_node(num_cpus=int(sys.argv[2])))
     cluster.wait_for_nodes()
@@ -179,18 +179,18 @@ class RayServers(_Servers):
         self._driver = self.start(
             "-c", RAY, free_addr().rpartition(":")[2], str(self.cpus), **pipes
         )
-        self._stack.callback(self._leave)
-        self._say("add")
+        self._stack.callback(self._shut_down)
+        self._send_command("add")
         return self
 
-    def _leave(self):
+    def _shut_down(self):
         self._driver.stdin.close()
         with suppress(psutil.TimeoutExpired):
             self._driver.wait(START_LIMIT_S)
         self._driver.stdout.close()
 
-    def _say(self, what):
-        self._driver.stdin.write(f"{what}\n")
+    def _send_command(self, command):
+        self._driver.stdin.write(f"{command}\n")
         self._driver.stdin.flush()
         for line in self._driver.stdout:
             if line.startswith("node "):
@@ -198,29 +198,29 @@ class RayServers(_Servers):
                 self._raylet = psutil.Process(int(pid))
                 return
         self._stack.close()
-        pytest.fail(f"Ray did not start: {_texts(self.folder)}")
+        pytest.fail(f"Ray did not start: {_read_logs(self.folder)}")
 
     def connect(self, sizer=None):
-        """As a job does."""
+        """Connect as a job does."""
         from laminar.hosting.ray_cluster import RayCluster
 
         return RayCluster(self.address, sizer or one_per_core(1))
 
-    def told(self):
-        """What the cluster shows of its tasks, and logs."""
+    def task_details_and_logs(self):
+        """The task details that the cluster exposes, and its logs."""
         from ray.util.state import list_actors, list_tasks
 
         where = {"address": f"http://{self.dashboard}", "detail": True}
-        return f"{list_actors(**where)} {list_tasks(**where)} {_texts(Path(self._logs))}"
+        return f"{list_actors(**where)} {list_tasks(**where)} {_read_logs(Path(self._logs))}"
 
     def kill_node(self, _):
-        """As a machine that fails; the head cannot be spared, as in any cluster of Ray."""
+        """Simulate a machine failure; never of the head, which Ray cannot lose."""
         kill_all(self._raylet)
 
-    def mend(self):
-        """Have two nodes again."""
+    def restore_nodes(self):
+        """Replace killed nodes."""
         if not self._raylet.is_running() or self._raylet.status() == psutil.STATUS_ZOMBIE:
-            self._say("mend")
+            self._send_command("replace")
 
 
 KINDS = {"ray": RayServers, "dask": DaskServers}

@@ -15,12 +15,12 @@ agent.run(pickle.load(sys.stdin.buffer))
 
 
 class ProcessCluster:
-    """Starts a process for each agent; ``refuse`` lets it start none."""
+    """Starts a process for each agent."""
 
     start_max_s = 30.0
     addresses = ("127.0.0.1:9",)
     prefix = ()
-    """What to put in front of the next agent's command."""
+    """The command prefix of the next agent."""
 
     def __init__(self, workers: int, program: str = PROGRAM) -> None:
         self.size = WorkerSize(workers, 1, 64 << 20)
@@ -40,7 +40,7 @@ class ProcessCluster:
             pipe.write(pickle.dumps(ticket))
 
     def ended(self):
-        return {name: _why(it) for name, it in self.agents.items() if it.poll() is not None}
+        return {name: _exit_reason(it) for name, it in self.agents.items() if it.poll() is not None}
 
     def close(self):
         for process in self.agents.values():
@@ -48,7 +48,7 @@ class ProcessCluster:
             process.stderr.close()
 
 
-def _why(process):
+def _exit_reason(process):
     last = (
         process.stderr.read().decode().strip().splitlines()[-1:]
         if not process.stderr.closed

@@ -10,7 +10,7 @@ from laminar.hosting.acknowledged_messages import AcknowledgedMessages
 
 
 @given(st.lists(st.binary(max_size=20)), st.lists(st.binary(max_size=20)), st.randoms())
-def test_all_arrive_once_and_in_order_whatever_is_dropped(ours, theirs, rng):
+def test_messages_arrive_once_and_in_order_despite_loss(ours, theirs, rng):
     ends = AcknowledgedMessages(30), AcknowledgedMessages(30)
     to_send = deque(ours), deque(theirs)
     wires = deque(), deque()
@@ -36,7 +36,7 @@ def test_all_arrive_once_and_in_order_whatever_is_dropped(ours, theirs, rng):
     assert (arrived[1], arrived[0]) == (ours, theirs)
 
 
-def test_what_is_not_acknowledged_is_bounded():
+def test_unacknowledged_bytes_are_bounded():
     end = AcknowledgedMessages(10)
     end.send(b"x" * 9)
     assert end.has_capacity
@@ -44,7 +44,7 @@ def test_what_is_not_acknowledged_is_bounded():
     assert not end.has_capacity
 
 
-def test_nonsense_ends_the_conversation():
+def test_a_malformed_packet_raises_protocol_error():
     rng = random.Random(1)
     for packet in (b"short", rng.randbytes(16)):
         with pytest.raises(ProtocolError):

@@ -1,7 +1,7 @@
 from laminar.hosting.agent_pool import LOST_S, AgentPool
 
 
-def test_processes_wait_for_agents_and_get_those_that_are_free():
+def test_queued_processes_are_assigned_to_free_agents():
     pool = AgentPool()
     for process in "xyz":
         pool.enqueue(process)
@@ -19,7 +19,7 @@ def test_processes_wait_for_agents_and_get_those_that_are_free():
     assert (pool.agent_of("y"), pool.process_of("b"), pool.processes()) == ("b", "y", ["y"])
 
 
-def test_an_agent_nobody_has_launched_is_as_good():
+def test_an_externally_launched_agent_is_used():
     pool = AgentPool()
     pool.enqueue("x")
     pool.launched("never comes")
@@ -29,7 +29,7 @@ def test_an_agent_nobody_has_launched_is_as_good():
     assert pool.missing == 1
 
 
-def test_an_agent_may_be_away_for_a_while():
+def test_a_disconnected_agent_is_lost_only_after_a_timeout():
     pool = AgentPool()
     pool.enqueue("x")
     pool.register("a")
@@ -38,7 +38,7 @@ def test_an_agent_may_be_away_for_a_while():
     pool.connected("a")
     assert pool.assign() == [("a", "x")]
     pool.disconnected("a", 2.0)
-    pool.disconnected("a", 9.0)  # another attempt in vain
+    pool.disconnected("a", 9.0)  # another failed attempt
     assert pool.lost(2.0 + LOST_S - 0.1) == []
     assert pool.lost(2.0 + LOST_S) == ["a"]
     assert pool.remove("a") == "x"

@@ -23,14 +23,14 @@ job = job.write(flow.parquet("totals"))
 
 @pytest.fixture
 def folder(tmp_path):
-    """That has a file of 100,000 rows."""
+    """A folder with a file of 100,000 rows."""
     rows = pa.table({"id": pa.array(range(100_000)), "text": ["some text"] * 100_000})
     pq.write_table(rows, tmp_path / "in.parquet", row_group_size=5_000)
     return tmp_path
 
 
 def laminar(folder, *command, code=0):
-    """What a command prints, and what it says beside."""
+    """Run a command; return its stdout and stderr."""
     done = subprocess.run(
         [sys.executable, "-m", "laminar.cli", *command],
         cwd=folder,
@@ -44,14 +44,14 @@ def laminar(folder, *command, code=0):
 
 
 def check_ids(folder, out):
-    """Another engine finds each of them once."""
+    """Check with DuckDB that each id appears once."""
     found = f"select id from '{folder}/{out}/*.parquet'"
     wanted = f"select id from '{folder}/in.parquet'"
     assert duckdb.sql(f"{wanted} except all {found}").fetchall() == []
     assert duckdb.sql(f"{found} except all {wanted}").fetchall() == []
 
 
-def test_the_command_prints_what_it_does_here(servers, folder):
+def test_a_shuffle_on_a_cluster_prints_its_summary(servers, folder):
     command = ("shuffle", "in.parquet", "--by=id", "--out=out", "--memory-limit=64MiB")
     printed, _ = laminar(folder, *command, f"--on={servers.on}", f"--scheduler={servers.address}")
     assert printed.startswith("100,000 rows in 16 partitions in ")
@@ -59,39 +59,40 @@ def test_the_command_prints_what_it_does_here(servers, folder):
     check_ids(folder, "out")
 
 
-def test_streaming_jobs_run_there_too(servers, folder):
+def test_a_streaming_job_runs_on_a_cluster(servers, folder):
     (folder / "job.py").write_text(JOB)
     where = (f"--on={servers.on}", f"--scheduler={servers.address}")
     laminar(folder, "run", "job.py", "--workers=2", *where)
     check_ids(folder, "totals")
 
 
-def test_a_cluster_without_room_says_so(servers, folder):
+def test_a_cluster_without_capacity_is_reported(servers, folder):
     command = ("shuffle", "in.parquet", "--by=id", "--out=out", "--workers=50")
     where = (f"--on={servers.on}", f"--scheduler={servers.address}")
-    printed, said = laminar(folder, *command, *where, code=1)
-    (line,) = said.splitlines()
+    printed, stderr = laminar(folder, *command, *where, code=1)
+    (line,) = stderr.splitlines()
     assert "has no capacity for 50 workers" in line
     assert not printed
 
 
 @pytest.mark.parametrize("kind", [pytest.param(kind, marks=missing(kind)) for kind in KINDS])
-def test_where_there_is_no_cluster_one_line_says_so(kind, folder):
+def test_an_unreachable_scheduler_is_reported_in_one_line(kind, folder):
     command = ("shuffle", "in.parquet", "--by=id", "--out=out", f"--on={kind}")
-    _, said = laminar(folder, *command, "--scheduler=127.0.0.1:1", code=2)
-    (line,) = said.splitlines()
+    _, stderr = laminar(folder, *command, "--scheduler=127.0.0.1:1", code=2)
+    (line,) = stderr.splitlines()
     assert "127.0.0.1:1" in line
 
 
-def test_the_key_is_nowhere_to_be_seen(servers):
-    """Also when an agent fails, and the cluster tells what it was called with."""
+def test_the_key_is_not_in_task_details_or_logs(servers):
+    """Also when an agent fails and the cluster reports its arguments."""
     ticket = Ticket("agent-unlucky", "127.0.0.1:1", key="5ec2e7 is not hexadecimal")
     with closing(servers.connect()) as cluster:
         cluster.launch(ticket)
         ended = wait_for(cluster.ended)
         assert "fromhex" in ended["agent-unlucky"]
-        told = wait_for(lambda: servers.told() if "fromhex" in servers.told() else None)
-    assert ticket.key not in told
+        read = servers.task_details_and_logs
+    exposed = wait_for(lambda: read() if "fromhex" in read() else None)
+    assert ticket.key not in exposed
 
 
 @pytest.mark.parametrize("servers", [pytest.param("ray", marks=missing("ray"))], indirect=True)

@@ -29,7 +29,7 @@ RUN_LIMIT_S = 240
 
 @pytest.fixture(scope="module")
 def source(tmp_path_factory):
-    """Numbers, in row groups small enough that a moment is in the middle of many."""
+    """Numbers, in row groups small enough that a kill finds many of them unfinished."""
     path = tmp_path_factory.mktemp("source") / "rows.parquet"
     rng = np.random.default_rng(1)
     rows = {"id": rng.integers(0, ROWS // 4, ROWS), "value": rng.random(ROWS)}
@@ -63,14 +63,14 @@ def wait_for_rows(process, out):
 
 
 def finish(process):
-    """The summary, and what was said beside it."""
-    printed, said = process.communicate(timeout=RUN_LIMIT_S)
-    assert process.returncode == 0, said
-    return json.loads(printed), said
+    """Wait for success; return the summary and stderr."""
+    printed, stderr = process.communicate(timeout=RUN_LIMIT_S)
+    assert process.returncode == 0, stderr
+    return json.loads(printed), stderr
 
 
 def check(source, out):
-    """Another engine finds every row once, and each key in one file."""
+    """Check with DuckDB that every row appears once, and each key in one file."""
     command = [sys.executable, VERIFY, source, out, "--by", "id"]
     checked = subprocess.run(command, check=False, capture_output=True, text=True)
     assert checked.returncode == 0, checked.stderr
@@ -78,7 +78,7 @@ def check(source, out):
 
 
 def kill(servers, rng, *, node):
-    """Kill one worker, or what a machine of the cluster runs."""
+    """Kill one worker, or a whole cluster node."""
     if node:
         servers.kill_node(rng.randrange(2))
         return
@@ -87,7 +87,7 @@ def kill(servers, rng, *, node):
 
 
 def run_kills(servers, source, folder, runs, seed):
-    """Runs with a kill in each, of a worker or of a whole node, until so many have hit."""
+    """Kill a worker or a node in each run, until ``runs`` kills have hit."""
     rng = random.Random(seed)
     hits, usual_s = 0, inf
     for number in range(3 * runs):
@@ -96,25 +96,25 @@ def run_kills(servers, source, folder, runs, seed):
         wait_for_rows(process, out)
         began = time.monotonic()
         if usual_s < inf:  # the first one shows how long it takes
-            time.sleep(rng.uniform(0, usual_s))  # a random moment is what this is about
+            time.sleep(rng.uniform(0, usual_s))  # the kill comes at a random time
             kill(servers, rng, node=node)
         while process.poll() is None and not out.exists():
             time.sleep(0.01)
         seconds = time.monotonic() - began
-        _, said = finish(process)
-        told = [line for line in said.splitlines() if "replaced" in line]
-        if told:
+        _, stderr = finish(process)
+        replacements = [line for line in stderr.splitlines() if "replaced" in line]
+        if replacements:
             hits += 1
         else:
             usual_s = min(usual_s, seconds)
-        lost = re.findall(r"(worker \d) .*starting a replacement", said)
-        assert node or len(lost) <= 1, said  # the other one goes on with what it has
-        log.info("%d: %s, %.1f s %s", hits, "node" if node else "worker", seconds, told)
+        lost = re.findall(r"(worker \d) .*starting a replacement", stderr)
+        assert node or len(lost) <= 1, stderr  # the other worker is not restarted
+        log.info("%d: %s, %.1f s %s", hits, "node" if node else "worker", seconds, replacements)
         check(source, out)
-        servers.mend()
+        servers.restore_nodes()
         if hits == runs:
             return
-    raise AssertionError(f"only {hits} of {3 * runs} kills hit anybody")
+    raise AssertionError(f"only {hits} of {3 * runs} kills hit a worker")
 
 
 def test_killed_runs_have_every_row_once(servers, source, tmp_path):
@@ -131,7 +131,7 @@ def test_a_run_waits_for_the_workers_of_dask_and_ends_with_its_scheduler(source,
         for node in servers.nodes:
             kill_all(node)
             node.wait()
-        servers.mend()
+        servers.restore_nodes()
         finish(process)
         check(source, out)
         process = start(source, out, servers)
@@ -140,12 +140,14 @@ def test_a_run_waits_for_the_workers_of_dask_and_ends_with_its_scheduler(source,
         worker.suspend()  # or the run may be over first
         try:
             servers.scheduler.kill()
-            _, said = process.communicate(timeout=RUN_LIMIT_S)
+            _, stderr = process.communicate(timeout=RUN_LIMIT_S)
         finally:
             kill_all(worker)  # suspended, it cannot notice that its agent has exited
     assert process.returncode == 1
-    assert f"the Dask scheduler at {servers.address.removeprefix('tcp://')} is unreachable" in said
-    assert "Traceback" not in said
+    assert (
+        f"the Dask scheduler at {servers.address.removeprefix('tcp://')} is unreachable" in stderr
+    )
+    assert "Traceback" not in stderr
 
 
 @pytest.mark.nightly

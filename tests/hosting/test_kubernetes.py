@@ -1,4 +1,4 @@
-"""Manifests are what Kubernetes takes, and what their pods run does the job."""
+"""Manifests are valid for Kubernetes, and their pods run the job."""
 
 import json
 import os
@@ -103,7 +103,7 @@ def test_the_key_is_in_the_secret_only(manifest):
         (["run", "job.py", "--store=s3://b/state", "--workers=2", "--on=ray"], "omit --on"),
     ],
 )
-def test_what_pods_cannot_run_is_refused(arguments, why, capsys):
+def test_a_command_that_pods_cannot_run_is_refused(arguments, why, capsys):
     assert main(["manifest", *arguments]) == 2
     printed = capsys.readouterr()
     assert not printed.out
@@ -112,7 +112,7 @@ def test_what_pods_cannot_run_is_refused(arguments, why, capsys):
 
 @pytest.fixture
 def pods(manifest, tmp_path):
-    """Applies the manifest of a command for two pods; what that returns starts one by its index.
+    """Applies a command's manifest for two pods; returns a function that starts one by index.
 
     They are processes on hosts of their own, whose names are those of the pods.
     """
@@ -150,7 +150,7 @@ def pods(manifest, tmp_path):
 
 
 def finish(*pods):
-    """All that they print."""
+    """Wait for the pods to succeed; return their output."""
     output = ""
     for pod in pods:
         output += "".join(pod.communicate(timeout=3 * TEST_LIMIT_S))
@@ -172,7 +172,7 @@ def check_output(folder, rows):
 
 @lan.missing
 @missing("kubernetes")
-def test_pods_do_the_job(pods, tmp_path):
+def test_pods_run_a_shuffle(pods, tmp_path):
     start = pods(*shuffle_of(tmp_path, 100_000))
     other = start(1)
     printed = finish(start(0), other)

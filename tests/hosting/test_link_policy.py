@@ -40,7 +40,7 @@ def test_a_lasting_failure_costs_one_replacement_and_then_fails_the_job(interval
 
 
 @given(st.lists(st.tuples(st.integers(25, 500), st.integers(0, 19)), max_size=8))
-def test_outages_that_heal_in_time_are_only_shown(outages):
+def test_outages_that_heal_in_time_only_cause_a_warning(outages):
     policy, now = LinkPolicy(TIMEOUT_S), 0
     for pause_s, duration_s in outages:
         now += pause_s

@@ -1,31 +1,24 @@
-"""Workers with agents of their own, which a cluster of plain processes starts."""
+"""Remote workers, whose agents a cluster of plain processes starts."""
 
 import signal
 import subprocess
 import sys
-import time
 from contextlib import aclosing, asynccontextmanager
 from pathlib import Path
 
 import anyio
-import duckdb
 import psutil
-import pyarrow as pa
-import pyarrow.parquet as pq
 import pytest
 
 from laminar import map_partitions, run_shuffle
-from laminar.errors import ConfigError, OutputError, WorkerError
-from laminar.hosting import remote, supervisor
+from laminar.errors import ConfigError, WorkerError
+from laminar.hosting import remote
 from laminar.hosting.agent import new_agent
 from laminar.hosting.conversation import with_roles
 from laminar.hosting.local import environment
 from laminar.hosting.network import NetworkOptions
 from laminar.hosting.remote import RemoteHost
 from laminar.net.link_failure import LinkEnds, Symptom
-from laminar.repartition.coordinator.job import run_job
-from laminar.repartition.spec import JobSpec
-from laminar.repartition.worker.process import check_shared
 from tests.hosting.processes import PROGRAM, ProcessCluster
 from tests.wiring import TEST_LIMIT_S, eventually, limited
 
@@ -59,23 +52,23 @@ async def started(host, module):
 
 
 async def follow(process):
-    """All that it says, and its end."""
-    said = []
-    code = await process.follow(lambda line: said.append(line.decode()))
-    return said, process.exit_reason(code)
+    """The process's output lines and exit reason."""
+    output = []
+    code = await process.follow(lambda line: output.append(line.decode()))
+    return output, process.exit_reason(code)
 
 
 @limited
-async def test_a_process_elsewhere_is_spoken_to_as_one_here(module):
+async def test_a_remote_process_relays_input_output_and_exit_status(module):
     name = module(ECHO)
     async with RemoteHost(ProcessCluster(1)) as host, started(host, name) as process:
         lines = ["x" * 200_000, "and more"]
         await process.write("\n".join(lines).encode())
         await process.close_input()
-        said, end = await follow(process)
-        assert said == [lines[0]]  # the last one has no end
-        assert end.endswith("exited with code 0")
-        assert f"(pid {process.pid} on " in end
+        output, exit_reason = await follow(process)
+        assert output == [lines[0]]  # the last line has no newline
+        assert exit_reason.endswith("exited with code 0")
+        assert f"(pid {process.pid} on " in exit_reason
 
 
 @pytest.mark.parametrize(
@@ -111,13 +104,13 @@ async def test_an_agent_runs_the_next_process_when_one_was_killed(module):
         for _ in range(2):
             async with started(host, name) as process:
                 async with anyio.create_task_group() as tasks:
-                    tasks.start_soon(_kill_when_there, process)
-                    _, end = await follow(process)
-                assert end.endswith("was in the way")
+                    tasks.start_soon(_kill_once_started, process)
+                    _, exit_reason = await follow(process)
+                assert exit_reason.endswith("was in the way")
         assert len(cluster.agents) == 1
 
 
-async def _kill_when_there(process):
+async def _kill_once_started(process):
     await eventually(lambda: process.pid)
     process.kill("was in the way")
 
@@ -130,16 +123,16 @@ async def test_a_process_ends_with_its_agent_and_the_next_one_gets_another(modul
         await eventually(lambda: process.pid)
         worker = psutil.Process(process.pid)
         next(iter(cluster.agents.values())).kill()
-        _, end = await follow(process)
-        assert "was lost" in end
+        _, exit_reason = await follow(process)
+        assert "was lost" in exit_reason
         await eventually(lambda: not worker.is_running())
-        async with started(host, name) as again:
-            await eventually(lambda: again.pid)
+        async with started(host, name) as replacement:
+            await eventually(lambda: replacement.pid)
         assert len(cluster.agents) == 2
 
 
 @limited
-async def test_a_machine_that_stands_still_is_given_up(module, monkeypatch):
+async def test_an_unresponsive_agent_is_replaced(module, monkeypatch):
     monkeypatch.setattr(remote, "KILL_MAX_S", 0.1)
     name = module("import sys; sys.stdin.read()")
     cluster = ProcessCluster(1)
@@ -149,22 +142,22 @@ async def test_a_machine_that_stands_still_is_given_up(module, monkeypatch):
         machine.send_signal(signal.SIGSTOP)
         try:
             process.kill("has said nothing for 40 s")
-            _, end = await follow(process)
-            assert end.endswith("has said nothing for 40 s")
-            async with started(host, name) as again:
-                await eventually(lambda: again.pid)
+            _, exit_reason = await follow(process)
+            assert exit_reason.endswith("has said nothing for 40 s")
+            async with started(host, name) as replacement:
+                await eventually(lambda: replacement.pid)
             assert len(cluster.agents) == 2
         finally:
             machine.kill()
 
 
 @limited
-async def test_a_connection_that_breaks_costs_nothing(module):
+async def test_a_broken_connection_loses_no_output(module):
     name = module("import time, sys\nfor n in range(200): print(n, flush=True); time.sleep(0.005)")
     async with RemoteHost(ProcessCluster(1)) as host, started(host, name) as process:
         broken = 0
 
-        def said(line):
+        def on_line(line):
             nonlocal broken
             if int(line) % 50 == 25:
                 for connection in host._bus._connections.values():
@@ -173,24 +166,24 @@ async def test_a_connection_that_breaks_costs_nothing(module):
             lines.append(int(line))
 
         lines = []
-        assert await process.follow(said) == 0
+        assert await process.follow(on_line) == 0
         assert lines == list(range(200))
         assert broken
 
 
 @limited
-async def test_an_agent_does_not_go_on_with_the_next_job_process_at_the_same_address(module):
+async def test_an_agent_does_not_follow_a_new_driver_at_the_same_address(module):
     name = module("import sys; sys.stdin.read()")
     cluster = ProcessCluster(
-        1, f"from laminar.hosting import agent\nagent.ALONE_MAX_S = 1{PROGRAM}"
+        1, f"from laminar.hosting import agent\nagent.DISCONNECTED_MAX_S = 1{PROGRAM}"
     )
     async with RemoteHost(cluster) as host, started(host, name) as process:
         await eventually(lambda: process.pid)
         host._bus._incarnation += 1
         for connection in host._bus._connections.values():
             connection.abort()
-        _, end = await follow(process)
-        assert "lost its connection to the driver" in end
+        _, exit_reason = await follow(process)
+        assert "lost its connection to the driver" in exit_reason
 
 
 JOB = """
@@ -199,8 +192,8 @@ from laminar.hosting.remote import RemoteHost
 from tests.hosting.processes import PROGRAM, ProcessCluster
 
 async def main():
-    impatient = "from laminar.hosting import agent\\nagent.ALONE_MAX_S = 0.2"
-    cluster = ProcessCluster(1, impatient + PROGRAM)
+    short_timeout = "from laminar.hosting import agent\\nagent.DISCONNECTED_MAX_S = 0.2"
+    cluster = ProcessCluster(1, short_timeout + PROGRAM)
     async with RemoteHost(cluster) as host:
         process = await host.start("worker 0", "a_worker")
         await process.follow(lambda line: print(process.pid, flush=True))
@@ -233,29 +226,29 @@ def test_link_failures_name_roles_instead_of_node_ids(symptom):
     assert with_roles(described(new_agent(), "job")) == described("a worker", "the driver")
 
 
-async def _fails(cluster, **options):
-    """Why a block ends that waits for its worker."""
+async def _failure_of(cluster, **options):
+    """The error that ends a block which waits for its worker."""
     with pytest.RaisesGroup(WorkerError, flatten_subgroups=True) as raised:
         async with RemoteHost(cluster, **options) as host, started(host, "a_worker"):
             await anyio.sleep_forever()
-    (why,) = leaves(raised.value)
-    return str(why)
+    (reason,) = leaves(raised.value)
+    return str(reason)
 
 
 @limited
 async def test_workers_of_another_version_are_refused():
     program = f"import laminar\nlaminar.__version__ = '0.0.7'\n{PROGRAM}"
-    why = await _fails(ProcessCluster(1, program))
-    assert "has Laminar 0.0.7 on Python" in why
-    assert why.endswith("install the same versions on both")
+    reason = await _failure_of(ProcessCluster(1, program))
+    assert "has Laminar 0.0.7 on Python" in reason
+    assert reason.endswith("install the same versions on both")
 
 
 @limited
-async def test_agents_that_cannot_come_end_the_job_with_their_reason():
+async def test_agents_that_cannot_connect_fail_the_job_with_their_reason():
     program = f"from laminar.hosting import agent\nagent.REACH_S = 0.1\n{PROGRAM}"
-    why = await _fails(ProcessCluster(1, program), advertise="no-such-host.invalid:0")
-    assert "workers cannot start" in why
-    assert "no-such-host.invalid" in why
+    reason = await _failure_of(ProcessCluster(1, program), advertise="no-such-host.invalid:0")
+    assert "workers cannot start" in reason
+    assert "no-such-host.invalid" in reason
 
 
 @limited
@@ -267,8 +260,10 @@ async def test_agents_with_other_encryption_settings_are_refused(encryption):
         f"ticket.options['encryption'] = {not encryption}\n"
         "agent.run(ticket)",
     )
-    why = await _fails(ProcessCluster(1, program), options=NetworkOptions(encryption=encryption))
-    assert why.endswith("pass --no-encryption to all of the job's processes or to none")
+    reason = await _failure_of(
+        ProcessCluster(1, program), options=NetworkOptions(encryption=encryption)
+    )
+    assert reason.endswith("pass --no-encryption to all of the job's processes or to none")
 
 
 @limited
@@ -276,58 +271,10 @@ async def test_a_cluster_that_starts_nothing_ends_the_job():
     cluster = ProcessCluster(1, "input()")
     cluster.start_max_s = 0.1
     cluster.ended = dict
-    assert "no worker connected" in await _fails(cluster)
-
-
-# -- whole jobs ------------------------------------------------------------------------------
-
-
-class LateCluster(ProcessCluster):
-    """Starts the second agent when the job works without it."""
-
-    def __init__(self, out):
-        super().__init__(2)
-        self._out = out
-
-    def launch(self, ticket):
-        while self.agents and not list(self._out.parent.glob(f".{self._out.name}.*/part-*")):
-            time.sleep(0.01)
-        super().launch(ticket)
-
-
-@pytest.fixture
-def job(tmp_path):
-    """Of 100,000 rows, for two workers."""
-    rows = pa.table({"id": pa.array(range(100_000)), "text": ["some text"] * 100_000})
-    pq.write_table(rows, tmp_path / "in.parquet", row_group_size=5_000)
-    return JobSpec(
-        inputs=(str(tmp_path / "in.parquet"),),
-        by=("id",),
-        out=tmp_path / "out",
-        partitions=4,
-        workers=2,
-        memory_limit_bytes=64 << 20,
-        save_every_s=0.01,
-    )
-
-
-@limited
-async def test_a_worker_that_is_late_gets_its_part(job, monkeypatch):
-    monkeypatch.setattr(supervisor, "LATE_WORKERS_WAIT_S", 0.01)
-    summary = await run_job(job, host=RemoteHost(LateCluster(job.out)))
-    found = f"select id from '{job.out}/*.parquet'"
-    wanted = f"select id from '{job.inputs[0]}'"
-    assert duckdb.sql(f"{wanted} except all {found}").fetchall() == []
-    assert summary.rows == 100_000
-
-
-def test_the_output_has_to_be_where_all_workers_see_it(tmp_path):
-    check_shared(tmp_path)
-    with pytest.raises(OutputError, match="a shared output folder"):
-        check_shared(tmp_path / "elsewhere")
+    assert "no worker connected" in await _failure_of(cluster)
 
 
 @limited
 async def test_agents_of_another_protocol_version_are_refused():
     program = f"from laminar.hosting import network\nnetwork.WORKER_PROTOCOL = 99\n{PROGRAM}"
-    assert "(worker protocol 99), but the driver" in await _fails(ProcessCluster(1, program))
+    assert "(worker protocol 99), but the driver" in await _failure_of(ProcessCluster(1, program))

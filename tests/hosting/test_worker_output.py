@@ -15,7 +15,7 @@ from laminar.hosting.remote import RemoteHost
 from laminar.hosting.worker_output import LAST_LINES_KEPT, WINDOW_LINES_MAX, WINDOW_S, WorkerOutput
 from tests.hosting.processes import ProcessCluster
 
-SAID = ["printed", "complained", "a warning", "some information"]
+LINES = ["printed", "on stderr", "a warning", "some information"]
 
 
 @pytest.fixture
@@ -25,12 +25,12 @@ def rows(tmp_path):
 
 
 @pytest.fixture
-def talk(caplog):
+def noisy_function(caplog):
     caplog.set_level(logging.INFO, "shop")
 
     def function(rows):
         sys.stdout.write("printed\n")
-        sys.stderr.write("complained\n")
+        sys.stderr.write("on stderr\n")
         logging.getLogger("other").warning("a warning")
         logging.getLogger("other").info("below the driver's level")
         logging.getLogger("shop.orders").info("some information")
@@ -60,15 +60,15 @@ def test_each_line_is_shown_in_order_or_counted(seed):
     assert len(shown) <= (now // WINDOW_S + 1) * (WINDOW_LINES_MAX + LAST_LINES_KEPT + 1)
 
 
-def test_a_batch_job_shows_output_and_logs(rows, talk, capsys):
-    map_partitions(talk, {"rows": rows}, by="k", workers=1).read_all()
-    assert capsys.readouterr() == ("", "".join(f"[worker 0] {line}\n" for line in SAID))
+def test_a_batch_job_shows_output_and_logs(rows, noisy_function, capsys):
+    map_partitions(noisy_function, {"rows": rows}, by="k", workers=1).read_all()
+    assert capsys.readouterr() == ("", "".join(f"[worker 0] {line}\n" for line in LINES))
 
 
-def test_a_streaming_job_shows_output_and_logs(rows, talk, tmp_path, capsys):
-    job = flow.read(flow.files(rows)).map(talk).write(flow.parquet(tmp_path / "out"))
+def test_a_streaming_job_shows_output_and_logs(rows, noisy_function, tmp_path, capsys):
+    job = flow.read(flow.files(rows)).map(noisy_function).write(flow.parquet(tmp_path / "out"))
     flow.run(job, workers=1, store=tmp_path / "state")
-    assert re.findall(r"(?m)^\[worker-\d+] (.*)", capsys.readouterr().err) == SAID
+    assert re.findall(r"(?m)^\[worker-\d+] (.*)", capsys.readouterr().err) == LINES
 
 
 @pytest.mark.parametrize("on", [None, "ray"])

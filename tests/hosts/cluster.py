@@ -1,4 +1,4 @@
-"""Some nodes, each a process, that send rows to one another without end."""
+"""Node processes that continuously send rows to each other."""
 
 from collections.abc import Mapping, Sequence
 from contextlib import ExitStack
@@ -14,14 +14,14 @@ PORT = 7946
 
 GOSSIP = GossipConfig(interval_s=0.1)  # a busy machine starves a process for half a second
 ROUNDS_TO_DEATH = 2 * GOSSIP.silence_intervals_max + GOSSIP.suspicion_intervals_max
-"""After so many rounds without a sign of life anybody is taken for dead."""
+"""A node is declared dead after this many rounds without a heartbeat."""
 
 
 class Cluster:
-    """Nodes named by ``loops``, which says on which event loop each runs. The first is the seed.
+    """One node per key of ``loops``, on the given event loop. The first is the seed.
 
-    They live on the hosts of ``lan``, or on this one, and as long as ``stack``. If ``named`` all
-    know one another by the names of their hosts only.
+    They run on the hosts of ``lan``, or on this one, until ``stack`` closes. With ``named``, they
+    address each other by host name only.
     """
 
     def __init__(
@@ -72,19 +72,19 @@ class Cluster:
 
     # -- waiting -------------------------------------------------------------------------------
 
-    def wait_whole(self) -> None:
-        """Until all see all alive, and rows flow from each to each."""
+    def wait_healthy(self) -> None:
+        """Wait until all nodes see each other alive, and rows flow between all pairs."""
         for node in self.nodes.values():
             node.wait_members(**dict.fromkeys(self.names, "alive"))
         self.wait_flow(self.names)
 
     def wait_rounds(self, more: int) -> None:
-        """Until the gossip of all is so many rounds further: time has passed for it."""
+        """Wait until every node has gossiped ``more`` further rounds."""
         for node, last in [(node, node.last_round()) for node in self.nodes.values()]:
             node.wait_round(last + more)
 
     def wait_flow(self, names: Sequence[str], rows: int = 10) -> None:
-        """Until so many more rows than now have arrived, from each of ``names`` at each other."""
+        """Wait until ``rows`` more rows have arrived between each pair of ``names``."""
         pairs = [(self.nodes[name], peer) for name in names for peer in names if peer != name]
         enough = [node.count_rows(peer) + rows for node, peer in pairs]
         for (node, peer), count in zip(pairs, enough, strict=True):
@@ -93,18 +93,18 @@ class Cluster:
     # -- checking ------------------------------------------------------------------------------
 
     def check_rows(self) -> None:
-        """No row was lost, doubled or overtaken while both its sender and receiver lived."""
+        """No row was lost, duplicated or reordered within an incarnation of both its ends."""
         for node in self.nodes.values():
             for (peer, _), numbers in node.rows.items():
                 first = numbers[0]
                 assert numbers == list(range(first, first + len(numbers))), (node.name, peer)
 
     def check_complete(self, names: Sequence[str]) -> None:
-        """All stop; all that was sent among ``names``, who never died, has arrived."""
+        """Stop sending; check that all rows among ``names``, which never died, have arrived."""
         for node in self.nodes.values():
             node.stop()
         for peer in names:
-            sent = self.nodes[peer].wait_told("stopped")["sent"]
+            sent = self.nodes[peer].wait_reported("stopped")["sent"]
             for name in names:
                 if name != peer:
                     self.nodes[name].wait_rows(peer, sent[name])

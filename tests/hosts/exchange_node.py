@@ -15,14 +15,14 @@ import anyio
 from laminar import Data, HashPartitioner, Node, NodeConfig, TlsConfig
 from laminar.config import GossipConfig
 from laminar.errors import RemoteError
-from tests.hosts.node import SHUFFLE, batch_of, tell
+from tests.hosts.node import SHUFFLE, batch_of, report
 
 ROWS = 100_000
 
 
 class Warnings(logging.Handler):
     def emit(self, record):
-        tell("warning", text=record.getMessage())
+        report("warning", text=record.getMessage())
 
 
 async def exchange(node, paused=False, busy_s=0):
@@ -31,7 +31,7 @@ async def exchange(node, paused=False, busy_s=0):
         if paused:
             async with node.sender.watch_peers() as events:
                 await anext(events)  # the data connection is open
-        tell("ready")
+        report("ready")
         if paused:
             await anyio.to_thread.run_sync(sys.stdin.readline)
         time.sleep(busy_s)  # noqa: ASYNC251 - on purpose
@@ -43,16 +43,16 @@ async def exchange(node, paused=False, busy_s=0):
             async for _, message in rows:
                 if isinstance(message, Data):
                     keys += message.batch["key"].to_pylist()
-            tell("received", keys=keys)
+            report("received", keys=keys)
             await node.sender.flush()
         except RemoteError as error:
-            tell("error", text=str(error))
+            report("error", text=str(error))
         await anyio.to_thread.run_sync(sys.stdin.read)  # its peer may still need it
 
 
 async def main(config, options):
     async with Node(config) as node:
-        tell("listening", addr=node.local_addr)
+        report("listening", addr=node.local_addr)
         await exchange(node, **options)
 
 

@@ -1,9 +1,9 @@
-"""A node as a process: repartitions numbered rows without end, and prints what it sees.
+"""A node process that continuously repartitions numbered rows and prints its events.
 
-Its settings are one argument, in JSON. What it prints is a JSON object a line. A line "stop" on its
-standard input has it send no more, and say how many rows it sent when all have arrived; the name of
-one of ``BUSY`` has it block its event loop in that way. It leaves when its standard input ends, so
-that none outlives the test that started it.
+Its settings are one JSON argument, and it prints one JSON object per line. The input line "stop"
+makes it stop sending and, once all rows have arrived, report how many it sent; a key of ``BUSY``
+makes it block its event loop in that way. It exits at the end of its input, so it cannot outlive
+its test.
 """
 
 import json
@@ -34,18 +34,18 @@ SHUFFLE = ShuffleConfig(
 
 
 BUSY_S = 2.5
-"""Three times as long as a connection may be silent, and seven times as a member."""
+"""Three times the keepalive timeout, and seven times a member's silence limit."""
 
 
 def compute() -> None:
-    """As Python does: other threads have their turn."""
+    """Spin in Python, which lets other threads run."""
     ends = time.monotonic() + BUSY_S
     while time.monotonic() < ends:
         pass
 
 
-def hold_interpreter() -> None:
-    """As some calls of C do: no other thread of Python gets on."""
+def hold_gil() -> None:
+    """Hold the GIL, as some C calls do."""
     ends, length = time.monotonic() + BUSY_S, 22
     while time.monotonic() < ends:
         began = time.monotonic()
@@ -53,11 +53,11 @@ def hold_interpreter() -> None:
         length += time.monotonic() - began < BUSY_S / 4
 
 
-BUSY = {"sleep": lambda: time.sleep(BUSY_S), "compute": compute, "hold": hold_interpreter}
+BUSY = {"sleep": lambda: time.sleep(BUSY_S), "compute": compute, "hold": hold_gil}
 
 
-def tell(event: str, **what: object) -> None:
-    print(json.dumps({"event": event, **what}), flush=True)
+def report(event: str, **fields: object) -> None:
+    print(json.dumps({"event": event, **fields}), flush=True)
 
 
 def batch_of(**columns: list[int]) -> pa.RecordBatch:
@@ -70,25 +70,25 @@ def batch_of(**columns: list[int]) -> pa.RecordBatch:
 
 
 class Workload:
-    """What one of ``nodes`` does."""
+    """The workload of one of ``nodes``."""
 
     def __init__(self, node: Node, nodes: list[str]) -> None:
         self.node = node
-        self.life = time.time_ns()
+        self.incarnation = time.time_ns()
         self.sent = dict.fromkeys(nodes, 0)
         self.stopped = False
         partitioner = HashPartitioner(["key"], nodes)
         self.exchange = node.exchange("rows", partitioner)
         parts = partitioner.split(batch_of(key=list(range(1000))))
         self.keys = {nodes[index]: part["key"][0].as_py() for index, part in parts}
-        """One that belongs to each node."""
+        """For each node, a key that it owns."""
 
     async def run(self) -> None:
-        tell("listening", addr=self.node.local_addr)
+        report("listening", addr=self.node.local_addr)
         async with anyio.create_task_group() as tasks:
-            tasks.start_soon(self.tell_members)
-            tasks.start_soon(self.tell_peers)
-            tasks.start_soon(self.tell_rounds)
+            tasks.start_soon(self.report_members)
+            tasks.start_soon(self.report_peers)
+            tasks.start_soon(self.report_rounds)
             tasks.start_soon(self.receive)
             tasks.start_soon(self.send)
             read = partial(anyio.to_thread.run_sync, sys.stdin.readline, abandon_on_cancel=True)
@@ -97,36 +97,36 @@ class Workload:
                     await self.stop()
                 else:
                     BUSY[line.strip()]()
-                    tell("idle")
+                    report("idle")
             tasks.cancel_scope.cancel()
 
-    async def tell_members(self) -> None:
+    async def report_members(self) -> None:
         async with self.node.watch_members() as members:
             async for member in members:
-                tell("member", node=member.node, state=member.state.value)
+                report("member", node=member.node, state=member.state.value)
 
-    async def tell_peers(self) -> None:
+    async def report_peers(self) -> None:
         async with self.node.sender.watch_peers() as events:
             async for event in events:
-                tell("peer", peer=event.peer, state=event.state.value, reason=event.reason)
+                report("peer", peer=event.peer, state=event.state.value, reason=event.reason)
 
-    async def tell_rounds(self) -> None:
-        """How far the gossip is: how much time has passed for it."""
+    async def report_rounds(self) -> None:
+        """Report the number of gossip rounds, which tests use as the node's clock."""
         while True:
-            tell("round", number=self.node.statistics().discovery.gossip.rounds)
+            report("round", number=self.node.statistics().discovery.gossip.rounds)
             await anyio.sleep(4 * self.node.config.gossip.interval_s)
 
     async def stop(self) -> None:
         self.stopped = True
         await self.node.sender.flush()
-        tell("stopped", sent=self.sent)
+        report("stopped", sent=self.sent)
 
     async def send(self) -> None:
         await self.node.ready(len(self.sent))
         while not self.stopped:
             batch = batch_of(
                 key=list(self.keys.values()),
-                life=[self.life] * len(self.keys),
+                incarnation=[self.incarnation] * len(self.keys),
                 number=[self.sent[node] for node in self.keys],
             )
             for node in self.keys:
@@ -135,9 +135,9 @@ class Workload:
                 await self.exchange.send(batch)
             except FanOutError as error:
                 for failure in error.failures.values():
-                    self.tell_error("sender", failure)
+                    self.report_error("sender", failure)
             except LaminarError as error:
-                self.tell_error("sender", error)
+                self.report_error("sender", error)
             await anyio.sleep(PAUSE_S)
 
     async def receive(self) -> None:
@@ -145,16 +145,16 @@ class Workload:
             try:
                 peer, message = await anext(self.exchange)
             except RemoteError as error:
-                self.tell_error("receiver", error)
+                self.report_error("receiver", error)
                 self.exchange.readmit(error.peer)
                 continue
             if isinstance(message, Data):
                 for row in message.batch.to_pylist():
-                    tell("row", peer=peer, life=row["life"], number=row["number"])
+                    report("row", peer=peer, incarnation=row["incarnation"], number=row["number"])
 
-    def tell_error(self, side: str, error: LaminarError) -> None:
+    def report_error(self, side: str, error: LaminarError) -> None:
         peer = error.peer if isinstance(error, RemoteError) else None
-        tell("error", side=side, kind=type(error).__name__, peer=peer, text=str(error))
+        report("error", side=side, kind=type(error).__name__, peer=peer, text=str(error))
 
 
 async def main(config: NodeConfig, nodes: list[str]) -> None:

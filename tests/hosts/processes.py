@@ -1,4 +1,4 @@
-"""Nodes that are processes, and what they have said so far."""
+"""Node processes and the events that they print."""
 
 import json
 import os
@@ -24,8 +24,8 @@ SOURCES = str(Path(laminar.__file__).parent.parent)
 class NodeProcess:
     """A process that runs ``script`` with ``settings``; killed at the end of the block.
 
-    A thread reads what it prints. To wait is to wait for something of that, and fails after
-    ``LIMIT_S`` or when the process has ended.
+    A thread reads its output. Each wait is for a condition on that output, and fails after
+    ``LIMIT_S`` or when the process exits.
     """
 
     def __init__(self, script: Path, settings: dict, inside: Sequence[str] = ()) -> None:
@@ -34,8 +34,8 @@ class NodeProcess:
         self.members: dict[str, str] = {}
         """The newest state of each."""
         self.rows: dict[tuple[str, int], list[int]] = defaultdict(list)
-        """The numbers of the rows that arrived, by peer and its life."""
-        self._news = threading.Condition()
+        """The numbers of the received rows, by peer and incarnation."""
+        self._updated = threading.Condition()
         self._ended = False
         self._process = subprocess.Popen(
             [*inside, sys.executable, "-W", "error", str(script), json.dumps(settings)],
@@ -53,7 +53,7 @@ class NodeProcess:
     def __exit__(self, *_) -> None:
         self.kill()
 
-    # -- what a test does to it ----------------------------------------------------------------
+    # -- commands ------------------------------------------------------------------------------
 
     def kill(self) -> None:
         """As a crash would, or the kernel when memory is short."""
@@ -61,20 +61,20 @@ class NodeProcess:
         self._end()
 
     def stop(self) -> None:
-        """Let it send no more, and tell when all of it has arrived."""
-        self._order("stop")
+        """Make it stop sending, and report when all rows have arrived."""
+        self._send_command("stop")
 
     def keep_busy(self, how: str) -> None:
         """Let it block its event loop, and wait until that is over."""
-        self._order(how)
-        self.wait_told("idle")
+        self._send_command(how)
+        self.wait_reported("idle")
 
-    def _order(self, what: str) -> None:
+    def _send_command(self, what: str) -> None:
         self._process.stdin.write(f"{what}\n")
         self._process.stdin.flush()
 
     def leave(self) -> int:
-        """Let it go in peace; its exit code."""
+        """Make it leave gracefully; return its exit code."""
         self._process.stdin.close()
         self._process.wait(LIMIT_S)
         self._end()
@@ -87,86 +87,88 @@ class NodeProcess:
         if not self._process.stdin.closed:
             self._process.stdin.close()
 
-    # -- what it said --------------------------------------------------------------------------
+    # -- events --------------------------------------------------------------------------------
 
-    def told(self, event: str, **fields) -> list[dict]:
+    def reported(self, event: str, **fields) -> list[dict]:
         """The events of that kind so far that have these fields."""
         wanted = {"event": event, **fields}.items()
         return [each for each in list(self.events) if wanted <= each.items()]
 
-    def forget(self, event: str) -> None:
+    def clear_events(self, event: str) -> None:
         """Drop the events of that kind so far."""
-        with self._news:
+        with self._updated:
             self.events = [each for each in self.events if each["event"] != event]
 
-    def wait_told(self, event: str, **fields) -> dict:
+    def wait_reported(self, event: str, **fields) -> dict:
         """Wait for the first such event."""
-        return self._wait(f"{event} {fields}", lambda: self.told(event, **fields))[0]
+        return self._wait(f"{event} {fields}", lambda: self.reported(event, **fields))[0]
 
     def wait_text(self, event: str, pattern: str) -> str:
         """Wait for such an event whose text matches ``pattern``."""
 
         def texts() -> list[str]:
-            return [it["text"] for it in self.told(event) if re.search(pattern, it["text"])]
+            return [it["text"] for it in self.reported(event) if re.search(pattern, it["text"])]
 
         return self._wait(f"{event} {pattern!r}", texts)[0]
 
     def resume(self) -> None:
         """End the pause of a process that waits for a line."""
-        self._order("")
+        self._send_command("")
 
     def wait_members(self, **states: str) -> None:
         """Wait until these members are in these states."""
         self._wait(f"members {states}", lambda: states.items() <= self.members.items())
 
     def last_round(self) -> int:
-        """Of its gossip, as far as it said."""
-        return self.told("round")[-1]["number"]
+        """The last gossip round that it reported."""
+        return self.reported("round")[-1]["number"]
 
     def wait_round(self, number: int) -> None:
-        """Wait until its gossip is so far."""
+        """Wait until it reports gossip round ``number``."""
         self._wait(f"round {number}", lambda: self.last_round() >= number)
 
     def rows_of(self, peer: str) -> list[list[int]]:
-        """The numbers of the rows of ``peer`` in the order they came, of each of its lives."""
+        """The row numbers from ``peer`` in arrival order, one list per incarnation."""
         return [numbers for (of, _), numbers in list(self.rows.items()) if of == peer]
 
     def count_rows(self, peer: str) -> int:
-        """How many rows have come of all lives of ``peer``."""
+        """The number of rows received from all incarnations of ``peer``."""
         return sum(map(len, self.rows_of(peer)))
 
     def wait_rows(self, peer: str, count: int) -> None:
-        """Wait until so many have come."""
+        """Wait until ``count`` rows have arrived from ``peer``."""
         self._wait(f"{count} rows of {peer}", lambda: self.count_rows(peer) >= count)
 
     def _wait(self, what: str, condition: Callable[[], _T]) -> _T:
-        """Wait until ``condition`` holds, and return its value; it is looked at on any news."""
-        with self._news:
-            self._news.wait_for(lambda: condition() or self._ended, LIMIT_S)
+        """Wait until ``condition`` holds, checking it on each event, and return its value."""
+        with self._updated:
+            self._updated.wait_for(lambda: condition() or self._ended, LIMIT_S)
         value = condition()
         if not value:
-            raise AssertionError(f"{self.name} did not see: {what}\n{self._report()}")
+            raise AssertionError(f"{self.name} did not see: {what}\n{self._diagnostics()}")
         return value
 
     def _read(self) -> None:
         for line in self._process.stdout:
             event = json.loads(line)
-            with self._news:
-                self._take(event)
-                self._news.notify_all()
-        with self._news:
+            with self._updated:
+                self._record(event)
+                self._updated.notify_all()
+        with self._updated:
             self._ended = True
-            self._news.notify_all()
+            self._updated.notify_all()
 
-    def _take(self, event: dict) -> None:
+    def _record(self, event: dict) -> None:
         if event["event"] == "row":
-            self.rows[event["peer"], event["life"]].append(event["number"])
+            self.rows[event["peer"], event["incarnation"]].append(event["number"])
             return
         self.events.append(event)
         if event["event"] == "member":
             self.members[event["node"]] = event["state"]
 
-    def _report(self) -> str:
+    def _diagnostics(self) -> str:
         last = "\n".join(map(str, self.events[-20:]))
-        rows = {f"{peer} {life}": len(n) for (peer, life), n in list(self.rows.items())}
+        rows = {
+            f"{peer} {incarnation}": len(n) for (peer, incarnation), n in list(self.rows.items())
+        }
         return f"exit code {self._process.poll()}; rows: {rows}; last events:\n{last}"

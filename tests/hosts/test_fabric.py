@@ -1,4 +1,4 @@
-"""Nodes that send rows to each other without end; one is killed, or has no time for the others."""
+"""Nodes that continuously exchange rows while one is killed or blocks its event loop."""
 
 from contextlib import ExitStack
 
@@ -11,32 +11,35 @@ LOOPS = {"a": "asyncio", "b": "uvloop", "c": "trio", "d": "asyncio"}
 
 
 @pytest.mark.nightly
-def test_a_killed_node_that_comes_back_elsewhere_is_told_and_sent_to_again():
+def test_a_node_restarted_at_another_address_is_reported_and_receives_rows():
     with ExitStack() as stack:
         cluster = Cluster(stack, LOOPS)
-        cluster.wait_whole()
+        cluster.wait_healthy()
         *survivors, killed = cluster.nodes.values()
         # A node that starts slowly can be declared dead before it connects. That error precedes
         # its first rows, which have arrived by now.
         for node in survivors:
-            node.forget("error")
+            node.clear_events("error")
         killed.kill()
         cluster.wait_flow("abc")
-        again = cluster.start("d")
+        restarted = cluster.start("d")
         for node in survivors:
-            node.wait_told("error", side="receiver")
-        cluster.wait_whole()
-        assert again.told("listening")[0]["addr"] != killed.told("listening")[0]["addr"]
+            node.wait_reported("error", side="receiver")
+        cluster.wait_healthy()
+        assert restarted.reported("listening")[0]["addr"] != killed.reported("listening")[0]["addr"]
         cluster.check_rows()
         cluster.check_complete("abc")
-        # Each operator was told once, and once more if something sent to the node was lost.
+        # Each operator got one error, and a second one if something sent to the node was lost.
         for node in survivors:
-            told = node.told("error")
-            assert {(error["peer"], error["kind"]) for error in told} == {
+            errors = node.reported("error")
+            assert {(error["peer"], error["kind"]) for error in errors} == {
                 ("d", "PeerRestartedError")
             }
-            assert sorted(error["side"] for error in told) in (["receiver"], ["receiver", "sender"])
-        assert not again.told("error")
+            assert sorted(error["side"] for error in errors) in (
+                ["receiver"],
+                ["receiver", "sender"],
+            )
+        assert not restarted.reported("error")
 
 
 @pytest.mark.nightly
@@ -44,11 +47,11 @@ def test_a_killed_node_that_comes_back_elsewhere_is_told_and_sent_to_again():
 def test_a_node_whose_event_loop_is_blocked_keeps_its_peers(how):
     with ExitStack() as stack:
         cluster = Cluster(stack, dict(list(LOOPS.items())[:3]))
-        cluster.wait_whole()
+        cluster.wait_healthy()
         cluster.nodes["b"].keep_busy(how)
         cluster.wait_flow("abc")
         for node in cluster.nodes.values():
-            assert not node.told("member", state="dead")
-            assert not node.told("peer", state="disconnected")
-            assert not node.told("error")
+            assert not node.reported("member", state="dead")
+            assert not node.reported("peer", state="disconnected")
+            assert not node.reported("error")
         cluster.check_complete("abc")

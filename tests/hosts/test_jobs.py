@@ -62,7 +62,7 @@ class Job:
         (folder / "in").mkdir()
         for number, batch in enumerate(self._rows.to_batches(ROWS // 8)):
             pq.write_table(pa.table(batch), folder / "in" / f"{number}.parquet")
-        self.told = defaultdict(list)
+        self.events = defaultdict(list)
 
     def run(
         self,
@@ -92,7 +92,7 @@ class Job:
         ) as process:
             try:
                 for kind, value in map(json.loads, process.stdout):
-                    self.told[kind].append(value)
+                    self.events[kind].append(value)
                     if kind == "warning":
                         on_warning(value)
             except BaseException:
@@ -101,15 +101,15 @@ class Job:
         assert process.returncode == 0
 
     def check_exact(self):
-        assert not self.told["error"]
+        assert not self.events["error"]
         assert pa.concat_tables(map(pq.read_table, self._output())).sort_by("id") == self._rows
 
     def check_undisturbed(self):
         self.check_exact()
-        assert (self.told["workers"], self.told["warning"]) == ([2], [])
+        assert (self.events["workers"], self.events["warning"]) == ([2], [])
 
     def check_failed(self, pattern):
-        assert re.search(pattern, "".join(self.told["error"])), self.told
+        assert re.search(pattern, "".join(self.events["error"])), self.events
         assert self._kind == "endless stream" or not self._output()
 
     def _output(self):
@@ -141,7 +141,7 @@ def test_a_failed_link_between_workers_fails_the_job(lan, job, match, remedy):
     ends = link("TCP", a, b) if match else f"({link('TCP', a, b)}|{link('TCP', b, a)})"
     worker = r"worker.\d \(pid \d+ on \S+\)"
     job.check_failed(f"^{worker} is unreachable from {worker}: .*{ends}.*{remedy}")
-    assert any(re.search(ends, text) for text in job.told["warning"])
+    assert any(re.search(ends, text) for text in job.events["warning"])
 
 
 @both_kinds
@@ -153,17 +153,19 @@ def test_a_link_that_works_for_the_replacement_is_recovered(lan, job):
     lan.drop("b", f"ip saddr {lan.ip('a')} {NEW_TCP}")
     job.run(lan, timeout_s=2 * FAULT_TIMEOUT_S, on_warning=heal)
     job.check_exact()
-    assert any("was unreachable" in text for text in job.told["warning"])
+    assert any("was unreachable" in text for text in job.events["warning"])
 
 
 @pytest.mark.parametrize("kind", ["shuffle"])
 @pytest.mark.parametrize(
-    ("deaf", "other", "match", "remedy"),
+    ("receiver", "other", "match", "remedy"),
     [("head", "b", NEW_TCP, "allow TCP port"), ("b", "head", LARGE, "MTU")],
     ids=["blocked TCP", "large packets"],
 )
-def test_a_machine_that_cannot_reach_the_driver_fails_the_job(lan, job, deaf, other, match, remedy):
-    lan.drop(deaf, f"ip saddr {lan.ip(other)} {match}")
+def test_a_machine_that_cannot_reach_the_driver_fails_the_job(
+    lan, job, receiver, other, match, remedy
+):
+    lan.drop(receiver, f"ip saddr {lan.ip(other)} {match}")
     job.run(lan, timeout_s=FAULT_TIMEOUT_S)
     job.check_failed(
         f"cannot reach the driver: {link('TCP', lan.ip('b'), lan.ip('head'))}.*{remedy}"
@@ -187,8 +189,8 @@ def test_a_stream_names_the_worker_that_it_runs_without(lan, job):
     lan.drop("b", "meta l4proto udp")
     job.run(lan, timeout_s=FAULT_TIMEOUT_S)
     job.check_exact()
-    assert re.search(link("UDP", lan.ip("b"), lan.ip("head")), "\n".join(job.told["warning"]))
-    assert job.told["workers"] == [1]
+    assert re.search(link("UDP", lan.ip("b"), lan.ip("head")), "\n".join(job.events["warning"]))
+    assert job.events["workers"] == [1]
 
 
 @both_kinds

@@ -1,4 +1,4 @@
-"""The hosts themselves: what they hear of one another, and that nothing of them stays."""
+"""The test LAN itself: connectivity between its hosts, and cleanup."""
 
 import subprocess
 import sys
@@ -17,27 +17,27 @@ sock.bind((sys.argv[1], 7946))
 sock.settimeout(float(sys.argv[2]))
 print("listening", flush=True)
 try:
-    print("heard", sock.recv(10) == b"hello")
+    print("received", sock.recv(10) == b"hello")
 except TimeoutError:
-    print("heard nothing")
+    print("received nothing")
 """
-SPEAK = """
+SEND = """
 import socket, sys
 socket.socket(type=socket.SOCK_DGRAM).sendto(b"hello", (sys.argv[1], 7946))
 """
 
 
-def hears(lan, target, source, limit_s=5.0):
+def receives(lan, target, source, limit_s=5.0):
     """Whether a datagram of ``source`` gets to ``target``."""
     listen = [*lan.inside(target), sys.executable, "-c", LISTEN, lan.ip(target), str(limit_s)]
-    speak = [*lan.inside(source), sys.executable, "-c", SPEAK, lan.ip(target)]
+    send = [*lan.inside(source), sys.executable, "-c", SEND, lan.ip(target)]
     with subprocess.Popen(listen, stdout=subprocess.PIPE, text=True) as listener:
         assert listener.stdout.readline() == "listening\n"
-        subprocess.run(speak, check=True)
-        return listener.stdout.read() == "heard True\n"
+        subprocess.run(send, check=True)
+        return listener.stdout.read() == "received True\n"
 
 
-@pytest.fixture(params=[False, True], ids=["root", "anybody"])
+@pytest.fixture(params=[False, True], ids=["root", "rootless"])
 def lan(request):
     """Three hosts, made in either way."""
     with ExitStack() as stack:
@@ -48,27 +48,27 @@ def lan(request):
         yield lan
 
 
-def test_hosts_hear_one_another_until_a_wire_is_cut(lan):
-    assert hears(lan, "b", "a")
+def test_hosts_are_reachable_until_unplugged(lan):
+    assert receives(lan, "b", "a")
     lan.unplug("b")
-    assert not hears(lan, "b", "a", limit_s=0.2)
-    assert hears(lan, "c", "a")
+    assert not receives(lan, "b", "a", limit_s=0.2)
+    assert receives(lan, "c", "a")
     lan.plug("b")
-    assert hears(lan, "b", "a")
+    assert receives(lan, "b", "a")
     lan.renumber("b")
-    assert hears(lan, "b", "a")
+    assert receives(lan, "b", "a")
 
 
-def test_a_wire_can_be_cut_one_way(lan):
+def test_a_link_can_be_blocked_in_one_direction(lan):
     lan.block("a", "b")
-    assert not hears(lan, "b", "a", limit_s=0.2)
-    assert hears(lan, "a", "b")
-    assert hears(lan, "c", "a")
+    assert not receives(lan, "b", "a", limit_s=0.2)
+    assert receives(lan, "a", "b")
+    assert receives(lan, "c", "a")
     lan.unblock("a", "b")
-    assert hears(lan, "b", "a")
+    assert receives(lan, "b", "a")
 
 
-def test_nothing_stays_when_a_test_fails():
+def test_namespaces_are_removed_when_a_test_fails():
     lan = Lan("a", "b")
 
     def fail():
@@ -80,7 +80,7 @@ def test_nothing_stays_when_a_test_fails():
     assert lan.prefix not in left_behind()
 
 
-def test_nothing_stays_when_a_host_cannot_be_made():
+def test_namespaces_are_removed_when_a_host_cannot_be_created():
     lan = Lan("a", "a-name-that-is-too-long")
     with pytest.raises(LanError, match="a-name-that-is-too-long"), lan:
         pass
@@ -88,5 +88,5 @@ def test_nothing_stays_when_a_host_cannot_be_made():
 
 
 def left_behind():
-    """On the machine itself; what was made elsewhere is gone with its holder."""
+    """The machine's own namespaces; rootless ones disappear with their holder process."""
     return subprocess.run(["ip", "netns"], capture_output=True, text=True, check=True).stdout

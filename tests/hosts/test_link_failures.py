@@ -51,9 +51,9 @@ def link(lan, protocol, source, target):
 
 
 def check_exact(nodes):
-    keys = [key for node in nodes for key in node.wait_told("received")["keys"]]
+    keys = [key for node in nodes for key in node.wait_reported("received")["keys"]]
     assert sorted(keys) == list(range(2 * ROWS))
-    assert not [error for node in nodes for error in node.told("error")]
+    assert not [error for node in nodes for error in node.reported("error")]
 
 
 @pytest.mark.parametrize(
@@ -63,24 +63,24 @@ def test_a_link_that_never_works_is_named(stack, lan, match, remedy):
     lan.drop("b", match)
     a, _ = start_both(stack, lan)
     a.wait_text("error", link(lan, "TCP", "a", "b") + f".*{remedy}")
-    assert not [it for it in a.told("warning") if "busy" in it["text"]]
+    assert not [it for it in a.reported("warning") if "busy" in it["text"]]
     if match == NEW_TCP:  # the bus notices it without any data
         a.wait_text("warning", "^" + link(lan, "TCP", "a", "b"))
 
 
 @pytest.mark.nightly
-@pytest.mark.parametrize("deaf", ["a", "b"])
+@pytest.mark.parametrize("receiver", ["a", "b"])
 @pytest.mark.parametrize("match", ["meta l4proto tcp", LARGE])
-def test_a_link_that_fails_later_in_one_direction_is_named(stack, lan, match, deaf):
+def test_a_link_that_fails_later_in_one_direction_is_named(stack, lan, match, receiver):
     nodes = dict(zip("ab", start_both(stack, lan, options={"paused": True}), strict=True))
     for node in nodes.values():
-        node.wait_told("ready")
-    lan.drop(deaf, match)
+        node.wait_reported("ready")
+    lan.drop(receiver, match)
     for node in nodes.values():
         node.resume()
-    (other,) = set(nodes) - {deaf}
+    (other,) = set(nodes) - {receiver}
     remedy = "MTU" if match == LARGE else "firewalls"
-    nodes[other].wait_text("warning", link(lan, "TCP", other, deaf) + f".*{remedy}")
+    nodes[other].wait_text("warning", link(lan, "TCP", other, receiver) + f".*{remedy}")
     nodes[other].wait_text("error", "TCP from ")
 
 
@@ -107,11 +107,11 @@ def test_a_busy_peer_with_a_full_socket_keeps_its_connection(stack, lan):
     a = start(stack, lan, "a", options={"paused": True})
     b = start(stack, lan, "b", options={"paused": True, "busy_s": 8})
     for node in (a, b):
-        node.wait_told("ready")
+        node.wait_reported("ready")
     for node in (b, a):
         node.resume()
     check_exact([a, b])
-    assert not [it for it in a.told("warning") if "MTU" in it["text"]]
+    assert not [it for it in a.reported("warning") if "MTU" in it["text"]]
 
 
 @pytest.mark.parametrize(
@@ -124,7 +124,7 @@ def test_a_busy_peer_with_a_full_socket_keeps_its_connection(stack, lan):
 )
 def test_a_node_that_cannot_gossip_names_the_link(stack, lan, host, match, text):
     lan.drop(host, match)
-    start(stack, lan, "a").wait_told("listening")
+    start(stack, lan, "a").wait_reported("listening")
     b = start(stack, lan, "b")
     b.wait_text("warning", f"^(?!ready).*{text}")
     b.wait_text("warning", rf"ready\(\) has waited .*{text}")

@@ -1,4 +1,4 @@
-"""Nodes on hosts of their own, between which wires are cut."""
+"""Nodes on separate hosts under network partitions and restarts."""
 
 import base64
 import os
@@ -28,12 +28,12 @@ def lan():
 def cluster(lan):
     with ExitStack() as stack:
         cluster = Cluster(stack, LOOPS, lan)
-        cluster.wait_whole()
+        cluster.wait_healthy()
         yield cluster
 
 
-def examine(lan, host, seed):
-    """What the doctor finds wrong on ``host``."""
+def run_doctor(lan, host, seed):
+    """The output of a failing ``laminar doctor`` on ``host``."""
     laminar = (sys.executable, "-m", "laminar.cli", "doctor", "--timeout=1.5", "--expect=3")
     key = base64.b64encode(SHUFFLE.keys[0]).decode()
     done = subprocess.run(
@@ -47,76 +47,76 @@ def examine(lan, host, seed):
     return done.stdout
 
 
-def test_a_host_that_is_cut_off_is_dead_until_it_is_joined_again(cluster, lan):
+def test_a_partitioned_host_is_dead_until_the_partition_heals(cluster, lan):
     lan.unplug("b")
     for node in cluster.others("b"):
-        node.wait_told("member", node="b", state="suspect")
+        node.wait_reported("member", node="b", state="suspect")
         node.wait_members(a="alive", b="dead", c="alive")
     for name in "ac":
-        cluster.nodes["b"].wait_told("member", node=name, state="suspect")
-        cluster.nodes[name].wait_told("peer", peer="b", state="disconnected")
+        cluster.nodes["b"].wait_reported("member", node=name, state="suspect")
+        cluster.nodes[name].wait_reported("peer", peer="b", state="disconnected")
     cluster.nodes["b"].wait_members(a="dead", b="alive", c="dead")
-    assert "a, c see a, c alive; b (since 20" in examine(lan, "c", "a")
-    assert "b sees b alive; a (since 20" in examine(lan, "b", "b")
+    assert "a, c see a, c alive; b (since 20" in run_doctor(lan, "c", "a")
+    assert "b sees b alive; a (since 20" in run_doctor(lan, "b", "b")
     cluster.wait_flow("ac")
-    cluster.wait_rounds(2 * ROUNDS_TO_DEATH)  # no datagram of before is still on its way
+    cluster.wait_rounds(2 * ROUNDS_TO_DEATH)  # no earlier datagram is still in flight
     lan.plug("b")
-    cluster.wait_whole()
-    assert not any(node.told("error") for node in cluster.nodes.values())
+    cluster.wait_healthy()
+    assert not any(node.reported("error") for node in cluster.nodes.values())
     cluster.check_complete("abc")
 
 
-def test_a_wire_that_carries_one_way_only_kills_nobody(cluster, lan):
+def test_a_one_way_partition_causes_no_false_death(cluster, lan):
     lan.block("a", "b")
-    cluster.nodes["a"].wait_told("peer", peer="b", state="disconnected")
+    cluster.nodes["a"].wait_reported("peer", peer="b", state="disconnected")
     cluster.wait_rounds(ROUNDS_TO_DEATH)
-    assert not any(node.told("member", state="dead") for node in cluster.nodes.values())
+    assert not any(node.reported("member", state="dead") for node in cluster.nodes.values())
     cluster.nodes["c"].wait_members(a="alive", b="alive")
     cluster.wait_flow("bc")
     lan.unblock("a", "b")
-    cluster.wait_whole()
+    cluster.wait_healthy()
     cluster.check_complete("abc")
 
 
-def test_a_host_that_nobody_hears_is_dead_though_it_hears_all(cluster, lan):
+def test_a_host_whose_outbound_traffic_is_dropped_is_declared_dead(cluster, lan):
     for name in "ac":
         lan.block("b", name)
     for node in cluster.others("b"):
         node.wait_members(a="alive", b="dead", c="alive")
     for name in "ac":
         lan.unblock("b", name)
-    cluster.wait_whole()
+    cluster.wait_healthy()
     cluster.check_complete("abc")
 
 
 def test_senders_follow_a_node_that_restarts_on_another_address(cluster, lan):
     before = lan.ip("b")
-    lan.unplug("b")  # so that nobody hears it go
+    lan.unplug("b")  # so that no peer sees its connections close
     cluster.nodes["b"].kill()
     lan.renumber("b")
     lan.plug("b")
     assert lan.ip("b") != before
     cluster.start("b")
     for node in cluster.others("b"):
-        node.wait_told("error", side="receiver", peer="b", kind="PeerRestartedError")
-    cluster.wait_whole()
+        node.wait_reported("error", side="receiver", peer="b", kind="PeerRestartedError")
+    cluster.wait_healthy()
     cluster.check_rows()
     cluster.check_complete("ac")
 
 
-def test_a_seed_that_restarts_is_found_by_those_it_has_forgotten(cluster, lan):
+def test_a_restarted_seed_is_rediscovered_by_its_peers(cluster, lan):
     cluster.nodes["a"].kill()
     cluster.start("a")
-    cluster.wait_whole()
+    cluster.wait_healthy()
     cluster.check_rows()
     cluster.check_complete("bc")
 
 
 def test_a_seed_that_restarts_elsewhere_under_its_name_is_found_again(lan):
-    """As a pod of a StatefulSet does; none of its peers is told any address."""
+    """Like a pod of a StatefulSet; its peers know it only by name."""
     with ExitStack() as stack:
         cluster = Cluster(stack, LOOPS, lan, named=True)
-        cluster.wait_whole()
+        cluster.wait_healthy()
         before = lan.ip("a")
         lan.unplug("a")
         cluster.nodes["a"].kill()
@@ -126,14 +126,14 @@ def test_a_seed_that_restarts_elsewhere_under_its_name_is_found_again(lan):
         lan.plug("a")
         assert lan.ip("a") != before
         cluster.start("a")
-        cluster.wait_whole()
+        cluster.wait_healthy()
         cluster.check_rows()
         cluster.check_complete("bc")
 
 
-def test_a_node_that_leaves_is_not_taken_for_dead(cluster, lan):
+def test_a_node_that_leaves_is_not_suspected(cluster, lan):
     def suspected():
-        return [node.told("member", node="b", state="suspect") for node in cluster.others("b")]
+        return [node.reported("member", node="b", state="suspect") for node in cluster.others("b")]
 
     before = suspected()  # a busy machine makes nodes wait for each other
     assert cluster.nodes["b"].leave() == 0

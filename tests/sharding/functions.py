@@ -1,4 +1,4 @@
-"""What the shards of the tests run: each process imports it."""
+"""The functions that the test shards run; each process imports this module."""
 
 import os
 import time
@@ -13,7 +13,7 @@ ROWS = 1000
 
 
 async def shuffle(folder, shards, node):
-    """Send rows to all shards by their key, and write down which have come."""
+    """Send rows to all shards by key, and record the received ones."""
     nodes = await node.ready(shards)
     first = ROWS * nodes.index(node.id)
     found = []
@@ -23,22 +23,22 @@ async def shuffle(folder, shards, node):
         async for _, message in exchange:
             if isinstance(message, Data):
                 found += message.batch["id"].to_pylist()
-    note(folder, node, " ".join(map(str, found)))
+    write_result(folder, node, " ".join(map(str, found)))
 
 
 async def receive(folder, node):
-    """Write down what comes until the end."""
+    """Record the received rows until ``End``."""
     found = []
     async for peer, message in node.receiver:
         if isinstance(message, End):
-            note(folder, node, " ".join(found))
+            write_result(folder, node, " ".join(found))
             return
         found.append(f"{peer}:{message.batch['x'][0]}")
 
 
-async def stay(folder, node):
-    """Say which process this is, and leave another one behind when this one is killed."""
-    note(folder, node, f"{os.getpid()} {fork()}")
+async def idle(folder, node):
+    """Record the pid, and fork a child that survives when this process is killed."""
+    write_result(folder, node, f"{os.getpid()} {fork()}")
     await anyio.sleep_forever()
 
 
@@ -49,7 +49,7 @@ async def fail(node):
 
 
 def fork():
-    """A process that has all files of this one."""
+    """Fork a child that inherits all file descriptors."""
     pid = os.fork()
     if not pid:
         time.sleep(60)
@@ -63,7 +63,7 @@ def hang(shard):
         time.sleep(1000)
 
 
-def note(folder, node, text):
+def write_result(folder, node, text):
     path = Path(folder, node.id.replace("/", "-"))
     path.with_suffix(".new").write_text(text)
     path.with_suffix(".new").rename(path)

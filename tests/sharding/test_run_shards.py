@@ -1,4 +1,4 @@
-"""Real processes behind one address: what reaches them, and what happens when one hangs or dies."""
+"""Shard processes behind one address: routing, and hung or killed shards."""
 
 import os
 import signal
@@ -32,18 +32,18 @@ def anyio_backend():
 
 @asynccontextmanager
 async def running(*supervisors):
-    """Until the end of the block, if they run for so long."""
-    stay = [anyio.CancelScope() for _ in supervisors]
+    """Run the supervisors until the end of the block, unless they exit earlier."""
+    scopes = [anyio.CancelScope() for _ in supervisors]
     async with anyio.create_task_group() as tasks:
-        for supervisor, scope in zip(supervisors, stay, strict=True):
+        for supervisor, scope in zip(supervisors, scopes, strict=True):
             tasks.start_soon(supervisor.run, scope)
         yield
-        for scope in stay:
+        for scope in scopes:
             scope.cancel()
 
 
 def has_ended(process):
-    """Also when nobody has asked for its exit code."""
+    """A zombie counts as ended."""
     try:
         return process.status() == psutil.STATUS_ZOMBIE
     except psutil.NoSuchProcess:
@@ -72,8 +72,8 @@ async def test_an_exchange_over_the_shards_of_two_nodes(tmp_path):
 
 
 @limited
-async def test_a_peer_that_comes_early_waits_and_returns_to_the_same_shard(tmp_path):
-    """It is there before the shards are, and its connections are replaced again and again."""
+async def test_an_early_peer_waits_and_reconnects_to_the_same_shard(tmp_path):
+    """It connects before the shards start, and its connections are replaced repeatedly."""
     at, count = free_addr(), 12
     supervisor = Supervisor(NodeConfig("a", at), SHARDS, partial(functions.receive, str(tmp_path)))
     names = ["a", "a/1"]
@@ -96,7 +96,7 @@ async def test_a_peer_that_comes_early_waits_and_returns_to_the_same_shard(tmp_p
 
 
 @limited
-async def test_a_shard_that_hangs_at_its_start_ends_all_in_time():
+async def test_a_startup_timeout_stops_all_shards():
     settings = ShardsConfig(start_timeout_s=0.5, stop_timeout_s=2)
     supervisor = Supervisor(NodeConfig("a"), SHARDS, functions.fail, settings, functions.hang)
     with pytest.raises(WorkerError, match=r"not ready after 0.5 s: .*1"):
@@ -105,7 +105,7 @@ async def test_a_shard_that_hangs_at_its_start_ends_all_in_time():
 
 
 @limited
-async def test_a_shard_that_is_killed_while_all_start_ends_all():
+async def test_a_shard_killed_during_startup_stops_all_shards():
     settings = ShardsConfig(stop_timeout_s=0.2)
     supervisor = Supervisor(NodeConfig("a"), SHARDS, functions.fail, settings, functions.hang)
 
@@ -120,9 +120,9 @@ async def test_a_shard_that_is_killed_while_all_start_ends_all():
 
 
 @limited
-async def test_all_start_again_when_one_is_killed(tmp_path):
-    """Also when it leaves a process behind that has its files."""
-    work = partial(functions.stay, str(tmp_path))
+async def test_all_shards_restart_when_one_is_killed(tmp_path):
+    """Also when it leaves a child that holds its file descriptors."""
+    work = partial(functions.idle, str(tmp_path))
     settings = ShardsConfig(restart=True, restart_backoff_max_s=0.1)
     killed, pids, forks = None, set(), set()
     async with running(Supervisor(NodeConfig("a"), SHARDS, work, settings)):
@@ -143,7 +143,7 @@ async def test_all_start_again_when_one_is_killed(tmp_path):
 
 
 @limited
-async def test_a_function_that_fails_ends_all_with_its_error():
+async def test_a_failing_function_stops_all_shards_with_its_error():
     with pytest.raises(WorkerError, match=r"shard 1 .*RuntimeError: no luck"):
         await Supervisor(NodeConfig("a"), SHARDS, functions.fail).run()
 
@@ -167,15 +167,15 @@ async def test_no_shard_outlives_the_command(number, code, tmp_path):
         command, cwd=tmp_path, env=ENVIRONMENT, stdin=None, stdout=None, stderr=None
     ) as process:
         await eventually(lambda: {"a", "a-1"} <= set(os.listdir(tmp_path)))
-        family = psutil.Process(process.pid).children(recursive=True)
+        descendants = psutil.Process(process.pid).children(recursive=True)
         process.send_signal(number)
         await process.wait()
     assert process.returncode == code
-    await eventually(lambda: all(map(has_ended, family)))
+    await eventually(lambda: all(map(has_ended, descendants)))
 
 
 @pytest.mark.parametrize("shards", [0, 65537])
-def test_a_number_that_no_address_holds_is_refused(shards):
+def test_a_shard_count_out_of_range_is_refused(shards):
     with pytest.raises(ConfigError, match="1 to 65536"):
         Supervisor(NodeConfig("a"), shards, functions.fail)
 

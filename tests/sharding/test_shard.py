@@ -23,13 +23,13 @@ def test_shard_0_is_the_node_and_the_others_find_it():
     assert (second.admin, second.state_file) == (None, "state.1")
 
 
-def test_only_shard_0_votes_and_all_know_who_does():
+def test_only_shard_0_has_a_replica_and_all_know_the_voters():
     first, second = configs(NodeConfig("a", voters=("a", "b", "c"), replica_folder="replica"))
     assert (first.voters, first.replica_folder) == (("a", "b", "c"), "replica")
     assert (second.voters, second.replica_folder) == (("a", "b", "c"), None)
 
 
-def test_others_connect_to_what_is_advertised():
+def test_other_shards_use_the_advertised_address():
     _, second = configs(NodeConfig("a", "0.0.0.0:7946", advertise="a.example:7000"))
     assert (second.advertise, second.seeds) == ("1@a.example:7000", ("a.example:7000",))
 
@@ -40,7 +40,7 @@ def test_in_a_fixed_list_shards_know_each_other():
     assert second.peers == {"b": "b:1", "b/1": "1@b:1", "a": AT}
 
 
-def test_in_etcd_nobody_needs_a_seed():
+def test_with_etcd_shards_need_no_seed():
     _, second = configs(NodeConfig("a", etcd=EtcdConfig()))
     assert second.seeds == ()
 
