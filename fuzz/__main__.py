@@ -1,4 +1,4 @@
-"""``python -m fuzz``: fuzz the targets one after the other, and record what came out."""
+"""``python -m fuzz``: fuzz the targets one after the other, and record the results."""
 
 from __future__ import annotations
 
@@ -32,8 +32,8 @@ BYTES_MAX = {
     "seal": 1024,
     "gossip": 256,
 }
-FINDS = ("crash-*", "timeout-*", "oom-*", "leak-*")
-LOG_LINES_SHOWN = 15
+ARTIFACTS = ("crash-*", "timeout-*", "oom-*", "leak-*")
+LOG_TAIL_LINES = 15
 
 
 def arguments() -> argparse.Namespace:
@@ -41,22 +41,22 @@ def arguments() -> argparse.Namespace:
     parser = argparse.ArgumentParser(prog="python -m fuzz", description=__doc__)
     parser.add_argument("--only", choices=NAMES, action="append", help="may be given repeatedly")
     parser.add_argument("--seconds", type=int, default=SECONDS, help="for each target")
-    parser.add_argument("--runs", type=int, help="end a target after so many inputs")
-    parser.add_argument("--work", type=Path, default=Path("build/fuzz"), help="what is found")
-    chosen = parser.parse_args()
-    if chosen.seconds < 1:
+    parser.add_argument("--runs", type=int, help="maximum number of inputs per target")
+    parser.add_argument("--work", type=Path, default=Path("build/fuzz"), help="output folder")
+    options = parser.parse_args()
+    if options.seconds < 1:
         parser.error("--seconds has to be at least 1")
-    return chosen
+    return options
 
 
 def main() -> int:
-    """Fuzz: 0, or 1 when something was found."""
-    chosen = arguments()
+    """Fuzz, and return the exit code: 1 if a target crashed."""
+    options = arguments()
     found = False
-    for name in chosen.only or NAMES:
-        record = fuzz(name, chosen.work / name, chosen.seconds, chosen.runs)
+    for name in options.only or NAMES:
+        record = fuzz(name, options.work / name, options.seconds, options.runs)
         found |= record.crashes > 0
-        (chosen.work / name / "last_run.json").write_text(_to_json(name, record))
+        (options.work / name / "last_run.json").write_text(_to_json(name, record))
         print(
             f"{name}: {record.runs:,} runs in {record.seconds:.0f} s, {record.new_coverage} new "
             f"branches ({record.coverage} in all), {record.crashes} crashes",
@@ -66,7 +66,7 @@ def main() -> int:
 
 
 def fuzz(name: str, work: Path, seconds: int, runs: int | None) -> Record:
-    """Fuzz one target for ``seconds``; goes on behind a crash, which is kept below ``work``."""
+    """Fuzz one target for ``seconds``; continues after a crash, which is kept below ``work``."""
     found, crashes = work / "corpus", work / "crashes"
     found.mkdir(parents=True, exist_ok=True)
     crashes.mkdir(exist_ok=True)
@@ -74,7 +74,7 @@ def fuzz(name: str, work: Path, seconds: int, runs: int | None) -> Record:
     record = Record()
     started = time.monotonic()
     while (left := seconds - round(time.monotonic() - started)) > 0:
-        before = _finds(crashes)
+        before = _artifacts(crashes)
         command = [sys.executable, "-m", "fuzz.engine", name, str(found), str(kept), *LIMITS]
         command += [f"-max_len={BYTES_MAX[name]}"]
         command += [f"-max_total_time={left}", f"-artifact_prefix={crashes}/"]
@@ -90,11 +90,11 @@ def fuzz(name: str, work: Path, seconds: int, runs: int | None) -> Record:
         )
         log = done.stderr.decode(errors="replace").splitlines()
         record.add(log)
-        new = sorted(_finds(crashes) - before)
+        new = sorted(_artifacts(crashes) - before)
         if done.returncode == 0:
             break
         record.crashes += max(1, len(new))
-        print("\n".join([f"!! {name}", *log[-LOG_LINES_SHOWN:]]), file=sys.stderr, flush=True)
+        print("\n".join([f"!! {name}", *log[-LOG_TAIL_LINES:]]), file=sys.stderr, flush=True)
         _minimise_all(name, new)
         if record.crashes >= CRASHES_MAX or not new:
             break
@@ -108,12 +108,12 @@ def _minimise_all(name: str, crashes: Sequence[Path]) -> None:
         crash.with_name(f"small-{crash.name}").write_bytes(small)
 
 
-def _finds(folder: Path) -> set[Path]:
-    return {path for pattern in FINDS for path in folder.glob(pattern)}
+def _artifacts(folder: Path) -> set[Path]:
+    return {path for pattern in ARTIFACTS for path in folder.glob(pattern)}
 
 
 def _to_json(name: str, record: Record) -> str:
-    told = {
+    summary = {
         "target": name,
         **asdict(record),
         "new_coverage": record.new_coverage,
@@ -121,7 +121,7 @@ def _to_json(name: str, record: Record) -> str:
         "pyarrow": version("pyarrow"),
         "atheris": version("atheris"),
     }
-    return json.dumps(told, indent=2) + "\n"
+    return json.dumps(summary, indent=2) + "\n"
 
 
 if __name__ == "__main__":

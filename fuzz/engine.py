@@ -1,4 +1,4 @@
-"""The inside of one fuzzing process: ``python -m fuzz.engine TARGET [libFuzzer's options]``."""
+"""One fuzzing process: ``python -m fuzz.engine TARGET [libFuzzer's options]``."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ INTERESTING = (0, 1, 2, 3, 4, 7, 8, 16, 64, 127, 255, 256, 2**15, 2**16, 2**31 -
 
 
 def mutate(data: bytes, bytes_max: int, seed: int) -> bytes:
-    """Half the time what libFuzzer does; else change an aligned integer, as Arrow is made of."""
+    """Use libFuzzer's mutator or, half the time, change an aligned integer of Arrow's format."""
     rng = random.Random(seed)
     if rng.random() < 0.5 or len(data) < 16:
         mutated: bytes = atheris.Mutate(data, bytes_max)
@@ -37,19 +37,19 @@ def mutate(data: bytes, bytes_max: int, seed: int) -> bytes:
 
 
 def main() -> None:
-    """Fuzz the target that the command line names, until libFuzzer has enough."""
+    """Fuzz the target that the command line names, until libFuzzer stops."""
     name, *options = sys.argv[1:]
     with atheris.instrument_imports(include=["laminar", "fuzz.targets"]):
         from fuzz.targets import target
 
         check = target(name).check
-    how = {}
+    hooks = {}
     if name in ("arrow", "compression"):
         from fuzz import guidance
 
         guidance.guide(atheris.instrument_func)
-        how["custom_mutator"] = mutate
-    atheris.Setup([sys.argv[0], *options], check, **how)
+        hooks["custom_mutator"] = mutate
+    atheris.Setup([sys.argv[0], *options], check, **hooks)
     atheris.Fuzz()
 
 

@@ -1,7 +1,7 @@
-"""Coverage of what is not Python: pyarrow's own words count as places reached.
+"""Coverage feedback for native code: pyarrow's messages count as branches.
 
-Atheris sees which Python branches ran, and pyarrow is one call. What it complains about tells
-how far an input got, so each new complaint, digits aside, takes a branch of its own here.
+Atheris sees which Python branches ran, and pyarrow is one call. Its error messages show
+how far an input got, so each new message, digits aside, takes a branch of its own here.
 """
 
 from __future__ import annotations
@@ -14,16 +14,16 @@ PLACES = 512
 _NUMBERS = re.compile(r"-?\d+|0x[0-9a-f]+|[^\x20-\x7e]+")
 
 
-def _nowhere(place: int) -> None:
-    """Outside the fuzzer nobody asks."""
+def _no_op(place: int) -> None:
+    """No-op outside the fuzzer."""
 
 
-_visit: Callable[[int], None] = _nowhere
+_visit: Callable[[int], None] = _no_op
 
 
-def note(words: str) -> None:
-    """An input made the library say ``words``."""
-    _visit(zlib.crc32(_NUMBERS.sub("#", words).encode()) % PLACES)
+def note(message: str) -> None:
+    """Record a message that an input caused in the library."""
+    _visit(zlib.crc32(_NUMBERS.sub("#", message).encode()) % PLACES)
 
 
 def guide(instrument: Callable[[Callable[[int], None]], Callable[[int], None]]) -> None:
@@ -31,7 +31,7 @@ def guide(instrument: Callable[[Callable[[int], None]], Callable[[int], None]]) 
     lines = ["def visit(place):"]
     for place in range(PLACES):
         lines += [f"    if place == {place}:", f"        return {place}"]
-    space: dict[str, Callable[[int], None]] = {}
-    exec("\n".join(lines), space)
+    namespace: dict[str, Callable[[int], None]] = {}
+    exec("\n".join(lines), namespace)
     global _visit  # noqa: PLW0603 - the fuzzer runs alone in its process
-    _visit = instrument(space["visit"])
+    _visit = instrument(namespace["visit"])

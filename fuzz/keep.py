@@ -1,7 +1,7 @@
-"""``python -m fuzz.keep FOLDER``: take into the corpus what is worth keeping of a run's finds.
+"""``python -m fuzz.keep FOLDER``: merge a run's inputs that add coverage into the corpus.
 
-Kept is, smallest first, what goes somewhere that no input before it went: a pair of consecutive
-lines of the code under test, or a complaint of pyarrow's. The corpus stays small enough to be
+Inputs are kept, smallest first, if they add coverage: a pair of consecutive
+lines of the code under test, or a pyarrow error message. The corpus stays small enough to be
 read and replayed with every test run.
 """
 
@@ -23,17 +23,17 @@ BYTES_MAX = 2048
 CODE = tuple(str(Path("laminar", package)) for package in ("shuffle", "cluster"))
 
 
-class Footprint:
-    """Where an input goes."""
+class Coverage:
+    """The coverage of one input."""
 
     def __init__(self) -> None:
         self.places: set[tuple[object, ...]] = set()
         self._lines: dict[int, int] = {}
 
     def of(self, check: Callable[[bytes], None], data: bytes) -> set[tuple[object, ...]]:
-        """Run ``check`` and see."""
+        """Run ``check`` and return the coverage."""
         self.places, self._lines = set(), {}
-        guidance.guide(lambda visit: lambda place: self.places.add(("said", place)))
+        guidance.guide(lambda visit: lambda place: self.places.add(("message", place)))
         sys.settrace(self._trace)
         try:
             check(data)
@@ -51,27 +51,27 @@ class Footprint:
 
 
 def keep(name: str, folder: Path) -> int:
-    """Add to the corpus of one target; how many files it has now."""
+    """Extend the corpus of one target, and return its number of files."""
     check, kept, seen = target(name).check, CORPUS / name, set[tuple[object, ...]]()
     for path in sorted(kept.iterdir()):
-        seen |= Footprint().of(check, path.read_bytes())
-    room = FILES_MAX - len(list(kept.iterdir()))
+        seen |= Coverage().of(check, path.read_bytes())
+    free = FILES_MAX - len(list(kept.iterdir()))
     for path in sorted(folder.iterdir(), key=lambda path: (path.stat().st_size, path.name)):
         data = path.read_bytes()
-        places = Footprint().of(check, data)
-        if room <= 0 or len(data) > BYTES_MAX:
+        places = Coverage().of(check, data)
+        if free <= 0 or len(data) > BYTES_MAX:
             break
         if not places <= seen:
             seen |= places
             (kept / hashlib.sha256(data).hexdigest()[:16]).write_bytes(data)
-            room -= 1
-    return FILES_MAX - room
+            free -= 1
+    return FILES_MAX - free
 
 
 def main() -> None:
-    """Keep what is new of every target that was run."""
+    """Merge the new inputs of every target that was run."""
     parser = argparse.ArgumentParser(prog="python -m fuzz.keep", description=__doc__)
-    parser.add_argument("work", type=Path, help="where `python -m fuzz` put its finds")
+    parser.add_argument("work", type=Path, help="where `python -m fuzz` wrote its inputs")
     work: Path = parser.parse_args().work
     for name in NAMES:
         if (work / name).is_dir():

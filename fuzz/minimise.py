@@ -1,4 +1,4 @@
-"""The smallest input that still fails: cut out stretches, try each in a process of its own."""
+"""Input minimisation: remove byte ranges, and try each candidate in a child process."""
 
 from __future__ import annotations
 
@@ -12,43 +12,43 @@ from collections.abc import Callable
 Check = Callable[[bytes], None]
 
 
-def dies(check: Check, data: bytes) -> int:
-    """How a process ends that checks ``data``: 0 when well, else its wait status."""
+def wait_status(check: Check, data: bytes) -> int:
+    """The wait status of a child process that checks ``data``: 0 on success."""
     with warnings.catch_warnings():
         # Python 3.12 warns of forks beside threads; this child waits for none of them.
         warnings.simplefilter("ignore", DeprecationWarning)
         child = os.fork()
     if child == 0:
-        _be_quiet()
+        _silence_output()
         try:
             check(data)
-        except BaseException:  # noqa: BLE001 - whatever it is, the status tells
+        except BaseException:  # noqa: BLE001 - the exit status reports any error
             os._exit(1)
         os._exit(0)
     return os.waitpid(child, 0)[1]
 
 
-def _be_quiet() -> None:
-    """No traceback and no core file of what is expected to fail."""
+def _silence_output() -> None:
+    """Suppress the traceback and core file of an expected failure."""
     faulthandler.disable()
     resource.setrlimit(resource.RLIMIT_CORE, (0, 0))
-    nowhere = os.open(os.devnull, os.O_WRONLY)
-    os.dup2(nowhere, 1)
-    os.dup2(nowhere, 2)
+    devnull = os.open(os.devnull, os.O_WRONLY)
+    os.dup2(devnull, 1)
+    os.dup2(devnull, 2)
 
 
 def minimise(check: Check, data: bytes, seconds_max: float) -> bytes:
     """Shrink ``data`` for as long as it fails in the same way; needs ``fork``."""
     deadline = time.monotonic() + seconds_max
-    how = dies(check, data)
-    if how == 0:
+    status = wait_status(check, data)
+    if status == 0:
         return data  # only the state of a long run makes it fail
     size = len(data) // 2
     while size and time.monotonic() < deadline:
         start = 0
         while start < len(data) and time.monotonic() < deadline:
             shorter = data[:start] + data[start + size :]
-            if dies(check, shorter) == how:
+            if wait_status(check, shorter) == status:
                 data = shorter
             else:
                 start += size

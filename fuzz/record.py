@@ -1,4 +1,4 @@
-"""What one run of a target did, out of libFuzzer's log."""
+"""Statistics of one target's run, parsed from libFuzzer's log."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ _COVERAGE = re.compile(r"^#\d+\s+(\w+)\s+cov: (\d+) ft: (\d+)")
 
 @dataclass(slots=True)
 class Record:
-    """Counts of one target; its runs go on behind a crash and add up."""
+    """Counts of one target, summed over restarts after a crash."""
 
     runs: int = 0
     """Inputs that were checked."""
@@ -29,7 +29,7 @@ class Record:
         return self.coverage - self.coverage_before
 
     def add(self, log: Iterable[str]) -> None:
-        """Take in the log of one process."""
+        """Add the log of one process."""
         for line in log:
             if executed := _EXECUTED.match(line):
                 self.runs += int(executed[1])

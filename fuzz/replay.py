@@ -25,18 +25,18 @@ def inputs(name: str, files: Sequence[Path] = ()) -> list[tuple[str, bytes]]:
 
 
 def mutants(name: str, count: int = MUTANTS, seed: int = SEED) -> Iterator[tuple[str, bytes]]:
-    """Damaged inputs of the corpus: the same for the same seed."""
+    """Mutated corpus inputs, deterministic for a seed."""
     rng = random.Random(seed)
     pool = inputs(name)
     for number in range(count):
         origin, data = rng.choice(pool)
         changed = bytearray(data)
         for _ in range(rng.randint(1, 4)):
-            _damage(changed, rng)
+            _mutate(changed, rng)
         yield f"{origin}, mutant {number} of seed {seed}", bytes(changed)
 
 
-def _damage(data: bytearray, rng: random.Random) -> None:
+def _mutate(data: bytearray, rng: random.Random) -> None:
     if not data:
         return
     at, size = rng.randrange(len(data)), rng.choice((1, 1, 2, 4, 8))
@@ -52,18 +52,18 @@ def _damage(data: bytearray, rng: random.Random) -> None:
 
 
 def main() -> None:
-    """Check them all; whatever breaks ends the process."""
+    """Check all inputs; a failure ends the process."""
     parser = argparse.ArgumentParser(prog="python -m fuzz.replay", description=__doc__)
     parser.add_argument("target", choices=NAMES)
     parser.add_argument("files", type=Path, nargs="*")
-    chosen = parser.parse_args()
+    options = parser.parse_args()
     faulthandler.enable()
-    check = target(chosen.target).check
-    for name, data in inputs(chosen.target, chosen.files):
+    check = target(options.target).check
+    for name, data in inputs(options.target, options.files):
         print(name, flush=True)
         check(data)
-    if not chosen.files:
-        for name, data in mutants(chosen.target):
+    if not options.files:
+        for name, data in mutants(options.target):
             print(name, flush=True)
             check(data)
 

@@ -10,7 +10,7 @@ CORPUS = Path(__file__).with_name("corpus")
 
 
 def main() -> None:
-    """Write them; what the fuzzer found stays."""
+    """Write the seeds, and keep the inputs that the fuzzer found."""
     for name in NAMES:
         folder = CORPUS / name
         folder.mkdir(parents=True, exist_ok=True)

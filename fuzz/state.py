@@ -1,4 +1,4 @@
-"""What an object remembers, its counters aside, as bytes to compare."""
+"""An object's state without its counters, as bytes to compare."""
 
 from __future__ import annotations
 
@@ -15,16 +15,16 @@ class _Pickler(pickle.Pickler):
         super().__init__(written)
         self._without = without
 
-    def reducer_override(self, thing: Any) -> Any:
+    def reducer_override(self, value: Any) -> Any:
         """Leave out what may change."""
-        return (type, ()) if type(thing) in self._without else NotImplemented
+        return (type, ()) if type(value) in self._without else NotImplemented
 
 
-def state_of(thing: object, *without: type) -> bytes:
-    """The state of ``thing`` and of all that it holds, but for counters and objects ``without``.
+def state_of(value: object, *without: type) -> bytes:
+    """The state of ``value`` and of all that it holds, but for counters and objects ``without``.
 
     The same bytes mean the same state; nothing may be replaced by its equal in between.
     """
     written = io.BytesIO()
-    _Pickler(written, (Counter, Refusals, *without)).dump(thing)
+    _Pickler(written, (Counter, Refusals, *without)).dump(value)
     return written.getvalue()

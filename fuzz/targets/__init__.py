@@ -1,4 +1,4 @@
-"""What is fuzzed, by name."""
+"""The fuzz targets, by name."""
 
 from __future__ import annotations
 
@@ -11,11 +11,11 @@ NAMES = ("frames", "control", "inbound", "arrow", "compression", "seal", "gossip
 
 
 class Target(NamedTuple):
-    """One thing that reads a stranger's bytes."""
+    """A parser of untrusted input."""
 
     name: str
     check: Callable[[bytes], None]
-    """Raises on a broken invariant; what the bytes may rightly cause, it swallows."""
+    """Raises on a broken invariant, and swallows the errors that bad input may cause."""
     seeds: Callable[[], Iterator[tuple[str, bytes]]]
     """Well-formed inputs, by file name."""
 

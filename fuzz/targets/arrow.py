@@ -1,4 +1,4 @@
-"""Arrow bodies: what a validating decoder lets through can be read, sliced, gathered and sent on.
+"""Arrow bodies: what a validating decoder accepts can be read, sliced, gathered and re-encoded.
 
 pyarrow is native code and may end the process, so :mod:`fuzz.engine` runs in a child of its own,
 and the tests replay this corpus in one. An input is a list of DATA bodies of one channel: flags
@@ -14,9 +14,9 @@ from collections.abc import Iterator
 import numpy as np
 import pyarrow as pa
 
-from fuzz.broken import expect
+from fuzz.cursor import ByteCursor
 from fuzz.guidance import note
-from fuzz.reading import Bytes
+from fuzz.invariants import expect
 from laminar.errors import BatchTooLargeError, ProtocolError
 from laminar.partition.gather import gather
 from laminar.shuffle.arrow.codec import BatchDecoder, BatchEncoder, size_of
@@ -29,7 +29,7 @@ ROWS_READ = 64
 
 def check(data: bytes) -> None:
     """Decode the bodies, and do to every batch what a consumer would."""
-    source = Bytes(data)
+    source = ByteCursor(data)
     decoder = BatchDecoder(LIMIT_BYTES, validate_full=True)
     while not source.exhausted:
         flags, body = source.u8(), source.take(source.u16())
@@ -64,7 +64,7 @@ def _use(batch: pa.RecordBatch) -> None:
     again = BatchDecoder(LIMIT_BYTES, validate_full=True).decode(
         b"".join(map(bytes, buffers)), True
     )
-    expect(again.num_rows == head.num_rows, "rows got lost on the way on")
+    expect(again.num_rows == head.num_rows, "re-encoding lost rows")
     again.validate(full=True)
 
 

@@ -10,9 +10,9 @@ from collections.abc import Iterator
 import numpy as np
 import pyarrow as pa
 
-from fuzz.broken import expect
+from fuzz.cursor import ByteCursor
 from fuzz.guidance import note
-from fuzz.reading import Bytes
+from fuzz.invariants import expect
 from laminar.errors import ProtocolError
 from laminar.shuffle.arrow.codec import stream_buffers
 from laminar.shuffle.compression.bodies import CompressedBody
@@ -57,7 +57,7 @@ def _check_restored(data: bytes) -> None:
 
 def _reference(data: bytes) -> bytes:
     """Decode a valid body with Python integers."""
-    source, out = Bytes(data[HEADER.size :]), b""
+    source, out = ByteCursor(data[HEADER.size :]), b""
     while not source.exhausted:
         literal, width, shrunk, size, stored_size = SEGMENT.unpack(source.take(SEGMENT.size))
         out += source.take(literal)
@@ -68,14 +68,16 @@ def _reference(data: bytes) -> bytes:
         if not width:
             out += stored
             continue
-        planes, word = Bytes(stored), min(width, 8)
+        planes, word = ByteCursor(stored), min(width, 8)
         columns = [_lane(planes, size // width, *lane) for lane in lanes]
         words = (value % 256**word for row in zip(*columns, strict=True) for value in row)
         out += b"".join(value.to_bytes(word, "little") for value in words)
     return out
 
 
-def _lane(source: Bytes, count: int, planes: int, delta: int, base: int, first: int) -> list[int]:
+def _lane(
+    source: ByteCursor, count: int, planes: int, delta: int, base: int, first: int
+) -> list[int]:
     stored = [source.take(count - delta) for _ in range(planes)]
     values = [first] if delta else []
     for index in range(count - delta):

@@ -1,6 +1,6 @@
 """The bodies of control frames.
 
-A decoder returns a value that survives another round, or raises ``ProtocolError``.
+A decoder returns a value that survives a round trip, or raises ``ProtocolError``.
 An input's first byte chooses the decoder, the rest is the body.
 """
 
@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 from typing import Any
 
-from fuzz.broken import expect
+from fuzz.invariants import expect
 from laminar.errors import ProtocolError
 from laminar.model import BarrierFlags, CheckpointBarrier, CheckpointId, Epoch, Incarnation, NodeId
 from laminar.security.keyring import KEY_ID_BYTES
@@ -31,7 +31,7 @@ PAIRS: tuple[tuple[Decoder, Encoder | None], ...] = (
     (control.decode_welcome, control.encode),
     (control.decode_channel_name, control.encode_channel_name),
     (control.decode_close, control.encode_close),
-    (control.decode_barrier, lambda told: control.encode_barrier(*told)),
+    (control.decode_barrier, lambda barrier: control.encode_barrier(*barrier)),
     (
         control.decode_timestamp,
         lambda time: control.encode_watermark(time, 0, 1)[HEADER_BYTES:],
@@ -42,7 +42,7 @@ PAIRS: tuple[tuple[Decoder, Encoder | None], ...] = (
     (control.decode_reset, lambda reset: control.encode_reset(*reset)),
     (control.decode_vnode, control.encode_vnode),
 )
-"""Every decoder, and what turns its results back. Append only: the corpus counts on the order."""
+"""Every decoder, and its encoder. Append only: the corpus depends on the order."""
 
 
 def check(data: bytes) -> None:
@@ -56,20 +56,20 @@ def check(data: bytes) -> None:
         return
     if encode is not None:
         again = decode(encode(value))
-        expect(again == value, f"{value!r} came back as {again!r}")
+        expect(again == value, f"{value!r} was decoded as {again!r}")
 
 
 def seeds() -> Iterator[tuple[str, bytes]]:
     """One body for each decoder, and some at the edges."""
-    node, life = NodeId("worker-1"), Incarnation(1_700_000_000)
+    node, incarnation = NodeId("worker-1"), Incarnation(1_700_000_000)
     channels = {"default": (12, 9), "orders": (2**64 - 1, 0)}
     barrier = CheckpointBarrier(CheckpointId(7), Epoch(3), BarrierFlags.SAVEPOINT)
     nonce, key, proof = b"n" * NONCE_BYTES, b"k" * KEY_ID_BYTES, b"p" * PROOF_BYTES
-    keyed = Hello("laminar", node, life, 2, nonce, (key, key))
+    keyed = Hello("laminar", node, incarnation, 2, nonce, (key, key))
     bodies = {
         "preface": encode_preface(),
-        "hello": control.encode(Hello("laminar", node, life, 1)),
-        "welcome": control.encode(Welcome(node, life, 1 << 23, 1 << 14, 1, channels)),
+        "hello": control.encode(Hello("laminar", node, incarnation, 1)),
+        "welcome": control.encode(Welcome(node, incarnation, 1 << 23, 1 << 14, 1, channels)),
         "channel-name": control.encode_channel_name("orders"),
         "close": control.encode_close(Close("the receiver is done")),
         "barrier": control.encode_barrier(barrier, 41),

@@ -1,4 +1,4 @@
-"""The frame decoder: any bytes, in any chunks, give the frames that a plain parser finds.
+"""The frame decoder: any bytes, in any chunks, give the frames that a reference parser finds.
 
 An input is four bytes (limits and chunking) and the stream. With the first bit of the first
 byte set, the decoder's buffers are shrunk, so that a few hundred bytes exercise what otherwise
@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from contextlib import contextmanager
 
-from fuzz.broken import expect
+from fuzz.invariants import expect
 from laminar.errors import ProtocolError
 from laminar.wire import frames
 from laminar.wire.frames import (
@@ -29,7 +29,7 @@ ADMITTED_BYTES_MAX = 768
 SMALL = {"SCRATCH_BYTES": 256, "DIRECT_BYTES_MIN": 64, "READ_AHEAD_BYTES": 32}
 SMALL_CONTROL_BYTES_MAX = 192
 
-Told = tuple[int, int, int, int, bytes]
+FrameFields = tuple[int, int, int, int, bytes]
 
 
 def check(data: bytes) -> None:
@@ -46,7 +46,7 @@ def check(data: bytes) -> None:
             decoder.control_bytes_max = SMALL_CONTROL_BYTES_MAX
         found, reason = decode(decoder, stream, steps)
     limit = CONTROL_BODY_BYTES_MAX if opened else GREETING_BODY_BYTES_MAX
-    wanted, why, idle = reference(
+    wanted, wanted_reason, idle = reference(
         stream, DATA_BYTES_MAX if opened else 0, SMALL_CONTROL_BYTES_MAX if small else limit
     )
     if reason == "credit":
@@ -55,19 +55,21 @@ def check(data: bytes) -> None:
         expect(_starts_too_large(stream, found), "a body was not admitted that should be")
         return
     expect(found == wanted, f"decoded {found}, not {wanted}")
-    expect(reason == why, f"refused for {reason!r}, not {why!r}")
+    expect(reason == wanted_reason, f"refused for {reason!r}, not {wanted_reason!r}")
     expect(reason is not None or decoder.idle == idle, f"idle is {decoder.idle}")
 
 
-def _starts_too_large(stream: bytes, found: list[Told]) -> bool:
+def _starts_too_large(stream: bytes, found: list[FrameFields]) -> bool:
     start = sum(HEADER.size + len(frame[-1]) for frame in found)
     length, kind, *_ = HEADER.unpack_from(stream, start)
     return bool(kind == Kind.DATA and length > ADMITTED_BYTES_MAX)
 
 
-def decode(decoder: FrameDecoder, stream: bytes, steps: bytes) -> tuple[list[Told], str | None]:
+def decode(
+    decoder: FrameDecoder, stream: bytes, steps: bytes
+) -> tuple[list[FrameFields], str | None]:
     """All frames of ``stream``, handed over in chunks whose sizes ``steps`` name in turn."""
-    found: list[Told] = []
+    found: list[FrameFields] = []
     position = turn = 0
     try:
         while position < len(stream):
@@ -79,8 +81,8 @@ def decode(decoder: FrameDecoder, stream: bytes, steps: bytes) -> tuple[list[Tol
             chunk = stream[position : position + min(step, len(into))]
             into[: len(chunk)] = chunk
             position += len(chunk)
-            found += [_told(frame) for frame in decoder.received(len(chunk))]
-        decoder.buffer()  # an error that waits for the frames before it is told here
+            found += [_fields(frame) for frame in decoder.received(len(chunk))]
+        decoder.buffer()  # an error that waits for the frames before it is raised here
     except ProtocolError as error:
         return found, error.reason
     return found, None
@@ -88,9 +90,9 @@ def decode(decoder: FrameDecoder, stream: bytes, steps: bytes) -> tuple[list[Tol
 
 def reference(
     stream: bytes, data_bytes_max: int, control_bytes_max: int
-) -> tuple[list[Told], str | None, bool]:
+) -> tuple[list[FrameFields], str | None, bool]:
     """The frames, why they end early, and whether the stream ends between two."""
-    found: list[Told] = []
+    found: list[FrameFields] = []
     while len(stream) >= HEADER.size:
         length, kind, flags, channel, sequence = HEADER.unpack_from(stream)
         if kind not in KIND_NAMES:
@@ -105,13 +107,13 @@ def reference(
     return found, None, not stream
 
 
-def _told(frame: Frame) -> Told:
+def _fields(frame: Frame) -> FrameFields:
     return (frame.kind, frame.flags, frame.channel, frame.sequence, frame.body_bytes())
 
 
 def _admit(channel: int, length: int) -> None:
     if length > ADMITTED_BYTES_MAX:
-        raise ProtocolError("credit", f"channel {channel} has no room for {length} bytes")
+        raise ProtocolError("credit", f"channel {channel} has no credit for {length} bytes")
 
 
 @contextmanager

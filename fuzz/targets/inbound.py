@@ -13,8 +13,8 @@ from collections.abc import Iterator
 
 import pyarrow as pa
 
-from fuzz.broken import expect
-from fuzz.reading import Bytes
+from fuzz.cursor import ByteCursor
+from fuzz.invariants import expect
 from laminar.config import ShuffleConfig
 from laminar.errors import ProtocolError
 from laminar.model import BarrierFlags, CheckpointBarrier, CheckpointId, Epoch, Incarnation, NodeId
@@ -74,7 +74,7 @@ class _Consumer:
         following = self.put_last.get(channel, channel._skipped) + 1
         expect(frame.sequence == following, f"{channel.name!r} skips or repeats")
         self.put_last[channel] = frame.sequence
-        expect(channel not in self.ended, f"{channel.name!r} goes on after its end")
+        expect(channel not in self.ended, f"{channel.name!r} continues after its end")
         if frame.kind == Kind.END:
             self.ended.add(channel)
         self.queue.append((channel, frame))
@@ -95,8 +95,8 @@ class _Consumer:
 
 
 def check(data: bytes) -> None:
-    """Run the steps, and look at the session after each."""
-    source = Bytes(data)
+    """Run the steps, and check the session after each."""
+    source = ByteCursor(data)
     consumer = _Consumer()
     hello = Hello("laminar", NODE, Incarnation(1), 1)
     session = InboundSession(hello, CONFIG, lambda name: consumer)
@@ -105,26 +105,26 @@ def check(data: bytes) -> None:
     for _ in range(STEPS_MAX):
         if source.exhausted:
             break
-        what = source.u8()
-        if what < 0x20:
+        action = source.u8()
+        if action < 0x20:
             open_for_frames = _reconnect(session, source.u8())
-        elif what < 0x50:
+        elif action < 0x50:
             if consumer.queue:
                 consumer.take()
-        elif what < 0x60:
-            _look_at_replies(session)
+        elif action < 0x60:
+            _check_replies(session)
         elif open_for_frames:
-            open_for_frames = _receive(session, _frame(session, source, what))
-        _look_at(session, consumer)
+            open_for_frames = _receive(session, _frame(session, source, action))
+        _check_session(session, consumer)
 
 
-def _frame(session: InboundSession, source: Bytes, what: int) -> Frame:
+def _frame(session: InboundSession, source: ByteCursor, action: int) -> Frame:
     """A frame, most often the one that belongs there.
 
     The bits of its shape: 0x80 another sequence number, 0x40 any; 0x20 a body of any bytes,
     else one that fits the kind; 0x10 other flags; the lowest choose among what fits.
     """
-    kind = KINDS[what % len(KINDS)]
+    kind = KINDS[action % len(KINDS)]
     number, shape = source.u8() % (CHANNELS_MAX + 2), source.u8()
     sequence = _sequence(session, source, kind, number, shape)
     flags, body = _body(source, kind, shape, sequence)
@@ -133,7 +133,9 @@ def _frame(session: InboundSession, source: Bytes, what: int) -> Frame:
     return Frame(kind, flags, number, sequence, body)
 
 
-def _sequence(session: InboundSession, source: Bytes, kind: int, number: int, shape: int) -> int:
+def _sequence(
+    session: InboundSession, source: ByteCursor, kind: int, number: int, shape: int
+) -> int:
     channel = session._by_number.get(number)  # to hit the right number often
     following = channel.window.received + 1 if channel is not None else 1
     if shape & 0xC0 == 0xC0:
@@ -143,7 +145,7 @@ def _sequence(session: InboundSession, source: Bytes, kind: int, number: int, sh
     return shape & 7 if kind > SEQUENCED_MAX else following
 
 
-def _body(source: Bytes, kind: int, shape: int, sequence: int) -> tuple[int, bytes]:
+def _body(source: ByteCursor, kind: int, shape: int, sequence: int) -> tuple[int, bytes]:
     if shape & 0x20:
         return 0, source.take(source.u8())
     if kind == Kind.DATA:
@@ -180,20 +182,20 @@ def _reconnect(session: InboundSession, step: int) -> bool:
     return True
 
 
-def _look_at_replies(session: InboundSession) -> None:
+def _check_replies(session: InboundSession) -> None:
     for reply in session.take():
         _, kind, _, number, sequence = HEADER.unpack_from(reply)
         if kind == Kind.CREDIT:
             window = session._by_number[number].window
             expect(sequence == window.consumed, f"credit of {sequence}")
-    expect(not session.credit_due, "something is still owed")
+    expect(not session.credit_due, "credit is still due")
 
 
-def _look_at(session: InboundSession, consumer: _Consumer) -> None:
+def _check_session(session: InboundSession, consumer: _Consumer) -> None:
     held: dict[str, list[int]] = {name: [] for name in session.channels}
     known = session.channels.values()
     kept = {channel for channel, _ in consumer.queue if channel.mailbox is not None}
-    expect(kept <= set(known), "frames of a channel that is over")
+    expect(kept <= set(known), "frames of a finished channel")
     for channel, frame in consumer.queue:
         if channel.mailbox is not None:
             held[channel.name].append(len(frame.body) if frame.kind == Kind.DATA else -1)
@@ -202,7 +204,7 @@ def _look_at(session: InboundSession, consumer: _Consumer) -> None:
         window, sizes = channel.window, held[name]
         data = [size for size in sizes if size >= 0]
         if channel.mailbox is None:
-            expect(not window.held, "what nobody will take holds up its sender")
+            expect(not window.held, "a channel without a consumer holds credit")
             continue
         expect(window.held_bytes == sum(data), f"{window.held_bytes} bytes held, not {sum(data)}")
         expect(sum(data) <= WINDOW_BYTES or len(data) == 1, "the window is overdrawn")
@@ -212,7 +214,7 @@ def _look_at(session: InboundSession, consumer: _Consumer) -> None:
 
 
 def seeds() -> Iterator[tuple[str, bytes]]:
-    """Sessions that go well, and some that do not."""
+    """Valid and invalid sessions."""
     base = 0x62  # a multiple of the number of kinds, so that adding an index chooses one
 
     def step(kind: int, channel: int, shape: int, *rest: int) -> bytes:

@@ -1,8 +1,8 @@
 """Sealed datagrams: opened if a holder of a key made them, once; refused for the right reason.
 
 An input is a list of steps: datagrams of any bytes, well-formed ones again and again, damaged
-ones, forged ones, and changes of the keyring. A plain opener of a few lines says what has to come
-of each. Whatever is refused changes one counter by one, and nothing else.
+ones, forged ones, and changes of the keyring. A reference opener gives the expected
+result. Whatever is refused changes one counter by one, and nothing else.
 """
 
 from __future__ import annotations
@@ -15,8 +15,8 @@ from collections.abc import Iterator
 from cryptography.exceptions import InvalidTag
 from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 
-from fuzz.broken import expect
-from fuzz.reading import Bytes
+from fuzz.cursor import ByteCursor
+from fuzz.invariants import expect
 from fuzz.state import state_of
 from laminar.config import DatagramConfig
 from laminar.errors import ConfigError, ProtocolError
@@ -26,8 +26,8 @@ from laminar.security.keyring import KEY_ID_BYTES, Keyring, key_id
 
 CLUSTER, SOURCE = "fuzzed", "192.0.2.1:7000"
 KEYS = (b"k" * 32, b"o" * 32, b"never" * 7)
-"""Of the keyring at first, one that it may get, and one that it never has."""
-LIVES = tuple(bytes([number]) * SALT_BYTES for number in range(4))
+"""The initial key, one that may be added, and one that is never in the keyring."""
+SALTS = tuple(bytes([number]) * SALT_BYTES for number in range(4))
 """The first is that of the opener under test."""
 HEADER = struct.Struct("<B4s8s12sQ")
 TAG_BYTES = 16
@@ -38,17 +38,17 @@ NUMBERS = (0, 1, 2, 7, 8, 9, 2**32 - 1, 2**32, 2**63, 2**64 - 1)
 
 
 def _recorded() -> tuple[bytes, ...]:
-    """Datagrams as their makers sent them. Append only: the corpus counts on the order."""
+    """Datagrams as their senders sealed them. Append only: the corpus depends on the order."""
     mine = (
-        DatagramSealer(CLUSTER, NodeId("me"), LIVES[0], Keyring([KEYS[0]]), CONFIG),
-        DatagramSealer(CLUSTER, NodeId("me"), LIVES[0], None, CONFIG),
+        DatagramSealer(CLUSTER, NodeId("me"), SALTS[0], Keyring([KEYS[0]]), CONFIG),
+        DatagramSealer(CLUSTER, NodeId("me"), SALTS[0], None, CONFIG),
     )
-    honest = DatagramSealer(CLUSTER, NodeId("a"), LIVES[1], Keyring([KEYS[0]]), CONFIG)
-    other = DatagramSealer(CLUSTER, NodeId("b" * 128), LIVES[2], Keyring([KEYS[1]]), CONFIG)
-    plain = DatagramSealer(CLUSTER, NodeId("a"), LIVES[1], None, CONFIG)
-    never = DatagramSealer(CLUSTER, NodeId("c"), LIVES[3], Keyring([KEYS[2]]), CONFIG)
-    away = DatagramSealer("another", NodeId("a"), LIVES[1], Keyring([KEYS[0]]), CONFIG)
-    there = DatagramSealer("another", NodeId("a"), LIVES[1], None, CONFIG)
+    honest = DatagramSealer(CLUSTER, NodeId("a"), SALTS[1], Keyring([KEYS[0]]), CONFIG)
+    other = DatagramSealer(CLUSTER, NodeId("b" * 128), SALTS[2], Keyring([KEYS[1]]), CONFIG)
+    plain = DatagramSealer(CLUSTER, NodeId("a"), SALTS[1], None, CONFIG)
+    never = DatagramSealer(CLUSTER, NodeId("c"), SALTS[3], Keyring([KEYS[2]]), CONFIG)
+    away = DatagramSealer("another", NodeId("a"), SALTS[1], Keyring([KEYS[0]]), CONFIG)
+    there = DatagramSealer("another", NodeId("a"), SALTS[1], None, CONFIG)
     sent = [honest.seal(b"x" * number) for number in range(12)]
     sent += [other.seal(b"other"), plain.seal(b"plain"), plain.seal(b""), never.seal(b"never")]
     sent += [away.seal(b"away"), there.seal(b"there"), *(sealer.seal(b"own") for sealer in mine)]
@@ -58,40 +58,43 @@ def _recorded() -> tuple[bytes, ...]:
 RECORDED = _recorded()
 
 
-class _Plain:
-    """Opens datagrams without a thought for speed or memory."""
+class _ReferenceOpener:
+    """Reference opener, without limits on time or memory."""
 
     def __init__(self, ring: Keyring | None) -> None:
         self._ring = ring
         self._seen: dict[tuple[bytes, NodeId], set[int]] = {}
 
     def open(self, datagram: bytes) -> str | Opened:
-        """What it holds, or why not."""
+        """The content, or the reason for refusal."""
         if len(datagram) > CONFIG.datagram_bytes_max:
             return "size"
         if len(datagram) < HEADER.size + TAG_BYTES:
             return "short"
-        version, cluster, key, life, number = HEADER.unpack_from(datagram)
+        version, cluster, key, salt, number = HEADER.unpack_from(datagram)
         if version != 1:
             return "version"
         if cluster != hashlib.sha256(CLUSTER.encode()).digest()[:4]:
             return "cluster"
-        inside = self._inside(key, life, number, datagram)
-        if isinstance(inside, str):
-            return inside
-        length, name = inside[0] if inside else 0, inside[1 : 1 + (inside[0] if inside else 0)]
+        plaintext = self._decrypt(key, salt, number, datagram)
+        if isinstance(plaintext, str):
+            return plaintext
+        length, name = (
+            plaintext[0] if plaintext else 0,
+            plaintext[1 : 1 + (plaintext[0] if plaintext else 0)],
+        )
         try:
             sender = node_id(name.decode("ascii"))
         except (ConfigError, UnicodeDecodeError):
             return "sender"
         if len(name) != length:
             return "sender"
-        if life == LIVES[0]:
+        if salt == SALTS[0]:
             return "echo"
-        again = self._again((life, sender), number) if self._ring is not None else None
-        return again or Opened(sender, inside[1 + length :])
+        again = self._check_replay((salt, sender), number) if self._ring is not None else None
+        return again or Opened(sender, plaintext[1 + length :])
 
-    def _inside(self, key: bytes, life: bytes, number: int, datagram: bytes) -> str | bytes:
+    def _decrypt(self, key: bytes, salt: bytes, number: int, datagram: bytes) -> str | bytes:
         header, body = datagram[: HEADER.size], datagram[HEADER.size :]
         if self._ring is None:
             if key != bytes(KEY_ID_BYTES):
@@ -100,14 +103,14 @@ class _Plain:
         shared = [known for known in KEYS if key_id(known) == key and key in self._ring.ids]
         if key == bytes(KEY_ID_BYTES) or not shared:
             return "unsealed" if key == bytes(KEY_ID_BYTES) else "key"
-        cipher, nonce = _cipher(shared[0], life, number)
+        cipher, nonce = _cipher(shared[0], salt, number)
         try:
             return cipher.decrypt(nonce, body, header + CLUSTER.encode())
         except InvalidTag:
             return "forged"
 
-    def _again(self, who: tuple[bytes, NodeId], number: int) -> str | None:
-        seen = self._seen.setdefault(who, set())
+    def _check_replay(self, sender_key: tuple[bytes, NodeId], number: int) -> str | None:
+        seen = self._seen.setdefault(sender_key, set())
         if seen and number <= max(seen) - CONFIG.reordered_max:
             return "late"
         if number in seen:
@@ -116,98 +119,107 @@ class _Plain:
         return None
 
 
-def _checked(header: bytes, inside: bytes) -> bytes:
-    return inside + hashlib.sha256(header + CLUSTER.encode() + inside).digest()[:TAG_BYTES]
+def _checked(header: bytes, plaintext: bytes) -> bytes:
+    return plaintext + hashlib.sha256(header + CLUSTER.encode() + plaintext).digest()[:TAG_BYTES]
 
 
-def _cipher(key: bytes, life: bytes, number: int) -> tuple[AESGCM, bytes]:
-    info = b"laminar gossip 1" + life + (number >> 32).to_bytes(4, "little") + b"\x01"
+def _cipher(key: bytes, salt: bytes, number: int) -> tuple[AESGCM, bytes]:
+    info = b"laminar gossip 1" + salt + (number >> 32).to_bytes(4, "little") + b"\x01"
     own = hmac.digest(key, info, "sha256")
     return AESGCM(own), (number % 2**32).to_bytes(12, "little")
 
 
 def check(data: bytes) -> None:
-    """Open one datagram after the other, and look at the opener after each."""
-    source = Bytes(data)
+    """Open one datagram after the other, and check the opener after each."""
+    source = ByteCursor(data)
     mode = source.u8()
     ring = Keyring([KEYS[0]]) if mode & 1 else None
     config = SMALL if mode & 2 else CONFIG
-    sealer = DatagramSealer(CLUSTER, NodeId("me"), LIVES[0], ring, config)
-    plain, now = _Plain(ring), 0.0
+    sealer = DatagramSealer(CLUSTER, NodeId("me"), SALTS[0], ring, config)
+    plain, now = _ReferenceOpener(ring), 0.0
     for _ in range(STEPS_MAX):
         if source.exhausted:
             break
-        what = source.u8()
-        if what < 0x10:
-            now += what
-        elif what < 0x20:
-            _change_keys(ring, what)
+        action = source.u8()
+        if action < 0x10:
+            now += action
+        elif action < 0x20:
+            _change_keys(ring, action)
         else:
-            _open(sealer, plain, _datagram(source, what, ring is not None), now, config)
+            _open(sealer, plain, _datagram(source, action, ring is not None), now, config)
 
 
-def _change_keys(ring: Keyring | None, what: int) -> None:
+def _change_keys(ring: Keyring | None, action: int) -> None:
     if ring is None:
         return
-    key = KEYS[what & 1]
+    key = KEYS[action & 1]
     others = tuple(other for other in ring.keys if other != key)
-    if not what & 2:
-        ring.replace((key, *others) if what & 4 else (*others, key))
+    if not action & 2:
+        ring.replace((key, *others) if action & 4 else (*others, key))
     elif others:
         ring.replace(others)
 
 
-def _datagram(source: Bytes, what: int, keyed: bool) -> bytes:
+def _datagram(source: ByteCursor, action: int, keyed: bool) -> bytes:
     """Any bytes; or a recorded datagram, whole or damaged; or what a holder of the key makes."""
-    if what < 0x40:
+    if action < 0x40:
         return source.take(source.u16() % 600)
-    if what < 0xC0:
+    if action < 0xC0:
         datagram = bytearray(RECORDED[source.u8() % len(RECORDED)])
-        if what >= 0x60:
-            _damage(datagram, source, what)
+        if action >= 0x60:
+            _damage(datagram, source, action)
         return bytes(datagram)
-    life, number = LIVES[what & 3], NUMBERS[source.u8() % len(NUMBERS)]
-    key, inside = KEYS[what >> 2 & 1], source.take(source.u8())
+    salt, number = SALTS[action & 3], NUMBERS[source.u8() % len(NUMBERS)]
+    key, plaintext = KEYS[action >> 2 & 1], source.take(source.u8())
     cluster = hashlib.sha256(CLUSTER.encode()).digest()[:4]
     if not keyed:
-        header = HEADER.pack(1, cluster, bytes(KEY_ID_BYTES), life, number)
-        return header + _checked(header, inside)
-    header = HEADER.pack(1, cluster, key_id(key), life, number)
-    cipher, nonce = _cipher(key, life, number)
-    return header + cipher.encrypt(nonce, inside, header + CLUSTER.encode())
+        header = HEADER.pack(1, cluster, bytes(KEY_ID_BYTES), salt, number)
+        return header + _checked(header, plaintext)
+    header = HEADER.pack(1, cluster, key_id(key), salt, number)
+    cipher, nonce = _cipher(key, salt, number)
+    return header + cipher.encrypt(nonce, plaintext, header + CLUSTER.encode())
 
 
-def _damage(datagram: bytearray, source: Bytes, what: int) -> None:
-    for _ in range(1 + what % 3):
+def _damage(datagram: bytearray, source: ByteCursor, action: int) -> None:
+    for _ in range(1 + action % 3):
         at = source.u16() % len(datagram)
-        if what & 0x20:
+        if action & 0x20:
             datagram[at] ^= source.u8()
-        elif what & 4:
+        elif action & 4:
             datagram[at:at] = source.take(source.u8() % 16)
         else:
             del datagram[max(1, at) :]
 
 
 def _open(
-    sealer: DatagramSealer, plain: _Plain, datagram: bytes, now: float, config: DatagramConfig
+    sealer: DatagramSealer,
+    plain: _ReferenceOpener,
+    datagram: bytes,
+    now: float,
+    config: DatagramConfig,
 ) -> None:
-    before, told = state_of(sealer), sealer.statistics()
+    before, counters = state_of(sealer), sealer.statistics()
     expected = plain.open(datagram)
     try:
         found: str | Opened = sealer.open(datagram, SOURCE, now)
     except ProtocolError as error:
         found = error.reason
-        expect(SOURCE in error.detail and REASONS[found] in error.detail, "the error says little")
+        expect(
+            SOURCE in error.detail and REASONS[found] in error.detail,
+            "the error lacks the source or reason",
+        )
         same = state_of(sealer) == before
         expect(same, f"a datagram refused as {found!r} changed something")
     after = sealer.statistics()
     expect(after.senders <= config.senders_max, "too many senders are remembered")
     refused = {found: 1} if isinstance(found, str) else {}
-    expect(after.opened == told.opened + (not refused), "opened datagrams are miscounted")
-    grown = {why: count - told.refused.get(why, 0) for why, count in after.refused.items()}
-    expect({why: count for why, count in grown.items() if count} == refused, "miscounted")
+    expect(after.opened == counters.opened + (not refused), "opened datagrams are miscounted")
+    grown = {
+        reason: count - counters.refused.get(reason, 0) for reason, count in after.refused.items()
+    }
+    expect({reason: count for reason, count in grown.items() if count} == refused, "miscounted")
     if config is CONFIG or expected not in ("replay", "late"):
-        # Where few senders are remembered, what one of them said before may open again.
+        # Where few senders are remembered, a replayed datagram may open again.
         expect(found == expected, f"{found!r:.200} instead of {expected!r:.200}")
 
 
@@ -224,11 +236,11 @@ def seeds() -> Iterator[tuple[str, bytes]]:
         yield f"{name}-cut", first + b"\x83\x05\x2c\x00"
         yield f"{name}-longer", first + b"\x84\x05\x20\x00\x03abc"
         yield f"{name}-any", first + b"\x20\x40\x00" + bytes(range(64)) + b"\x20\x05\x00hello"
-        inside = (b"", b"\x01a", b"\x02a", b"\x03a b", b"\x02\xc3\xa4", b"\x00x")
-        forged = b"".join(bytes([0xC1, 0, len(text)]) + text for text in inside)
+        plaintext = (b"", b"\x01a", b"\x02a", b"\x03a b", b"\x02\xc3\xa4", b"\x00x")
+        forged = b"".join(bytes([0xC1, 0, len(text)]) + text for text in plaintext)
         yield f"{name}-forged", first + forged
         jumps = b"".join(bytes([0xC1, number, 2]) + b"\x01a" for number in (9, 0, 8, 1, 7))
         yield f"{name}-jumps", first + jumps
-        lives = b"".join(bytes([0xC0 + life, 2, 2]) + b"\x01b" for life in range(4))
-        yield f"{name}-lives", first + lives + b"\x0a" + lives
+        salts = b"".join(bytes([0xC0 + salt, 2, 2]) + b"\x01b" for salt in range(4))
+        yield f"{name}-lives", first + salts + b"\x0a" + salts
         yield f"{name}-keys", first + b"\x11" + recorded[12] + b"\x15\x12" + recorded[0]

@@ -1,4 +1,4 @@
-"""What the fuzzer found goes through its targets again, and so does some damage at random."""
+"""Replay of the fuzz corpus and of seeded mutants."""
 
 from __future__ import annotations
 
@@ -8,8 +8,8 @@ import sys
 import msgspec
 import pytest
 
-from fuzz.broken import Broken
-from fuzz.minimise import dies, minimise
+from fuzz.invariants import InvariantError
+from fuzz.minimise import minimise, wait_status
 from fuzz.record import Record
 from fuzz.replay import inputs, mutants
 from fuzz.targets import NAMES, target
@@ -50,7 +50,7 @@ def test_the_arrow_corpus_and_its_mutants_break_nothing():
 
 
 @pytest.mark.parametrize(
-    ("file", "why"),
+    ("file", "message"),
     [
         ("found-month-interval", "Python cannot read a column of type month_interval"),
         ("found-name-not-utf8", "codec can't decode"),
@@ -58,9 +58,9 @@ def test_the_arrow_corpus_and_its_mutants_break_nothing():
         ("found-negative-rows", "a batch of -1 rows"),
     ],
 )
-def test_what_pyarrow_lets_through_and_nobody_can_read_is_refused(file, why):
+def test_unreadable_batch_that_pyarrow_accepts_is_refused(file, message):
     body = dict(inputs("arrow"))[file][ENTRY.size :]
-    with pytest.raises(ProtocolError, match=why):
+    with pytest.raises(ProtocolError, match=message):
         BatchDecoder(LIMIT_BYTES, validate_full=True).decode(body, starts_stream=True)
 
 
@@ -77,15 +77,15 @@ def test_every_decoder_of_control_bodies_is_fuzzed():
     assert decoders <= {decode for decode, _ in PAIRS}
 
 
-def test_mutants_are_the_same_every_time():
+def test_mutants_are_deterministic():
     assert list(mutants("frames", 50)) == list(mutants("frames", 50))
     assert list(mutants("frames", 50)) != list(mutants("frames", 50, seed=8))
 
 
 class TestPlantedBugs:
-    """The corpus alone finds what it is there to find."""
+    """The corpus alone detects each planted bug."""
 
-    def broken(self, name):
+    def replay_error(self, name):
         def replay():
             for _, data in inputs(name):
                 target(name).check(data)
@@ -94,7 +94,7 @@ class TestPlantedBugs:
             replay()
         return caught.value
 
-    def test_a_body_cut_short(self, monkeypatch):
+    def test_truncated_body(self, monkeypatch):
         whole = frames.FrameDecoder._end_body
 
         def shorter(decoder, header, body, view):
@@ -102,37 +102,37 @@ class TestPlantedBugs:
             return [first._replace(body=first.body_bytes()[:-1]), *rest]
 
         monkeypatch.setattr(frames.FrameDecoder, "_end_body", shorter)
-        assert isinstance(self.broken("frames"), Broken)
+        assert isinstance(self.replay_error("frames"), InvariantError)
 
-    def test_no_limit_of_frames(self, monkeypatch):
+    def test_missing_frame_size_limit(self, monkeypatch):
         unlimited = property(lambda decoder: 1 << 32, lambda decoder, limit: None)
         for limit in ("data_bytes_max", "control_bytes_max"):
             monkeypatch.setattr(frames.FrameDecoder, limit, unlimited, raising=False)
-        self.broken("frames")
+        self.replay_error("frames")
 
-    def test_an_error_that_is_not_translated(self, monkeypatch):
+    def test_untranslated_decode_error(self, monkeypatch):
         decoder = msgspec.msgpack.Decoder(control._Barrier)
         monkeypatch.setattr(control, "_decode_barrier", decoder.decode)
-        assert isinstance(self.broken("control"), msgspec.MsgspecError)
+        assert isinstance(self.replay_error("control"), msgspec.MsgspecError)
 
     def test_integers_that_are_not_restored(self, monkeypatch):
         monkeypatch.setattr(compression, "widen", lambda *args: None)
-        assert isinstance(self.broken("compression"), Broken)
+        assert isinstance(self.replay_error("compression"), InvariantError)
 
-    def test_duplicates_let_through(self, monkeypatch):
+    def test_duplicate_frames_accepted(self, monkeypatch):
         receive = window.ReceiveWindow.receive
         monkeypatch.setattr(
             window.ReceiveWindow,
             "receive",
             lambda self, sequence, charge: receive(self, sequence, charge) or True,
         )
-        assert isinstance(self.broken("inbound"), Broken)
+        assert isinstance(self.replay_error("inbound"), InvariantError)
 
-    def test_a_window_that_bounds_nothing(self, monkeypatch):
+    def test_unenforced_credit_window(self, monkeypatch):
         monkeypatch.setattr(window.ReceiveWindow, "check_credit", lambda window, charge: None)
-        assert isinstance(self.broken("inbound"), Broken)
+        assert isinstance(self.replay_error("inbound"), InvariantError)
 
-    def test_frames_behind_the_end(self, monkeypatch):
+    def test_frames_accepted_after_end(self, monkeypatch):
         on_frames = session.InboundSession.on_frames
 
         def forgetful(session, arrived):
@@ -141,47 +141,47 @@ class TestPlantedBugs:
             return on_frames(session, arrived)
 
         monkeypatch.setattr(session.InboundSession, "on_frames", forgetful)
-        assert isinstance(self.broken("inbound"), Broken)
+        assert isinstance(self.replay_error("inbound"), InvariantError)
 
     def test_a_replayed_datagram_opens_again(self, monkeypatch):
         monkeypatch.setattr(ReplayWindow, "see", lambda window, number: "new")
-        assert isinstance(self.broken("seal"), Broken)
+        assert isinstance(self.replay_error("seal"), InvariantError)
 
-    def test_a_refused_datagram_leaves_a_trace(self, monkeypatch):
+    def test_refused_datagram_changes_state(self, monkeypatch):
         opened = DatagramSealer._decrypt
 
-        def remember(sealer, identity, life, number, *rest):
-            sealer._windows.put((life, "a"), ReplayWindow(8), 0.0)
-            return opened(sealer, identity, life, number, *rest)
+        def remember(sealer, identity, salt, number, *rest):
+            sealer._windows.put((salt, "a"), ReplayWindow(8), 0.0)
+            return opened(sealer, identity, salt, number, *rest)
 
         monkeypatch.setattr(DatagramSealer, "_decrypt", remember)
-        assert "changed something" in str(self.broken("seal"))
+        assert "changed something" in str(self.replay_error("seal"))
 
-    def test_a_large_answer_to_a_stranger(self, monkeypatch):
+    def test_amplified_reply_to_unknown_address(self, monkeypatch):
         limits = MessageBuilder.limits
         monkeypatch.setattr(MessageBuilder, "limits", lambda *args: limits(*args[:3], 900))
-        assert "more than it sent" in str(self.broken("gossip"))
+        assert "more than it sent" in str(self.replay_error("gossip"))
 
-    def test_a_life_that_nobody_can_outlive(self, monkeypatch):
+    def test_implausible_incarnation_accepted(self, monkeypatch):
         monkeypatch.setattr(View, "is_plausible", lambda *args: True)
-        assert "nobody can read" in str(self.broken("gossip"))
+        assert "undecodable message" in str(self.replay_error("gossip"))
 
     def test_a_slot_without_limits(self, monkeypatch):
         monkeypatch.setattr(Delta, "size_bytes", 0)
-        assert "a large slot" in str(self.broken("gossip"))
+        assert "a large slot" in str(self.replay_error("gossip"))
 
     def test_others_write_to_a_nodes_own_slot(self, monkeypatch):
         take = View.take
 
-        def forge(view, delta, now, listened):
+        def forge(view, delta, now, uptime):
             own, view.own = view.own, None
-            take(view, delta, now, listened)
+            take(view, delta, now, uptime)
             view.own = own
 
         monkeypatch.setattr(View, "take", forge)
-        assert "own keys" in str(self.broken("gossip"))
+        assert "own keys" in str(self.replay_error("gossip"))
 
-    def test_a_refusal_that_nobody_counts(self, monkeypatch):
+    def test_uncounted_refusal(self, monkeypatch):
         on_datagram = GossipCore.on_datagram
 
         def silently(node, source, datagram, now, rng):
@@ -190,17 +190,17 @@ class TestPlantedBugs:
             return answer
 
         monkeypatch.setattr(GossipCore, "on_datagram", silently)
-        assert "malformed was counted as {}" in str(self.broken("gossip"))
+        assert "malformed was counted as {}" in str(self.replay_error("gossip"))
 
-    def test_a_member_who_speaks_as_another(self, monkeypatch):
-        def believing(payload):
+    def test_impersonation_accepted(self, monkeypatch):
+        def impersonating(payload):
             message = decode(payload)
             if message.digests[0].node != "me":
                 message.digests[0] = message.digests[0]._replace(node="c")
             return message
 
-        monkeypatch.setattr(gossip_core, "decode", believing)
-        assert "sender" in str(self.broken("gossip"))
+        monkeypatch.setattr(gossip_core, "decode", impersonating)
+        assert "sender" in str(self.replay_error("gossip"))
 
 
 class TestMinimise:
@@ -209,20 +209,20 @@ class TestMinimise:
         if b"x" in data and b"y" in data:
             raise ProtocolError("test", "found")
 
-    def test_leaves_what_matters(self):
+    def test_keeps_only_the_failing_bytes(self):
         assert minimise(self.fails_on_xy, b"abcxdefghyij", seconds_max=20) == b"xy"
 
-    def test_what_fails_only_now_and_then_stays(self):
+    def test_input_that_does_not_fail_is_unchanged(self):
         assert minimise(self.fails_on_xy, b"abc", seconds_max=20) == b"abc"
 
-    def test_a_dead_process_is_told_from_an_error(self):
+    def test_crash_and_exception_have_different_statuses(self):
         def crash(data):
             import ctypes
 
             ctypes.string_at(0)
 
-        assert dies(lambda data: None, b"") == 0
-        assert dies(self.fails_on_xy, b"xy") != dies(crash, b"") != 0
+        assert wait_status(lambda data: None, b"") == 0
+        assert wait_status(self.fails_on_xy, b"xy") != wait_status(crash, b"") != 0
 
 
 def test_a_record_adds_up_over_crashes():

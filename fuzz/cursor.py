@@ -1,9 +1,9 @@
-"""Structure out of arbitrary bytes: reading past the end gives zeros."""
+"""Structured values from arbitrary bytes: reading past the end gives zeros."""
 
 from __future__ import annotations
 
 
-class Bytes:
+class ByteCursor:
     """A cursor over the input of a target."""
 
     def __init__(self, data: bytes) -> None:
