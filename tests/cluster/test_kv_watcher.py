@@ -18,35 +18,35 @@ TAKE = st.none()
 
 
 @given(st.lists(CHANGES | TAKE, max_size=60))
-def test_what_was_told_and_what_is_pending_is_the_state(steps):
-    queue, state, told = KvWatcher(""), {}, {}
+def test_delivered_and_pending_events_give_the_state(steps):
+    queue, state, delivered = KvWatcher(""), {}, {}
     for step in steps:
         if step is None:
-            hear(queue, told)
+            take_event(queue, delivered)
         else:
             node, key, value = step
             queue.changed(node, key, value)
             store(state, (node, key), value)
-        cells = state.keys() | told.keys()
-        assert len(queue._pending) == sum(state.get(cell) != told.get(cell) for cell in cells)
+        cells = state.keys() | delivered.keys()
+        assert len(queue._pending) == sum(state.get(cell) != delivered.get(cell) for cell in cells)
     while len(queue._pending):
-        hear(queue, told)
-    assert told == state
+        take_event(queue, delivered)
+    assert delivered == state
     assert queue.take() is None
 
 
 @given(st.lists(CHANGES | TAKE, max_size=60))
-def test_memory_is_bounded_by_keys_told_and_existing(steps):
-    queue, state, told = KvWatcher(""), {}, {}
+def test_memory_is_bounded_by_delivered_and_existing_keys(steps):
+    queue, state, delivered = KvWatcher(""), {}, {}
     for step in steps:
         if step is None:
-            hear(queue, told)
+            take_event(queue, delivered)
         else:
             node, key, value = step
             queue.changed(node, key, value)
             store(state, (node, key), value)
-        assert queue._pending.keys() <= state.keys() | told.keys()
-        assert queue._delivered == told
+        assert queue._pending.keys() <= state.keys() | delivered.keys()
+        assert queue._delivered == delivered
 
 
 def test_the_longest_waiting_key_comes_first_with_its_latest_value():
@@ -58,7 +58,7 @@ def test_the_longest_waiting_key_comes_first_with_its_latest_value():
     assert queue.take() == KvEvent(A, "y", "1")
 
 
-def test_what_a_key_did_meanwhile_is_not_told():
+def test_intermediate_values_are_coalesced():
     queue = KvWatcher("x")
     for value in ("1", None):
         queue.changed(A, "x", value)
@@ -71,11 +71,11 @@ def test_what_a_key_did_meanwhile_is_not_told():
     assert queue.take() is None
 
 
-def hear(queue, told):
+def take_event(queue, delivered):
     event = queue.take()
     if event is not None:
-        assert told.get((event.node, event.key)) != event.value
-        store(told, (event.node, event.key), event.value)
+        assert delivered.get((event.node, event.key)) != event.value
+        store(delivered, (event.node, event.key), event.value)
 
 
 def store(state, cell, value):

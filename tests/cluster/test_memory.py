@@ -20,7 +20,7 @@ async def test_contract(check):
     await run_check(check, memory_cluster)
 
 
-async def test_nodes_of_different_clusters_do_not_meet():
+async def test_clusters_are_isolated():
     first, second = InMemoryKv("a"), InMemoryKv("a")
     await first.write("k", "1")
     assert await second.read_from("a", "k") is None
@@ -88,10 +88,10 @@ async def test_the_suite_finds_a_store_that_forgets_deletions():
     assert failure.value.__notes__ == ["in own_writes_are_seen_at_once"]
 
 
-async def test_the_suite_does_not_wait_for_ever():
-    async def never_told(kvs):
+async def test_the_suite_times_out():
+    async def never_notified(kvs):
         async with kvs["a"].watch() as events:
             await anext(events)
 
-    with pytest.raises(AssertionError, match="never_told: timed out"):
-        await run_check(never_told, memory_cluster, timeout_seconds=0.01)
+    with pytest.raises(AssertionError, match="never_notified: timed out"):
+        await run_check(never_notified, memory_cluster, timeout_seconds=0.01)

@@ -1,4 +1,4 @@
-"""``python -m tests.gossip_simulation FIRST [LAST] [--jobs N]``: bad days of gossip, by seed."""
+"""``python -m tests.gossip_simulation FIRST [LAST] [--jobs N]``: seeded gossip fault runs."""
 
 import argparse
 import sys
@@ -6,20 +6,20 @@ from collections import Counter
 from concurrent.futures import ProcessPoolExecutor
 from multiprocessing import get_context
 
-from tests.gossip_simulation.plan import STRIKES, Plan
+from tests.gossip_simulation.scenario import FAULT_KINDS, Scenario
 
-SEEDS_ENOUGH = 100
-"""In so many runs everything has to go wrong."""
+FULL_COVERAGE_SEEDS = 100
+"""From this many seeds on, every kind of fault must have been injected."""
 
 
 def run(seed):
-    """What went wrong, if anything, and which faults struck."""
-    plan = Plan(seed)
+    """The seed, its failure if any, and the injected faults."""
+    scenario = Scenario(seed)
     try:
-        plan.run()
+        scenario.run()
     except AssertionError as error:
-        return seed, str(error), plan.struck
-    return seed, None, plan.struck
+        return seed, str(error), scenario.injected
+    return seed, None, scenario.injected
 
 
 def main():
@@ -29,18 +29,18 @@ def main():
     parser.add_argument("--jobs", type=int, default=1)
     arguments = parser.parse_args()
     last = arguments.last or arguments.first + 1
-    failed, struck = 0, Counter()
+    failed, injected = 0, Counter()
     with ProcessPoolExecutor(arguments.jobs, get_context("fork")) as pool:
         for seed, error, faults in pool.map(run, range(arguments.first, last), chunksize=8):
-            struck.update(faults)
+            injected.update(faults)
             if error is not None:
                 failed += 1
                 print(f"seed {seed}: {error}", flush=True)  # noqa: T201
     print(f"{last - arguments.first} seeds, {failed} failed")  # noqa: T201
-    print(", ".join(f"{fault}: {struck[fault]}" for fault in sorted(STRIKES)))  # noqa: T201
-    spared = [fault for fault in STRIKES if not struck[fault]]
-    if spared and last - arguments.first >= SEEDS_ENOUGH:
-        print(f"never struck: {', '.join(spared)}")  # noqa: T201
+    print(", ".join(f"{fault}: {injected[fault]}" for fault in sorted(FAULT_KINDS)))  # noqa: T201
+    missing = [fault for fault in FAULT_KINDS if not injected[fault]]
+    if missing and last - arguments.first >= FULL_COVERAGE_SEEDS:
+        print(f"never injected: {', '.join(missing)}")  # noqa: T201
         return 1
     return 1 if failed else 0
 

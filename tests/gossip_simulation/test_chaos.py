@@ -1,24 +1,24 @@
-"""Bad days: whatever happened, nothing false is believed, and afterwards all agree.
+"""Random faults: views never hold false data, and converge afterwards.
 
-``make simulate-gossip`` runs many more, and sees to it that every fault strikes.
+``make simulate-gossip`` runs many more, and checks that every kind of fault is injected.
 """
 
 import pytest
 
-from tests.gossip_simulation.plan import Plan
+from tests.gossip_simulation.scenario import Scenario
 
 
-def day(seed):
-    plan = Plan(seed)
-    plan.run()
-    return plan.struck, plan.world.weather.datagrams
+def run_scenario(seed):
+    scenario = Scenario(seed)
+    scenario.run()
+    return scenario.injected, scenario.world.weather.datagrams
 
 
 @pytest.mark.parametrize("seed", range(4))
-def test_bad_days_end_well(seed):
+def test_views_converge_after_random_faults(seed):
     """``python -m tests.gossip_simulation SEED`` repeats one."""
-    day(seed)
+    run_scenario(seed)
 
 
-def test_the_same_seed_is_the_same_day():
-    assert day(1) == day(1) != day(2)
+def test_scenario_is_deterministic():
+    assert run_scenario(1) == run_scenario(1) != run_scenario(2)

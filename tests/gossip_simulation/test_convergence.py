@@ -1,50 +1,19 @@
-"""How many rounds a changed key takes to reach everybody."""
+"""How many rounds a changed key takes to reach all nodes."""
 
 from math import log
 
 import pytest
 
-from laminar.cluster.gossip.member import MemberState
-from laminar.cluster.gossip.messages import Delta
-from laminar.cluster.gossip.phi_accrual import Liveness
-from laminar.cluster.gossip.slot import Slot
-from laminar.cluster.gossip.versioned_map import VersionedMap
 from laminar.config import GossipConfig
 from laminar.testing.datagrams import DatagramFaults
 from laminar.testing.gossip import GossipWorld
+from tests.gossip_simulation.converged import converged_nodes
 
 
-def acquainted(world, size):
-    """Nodes that know one another as if they had gossiped for long."""
-    nodes = [world.start(f"node-{number}") for number in range(size)]
-    for node in nodes:
-        node.core.take_events()
-    for node in nodes:
-        view = node.core._view
-        view.expected_s = world.config.interval_s * 10
-        for other in nodes:
-            if other is not node:
-                own = other.core._own
-                slot = Slot(own.node, own.incarnation, 0, Liveness(node.now, view.expected_s))
-                copy(own.keys, slot.keys, own.node)
-                slot.state = MemberState.ALIVE
-                view.slots[own.node] = slot
-                view.rotation.add(own.node, world.rng)
-                view.turns.add(own.node, world.rng)
-        view.heartbeats.changed()
-        view.take_updates()
-    return nodes
-
-
-def copy(keys: VersionedMap, to: VersionedMap, node):
-    items = keys.since(0, 0.0)
-    to.apply(Delta(node, 0, 0, keys.max_version, 0, items), 0.0)
-
-
-def rounds_until_all_know(size, fanout, loss, seed):
+def rounds_to_converge(size, fanout, loss, seed):
     config = GossipConfig(fanout_max=fanout)
     world = GossipWorld(seed, config, DatagramFaults(loss=loss))
-    nodes = acquainted(world, size)
+    nodes = converged_nodes(world, size)
     world.run(2 * config.interval_s)
     first = nodes[world.rng.randrange(size)]
     first.write("shuffle:addr", "10.0.0.9:4000")
@@ -71,14 +40,14 @@ def bound(size, fanout):
 @pytest.mark.parametrize("loss", [0.0, 0.3])
 def test_a_change_spreads_in_few_rounds(size, fanout, loss):
     for seed in range(max(1, 20 // size)):
-        rounds = rounds_until_all_know(size, fanout, loss, seed)
+        rounds = rounds_to_converge(size, fanout, loss, seed)
         assert rounds <= bound(size, fanout) * (2 if loss else 1)
 
 
 @pytest.mark.nightly
 @pytest.mark.parametrize("loss", [0.0, 0.3])
 def test_a_change_spreads_where_digests_do_not_fit_a_datagram(loss):
-    rounds = rounds_until_all_know(200, 3, loss, seed=7)
+    rounds = rounds_to_converge(200, 3, loss, seed=7)
     assert rounds <= bound(200, 3) * (2 if loss else 1)
 
 
@@ -87,5 +56,5 @@ def test_a_change_spreads_where_digests_do_not_fit_a_datagram(loss):
 @pytest.mark.parametrize("loss", [0.0, 0.3])
 def test_a_change_spreads_to_a_thousand_nodes(loss):
     """A digest of all would need thirty datagrams here; one is sent."""
-    rounds = rounds_until_all_know(1000, 3, loss, seed=7)
+    rounds = rounds_to_converge(1000, 3, loss, seed=7)
     assert rounds <= bound(1000, 3) * (2 if loss else 1)

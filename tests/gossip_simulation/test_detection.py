@@ -1,4 +1,4 @@
-"""Who is gone is seen so by all, and soon; who is slow, hard to reach or slandered is not."""
+"""Crashes are detected quickly; slow, partitioned or falsely suspected nodes stay alive."""
 
 from collections import defaultdict
 from itertools import combinations
@@ -13,19 +13,19 @@ from laminar.cluster.gossip.messages import Hint, Kind
 from laminar.config import GossipConfig
 from laminar.testing.datagrams import DatagramFaults
 from laminar.testing.gossip import GossipWorld
-from tests.gossip_simulation.test_convergence import acquainted
+from tests.gossip_simulation.converged import converged_nodes
 
 CONFIG = GossipConfig(interval_s=1.0)
 QUICK = DatagramFaults(delay_s=(0.0002, 0.002))
 
 
-class Town:
-    """Some nodes who know one another, and when who took whom for what."""
+class Cluster:
+    """A converged cluster, and when each node saw each state change."""
 
     def __init__(self, size, seed=0, loss=0.0, connected=False):
         faults = DatagramFaults(delay_s=QUICK.delay_s, loss=loss)
         self.world = GossipWorld(seed, CONFIG, faults)
-        self.nodes = acquainted(self.world, size)
+        self.nodes = converged_nodes(self.world, size)
         if connected:
             for one, other in combinations(self.nodes, 2):
                 self.world.connect(one, other, CONFIG.interval_s)
@@ -56,43 +56,43 @@ class Town:
         (10, 6.5, True),
     ],
 )
-def test_a_crash_is_seen_by_all_within_seconds(size, longest_s, connected):
+def test_crash_is_detected_by_all_within_seconds(size, longest_s, connected):
     """Whether they have busy data connections or not."""
     took = []
     for seed in range(3):
-        town = Town(size, seed, connected=connected)
-        victim, crashed = town.any(), town.world.now
-        town.world.crash(victim)
-        town.world.run(20)
-        seen = town.seen[victim.node, MemberState.DEAD]
+        cluster = Cluster(size, seed, connected=connected)
+        victim, crashed = cluster.any(), cluster.world.now
+        cluster.world.crash(victim)
+        cluster.world.run(20)
+        seen = cluster.seen[victim.node, MemberState.DEAD]
         assert len(seen) == size - 1
-        assert town.dead() == {victim.node}
+        assert cluster.dead() == {victim.node}
         took += [at - crashed for at in seen.values()]
     assert min(took) > 3.4
     assert max(took) < longest_s
 
 
-def test_all_of_many_crashes_are_seen():
-    town = Town(30)
-    victims = {node.node for node in town.nodes[5:17]}
-    for node in town.nodes[5:17]:
-        town.world.crash(node)
-    crashed = town.world.now
-    town.world.run(15)
-    assert town.dead() == victims
+def test_simultaneous_crashes_are_all_detected():
+    cluster = Cluster(30)
+    victims = {node.node for node in cluster.nodes[5:17]}
+    for node in cluster.nodes[5:17]:
+        cluster.world.crash(node)
+    crashed = cluster.world.now
+    cluster.world.run(15)
+    assert cluster.dead() == victims
     for victim in victims:
-        seen = town.seen[victim, MemberState.DEAD]
+        seen = cluster.seen[victim, MemberState.DEAD]
         assert len(seen) == 18
         assert max(seen.values()) - crashed < 12.0
 
 
-def pauses_kill_nobody(size=10, minutes=5, loss=0.0, connected=False):
-    town = Town(size, loss=loss, connected=connected)
+def check_pauses(size=10, minutes=5, loss=0.0, connected=False):
+    cluster = Cluster(size, loss=loss, connected=connected)
     for _ in range(minutes * 20):
-        town.any().pause(town.world.rng.uniform(1, 3))
-        town.world.run(3)
-    assert town.world.struck["pause"] > minutes * 10
-    assert town.dead() == set()
+        cluster.any().pause(cluster.world.rng.uniform(1, 3))
+        cluster.world.run(3)
+    assert cluster.world.struck["pause"] > minutes * 10
+    assert cluster.dead() == set()
 
 
 @pytest.mark.parametrize(
@@ -103,56 +103,56 @@ def pauses_kill_nobody(size=10, minutes=5, loss=0.0, connected=False):
         (0.1, True),
     ],
 )
-def test_pauses_kill_nobody(loss, connected):
-    pauses_kill_nobody(loss=loss, connected=connected)
+def test_short_pauses_cause_no_false_deaths(loss, connected):
+    check_pauses(loss=loss, connected=connected)
 
 
 @pytest.mark.parametrize("size", [3, pytest.param(25, marks=pytest.mark.nightly)])
-def test_loss_kills_nobody(size):
-    town = Town(size, loss=0.3)
-    town.world.run(300)
-    assert town.world.weather.struck["loss"] > 1000
-    assert town.dead() == set()
+def test_packet_loss_causes_no_false_deaths(size):
+    cluster = Cluster(size, loss=0.3)
+    cluster.world.run(300)
+    assert cluster.world.weather.struck["loss"] > 1000
+    assert cluster.dead() == set()
 
 
-def one_way_cuts_kill_nobody(minutes=3):
-    """Some do not hear one another, and all are heard by most."""
-    town = Town(12)
-    addrs = [node.addr for node in town.nodes]
+def check_one_way_partitions(minutes=3):
+    """Some links fail in one direction, but every node reaches most others."""
+    cluster = Cluster(12)
+    addrs = [node.addr for node in cluster.nodes]
     for _ in range(minutes * 3):
         for _ in range(3):
-            town.world.weather.cut([town.any().addr], town.world.rng.sample(addrs, 3))
-        town.world.run(20)
-        town.world.weather.heal()
-    assert town.world.weather.struck["one_way_partition"] > 100
-    assert town.dead() == set()
+            cluster.world.weather.cut([cluster.any().addr], cluster.world.rng.sample(addrs, 3))
+        cluster.world.run(20)
+        cluster.world.weather.heal()
+    assert cluster.world.weather.struck["one_way_partition"] > 100
+    assert cluster.dead() == set()
 
 
-def test_one_way_cuts_kill_nobody():
-    one_way_cuts_kill_nobody()
+def test_one_way_partitions_cause_no_false_deaths():
+    check_one_way_partitions()
 
 
-def slander_kills_nobody(seconds=60):
-    """Somebody with the key says of all nodes, again and again, that they do not answer."""
-    town = Town(8)
-    honest = town.world.weather.datagrams
-    town.world.run(seconds)
-    honest = town.world.weather.datagrams - honest
-    liar, before = town.nodes[0].core, town.world.weather.datagrams
+def check_false_suspicion(seconds=60):
+    """A member repeatedly sends false hints that all nodes are unresponsive."""
+    cluster = Cluster(8)
+    baseline = cluster.world.weather.datagrams
+    cluster.world.run(seconds)
+    baseline = cluster.world.weather.datagrams - baseline
+    liar, before = cluster.nodes[0].core, cluster.world.weather.datagrams
     for _ in range(seconds):
         slots = list(liar._view.others())
-        for node in town.nodes[1:]:
+        for node in cluster.nodes[1:]:
             hints = [Hint(slot.node, slot.incarnation, slot.heartbeat) for slot in slots]
             writer = liar._builder.writer(Kind.PUSH, 1000)
             for hint in hints:
                 writer.add(hint)
-            town.world.inject(*_sent(town.nodes[0], liar._builder, node.addr, writer))
-        town.world.run(1.0)
-    assert town.dead() == set()
-    assert not any(state is MemberState.SUSPECT for _, state in town.seen)
-    spent = town.world.weather.datagrams - before - honest
-    lies = seconds * 7 * 7
-    assert spent < 12 * lies  # a question, its answer, and who tells it on
+            cluster.world.inject(*_sent(cluster.nodes[0], liar._builder, node.addr, writer))
+        cluster.world.run(1.0)
+    assert cluster.dead() == set()
+    assert not any(state is MemberState.SUSPECT for _, state in cluster.seen)
+    spent = cluster.world.weather.datagrams - before - baseline
+    false_hints = seconds * 7 * 7
+    assert spent < 12 * false_hints  # a ping, its reply, and the rebroadcast
 
 
 def _sent(node, builder: MessageBuilder, addr, writer):
@@ -160,27 +160,27 @@ def _sent(node, builder: MessageBuilder, addr, writer):
     return node.addr, outgoing.addr, outgoing.datagram
 
 
-def test_slander_kills_nobody():
-    slander_kills_nobody()
+def test_false_suspicion_is_refuted():
+    check_false_suspicion()
 
 
-# -- mistakes that the above would see ----------------------------------------------------------
+# -- planted bugs -------------------------------------------------------------------------------
 
 
-def a_hint_is_believed(monkeypatch):
-    """Who hears that a node does not answer takes it for dead."""
+def hint_is_trusted(monkeypatch):
+    """A node declares a peer dead on a hint alone."""
     hinted = FailureDetector.hinted
 
-    def bury(suspicion, slot, hint, listened):
-        if hinted(suspicion, slot, hint, listened):
-            suspicion._declare_dead(slot, listened)
+    def declare_dead(detector, slot, hint, uptime):
+        if hinted(detector, slot, hint, uptime):
+            detector._declare_dead(slot, uptime)
         return False
 
-    monkeypatch.setattr(FailureDetector, "hinted", bury)
+    monkeypatch.setattr(FailureDetector, "hinted", declare_dead)
 
 
-def nobody_refutes(monkeypatch):
-    """A node does not mind that it is said not to answer, and its answers say nothing new."""
+def no_refutation(monkeypatch):
+    """A node ignores hints about itself, and its replies carry no new heartbeat."""
     take_hint = GossipCore._take_hint
 
     def take(core, hint, *rest):
@@ -188,20 +188,20 @@ def nobody_refutes(monkeypatch):
             take_hint(core, hint, *rest)
 
     monkeypatch.setattr(GossipCore, "_take_hint", take)
-    monkeypatch.setattr(FailureDetector, "_clear", lambda suspicion, slot: None)
-    # Nor do its heartbeats, but for those that it tells itself.
+    monkeypatch.setattr(FailureDetector, "_clear", lambda detector, slot: None)
+    # Nor do heartbeats spread, except those that it sends itself.
     monkeypatch.setattr(GossipCore, "_compare", lambda *args: None)
 
 
-def patience_is_short(monkeypatch):
-    """Who does not answer has less time than a pause may take."""
-    monkeypatch.setattr(FailureDetector, "_grace_s", lambda suspicion: 2.0)
+def short_grace_period(monkeypatch):
+    """The grace period is shorter than a pause."""
+    monkeypatch.setattr(FailureDetector, "_grace_s", lambda detector: 2.0)
 
 
 BUGS = [
-    (a_hint_is_believed, slander_kills_nobody),
-    (nobody_refutes, one_way_cuts_kill_nobody),
-    (patience_is_short, pauses_kill_nobody),
+    (hint_is_trusted, check_false_suspicion),
+    (no_refutation, check_one_way_partitions),
+    (short_grace_period, check_pauses),
 ]
 
 

@@ -1,4 +1,4 @@
-"""However many come and go, a node that stays remembers no more than its limits allow."""
+"""A node's memory stays bounded under membership churn."""
 
 import pytest
 
@@ -16,66 +16,66 @@ CONFIG = GossipConfig(
     interval_s=1.0, forget_s=6.0, forgotten_max=10, nodes_max=20, tombstone_s=8.0, tombstones_max=6
 )
 DATAGRAMS = DatagramConfig(senders_max=12, sender_idle_s=5.0)
-STORM = DatagramFaults(loss=0.1, duplication=0.1, delay_s=(0.001, 0.3), corruption=0.05)
+FAULTS = DatagramFaults(loss=0.1, duplication=0.1, delay_s=(0.001, 0.3), corruption=0.05)
 SEEDS = ("10.0.0.9:1", "10.0.0.9:2", "10.0.0.9:3")
-CROWD, CROWDS = 15, 8
-"""As many come and go one after the other; so many times. All limits are reached in the first."""
+WAVE_SIZE, WAVES = 15, 8
+"""Transient nodes per wave, and waves. All limits are reached in the first wave."""
 
 
-class Inn:
-    """Three who stay, and guests, each with a name and an address of its own."""
+class ChurnCluster:
+    """Three permanent nodes, and transient ones with unique ids and addresses."""
 
     def __init__(self, seed):
-        self.world = GossipWorld(seed, CONFIG, STORM, DATAGRAMS)
+        self.world = GossipWorld(seed, CONFIG, FAULTS, DATAGRAMS)
         self.world.after = lambda node: node.core.take_events()
-        self.hosts = [
+        self.permanent = [
             self.world.start(f"host-{number}", seeds=SEEDS, addr=addr)
             for number, addr in enumerate(SEEDS)
         ]
-        self.guests = 0
+        self.transient_count = 0
 
-    def receive_guests(self):
-        for _ in range(CROWD):
-            self.guests += 1
-            guest = self.world.start(f"guest-{self.guests:04}", seeds=SEEDS)
+    def run_wave(self):
+        for _ in range(WAVE_SIZE):
+            self.transient_count += 1
+            transient = self.world.start(f"guest-{self.transient_count:04}", seeds=SEEDS)
             for number in range(3):
-                guest.write(f"k{number}", "v" * 50, ttl_s=3.0 if number == 2 else None)
-            host = self.hosts[self.guests % len(self.hosts)]
-            host.write(f"of guest {self.guests}", "v" * 50)
-            host.delete(f"of guest {self.guests - len(self.hosts)}")
+                transient.write(f"k{number}", "v" * 50, ttl_s=3.0 if number == 2 else None)
+            node = self.permanent[self.transient_count % len(self.permanent)]
+            node.write(f"of guest {self.transient_count}", "v" * 50)
+            node.delete(f"of guest {self.transient_count - len(self.permanent)}")
             self.world.run(3.0)
-            guest.delete("k0")
-            if self.guests % 2:
-                guest.leave()
+            transient.delete("k0")
+            if self.transient_count % 2:
+                transient.leave()
             self.world.run(1.0)
-            self.world.crash(guest)
+            self.world.crash(transient)
 
-    def remembered(self):
-        """Bytes of all that the hosts know."""
-        return sum(len(state_of(host.core)) for host in self.hosts)
+    def state_bytes(self):
+        """The total state size of the permanent nodes, in bytes."""
+        return sum(len(state_of(node.core)) for node in self.permanent)
 
 
-def nothing_piles_up():
-    inn, sizes = Inn(seed=1), []
-    for _ in range(CROWDS):
-        inn.receive_guests()
-        sizes.append(inn.remembered())
-    for host in inn.hosts:
-        assert host.running
-        assert any(name.startswith("guest") for name in host.core.members())
-        assert len(host.core.members()) <= CONFIG.nodes_max
+def check_bounded_memory():
+    cluster, sizes = ChurnCluster(seed=1), []
+    for _ in range(WAVES):
+        cluster.run_wave()
+        sizes.append(cluster.state_bytes())
+    for node in cluster.permanent:
+        assert node.running
+        assert any(name.startswith("guest") for name in node.core.members())
+        assert len(node.core.members()) <= CONFIG.nodes_max
     early, late = max(sizes[1:4]), max(sizes[-3:])
     assert late < 1.07 * early, sizes
 
 
-def test_nothing_piles_up_of_those_who_came_and_went():
-    nothing_piles_up()
+def test_memory_is_bounded_under_churn():
+    check_bounded_memory()
 
 
-# -- mistakes that the above would see ----------------------------------------------------------
+# -- planted leaks ------------------------------------------------------------------------------
 
 
-def the_forgotten_are_kept_for_ever(monkeypatch):
+def forgotten_nodes_are_never_evicted(monkeypatch):
     forget = View.forget
 
     def remember(view, slot, now):
@@ -86,7 +86,7 @@ def the_forgotten_are_kept_for_ever(monkeypatch):
     monkeypatch.setattr(View, "forget", remember)
 
 
-def news_is_never_old(monkeypatch):
+def recent_updates_never_expire(monkeypatch):
     begin_round = MessageBuilder.begin_round
 
     def keep(builder, round_):
@@ -103,8 +103,8 @@ def tombstones_are_never_dropped(monkeypatch):
 
 LEAKS = [
     tombstones_are_never_dropped,
-    the_forgotten_are_kept_for_ever,
-    news_is_never_old,
+    forgotten_nodes_are_never_evicted,
+    recent_updates_never_expire,
 ]
 
 
@@ -112,4 +112,4 @@ LEAKS = [
 def test_a_planted_leak_is_caught(monkeypatch, plant):
     plant(monkeypatch)
     with pytest.raises(AssertionError):
-        nothing_piles_up()
+        check_bounded_memory()

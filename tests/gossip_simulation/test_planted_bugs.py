@@ -1,4 +1,4 @@
-"""The simulator is worth its time only if it sees mistakes: here are some, each of them caught."""
+"""Planted bugs that the simulator must catch."""
 
 from math import inf
 
@@ -14,16 +14,16 @@ from laminar.cluster.gossip.versioned_map import VersionedMap
 from laminar.cluster.gossip.view import View
 from laminar.errors import NodeIdTakenError
 from laminar.security.datagram_seal import TAG_BYTES, DatagramSealer
-from tests.gossip_simulation.plan import Plan
+from tests.gossip_simulation.scenario import Scenario
 
 pytestmark = pytest.mark.nightly
 
 SEEDS_MAX = 60
 
 
-def gaps_are_taken(monkeypatch):
+def gaps_are_accepted(monkeypatch):
     """A delta that starts after what a copy has is applied all the same."""
-    monkeypatch.setattr(VersionedMap, "accepts", lambda lane, delta: delta.end > lane.max_version)
+    monkeypatch.setattr(VersionedMap, "accepts", lambda keys, delta: delta.end > keys.max_version)
 
 
 def a_cut_delta_claims_to_be_whole(monkeypatch):
@@ -33,7 +33,7 @@ def a_cut_delta_claims_to_be_whole(monkeypatch):
     def claim(writer, delta):
         rest = add_delta(writer, delta)
         if rest is not None and rest is not delta:
-            # As if the end had been left as it was: nobody sends what follows.
+            # As if the end had been left as it was: the rest is never sent.
             writer._parts["u"].pop()
             whole = delta._replace(items=delta.items[: len(delta.items) - len(rest.items)])
             return add_delta(writer, whole)
@@ -42,48 +42,50 @@ def a_cut_delta_claims_to_be_whole(monkeypatch):
     monkeypatch.setattr(MessageWriter, "add_delta", claim)
 
 
-def nobody_begins_anew(monkeypatch):
-    """Who missed a deletion that is no longer known is sent what came later, and that is all."""
+def no_full_resync(monkeypatch):
+    """A copy that missed a collected tombstone gets only the later changes."""
 
-    def start_for(lane, max_version, gc_version):
-        return max_version if max_version < lane.max_version else None
+    def start_for(keys, max_version, gc_version):
+        return max_version if max_version < keys.max_version else None
 
-    def accepts(lane, delta):
-        return delta.start <= lane.max_version < delta.end
+    def accepts(keys, delta):
+        return delta.start <= keys.max_version < delta.end
 
     monkeypatch.setattr(VersionedMap, "start_for", start_for)
     monkeypatch.setattr(VersionedMap, "accepts", accepts)
-    monkeypatch.setattr(VersionedMap, "_must_restart", lambda lane, delta: False)
+    monkeypatch.setattr(VersionedMap, "_must_restart", lambda keys, delta: False)
 
 
-def ghosts_are_believed(monkeypatch):
-    """Who forgot a node does not remember that, and all go on telling of the dead."""
-    monkeypatch.setattr(View, "is_gossiped", lambda view, slot, listened: True)
+def forgotten_nodes_are_resurrected(monkeypatch):
+    """Forgotten nodes are not recorded, and dead nodes are still gossiped."""
+    monkeypatch.setattr(View, "is_gossiped", lambda view, slot, uptime: True)
     monkeypatch.setattr(HeartbeatDigest, "_counts", lambda digest, slot: True)
     forget = View.forget
 
-    def and_not_remember(view, slot, now):
+    def forget_without_record(view, slot, now):
         forget(view, slot, now)
         view.forgotten.clear()
 
-    monkeypatch.setattr(View, "forget", and_not_remember)
+    monkeypatch.setattr(View, "forget", forget_without_record)
 
 
-def old_lives_are_not_outbid(monkeypatch):
-    """A node that restarts with an older clock stays in the shadow of its last life."""
+def old_incarnations_are_not_superseded(monkeypatch):
+    """A node that restarts with an older clock never supersedes its last incarnation."""
     monkeypatch.setattr(DuplicateIdDetector, "observe", lambda *args: Verdict.NOTHING)
     monkeypatch.setattr(DuplicateIdDetector, "tick", lambda *args: Verdict.NOTHING)
     monkeypatch.setattr(OwnIncarnation, "handle_forgotten", lambda *args: None)
-    monkeypatch.setattr(Plan, "_double", lambda plan: None)  # they would show it as well
+    monkeypatch.setattr(
+        Scenario, "_start_duplicate", lambda scenario: None
+    )  # they would show it as well
 
 
-def a_new_life_inherits(monkeypatch):
-    """The keys of a node's last life count as those of its next."""
-    meet = View.merge_digest
+def new_incarnation_inherits_keys(monkeypatch):
+    """A new incarnation inherits the keys of the previous one."""
+    merge_digest = View.merge_digest
 
-    def inherit(view, digest, now, listened, rng):
+    def inherit(view, digest, now, uptime, rng):
         before = view.slots.get(digest.node)
-        slot = meet(view, digest, now, listened, rng)
+        slot = merge_digest(view, digest, now, uptime, rng)
         if before is not None and slot is not before and slot is view.slots.get(digest.node):
             slot.keys = before.keys
         return slot
@@ -91,64 +93,64 @@ def a_new_life_inherits(monkeypatch):
     monkeypatch.setattr(View, "merge_digest", inherit)
 
 
-def any_view_will_do(monkeypatch):
-    """Heartbeats count for whoever has the same place in another view."""
-    monkeypatch.setattr(HeartbeatDigest, "_tag", lambda roll, start, beats: bytes(8))
+def view_tag_is_ignored(monkeypatch):
+    """Heartbeats are applied by position, even if the views differ."""
+    monkeypatch.setattr(HeartbeatDigest, "_tag", lambda digest, start, beats: bytes(8))
 
 
-def neither_of_two_stops(monkeypatch):
-    """A node outbids a double for ever."""
-    hear = DuplicateIdDetector.observe
+def no_duplicate_yields(monkeypatch):
+    """A node keeps superseding a duplicate, and never yields."""
+    observe = DuplicateIdDetector.observe
 
     def never_yield(*args):
-        return Verdict.NOTHING if (verdict := hear(*args)) is Verdict.YIELD else verdict
+        return Verdict.NOTHING if (verdict := observe(*args)) is Verdict.YIELD else verdict
 
     monkeypatch.setattr(DuplicateIdDetector, "observe", never_yield)
 
 
-def the_later_of_two_stops(monkeypatch):
-    """A node that hears of an older life that goes on takes itself for the double."""
-    hear = OwnIncarnation.observe
+def later_duplicate_yields(monkeypatch):
+    """A node yields to an older incarnation that is still running."""
+    observe = OwnIncarnation.observe
 
-    def yield_to_older(life, digest, now, rng):
-        hear(life, digest, now, rng)
-        before = beats.setdefault(life, (0, digest.heartbeat))
-        if digest.incarnation < life._own.incarnation and digest.heartbeat > before[1]:
-            beats[life] = (before[0] + 1, digest.heartbeat)
+    def yield_to_older(own, digest, now, rng):
+        observe(own, digest, now, rng)
+        before = beats.setdefault(own, (0, digest.heartbeat))
+        if digest.incarnation < own._own.incarnation and digest.heartbeat > before[1]:
+            beats[own] = (before[0] + 1, digest.heartbeat)
             if before[0] > 8:
-                life.error = NodeIdTakenError("planted")
+                own.error = NodeIdTakenError("planted")
 
     beats = {}
     monkeypatch.setattr(OwnIncarnation, "observe", yield_to_older)
 
 
-def rumours_pass_for_a_double(monkeypatch):
-    """A node that hears of a later life stops, whether that lives or not."""
-    hear = DuplicateIdDetector.observe
+def stale_claim_counts_as_duplicate(monkeypatch):
+    """A node yields to any newer incarnation, running or not."""
+    observe = DuplicateIdDetector.observe
 
     def yield_at_once(identity, claimed, heartbeat, round_):
-        hear(identity, claimed, heartbeat, round_)
+        observe(identity, claimed, heartbeat, round_)
         return Verdict.YIELD
 
     monkeypatch.setattr(DuplicateIdDetector, "observe", yield_at_once)
 
 
-def damage_is_not_noticed(monkeypatch):
-    """A datagram is taken for what its sender said although its checksum is wrong."""
+def checksum_is_ignored(monkeypatch):
+    """A datagram is accepted although its checksum is wrong."""
 
-    def believe(sealer, identity, header, body, source):
+    def skip_check(sealer, identity, header, body, source):
         return body[:-TAG_BYTES]
 
-    monkeypatch.setattr(DatagramSealer, "_verify", believe)
+    monkeypatch.setattr(DatagramSealer, "_verify", skip_check)
 
 
-def the_time_of_day_is_read_once(monkeypatch):
-    """A node reckons it from its start, by a clock that rests while the machine sleeps."""
+def wall_clock_is_read_once(monkeypatch):
+    """Wall time is derived from a monotonic clock, which stops during suspend."""
     monkeypatch.setattr(GossipCore, "set_clock", lambda *args: None)
 
 
 def names_are_looked_up_once(monkeypatch):
-    """A node goes on sending to where a name led in the beginning."""
+    """A node keeps sending to the first address of a name."""
     answer = DnsCache.answer
 
     def answer_for_ever(cache, name, addrs, now):
@@ -158,30 +160,30 @@ def names_are_looked_up_once(monkeypatch):
 
 
 BUGS = {
-    any_view_will_do: "never lived so long",
-    gaps_are_taken: "has lost keys of",
+    view_tag_is_ignored: "never reached this heartbeat",
+    gaps_are_accepted: "has lost keys of",
     a_cut_delta_claims_to_be_whole: "has lost keys of",
-    nobody_begins_anew: "reads what .* deleted or never had",
-    ghosts_are_believed: "still sees",
-    old_lives_are_not_outbid: "sees .* which is|does not know",
-    a_new_life_inherits: "told twice|deleted or never had",
-    neither_of_two_stops: "still . live nodes with the id",
-    the_later_of_two_stops: "stopped, and is the later one",
-    rumours_pass_for_a_double: "stopped, and there is no other one",
-    damage_is_not_noticed: "never lived so long|a life that never was",
+    no_full_resync: "reads what .* deleted or never had",
+    forgotten_nodes_are_resurrected: "still sees",
+    old_incarnations_are_not_superseded: "sees .* which is|does not know",
+    new_incarnation_inherits_keys: "duplicate event|deleted or never had",
+    no_duplicate_yields: "still . live nodes with the id",
+    later_duplicate_yields: "stopped, and is the later one",
+    stale_claim_counts_as_duplicate: "stopped, and there is no other one",
+    checksum_is_ignored: "never reached this heartbeat|an incarnation that never existed",
     names_are_looked_up_once: "does not know|still 2 live nodes|which is",
-    the_time_of_day_is_read_once: "does not know|still 2 live nodes",
+    wall_clock_is_read_once: "does not know|still 2 live nodes",
 }
-"""Each with what is seen of it."""
+"""Each bug, with the failure that it causes."""
 
 
-@pytest.mark.parametrize(("plant", "sign"), BUGS.items(), ids=[bug.__name__ for bug in BUGS])
-def test_a_planted_bug_is_caught(monkeypatch, plant, sign):
+@pytest.mark.parametrize(("plant", "symptom"), BUGS.items(), ids=[bug.__name__ for bug in BUGS])
+def test_a_planted_bug_is_caught(monkeypatch, plant, symptom):
     plant(monkeypatch)
-    with pytest.raises(AssertionError, match=sign):
-        run_until_something_is_wrong()
+    with pytest.raises(AssertionError, match=symptom):
+        run_until_failure()
 
 
-def run_until_something_is_wrong():
+def run_until_failure():
     for seed in range(SEEDS_MAX):
-        Plan(seed).run()
+        Scenario(seed).run()

@@ -18,6 +18,7 @@ from laminar.config import EtcdConfig
 from laminar.errors import ConfigError, KvRefusedError, KvUnavailableError, ProtocolError
 from laminar.testing.certificates import Authority
 from laminar.testing.simulation import simulate
+from tests.cluster.etcd.response_body import Body
 from tests.wiring import TEST_LIMIT_S, limited
 
 CONFIG = EtcdConfig(
@@ -29,54 +30,38 @@ CONFIG = EtcdConfig(
 )
 
 
-class Body(httpx2.AsyncByteStream):
-    """Given chunks; then the end, an error, or silence."""
-
-    def __init__(self, *chunks, then=None):
-        self.chunks = chunks
-        self.then = then
-
-    async def __aiter__(self):
-        for chunk in self.chunks:
-            await anyio.lowlevel.checkpoint()
-            yield chunk
-        if self.then is not None:
-            await anyio.lowlevel.checkpoint()
-            raise self.then
-
-
-def client(*answers, asked=None):
-    """One whose requests are answered in turn; an exception is raised, the last one repeats."""
+def client(*responses, requests=None):
+    """A client with scripted responses; an exception is raised, and the last one repeats."""
     turn = count()
 
     def handle(request):
-        if asked is not None:
-            asked.append(request)
-        made = answers[min(next(turn), len(answers) - 1)]
-        if isinstance(made, Exception):
-            raise made
-        return made()
+        if requests is not None:
+            requests.append(request)
+        scripted = responses[min(next(turn), len(responses) - 1)]
+        if isinstance(scripted, Exception):
+            raise scripted
+        return scripted()
 
     return EtcdClient(
         CONFIG, lambda: httpx2.MockTransport(handle), random.Random(1), EtcdCounters()
     )
 
 
-def answer(status, *chunks, then=None):
-    """Made anew for every request."""
+def response(status, *chunks, then=None):
+    """A factory of responses, called for every request."""
     return lambda: httpx2.Response(status, stream=Body(*chunks, then=then))
 
 
 def good(**fields):
-    return answer(200, json.dumps(fields).encode())
+    return response(200, json.dumps(fields).encode())
 
 
 @limited
 async def test_the_request_is_json_to_the_gateway():
-    asked = []
-    async with client(good(ok=1), asked=asked) as etcd:
+    requests = []
+    async with client(good(ok=1), requests=requests) as etcd:
         assert await etcd.call("kv/range", {"key": "eA=="}) == {"ok": 1}
-    (request,) = asked
+    (request,) = requests
     assert (request.method, str(request.url)) == ("POST", "http://one:1/v3/kv/range")
     assert json.loads(request.content) == {"key": "eA=="}
 
@@ -87,24 +72,24 @@ async def test_the_request_is_json_to_the_gateway():
     [
         httpx2.ConnectError("refused"),
         httpx2.ReadTimeout("late"),
-        answer(200, b"{", then=httpx2.ReadError("reset")),
-        answer(503, b"a proxy's page"),
-        answer(503, b'{"error":"no leader","code":14}'),
-        answer(500, b"{}"),
-        answer(429, b'{"error":"too many requests","code":8}'),
+        response(200, b"{", then=httpx2.ReadError("reset")),
+        response(503, b"a proxy's page"),
+        response(503, b'{"error":"no leader","code":14}'),
+        response(500, b"{}"),
+        response(429, b'{"error":"too many requests","code":8}'),
     ],
 )
-async def test_what_may_pass_is_tried_again_with_the_next_member(failure):
-    asked = []
-    async with client(failure, failure, good(ok=1), asked=asked) as etcd:
+async def test_transient_failure_is_retried_on_the_next_member(failure):
+    requests = []
+    async with client(failure, failure, good(ok=1), requests=requests) as etcd:
         assert await etcd.call("kv/range", {}) == {"ok": 1}
         assert etcd._counters.attempts_failed == 2
-    assert [request.url.host for request in asked] == ["one", "two", "one"]
+    assert [request.url.host for request in requests] == ["one", "two", "one"]
 
 
 @limited
-async def test_what_is_refused_for_good_is_not_tried_again():
-    refused = answer(404, b'{"error":"no lease","code":5}')
+async def test_permanent_refusal_is_not_retried():
+    refused = response(404, b'{"error":"no lease","code":5}')
     async with client(refused) as etcd:
         with pytest.raises(KvRefusedError, match="no lease") as failure:
             await etcd.call("kv/put", {})
@@ -113,22 +98,22 @@ async def test_what_is_refused_for_good_is_not_tried_again():
 
 @limited
 @pytest.mark.parametrize(
-    "nonsense",
+    "invalid",
     [
-        answer(200, b"no JSON"),
-        answer(404, b"not an etcd"),
-        answer(200, b"x" * 101),
-        answer(200, *[b"x" * 30] * 4),
+        response(200, b"no JSON"),
+        response(404, b"not an etcd"),
+        response(200, b"x" * 101),
+        response(200, *[b"x" * 30] * 4),
     ],
 )
-async def test_nonsense_is_refused(nonsense):
-    async with client(nonsense) as etcd:
+async def test_invalid_response_is_a_protocol_error(invalid):
+    async with client(invalid) as etcd:
         with pytest.raises(ProtocolError, match="etcd"):
             await etcd.call("kv/range", {})
 
 
 @limited
-async def test_time_is_limited_and_the_last_failure_is_told():
+async def test_timeout_reports_the_last_failure():
     async with client(httpx2.ConnectError("refused")) as etcd:
         with pytest.raises(KvUnavailableError, match=r"within 0.5 s.*ConnectError: refused"):
             await etcd.call("kv/range", {})
@@ -137,7 +122,7 @@ async def test_time_is_limited_and_the_last_failure_is_told():
 async def messages(*chunks, then=None):
     found = []
     async with (
-        client(answer(200, *chunks, then=then)) as etcd,
+        client(response(200, *chunks, then=then)) as etcd,
         etcd.stream("watch", {}, 1.0) as stream,
     ):
         async for message in stream:
@@ -155,7 +140,7 @@ async def test_a_stream_is_cut_into_lines_wherever_it_is_split():
 
 
 @limited
-async def test_a_stream_that_falls_silent_ends():
+async def test_idle_stream_ends():
     assert await messages(b'{"n":1}\n', then=httpx2.ReadTimeout("silence")) == [1]
 
 
@@ -176,15 +161,15 @@ async def test_a_stream_that_breaks_or_never_ends_its_line_raises():
 
 
 @limited
-async def test_a_stream_can_be_left_in_the_middle():
-    whole = answer(200, b'{"n":1}\n{"n":2}\n', b'{"n":3}\n')
+async def test_stream_can_be_closed_early():
+    whole = response(200, b'{"n":1}\n{"n":2}\n', b'{"n":3}\n')
     async with client(whole) as etcd, etcd.stream("watch", {}, 1.0) as stream:
         assert await anext(stream) == {"n": 1}
 
 
 @limited
-async def test_a_stranger_behind_https_is_refused(tmp_path):
-    """Whose certificate nobody has signed that the system trusts."""
+async def test_untrusted_https_certificate_is_refused(tmp_path):
+    """The server's certificate is not signed by a trusted authority."""
     files = Authority(tmp_path).certify("etcd")
     tls = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     tls.load_cert_chain(files.certificate, files.key)
@@ -209,10 +194,10 @@ async def test_a_stranger_behind_https_is_refused(tmp_path):
 
 
 def test_concurrent_calls_skip_a_frozen_member_once():
-    asked = []
+    requests = []
 
     async def handle(request):
-        asked.append(request.url.host)
+        requests.append(request.url.host)
         if request.url.host == "one":
             await anyio.sleep_forever()
         return good()()
@@ -226,7 +211,7 @@ def test_concurrent_calls_skip_a_frozen_member_once():
                 tasks.start_soon(etcd.call, "kv/range", {})
 
     simulate(1, scenario)
-    assert asked == ["one", "one", "two", "two"]
+    assert requests == ["one", "one", "two", "two"]
 
 
 @pytest.mark.parametrize(

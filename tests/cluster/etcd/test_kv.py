@@ -40,7 +40,7 @@ def shared(tmp_path_factory):
 
 @pytest.fixture
 def server(tmp_path):
-    """For tests that do not."""
+    """For tests that stop or restart it."""
     server = EtcdServer(tmp_path)
     yield server
     server.kill()
@@ -62,8 +62,8 @@ def settings(server, **changes):
     return EtcdConfig(endpoints=(server.endpoint,), **changes)
 
 
-def impatient(kv):
-    """For calls that are to fail; the others may take their time on a busy machine."""
+def short_timeout(kv):
+    """For calls that must fail; the others may be slow on a busy machine."""
     return patch.object(kv._client, "_config", replace(kv._client._config, request_timeout_s=0.2))
 
 
@@ -86,19 +86,19 @@ async def test_contract(check, config):
 
 async def state_of(events, wanted):
     """Read until the events add up to ``wanted``; return them."""
-    state, told = {}, []
+    state, received = {}, []
     while state != wanted:
         event = await anext(events)
-        told.append(event)
+        received.append(event)
         if event.value is None:
             del state[event.node, event.key]
         else:
             state[event.node, event.key] = event.value
-    return told
+    return received
 
 
 @limited
-async def test_keys_go_with_their_node(config):
+async def test_keys_are_deleted_when_their_node_closes(config):
     async with EtcdKv("b", config) as b, b.watch() as events:
         async with EtcdKv("a", config) as a:
             await a.write("k", "1")
@@ -123,7 +123,7 @@ anyio.run(main)
 
 
 @limited
-async def test_keys_of_a_killed_process_go_with_its_lease(config):
+async def test_keys_of_a_killed_process_expire_with_its_lease(config):
     command = [sys.executable, "-c", HOLDER, config.endpoints[0], config.prefix]
     async with EtcdKv("b", config) as b, b.watch() as events:
         holder = await anyio.open_process(command, stdout=None)
@@ -136,7 +136,7 @@ async def test_keys_of_a_killed_process_go_with_its_lease(config):
 
 @pytest.mark.parametrize("how", ["kill", "stop"])
 @limited
-async def test_a_watch_goes_on_when_etcd_is_back(server, how):
+async def test_watch_resumes_after_an_etcd_restart(server, how):
     config = settings(server, request_timeout_s=20)
     async with EtcdKv("a", config) as a, EtcdKv("b", config) as b, b.watch() as events:
         await a.write("gone", "1")
@@ -149,8 +149,8 @@ async def test_a_watch_goes_on_when_etcd_is_back(server, how):
             await eventually(lambda: a.statistics().attempts_failed)
             await eventually(lambda: b.statistics().attempts_failed)
             await anyio.to_thread.run_sync(server.start)
-        told = {(await anext(events)), (await anext(events))}
-        assert told == {KvEvent("a", "gone", None), KvEvent("a", "k", "2")}
+        received = {(await anext(events)), (await anext(events))}
+        assert received == {KvEvent("a", "gone", None), KvEvent("a", "k", "2")}
         assert b.statistics().rereads == 1
         assert b.statistics().watch_restarts >= 1
         assert a.statistics().leases_lost == 0
@@ -158,15 +158,15 @@ async def test_a_watch_goes_on_when_etcd_is_back(server, how):
 
 @limited
 @pytest.mark.parametrize("compacted", [True, False])
-async def test_what_happened_meanwhile_is_told(server, compacted):
+async def test_changes_missed_by_a_watch_are_delivered(server, compacted):
     config = settings(server, request_timeout_s=20)
     async with EtcdKv("a", config) as a, EtcdKv("b", config) as b, b.watch() as events:
         await a.write("gone", "1")
         await a.write("k", "1")
         await state_of(events, {("a", "gone"): "1", ("a", "k"): "1"})
-        # Hold the watch while etcd moves on.
+        # Hold the watch while etcd advances.
         (watcher,) = b._watches.values()
-        watcher._client = held = Held(watcher._client)
+        watcher._client = held = GatedClient(watcher._client)
         server.kill()
         await anyio.to_thread.run_sync(server.start)
         await a.delete("gone")
@@ -180,11 +180,11 @@ async def test_what_happened_meanwhile_is_told(server, compacted):
             KvEvent("a", "gone", None),
             KvEvent("a", "k", "2"),
         }
-        # What is compacted cannot be told from where the watch was.
+        # The watch cannot resume from a compacted revision.
         assert b.statistics().rereads == (2 if compacted else 1)
 
 
-class Held:
+class GatedClient:
     """A client that begins no watch until it is released."""
 
     def __init__(self, client):
@@ -202,7 +202,7 @@ class Held:
 
 
 @limited
-async def test_a_store_that_lost_everything_is_filled_again(server):
+async def test_keys_are_rewritten_after_etcd_loses_its_data(server):
     config = settings(server, lease_s=1, request_timeout_s=20)
     async with EtcdKv("a", config) as a, EtcdKv("b", config) as b, b.watch() as events:
         for number in range(20):
@@ -222,17 +222,17 @@ async def test_a_store_that_lost_everything_is_filled_again(server):
 
 
 @limited
-@pytest.mark.parametrize("finder", ["writer", "keeper"])
-async def test_a_lease_that_ended_is_replaced(config, finder, monkeypatch):
+@pytest.mark.parametrize("detected_by", ["writer", "keeper"])
+async def test_revoked_lease_is_replaced(config, detected_by, monkeypatch):
     monkeypatch.setattr(
-        "laminar.cluster.etcd.lease.RENEWALS_PER_LEASE", 1000 if finder == "keeper" else 1
+        "laminar.cluster.etcd.lease.RENEWALS_PER_LEASE", 1000 if detected_by == "keeper" else 1
     )
     async with EtcdKv("a", config) as a, EtcdKv("b", config) as b, b.watch() as events:
         await a.write("k", "1")
         await a.write("other", "1")
         await state_of(events, {("a", "k"): "1", ("a", "other"): "1"})
         await b._client.call("lease/revoke", {"ID": str(a._slot._lease)})
-        if finder == "writer":
+        if detected_by == "writer":
             await a.write("k", "1")
         while await b.scan() != {"a": {"k": "1", "other": "1"}}:
             pass
@@ -250,7 +250,7 @@ async def test_a_key_without_a_lease_is_never_written(server):
         lease = a._slot._lease
         server.kill()
         a._slot._lease = 0
-        with impatient(a), pytest.raises(KvUnavailableError):
+        with short_timeout(a), pytest.raises(KvUnavailableError):
             await a.write("k", "2")
         await anyio.to_thread.run_sync(server.start)
         await a.write("k", "3")
@@ -260,7 +260,7 @@ async def test_a_key_without_a_lease_is_never_written(server):
 
 
 @limited
-async def test_calls_end_in_time_when_etcd_is_away(server):
+async def test_calls_time_out_while_etcd_is_down(server):
     async with EtcdKv("a", settings(server)) as a:
         server.kill()
         for call in (
@@ -270,7 +270,7 @@ async def test_calls_end_in_time_when_etcd_is_away(server):
             a.scan(),
         ):
             with (
-                impatient(a),
+                short_timeout(a),
                 pytest.raises(KvUnavailableError, match=r"within 0.2 s; last attempt: http"),
             ):
                 await call
@@ -280,7 +280,7 @@ async def test_calls_end_in_time_when_etcd_is_away(server):
 
 
 @limited
-async def test_a_silent_etcd_is_noticed(server):
+async def test_frozen_etcd_is_detected(server):
     config = settings(server, request_timeout_s=2, watch_idle_s=0.1)
     async with EtcdKv("a", config) as a, a.watch() as events:
         await a.write("k", "1")
@@ -301,7 +301,7 @@ async def test_a_silent_etcd_is_noticed(server):
 
 
 @limited
-async def test_the_next_member_is_asked(shared, config):
+async def test_client_fails_over_to_the_next_member(shared, config):
     dead = f"http://{free_addr()}"
     config = EtcdConfig(endpoints=(dead, shared.endpoint + "/"), prefix=config.prefix)
     async with EtcdKv("a", config) as a:
@@ -337,7 +337,7 @@ async def test_clusters_do_not_see_each_other(config):
 
 
 @limited
-async def test_foreign_keys_are_passed_over_and_counted(config):
+async def test_foreign_keys_are_skipped_and_counted(config):
     async with EtcdKv("a", config) as a, a.watch() as events:
         root = config.prefix.encode()
         for path, value in [(b"/a", b""), (b"/a/", b""), (b"/a b/k", b""), (b"/a/k", b"\xff")]:
@@ -350,7 +350,7 @@ async def test_foreign_keys_are_passed_over_and_counted(config):
 
 
 @limited
-async def test_an_etcd_kv_is_used_inside_its_block(config):
+async def test_use_outside_the_block_is_refused(config):
     kv = EtcdKv("a", config)
     for _ in range(2):
         with pytest.raises(ClosedError):
@@ -395,7 +395,7 @@ async def test_an_error_of_the_user_is_not_wrapped(config):
             raise KeyError("mine")
 
 
-def test_a_node_whose_event_loop_is_blocked_keeps_its_keys_unless_that_is_for_ever(config):
+def test_blocked_event_loop_keeps_its_keys_until_the_busy_timeout(config):
     config = replace(config, lease_s=1)
     with start_blocking_portal() as portal, ExitStack() as stack:
         nodes = {}

@@ -1,4 +1,4 @@
-"""Where keys are in etcd, and whose they are."""
+"""The mapping between KV keys and etcd paths."""
 
 import pytest
 from hypothesis import given
@@ -12,7 +12,7 @@ KEYS = st.text(st.characters(exclude_categories=["Cs"]), min_size=1, max_size=25
 
 
 @given(NODES, KEYS)
-def test_every_key_has_a_place_of_its_own(node, key):
+def test_key_round_trips_within_the_prefix(node, key):
     path = LAYOUT.key(node, key)
     assert LAYOUT.cell(path) == (node, key)
     start, end = LAYOUT.everything
@@ -27,7 +27,7 @@ def test_every_key_has_a_place_of_its_own(node, key):
         ("100%", "ä", "/laminar/100%25/ä".encode()),
     ],
 )
-def test_people_can_read_it(node, key, path):
+def test_paths_are_readable(node, key, path):
     assert LAYOUT.key(node, key) == path
 
 
@@ -50,12 +50,12 @@ def test_people_can_read_it(node, key, path):
         b"a/k",
     ],
 )
-def test_what_no_node_writes_is_nobodys(path):
+def test_foreign_path_maps_to_no_key(path):
     assert LAYOUT.cell(path) is None
 
 
 @given(st.binary(max_size=40))
-def test_any_key_of_etcd_is_nobodys_or_exactly_one(rest):
+def test_any_path_maps_to_at_most_one_key(rest):
     path = b"/laminar/" + rest
     cell = LAYOUT.cell(path)
     assert cell is None or LAYOUT.key(*cell) == path

@@ -1,4 +1,4 @@
-"""Reading what etcd's gateway answers, and what it should not answer."""
+"""Parsing of valid and invalid responses of etcd's gateway."""
 
 import json
 
@@ -24,11 +24,11 @@ HEADER = {"cluster_id": "7", "revision": "12"}
 
 
 def entry(path, value=b"", revision=5):
-    told = {"key": text(path), "mod_revision": str(revision)}
-    return told | ({"value": text(value)} if value else {})
+    fields = {"key": text(path), "mod_revision": str(revision)}
+    return fields | ({"value": text(value)} if value else {})
 
 
-def test_a_page():
+def test_page_is_parsed():
     message = {
         "header": HEADER,
         "more": True,
@@ -40,26 +40,33 @@ def test_a_page():
         ],
     }
     changes = (Change(("a", "k"), "1", 5), Change(("b", "e"), "", 5))
-    assert page(message, LAYOUT) == Page(7, 12, changes, b"/l/b/z\0", strange=2)
+    assert page(message, LAYOUT) == Page(7, 12, changes, b"/l/b/z\0", unrecognized=2)
 
 
-def test_what_is_left_out_has_its_default():
+def test_omitted_fields_have_defaults():
     assert page({"header": {"cluster_id": "7"}}, LAYOUT) == Page(7, 0, (), None, 0)
-    wanted = WatchResponse(0, 0, created=False, ended=False, partial=False, changes=(), strange=0)
+    wanted = WatchResponse(
+        0, 0, created=False, ended=False, partial=False, changes=(), unrecognized=0
+    )
     assert parse_watch_response({}, LAYOUT) == wanted
 
 
-def test_news_name_the_revision_up_to_which_all_is_told():
+def test_watch_response_has_the_revision_of_its_last_event():
     events = [
         {"kv": entry(b"/l/a/k", b"1", 8)},
         {"type": "DELETE", "kv": entry(b"/l/a/gone", revision=9)},
         {"kv": entry(b"/l/strange", b"1", 10)},
     ]
-    told = parse_watch_response(
+    response = parse_watch_response(
         {"result": {"header": HEADER, "events": events, "fragment": True}}, LAYOUT
     )
     changes = (Change(("a", "k"), "1", 8), Change(("a", "gone"), None, 9))
-    assert (told.changes, told.revision, told.partial, told.unrecognized) == (changes, 10, True, 1)
+    assert (response.changes, response.revision, response.partial, response.unrecognized) == (
+        changes,
+        10,
+        True,
+        1,
+    )
     assert parse_watch_response({"result": {"header": HEADER}}, LAYOUT).revision == 12
     ended = parse_watch_response(
         {"result": {"header": HEADER, "canceled": True, "compact_revision": "3"}}, LAYOUT
@@ -68,27 +75,27 @@ def test_news_name_the_revision_up_to_which_all_is_told():
 
 
 @pytest.mark.parametrize(
-    ("answer", "code", "detail"),
+    ("body", "code", "detail"),
     [
         ({"error": "no lease", "message": "no lease", "code": 5}, 5, "etcd refused: no lease"),
         ({"error": {"grpc_code": 14, "message": "gone"}}, 14, "etcd refused: gone"),
         ({"error": "odd", "code": "5"}, 2, "etcd refused: odd"),
     ],
 )
-def test_errors_of_etcd(answer, code, detail):
+def test_etcd_errors_are_raised_with_their_code(body, code, detail):
     with pytest.raises(KvRefusedError, match=detail) as failure:
-        parse(json.dumps(answer).encode())
+        parse(json.dumps(body).encode())
     assert failure.value.code == code
 
 
 @pytest.mark.parametrize("data", [b"", b"{", b"[]", b"1", b"\xff", b"[" * 100_000])
-def test_no_object_is_no_answer(data):
+def test_non_object_response_is_refused(data):
     with pytest.raises(ProtocolError, match="unexpected response from etcd"):
         parse(data)
 
 
 @pytest.mark.parametrize("value", [None, 1.5, "x", [], {}, ""])
-def test_a_number_is_a_number(value):
+def test_non_integer_revision_is_refused(value):
     with pytest.raises(ProtocolError, match="revision must be an integer, got"):
         integer({"revision": value}, "revision")
 

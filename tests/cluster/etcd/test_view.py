@@ -34,20 +34,20 @@ class Store:
 
 
 class Watched:
-    """A view, what it told, and the watch that it is on."""
+    """A view, the state that it reported, and its current watch."""
 
     def __init__(self, store):
         self.store = store
-        self.told = {}
-        self.view = EtcdView(self._tell)
+        self.reported = {}
+        self.view = EtcdView(self._notify)
         self.position = None
         """The revision up to which the present watch has delivered; ``None`` without a watch."""
 
-    def _tell(self, node, key, value):
+    def _notify(self, node, key, value):
         if value is None:
-            self.told.pop((node, key), None)
+            self.reported.pop((node, key), None)
         else:
-            self.told[node, key] = value
+            self.reported[node, key] = value
 
     def connect(self):
         if self.view.revision is None:
@@ -55,27 +55,27 @@ class Watched:
             self.view.read(self.store.identity, self.store.revision, self.store.all_keys())
         revision = self.view.revision
         self.position = revision
-        self._hear(created=True)
+        self._respond(created=True)
         if revision < self.store.compacted:
-            self._hear(ended=True)
+            self._respond(ended=True)
         if self.view.revision is None:
             self.position = None
 
     def deliver(self, count, partial=False):
         """The next ``count`` changes, in one message."""
         due = [change for change in self.store.log if change.revision > self.position][:count]
-        self._hear(changes=tuple(due), partial=partial)
+        self._respond(changes=tuple(due), partial=partial)
         if due:
             self.position = due[-1].revision
 
-    def _hear(self, created=False, ended=False, partial=False, changes=()):
+    def _respond(self, created=False, ended=False, partial=False, changes=()):
         # As etcd does: the header is ahead of the changes.
         revision = changes[-1].revision if changes else self.store.revision
         if not created and not changes and self.position != self.store.revision:
             revision = self.position
         self.view.watched(
             WatchResponse(
-                self.store.identity, revision, created, ended, partial, changes, strange=0
+                self.store.identity, revision, created, ended, partial, changes, unrecognized=0
             )
         )
 
@@ -95,73 +95,73 @@ STEPS = st.lists(
 
 
 @given(STEPS)
-def test_however_the_watch_breaks_the_state_is_told_in_the_end(steps):
+def test_reported_state_converges_however_the_watch_breaks(steps):
     store = Store()
     watched = Watched(store)
-    for what, *rest in steps:
-        if what in ("own", "other"):
+    for action, *rest in steps:
+        if action in ("own", "other"):
             change = store.change(*rest)
-            if what == "own":
+            if action == "own":
                 watched.view.own(store.identity, change)
-        elif what == "deliver" and watched.position is not None:
+        elif action == "deliver" and watched.position is not None:
             watched.deliver(*rest)
-        elif what == "break":
+        elif action == "break":
             watched.position = None
-        elif what == "connect":
+        elif action == "connect":
             watched.connect()
-        elif what == "compact":
+        elif action == "compact":
             store.compacted = store.revision
-        elif what == "lose":
+        elif action == "lose":
             watched.view.lose()
             watched.position = None
-        elif what == "empty":
+        elif action == "empty":
             store.log, store.compacted = [], 0
             watched.position = None
     watched.position = None
     while watched.position is None:
         watched.connect()
     watched.deliver(1000)
-    assert watched.told == store.state()
+    assert watched.reported == store.state()
     assert watched.view._known == store.state().keys()
     assert not watched.view._ahead
 
 
-def test_own_changes_are_told_at_once_and_never_taken_back():
+def test_own_changes_are_reported_at_once_and_never_reverted():
     store = Store()
     watched = Watched(store)
     watched.connect()
     store.change(("a", "x"), "old")
     watched.view.own(1, store.change(("a", "x"), "new"))
-    assert watched.told == {("a", "x"): "new"}
+    assert watched.reported == {("a", "x"): "new"}
     watched.deliver(1)
-    assert watched.told == {("a", "x"): "new"}
+    assert watched.reported == {("a", "x"): "new"}
     watched.view.own(1, store.change(("a", "x"), None))
     watched.deliver(1)
-    assert watched.told == {}
+    assert watched.reported == {}
     watched.deliver(1)
     assert not watched.view._ahead
 
 
-def test_an_own_change_survives_a_reading_that_came_before_it():
+def test_own_change_survives_an_older_snapshot():
     store = Store()
     watched = Watched(store)
     watched.view.begin()
     before = (store.revision, store.all_keys())
     watched.view.own(1, store.change(("a", "x"), "1"))
     watched.view.read(1, *before)
-    assert watched.told == {("a", "x"): "1"}
+    assert watched.reported == {("a", "x"): "1"}
 
 
-def test_a_store_that_went_back_takes_own_changes_with_it():
+def test_store_rollback_discards_own_changes():
     store = Store()
     watched = Watched(store)
     watched.view.own(1, store.change(("a", "x"), "1"))
     store.log = []
     watched.connect()
-    assert watched.told == {}
+    assert watched.reported == {}
 
 
-def test_a_watch_that_ends_or_begins_too_late_has_everything_read_anew():
+def test_cancelled_or_stale_watch_forces_a_reread():
     store = Store()
     watched = Watched(store)
     store.change(("a", "x"), "1")
@@ -176,30 +176,30 @@ def test_a_watch_that_ends_or_begins_too_late_has_everything_read_anew():
     assert watched.view.revision is None
 
 
-def test_half_of_a_message_is_told_again():
+def test_partial_response_is_redelivered():
     store = Store()
     watched = Watched(store)
     watched.connect()
     for number in range(3):
         store.change(("a", "x"), str(number))
     watched.deliver(2, partial=True)
-    assert watched.told == {("a", "x"): "1"}
+    assert watched.reported == {("a", "x"): "1"}
     assert watched.view.revision == 1
     watched.connect()
     watched.deliver(3)
-    assert watched.told == {("a", "x"): "2"}
+    assert watched.reported == {("a", "x"): "2"}
     assert watched.view.revision == 4
 
 
-def test_a_store_with_another_identity_is_read_anew():
+def test_changed_store_identity_forces_a_reread():
     store = Store()
     watched = Watched(store)
     store.change(("a", "x"), "1")
     watched.connect()
     store.identity, store.log = 2, []
-    watched.view.own(2, store.change(("a", "y"), "1"))  # not believed yet
-    assert watched.told == {("a", "x"): "1"}
+    watched.view.own(2, store.change(("a", "y"), "1"))  # not applied yet
+    assert watched.reported == {("a", "x"): "1"}
     watched.connect()
     assert watched.view.revision is None
     watched.connect()
-    assert watched.told == {("a", "y"): "1"}
+    assert watched.reported == {("a", "y"): "1"}

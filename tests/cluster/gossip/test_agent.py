@@ -19,7 +19,7 @@ from laminar.security.keyring import Keyring
 from tests.wiring import eventually, free_addr, limited
 
 QUICK = GossipConfig(interval_s=0.01)
-SEARCHING = GossipConfig(interval_s=0.01, resolve_interval_s=0.02, leave_timeout_s=0.01)
+FAST_RESOLVE = GossipConfig(interval_s=0.01, resolve_interval_s=0.02, leave_timeout_s=0.01)
 KEY = bytes(range(32))
 
 
@@ -36,7 +36,7 @@ async def agents(*names, **settings):
 
 
 def alive(*cluster):
-    """Whether these see one another alive."""
+    """Whether all these agents see each other as alive."""
     names = {agent._node for agent in cluster}
     return all(
         {node for node, state in states(agent).items() if state is MemberState.ALIVE} >= names
@@ -63,18 +63,18 @@ async def test_one_seed_is_enough():
 
 
 @limited
-async def test_a_key_is_asked_for():
+async def test_node_without_the_key_cannot_join():
     async with agents("a", "b", keyring=Keyring([KEY])) as (a, b):
         await eventually(lambda: states(b).get("a") is MemberState.ALIVE)
-        stranger = GossipAgent("c", "127.0.0.1:0", seeds=[a.local_addr], config=QUICK)
-        async with stranger:
+        keyless = GossipAgent("c", "127.0.0.1:0", seeds=[a.local_addr], config=QUICK)
+        async with keyless:
             await eventually(lambda: a.seal_statistics().refused.get("unsealed", 0) > 3)
-            assert states(stranger) == {"c": MemberState.JOINING}
+            assert states(keyless) == {"c": MemberState.JOINING}
         assert "c" not in a.members()
 
 
 @limited
-async def test_leaving_is_told():
+async def test_leave_is_announced():
     async with agents("a") as (a,), a.watch_members() as members:
         async with GossipAgent("b", "127.0.0.1:0", seeds=[a.local_addr], config=QUICK) as b:
             await eventually(lambda: states(a).get("b") is MemberState.ALIVE and len(states(b)) > 1)
@@ -85,7 +85,7 @@ async def test_leaving_is_told():
 
 
 @limited
-async def test_a_watch_begins_with_the_members_of_its_beginning():
+async def test_watch_starts_with_the_current_members():
     async with agents("a", "b") as (a, _):
         watch = a.watch_members()
         await eventually(lambda: states(a).get("b") is MemberState.ALIVE)
@@ -94,30 +94,30 @@ async def test_a_watch_begins_with_the_members_of_its_beginning():
 
 
 @limited
-async def test_a_node_whose_block_is_cancelled_says_goodbye_too():
-    met = anyio.Event()
+async def test_cancelled_node_announces_its_leave():
+    joined = anyio.Event()
     async with agents("a") as (a,), a.watch_members() as members:
 
-        async def live():
+        async def run_agent():
             async with GossipAgent("b", "127.0.0.1:0", seeds=[a.local_addr], config=QUICK) as b:
                 await eventually(lambda: len(states(b)) > 1)
-                met.set()
+                joined.set()
                 await anyio.sleep_forever()
 
         async with anyio.create_task_group() as tasks:
-            tasks.start_soon(live)
-            await met.wait()
+            tasks.start_soon(run_agent)
+            await joined.wait()
             await eventually(lambda: states(a).get("b") is MemberState.ALIVE)
             tasks.cancel_scope.cancel()
         while (member := await anext(members)).state is not MemberState.LEFT:
             assert member.state is not MemberState.DEAD
 
 
-class Deaf:
-    """A network whose sockets can fall silent, as a process does that was killed."""
+class BlackholeNetwork:
+    """A network that can drop all datagrams, as if the process was killed."""
 
     def __init__(self, network=None):
-        self.silent = False
+        self.dropping = False
         self._network = network or UdpNetwork()
 
     async def bind(self, addr):
@@ -132,13 +132,13 @@ class Deaf:
         return self._socket.local_addr
 
     async def send_to(self, addr, datagram):
-        if not self.silent:
+        if not self.dropping:
             await self._socket.send_to(addr, datagram)
 
     async def receive(self):
         while True:
             received = await self._socket.receive()
-            if not self.silent:
+            if not self.dropping:
                 return received
 
     def close(self):
@@ -146,8 +146,8 @@ class Deaf:
 
 
 @limited
-async def test_who_slept_for_days_still_meets_those_who_have_begun_since(monkeypatch):
-    """The clock of its silences rests in a suspended machine; the time of day does not."""
+async def test_node_suspended_for_days_accepts_newer_nodes(monkeypatch):
+    """The monotonic clock stops in a suspended machine; the wall clock does not."""
     async with agents("a") as (a,):
         now = time.time_ns()
         monkeypatch.setattr("time.time_ns", lambda: now + 3 * 86_400 * 10**9)
@@ -156,21 +156,23 @@ async def test_who_slept_for_days_still_meets_those_who_have_begun_since(monkeyp
 
 
 @limited
-async def test_a_silent_node_is_taken_for_dead_and_back_when_it_speaks():
-    network = Deaf()
+async def test_silent_node_is_declared_dead_and_recovers():
+    network = BlackholeNetwork()
     config = GossipConfig(interval_s=0.01, leave_timeout_s=0.01)
     async with agents("a", "b") as (a, b):
-        deaf = GossipAgent("c", "127.0.0.1:0", seeds=[a.local_addr], config=config, network=network)
-        async with deaf:
+        blackholed = GossipAgent(
+            "c", "127.0.0.1:0", seeds=[a.local_addr], config=config, network=network
+        )
+        async with blackholed:
             await eventually(lambda: states(b).get("c") is MemberState.ALIVE)
-            network.silent = True
+            network.dropping = True
             await eventually(lambda: states(a)["c"] is states(b)["c"] is MemberState.DEAD)
-            network.silent = False
+            network.dropping = False
             await eventually(lambda: states(a)["c"] is states(b)["c"] is MemberState.ALIVE)
 
 
 @limited
-async def test_direct_evidence_counts_for_more_than_rumour():
+async def test_direct_evidence_overrides_gossip():
     async with agents("a", "b") as (a, b):
         await eventually(lambda: states(a).get("b") is MemberState.ALIVE)
         a.unreachable("b")
@@ -184,7 +186,7 @@ async def test_direct_evidence_counts_for_more_than_rumour():
 
 
 @limited
-async def test_the_later_of_two_with_one_id_stays():
+async def test_later_node_wins_a_duplicate_id():
     async with agents("a", "b") as (a, first):
         await eventually(lambda: states(a).get("b") is MemberState.ALIVE)
         await eventually(lambda: first.statistics().rounds > 25)
@@ -194,41 +196,41 @@ async def test_the_later_of_two_with_one_id_stays():
             assert "another live node has the id 'b' and started later" in str(error)
             with pytest.raises(NodeIdTakenError) as caught:
                 await first.kv.write("k", "1")
-            assert caught.value is not error  # who handles one may meet the other
+            assert caught.value is not error  # the handler of one may encounter the other
             await second.kv.write("k", "2")
             await eventually(lambda: a.members()["b"].addr == second.local_addr)
             assert second.error is None
             assert second.incarnation > first.incarnation
 
 
-class Names(UdpNetwork):
-    """A network in which one name stands for whatever a test says, and some for a host each."""
+class FakeDns(UdpNetwork):
+    """A network with a fake DNS: one seed name with scripted answers, and fixed hosts."""
 
     def __init__(self, *answers):
         self.answers = answers
         self.hosts = {}
-        self.asked = 0
+        self.lookups = 0
 
     async def resolve(self, addr):
         if addr in self.hosts:
             return [self.hosts[addr]]
         assert addr == "seed.example:1"
-        self.asked += 1
+        self.lookups += 1
         if not self.answers:
             raise StreamBrokenError("no such name")
         return list(self.answers)
 
-    def agent(self, name, config=SEARCHING):
+    def agent(self, name, config=FAST_RESOLVE):
         seeds = ["seed.example:1"]
         return GossipAgent(name, "127.0.0.1:0", seeds=seeds, config=config, network=self)
 
 
 @limited
-@pytest.mark.parametrize("known", [False, True], ids=["no_such_name", "nobody_there"])
-async def test_seeds_are_looked_up_again_while_nobody_is_there(known):
-    network = Names(*([free_addr()] if known else []))
+@pytest.mark.parametrize("known", [False, True], ids=["no_such_name", "no_listener"])
+async def test_seeds_are_resolved_again_until_one_responds(known):
+    network = FakeDns(*([free_addr()] if known else []))
     async with agents("a") as (a,), network.agent("b") as b:
-        await eventually(lambda: network.asked > 3 and b.statistics().rounds > 3)
+        await eventually(lambda: network.lookups > 3 and b.statistics().rounds > 3)
         assert states(b) == {"b": MemberState.JOINING}
         assert (b.network_errors.get("resolve", 0) > 2) is not known
         network.answers = (a.local_addr,)
@@ -236,18 +238,18 @@ async def test_seeds_are_looked_up_again_while_nobody_is_there(known):
 
 
 @limited
-async def test_of_several_addresses_of_a_name_one_that_answers_is_enough():
+async def test_one_responding_address_of_a_seed_is_enough():
     async with agents("a") as (a,):
-        network = Names("[::1]:1", free_addr(), a.local_addr)
+        network = FakeDns("[::1]:1", free_addr(), a.local_addr)
         async with network.agent("b") as b:
             await eventually(lambda: states(b).get("a") is MemberState.ALIVE)
 
 
 @limited
-async def test_two_halves_meet_when_the_name_of_a_seed_moves():
+async def test_clusters_merge_when_a_seed_name_moves():
     """As when a seed restarts at another address, and others join it there."""
     async with agents("a") as (a,), agents("c", "d") as (c, d):
-        network = Names(a.local_addr)
+        network = FakeDns(a.local_addr)
         async with network.agent("b") as b:
             await eventually(lambda: alive(a, b) and alive(c, d))
             network.answers = (c.local_addr,)
@@ -256,8 +258,8 @@ async def test_two_halves_meet_when_the_name_of_a_seed_moves():
 
 @limited
 async def test_nodes_that_advertise_names_outlive_their_seed():
-    """Names are looked up while all goes on, and one that cannot be holds up nobody."""
-    network = Names()
+    """Names are resolved in the background, and a failed lookup blocks nothing."""
+    network = FakeDns()
     async with AsyncExitStack() as stack:
         started = []
         for name in "abcd":
@@ -269,13 +271,13 @@ async def test_nodes_that_advertise_names_outlive_their_seed():
                     f"127.0.0.1:{port}",
                     advertise=f"{name}.example:{port}",
                     seeds=[next(iter(network.hosts))],
-                    config=SEARCHING,
-                    network=network if name != "a" else (deaf := Deaf(network)),
+                    config=FAST_RESOLVE,
+                    network=network if name != "a" else (blackholed := BlackholeNetwork(network)),
                 )
             )
             await stack.enter_async_context(started[-1])
         await eventually(lambda: alive(*started))
-        deaf.silent = True
+        blackholed.dropping = True
         others = started[1:]
         await eventually(lambda: all(states(one)["a"] is MemberState.DEAD for one in others))
         rounds = others[0].statistics().rounds
@@ -285,7 +287,7 @@ async def test_nodes_that_advertise_names_outlive_their_seed():
 
 @limited
 @pytest.mark.parametrize("addr", ["nonsense", "a\0b:1", "ä" * 80 + ":1", "worker–3:1"])
-async def test_an_address_that_is_none_is_counted_and_harms_nobody(addr):
+async def test_invalid_advertised_address_is_counted_and_harmless(addr):
     async with agents("a", "b") as (a, b):
         await eventually(lambda: alive(a, b))
         with b._core as core:
@@ -296,7 +298,7 @@ async def test_an_address_that_is_none_is_counted_and_harms_nobody(addr):
         assert states(a)["b"] is MemberState.ALIVE
 
 
-class Lossy(Deaf):
+class LossyNetwork(BlackholeNetwork):
     """A network in which half of the datagrams are lost on their way out.
 
     At random: of strictly every other one, it might always be the same legs.
@@ -316,8 +318,8 @@ class Lossy(Deaf):
 
 
 @limited
-async def test_it_works_over_ipv6_where_datagrams_are_lost():
-    networks = [Lossy(), Lossy()]
+async def test_gossip_works_over_lossy_ipv6():
+    networks = [LossyNetwork(), LossyNetwork()]
     async with AsyncExitStack() as stack:
         started = []
         for name, network in zip("ab", networks, strict=True):
@@ -339,7 +341,7 @@ async def test_it_works_over_ipv6_where_datagrams_are_lost():
 
 
 @limited
-async def test_an_address_that_nobody_can_reach_is_refused():
+async def test_wildcard_address_requires_advertise():
     with pytest.raises(ConfigError, match="advertise"):
         async with GossipAgent("a", "0.0.0.0:0"):
             pass
@@ -349,7 +351,7 @@ async def test_an_address_that_nobody_can_reach_is_refused():
 
 
 @limited
-async def test_it_works_inside_its_block_only():
+async def test_use_outside_the_block_is_refused():
     agent = GossipAgent("a", "127.0.0.1:0")
     for use in (lambda: agent.kv, lambda: agent.local_addr, agent.members, agent.statistics):
         with pytest.raises(ClosedError):
@@ -362,7 +364,7 @@ async def test_it_works_inside_its_block_only():
 
 
 @limited
-async def test_an_error_of_the_user_comes_out_as_it_is():
+async def test_user_errors_and_cancellation_propagate():
     with pytest.raises(KeyError):
         async with GossipAgent("a", "127.0.0.1:0", config=QUICK):
             raise KeyError

@@ -1,4 +1,4 @@
-"""A node whose event loop is blocked, as another one sees it, and what it finds afterwards."""
+"""Gossip from the backup thread while a node's event loop is blocked."""
 
 import time
 from contextlib import contextmanager
@@ -14,12 +14,12 @@ from tests.wiring import eventually
 
 CONFIG = GossipConfig(interval_s=0.1)
 BLOCKED_S = 12 * CONFIG.interval_s
-"""Twice as long as it takes to be taken for dead."""
+"""Twice the failure detection time."""
 
 
 @contextmanager
 def agent_in_a_thread(name, backend, config=CONFIG, **settings):
-    """An agent on an event loop of its own, and the way there."""
+    """An agent on its own event loop, and the portal to that loop."""
 
     async def make():
         return GossipAgent(name, "127.0.0.1:0", config=config, **settings)
@@ -43,31 +43,34 @@ def sees_alive(agent, name):
 
 @pytest.mark.parametrize("block", [time.sleep, compute])
 @pytest.mark.parametrize("backend", BACKENDS.values(), ids=BACKENDS.keys())
-def test_a_node_whose_event_loop_is_blocked_goes_on_gossiping(backend, block):
+def test_node_with_a_blocked_event_loop_keeps_gossiping(backend, block):
     with (
-        agent_in_a_thread("a", BACKENDS["asyncio"]) as (home, a),
-        agent_in_a_thread("busy", backend, seeds=[a.local_addr]) as (there, busy),
-        there.wrap_async_context_manager(busy.kv.watch()) as changes,
+        agent_in_a_thread("a", BACKENDS["asyncio"]) as (portal_a, a),
+        agent_in_a_thread("busy", backend, seeds=[a.local_addr]) as (portal_b, busy),
+        portal_b.wrap_async_context_manager(busy.kv.watch()) as changes,
     ):
-        home.call(eventually, lambda: sees_alive(a, "busy"))
-        there.call(eventually, lambda: sees_alive(busy, "a"))
+        portal_a.call(eventually, lambda: sees_alive(a, "busy"))
+        portal_b.call(eventually, lambda: sees_alive(busy, "a"))
         rounds = busy.statistics().rounds
-        blocked = there.start_task_soon(block, BLOCKED_S)
-        home.call(a.kv.write, "written", "meanwhile")
+        blocked = portal_b.start_task_soon(block, BLOCKED_S)
+        portal_a.call(a.kv.write, "written", "meanwhile")
         blocked.result()
         assert busy.statistics().rounds - rounds > 3  # of 12, should the machine be busy
         assert (a.statistics().deaths, busy.statistics().deaths) == (0, 0)
-        assert there.call(changes.__anext__).value == "meanwhile"
+        assert portal_b.call(changes.__anext__).value == "meanwhile"
 
 
-def test_a_node_whose_event_loop_is_blocked_for_ever_is_dead_in_the_end():
+def test_node_blocked_beyond_the_busy_timeout_is_declared_dead():
     config = GossipConfig(interval_s=0.1, busy_timeout_s=0.2)
     with (
-        agent_in_a_thread("a", BACKENDS["asyncio"]) as (home, a),
-        agent_in_a_thread("stuck", BACKENDS["asyncio"], config, seeds=[a.local_addr]) as (there, _),
+        agent_in_a_thread("a", BACKENDS["asyncio"]) as (portal_a, a),
+        agent_in_a_thread("stuck", BACKENDS["asyncio"], config, seeds=[a.local_addr]) as (
+            portal_b,
+            _,
+        ),
     ):
-        home.call(eventually, lambda: sees_alive(a, "stuck"))
-        blocked = there.start_task_soon(time.sleep, BLOCKED_S)
-        home.call(eventually, lambda: a.statistics().deaths)
+        portal_a.call(eventually, lambda: sees_alive(a, "stuck"))
+        blocked = portal_b.start_task_soon(time.sleep, BLOCKED_S)
+        portal_a.call(eventually, lambda: a.statistics().deaths)
         blocked.result()
-        home.call(eventually, lambda: sees_alive(a, "stuck"))
+        portal_a.call(eventually, lambda: sees_alive(a, "stuck"))

@@ -1,4 +1,4 @@
-"""What strangers send: no crash, no change, no answer, and each is counted by its reason."""
+"""Invalid datagrams: no crash, no state change, no reply, and a count by reason."""
 
 import hmac
 import random
@@ -25,25 +25,25 @@ from tests.wiring import eventually, limited
 CLUSTER, KEY, OTHER = "tested", b"k" * 32, b"o" * 32
 DATAGRAMS = DatagramConfig(reordered_max=8)
 SLOW = GossipConfig(interval_s=60.0, leave_timeout_s=0.01)
-"""A node that says nothing by itself while a test lasts."""
+"""A node that starts no round during a test."""
 WALL_NS = 1_700_000_000 * 10**9
 NOW = 1000.0
 
 
 class Sender:
-    """A member of the cluster, and what others make of its datagrams."""
+    """A cluster member, and sealers with other credentials."""
 
     def __init__(self):
-        self.lives = iter(range(1, 1000))
+        self.salts = iter(range(1, 1000))
         self.sealer = self.other()
         self.heartbeat = 0
 
     def other(self, cluster=CLUSTER, key=KEY, node="p"):
-        life = next(self.lives).to_bytes(SALT_BYTES, "big")
-        return DatagramSealer(cluster, NodeId(node), life, Keyring([key]) if key else None)
+        salt = next(self.salts).to_bytes(SALT_BYTES, "big")
+        return DatagramSealer(cluster, NodeId(node), salt, Keyring([key]) if key else None)
 
     def payload(self, node="p"):
-        """A question that gets an answer."""
+        """A request that gets a reply."""
         self.heartbeat += 1
         own = Digest(NodeId(node), WALL_NS, self.heartbeat, 0, 0)
         writer = MessageWriter(Kind.SYN, own, 600)
@@ -53,12 +53,12 @@ class Sender:
     def good(self):
         return self.sealer.seal(self.payload())
 
-    def by_a_holder_of_the_key(self, inside):
-        """A datagram with a right seal around whatever is inside."""
-        life = next(self.lives).to_bytes(SALT_BYTES, "big")
-        header = struct.pack("<B4s8s12sQ", 1, self.sealer._cluster_id, key_id(KEY), life, 0)
-        cipher, nonce = datagram_seal._cipher(KEY, life, 0)
-        return header + cipher.encrypt(nonce, inside, header + CLUSTER.encode())
+    def seal_plaintext(self, plaintext):
+        """A validly sealed datagram with arbitrary plaintext."""
+        salt = next(self.salts).to_bytes(SALT_BYTES, "big")
+        header = struct.pack("<B4s8s12sQ", 1, self.sealer._cluster_id, key_id(KEY), salt, 0)
+        cipher, nonce = datagram_seal._cipher(KEY, salt, 0)
+        return header + cipher.encrypt(nonce, plaintext, header + CLUSTER.encode())
 
 
 # Each is given the sender and an answer of the node's, and returns datagrams, the last one bad.
@@ -70,11 +70,11 @@ def forged(sender, answer):
     return [bytes(datagram)]
 
 
-def cut_short(sender, answer):
+def truncated(sender, answer):
     return [sender.good()[:-1]]
 
 
-def cut_to_the_header(sender, answer):
+def header_only(sender, answer):
     return [sender.good()[:40]]
 
 
@@ -87,28 +87,28 @@ def replayed(sender, answer):
     return [datagram, datagram]
 
 
-def overtaken(sender, answer):
+def outside_replay_window(sender, answer):
     late = sender.good()
     return [*(sender.good() for _ in range(DATAGRAMS.reordered_max)), late]
 
 
-def sent_back(sender, answer):
+def reflected(sender, answer):
     return [answer]
 
 
-def wrongly_keyed(sender, answer):
+def wrong_key(sender, answer):
     return [sender.other(key=OTHER).seal(sender.payload())]
 
 
-def not_keyed(sender, answer):
+def unsealed(sender, answer):
     return [sender.other(key=None).seal(sender.payload())]
 
 
-def of_another_cluster(sender, answer):
+def wrong_cluster(sender, answer):
     return [sender.other(cluster="another").seal(sender.payload())]
 
 
-def of_another_version(sender, answer):
+def wrong_seal_version(sender, answer):
     return [b"\x02" + sender.good()[1:]]
 
 
@@ -130,55 +130,55 @@ def random_bytes(sender, answer):
     return [b"\xab" + random.Random(1).randbytes(300)]
 
 
-def without_a_name(sender, answer):
-    return [sender.by_a_holder_of_the_key(b"\x00" + sender.payload())]
+def empty_sender_id(sender, answer):
+    return [sender.seal_plaintext(b"\x00" + sender.payload())]
 
 
-def sealed_nonsense(sender, answer):
+def malformed_payload(sender, answer):
     return [sender.sealer.seal(b"nonsense")]
 
 
-def sealed_nothing(sender, answer):
+def empty_payload(sender, answer):
     return [sender.sealer.seal(b"")]
 
 
-def gossip_of_another_version(sender, answer):
+def wrong_gossip_version(sender, answer):
     with patch.object(codec, "VERSION", codec.VERSION + 1):
         return [sender.sealer.seal(sender.payload())]
 
 
-def in_the_name_of_another(sender, answer):
+def spoofed_sender(sender, answer):
     return [sender.sealer.seal(sender.payload("q"))]
 
 
 BAD = {
     forged: "forged",
-    cut_short: "forged",
-    cut_to_the_header: "short",
+    truncated: "forged",
+    header_only: "short",
     empty: "short",
     replayed: "replay",
-    overtaken: "late",
-    sent_back: "echo",
-    wrongly_keyed: "key",
-    not_keyed: "unsealed",
-    of_another_cluster: "cluster",
-    of_another_version: "version",
+    outside_replay_window: "late",
+    reflected: "echo",
+    wrong_key: "key",
+    unsealed: "unsealed",
+    wrong_cluster: "cluster",
+    wrong_seal_version: "version",
     of_release_5d7eed5: "too_old",
     oversized: "size",
     as_large_as_udp_allows: "size",
     random_bytes: "version",
-    without_a_name: "sender",
-    sealed_nonsense: "malformed",
-    sealed_nothing: "malformed",
-    gossip_of_another_version: "version",
-    in_the_name_of_another: "sender",
+    empty_sender_id: "sender",
+    malformed_payload: "malformed",
+    empty_payload: "malformed",
+    wrong_gossip_version: "version",
+    spoofed_sender: "sender",
 }
 each_kind = pytest.mark.parametrize(
     ("make", "reason"), BAD.items(), ids=[make.__name__ for make in BAD]
 )
 
 
-def test_every_reason_to_refuse_is_tried():
+def test_every_refusal_reason_is_covered():
     assert {*datagram_seal.REASONS, *REFUSED} == set(BAD.values())
 
 
@@ -199,38 +199,38 @@ class Node:
         )
         self.rng = random.Random(1)
 
-    def hear(self, datagram):
+    def receive(self, datagram):
         return [
             out.datagram for out in self.core.on_datagram("10.0.0.2:1", datagram, NOW, self.rng)
         ]
 
     @property
     def state(self):
-        """All that may not change; which datagrams were opened is the sealer's own affair."""
+        """The state that must not change; the sealer's replay windows are excluded."""
         return state_of(self.core, DatagramSealer)
 
 
 @each_kind
 def test_a_bad_datagram_changes_nothing_but_its_counter(make, reason):
     node, sender = Node(), Sender()
-    (answer,) = node.hear(sender.good())
+    (answer,) = node.receive(sender.good())
     *good, bad = make(sender, answer)
     for datagram in good:
-        assert node.hear(datagram)
+        assert node.receive(datagram)
     before, sealed = node.state, state_of(node.sealer)
-    told = node.core.statistics().drops
-    assert node.hear(bad) == []
-    assert node.core.statistics().drops == {**told, reason: told.get(reason, 0) + 1}
+    earlier = node.core.statistics().drops
+    assert node.receive(bad) == []
+    assert node.core.statistics().drops == {**earlier, reason: earlier.get(reason, 0) + 1}
     assert node.state == before
     if reason in node.sealer.statistics().refused:
         assert state_of(node.sealer) == sealed
-    (answer,) = node.hear(sender.good())
+    (answer,) = node.receive(sender.good())
     assert decode(sender.sealer.open(answer, "", NOW).payload).digests[0].node == "n"
 
 
 def test_many_bad_datagrams_change_nothing_and_are_all_counted():
     rng, node, sender = random.Random(2), Node(), Sender()
-    node.hear(sender.good())
+    node.receive(sender.good())
     before, count = node.state, 20_000
     for number in range(count):
         datagram = bytearray(rng.randbytes(rng.randint(0, 1400)))
@@ -239,7 +239,7 @@ def test_many_bad_datagrams_change_nothing_and_are_all_counted():
             for place in rng.sample(range(len(datagram)), rng.randint(1, 4)):
                 datagram[place] ^= 1 << rng.randrange(8)
             del datagram[rng.choice([len(datagram), rng.randrange(len(datagram))]) :]
-        assert node.hear(bytes(datagram)) == []
+        assert node.receive(bytes(datagram)) == []
     assert node.state == before
     assert sum(node.core.statistics().drops.values()) == count
     assert {"size", "short", "version", "cluster", "key", "forged"} <= {
@@ -247,18 +247,18 @@ def test_many_bad_datagrams_change_nothing_and_are_all_counted():
     }
 
 
-class Stranger:
-    """Somebody with a socket, who speaks to an agent."""
+class RawClient:
+    """A raw UDP client of an agent."""
 
     def __init__(self, socket, agent):
         self._socket, self._agent = socket, agent
 
-    async def say(self, datagram):
+    async def send(self, datagram):
         await self._socket.send_to(self._agent.local_addr, datagram)
 
-    async def ask(self, datagram):
-        """The answer to a good one: the first that comes, so nothing was answered before."""
-        await self.say(datagram)
+    async def request(self, datagram):
+        """The reply to a valid datagram: the first to arrive, so no earlier one was answered."""
+        await self.send(datagram)
         source, answer = await self._socket.receive()
         assert source == self._agent.local_addr
         assert len(answer) <= len(datagram)
@@ -279,18 +279,18 @@ async def test_a_bad_datagram_over_udp_gets_no_answer(make, reason):
     )
     try:
         async with agent:
-            stranger = Stranger(socket, agent)
-            answer = await stranger.ask(sender.good())
+            client = RawClient(socket, agent)
+            answer = await client.request(sender.good())
             *good, bad = make(sender, answer)
             for datagram in good:
-                await stranger.ask(datagram)
-            members, told = agent.members(), agent.statistics()
-            await stranger.say(bad)
-            refused = {**told.drops, reason: told.drops.get(reason, 0) + 1}
+                await client.request(datagram)
+            members, earlier = agent.members(), agent.statistics()
+            await client.send(bad)
+            refused = {**earlier.drops, reason: earlier.drops.get(reason, 0) + 1}
             await eventually(lambda: agent.statistics().drops == refused)
             assert agent.members() == members
-            assert agent.statistics().datagrams_sent == told.datagrams_sent
-            await stranger.ask(sender.good())
+            assert agent.statistics().datagrams_sent == earlier.datagrams_sent
+            await client.request(sender.good())
             assert agent.statistics().drops == refused
             assert agent.network_errors == {}
             assert agent.error is None

@@ -1,11 +1,11 @@
-"""What is told at once, how often, and not too often."""
+"""The broadcast queue: retransmissions and rate limit."""
 
 from laminar.cluster.gossip.broadcast_queue import PAUSES, TIMES, BroadcastQueue
 
 NEVER = float("inf")
 
 
-def test_what_is_new_is_told_a_few_times_with_a_pause():
+def test_change_is_retransmitted_with_pauses():
     queue = BroadcastQueue(1.0)
     assert queue.due == NEVER
     queue.changed("a", 3)
@@ -20,7 +20,7 @@ def test_what_is_new_is_told_a_few_times_with_a_pause():
     assert len(queue) == 0
 
 
-def test_news_that_come_fast_wait_for_the_pause():
+def test_rapid_changes_are_rate_limited():
     queue = BroadcastQueue(1.0)
     queue.queue_heartbeat("a")
     queue.take(100.0)
@@ -28,8 +28,8 @@ def test_news_that_come_fast_wait_for_the_pause():
     assert queue.due == queue.next_at == 100.0 + 1 / PAUSES
 
 
-def test_what_changes_again_is_told_from_where_it_began():
-    """Who missed the first telling can take the second one all the same."""
+def test_repeated_change_keeps_its_start_version():
+    """A peer that missed the first broadcast can still apply the second."""
     queue = BroadcastQueue(1.0)
     queue.changed("a", 3)
     queue.take(100.0)
@@ -39,13 +39,13 @@ def test_what_changes_again_is_told_from_where_it_began():
     assert queue.take(110.0)[0] == {"a": 5}
 
 
-def test_that_a_node_lives_is_told_without_its_changes():
+def test_heartbeat_is_broadcast_without_a_delta():
     queue = BroadcastQueue(1.0)
     queue.queue_heartbeat("a")
     assert queue.take(100.0) == ({"a": None}, [])
 
 
-def test_who_lives_is_no_longer_silent():
+def test_heartbeat_cancels_an_unresponsive_hint():
     queue = BroadcastQueue(1.0)
     queue.queue_unresponsive("a")
     queue.queue_unresponsive("b")
@@ -53,7 +53,7 @@ def test_who_lives_is_no_longer_silent():
     assert queue.take(100.0) == ({"a": None}, ["b"])
 
 
-def test_who_does_not_answer_is_told_once():
+def test_unresponsive_hint_is_broadcast_once():
     queue = BroadcastQueue(1.0)
     queue.queue_unresponsive("a")
     assert queue.take(100.0) == ({}, ["a"])

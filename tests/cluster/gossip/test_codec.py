@@ -1,4 +1,4 @@
-"""Messages survive the wire, within their size; what is no message is refused, and cheaply."""
+"""Messages round-trip within their size limit; invalid input is refused cheaply."""
 
 from contextlib import suppress
 from itertools import pairwise
@@ -36,7 +36,7 @@ from laminar.errors import ProtocolError
 numbers = st.integers(0, NUMBER_MAX)
 nodes = st.text(st.characters(min_codepoint=0x21, max_codepoint=0x7E), min_size=1, max_size=128)
 digests = st.builds(Digest, nodes, numbers, numbers, numbers, numbers)
-graves = st.builds(Forgotten, nodes, numbers)
+forgotten_entries = st.builds(Forgotten, nodes, numbers)
 hints = st.builds(Hint, nodes, numbers, numbers)
 beats = st.builds(
     Heartbeats,
@@ -65,7 +65,7 @@ messages = st.builds(
     st.sampled_from(Kind),
     st.lists(digests, min_size=1, max_size=5),
     st.lists(deltas(), max_size=3),
-    st.lists(graves, max_size=3),
+    st.lists(forgotten_entries, max_size=3),
     st.lists(hints, max_size=3),
     st.none() | beats,
 )
@@ -75,7 +75,7 @@ def write(message, limit_bytes=10**6, pad=0):
     """The bytes of a message, and what of it did not fit."""
     writer = MessageWriter(message.kind, message.digests[0], limit_bytes)
     rest = [digest for digest in message.digests[1:] if not writer.add(digest)]
-    rest += [grave for grave in message.forgotten if not writer.add(grave)]
+    rest += [entry for entry in message.forgotten if not writer.add(entry)]
     rest += [hint for hint in message.hints if not writer.add(hint)]
     if message.heartbeats is not None and not writer.add(message.heartbeats):
         rest.append(message.heartbeats)
@@ -85,7 +85,7 @@ def write(message, limit_bytes=10**6, pad=0):
 
 
 @given(messages, st.integers(0, 500))
-def test_a_message_survives_the_wire(message, pad):
+def test_message_round_trip(message, pad):
     payload, rest = write(message, pad=pad)
     assert rest == []
     assert len(payload) >= pad - 20
@@ -100,18 +100,18 @@ def test_a_message_keeps_to_its_size(message, limit_bytes):
 
 
 @given(st.integers(0, 1000), st.integers(BASE_BYTES + DIGEST_BYTES_MAX, 1500))
-def test_room_for_heartbeats_is_what_it_says(count, limit_bytes):
+def test_heartbeats_fit_the_reported_free_bytes(count, limit_bytes):
     writer = MessageWriter(Kind.SYN, Digest("a", *[0] * 4), limit_bytes)
-    room = writer.free_bytes - HEARTBEATS_OVERHEAD_BYTES
-    said = Heartbeats(NUMBER_MAX, bytes(min(count, room)), bytes(TAG_BYTES))
-    assert writer.add(said)
+    available = writer.free_bytes - HEARTBEATS_OVERHEAD_BYTES
+    heartbeats = Heartbeats(NUMBER_MAX, bytes(min(count, available)), bytes(TAG_BYTES))
+    assert writer.add(heartbeats)
     payload = writer.finish()
     assert len(payload) <= limit_bytes
-    assert decode(payload).heartbeats == said
-    assert not writer.add(said._replace(low=bytes(limit_bytes)))
+    assert decode(payload).heartbeats == heartbeats
+    assert not writer.add(heartbeats._replace(low=bytes(limit_bytes)))
 
 
-def test_what_is_empty_takes_no_room():
+def test_empty_fields_take_no_space():
     """A round in which nothing happens is about this large."""
     writer = MessageWriter(Kind.SYN, Digest("a", 2**61, 5000, 3, 0), 1000)
     writer.add(Heartbeats(0, bytes(5), bytes(TAG_BYTES)))
@@ -130,31 +130,31 @@ def test_the_own_digest_is_left_out_only_if_there_is_no_other():
     assert len(decode(writer.finish()).digests) == 2
 
 
-def test_somebody_has_to_speak():
+def test_message_without_a_sender_is_refused():
     for fields in ({}, {"d": []}):
         with pytest.raises(ProtocolError, match="malformed"):
             decode(encode({"v": VERSION, "k": 1, **fields}))
 
 
 @given(deltas(), st.integers(BASE_BYTES + DIGEST_BYTES_MAX, 1500))
-def test_a_delta_that_is_cut_says_no_more_than_it_holds(delta, limit_bytes):
+def test_split_delta_claims_only_the_items_it_holds(delta, limit_bytes):
     own = Digest("a", *[0] * 4)
-    whole, told = delta, []
+    whole, decoded = delta, []
     for _ in range(len(delta.items) + 1):
         writer = MessageWriter(Kind.DELTA, own, limit_bytes)
         rest = writer.add_delta(delta)
         payload = writer.finish()
         assert len(payload) <= limit_bytes
-        told += decode(payload).deltas
+        decoded += decode(payload).deltas
         if rest is None or rest is delta:
             break
         delta = rest
-    held = [item for part in told for item in part.items]
+    held = [item for part in decoded for item in part.items]
     assert held == list(whole.items[: len(held)])
-    for part, following in pairwise(told):
+    for part, following in pairwise(decoded):
         assert part.end == following.start == part.items[-1].version
     if rest is None:
-        assert (told[0].start, told[-1].end) == (whole.start, whole.end)
+        assert (decoded[0].start, decoded[-1].end) == (whole.start, whole.end)
         assert len(held) == len(whole.items)
 
 
@@ -198,7 +198,7 @@ GOOD = {
 }
 
 
-def test_the_good_one_is_good():
+def test_valid_message_is_accepted():
     assert decode(encode(GOOD)).kind is Kind.SYN
 
 
@@ -241,13 +241,13 @@ def test_the_good_one_is_good():
         ("b", [0, b"1", b"123456789"]),
     ],
 )
-def test_what_is_out_of_place_is_refused(field, value):
+def test_invalid_field_is_refused(field, value):
     with pytest.raises(ProtocolError, match="malformed"):
         decode(encode({**GOOD, field: value}))
 
 
 @pytest.mark.parametrize("field", sorted(GOOD))
-def test_what_matters_may_not_be_missing(field):
+def test_only_the_kind_is_required(field):
     rest = encode({name: value for name, value in GOOD.items() if name != field})
     if field == "k":
         with pytest.raises(ProtocolError, match="malformed"):
@@ -268,6 +268,6 @@ def test_another_version_is_refused_as_such(version):
     [b"\xdd\xff\xff\xff\xff", b"\xdf\xff\xff\xff\xff", b"\xdb\xff\xff\xff\xff", b"\x91" * 100_000],
     ids=["array", "map", "string", "depth"],
 )
-def test_a_bomb_takes_no_memory(bomb):
+def test_allocation_bomb_is_refused(bomb):
     with pytest.raises(ProtocolError, match="malformed"):
         decode(bomb)

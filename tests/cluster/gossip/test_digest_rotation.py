@@ -1,4 +1,4 @@
-"""Everybody gets a turn."""
+"""Round-robin selection of the digests that fit a datagram."""
 
 from random import Random
 
@@ -8,11 +8,11 @@ from hypothesis import strategies as st
 from laminar.cluster.gossip.digest_rotation import Rotation
 
 
-def taken(rotation, room):
+def taken(rotation, capacity):
     turn = []
 
     def fits(node):
-        if len(turn) == room:
+        if len(turn) == capacity:
             return False
         turn.append(node)
         return True
@@ -22,7 +22,7 @@ def taken(rotation, room):
 
 
 @given(st.integers(1, 40), st.integers(1, 10), st.integers(0, 2**32))
-def test_all_have_their_turn_once_per_round_trip(size, room, seed):
+def test_each_node_is_taken_once_per_cycle(size, capacity, seed):
     rotation, rng = Rotation(), Random(seed)
     names = [f"n{number}" for number in range(size)]
     for name in names:
@@ -31,20 +31,20 @@ def test_all_have_their_turn_once_per_round_trip(size, room, seed):
     assert len(rotation) == size
     turns = []
     while len(turns) < size:
-        turns += taken(rotation, min(room, size))
+        turns += taken(rotation, min(capacity, size))
     assert sorted(turns[:size]) == sorted(names)
 
 
 @given(st.lists(st.tuples(st.booleans(), st.integers(0, 9)), max_size=60), st.integers(0, 2**32))
-def test_who_comes_and_goes(changes, seed):
-    rotation, rng, there = Rotation(), Random(seed), set()
-    for comes, node in changes:
-        if comes:
+def test_rotation_tracks_additions_and_removals(changes, seed):
+    rotation, rng, present = Rotation(), Random(seed), set()
+    for added, node in changes:
+        if added:
             rotation.add(node, rng)
-            there.add(node)
+            present.add(node)
         else:
             rotation.discard(node)
-            there.discard(node)
+            present.discard(node)
         taken(rotation, 2)
-        assert set(taken(rotation, 100)) == there
-        assert len(rotation) == len(there)
+        assert set(taken(rotation, 100)) == present
+        assert len(rotation) == len(present)

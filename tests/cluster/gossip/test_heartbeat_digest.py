@@ -1,4 +1,4 @@
-"""Heartbeats without names: right, or not believed."""
+"""The compact heartbeat digest is decoded exactly or rejected."""
 
 import pytest
 from hypothesis import given
@@ -26,9 +26,9 @@ def digest_of(view, state=MemberState.ALIVE):
     return HeartbeatDigest(slots)
 
 
-def put(lane: VersionedMap, version):
+def put(keys: VersionedMap, version):
     for number in range(version):
-        lane.set("k", str(number), 0.0)
+        keys.set("k", str(number), 0.0)
 
 
 def beats_of(digest):
@@ -36,14 +36,16 @@ def beats_of(digest):
 
 
 @given(views, st.data())
-def test_who_has_the_same_view_reads_every_heartbeat(view, data):
+def test_equal_view_decodes_every_heartbeat(view, data):
     known = {
         name: (incarnation, data.draw(near(beat)), version)
         for name, (incarnation, beat, version) in view.items()
     }
-    said = digest_of(view).next_part(100)
-    heard = digest_of(known).read(said)
-    assert {slot.node: beat for slot, beat in heard} == {name: row[1] for name, row in view.items()}
+    part = digest_of(view).next_part(100)
+    decoded = digest_of(known).read(part)
+    assert {slot.node: beat for slot, beat in decoded} == {
+        name: row[1] for name, row in view.items()
+    }
 
 
 def near(beat):
@@ -51,13 +53,13 @@ def near(beat):
 
 
 @given(views, views)
-def test_heartbeats_of_another_view_are_not_believed(one, other):
-    lives = [
+def test_heartbeats_of_another_view_are_rejected(one, other):
+    identities = [
         {name: (inc, version) for name, (inc, _, version) in view.items()} for view in (one, other)
     ]
-    heard = digest_of(other).read(digest_of(one).next_part(100))
-    if lives[0] != lives[1]:
-        assert heard is None
+    decoded = digest_of(other).read(digest_of(one).next_part(100))
+    if identities[0] != identities[1]:
+        assert decoded is None
 
 
 @given(views.filter(bool), st.integers(9, 10**6))
@@ -65,8 +67,8 @@ def test_heartbeats_that_are_far_off_are_not_misread(view, off):
     name = min(view)
     incarnation, beat, version = view[name]
     known = {**view, name: (incarnation, (beat + off) % NUMBER_MAX, version)}
-    heard = digest_of(known).read(digest_of(view).next_part(100))
-    assert heard is None or {slot.node: beat for slot, beat in heard}[name] == beat
+    decoded = digest_of(known).read(digest_of(view).next_part(100))
+    assert decoded is None or {slot.node: beat for slot, beat in decoded}[name] == beat
 
 
 @pytest.mark.parametrize(
@@ -77,39 +79,39 @@ def test_heartbeats_that_are_far_off_are_not_misread(view, off):
         ({"a": (1, 5, 0), "bc": (1, 5, 0)}, {"ab": (1, 5, 0), "c": (1, 5, 0)}),
         ({"a": (1, 5, 0)}, {"a": (1, 5, 0), "b": (1, 5, 0)}),
     ],
-    ids=["lives", "versions", "names", "sizes"],
+    ids=["incarnations", "versions", "names", "sizes"],
 )
-def test_views_that_look_alike_are_told_apart(one, other):
+def test_similar_views_are_distinguished(one, other):
     assert digest_of(other).read(digest_of(one).next_part(10)) is None
     assert digest_of(one).read(digest_of(other).next_part(10)) is None
 
 
 @given(views, st.integers(1, 5))
-def test_all_have_their_turn_where_not_all_fit(view, room):
+def test_partial_digests_cover_all_nodes(view, available):
     digest, known = (
         digest_of(view),
         digest_of({name: (i, 0, v) for name, (i, _, v) in view.items()}),
     )
     seen = set()
-    for _ in range(-(-len(view) // (2 * room))):
-        said = digest.next_part(room)
-        assert len(said.low) <= room
-        told = list(beats_of(digest))[said.start : said.start + 2 * len(said.low)]
-        seen |= set(told)
-        heard = known.read(said)
-        assert heard is None or len(heard) == len(told)
-        assert digest.is_whole(said) is (len(told) == len(view))
+    for _ in range(-(-len(view) // (2 * available))):
+        part = digest.next_part(available)
+        assert len(part.low) <= available
+        covered = list(beats_of(digest))[part.start : part.start + 2 * len(part.low)]
+        seen |= set(covered)
+        decoded = known.read(part)
+        assert decoded is None or len(decoded) == len(covered)
+        assert digest.is_whole(part) is (len(covered) == len(view))
     assert seen == set(view)
 
 
 @given(views, st.integers(0, 2**63 - 1), st.binary(max_size=20), st.binary(min_size=8, max_size=8))
 def test_forged_heartbeats_are_refused(view, start, low, tag):
     digest = digest_of(view)
-    said = digest.next_part(100)._replace(start=start, low=low, tag=tag)
-    assert digest.read(said) is None
+    part = digest.next_part(100)._replace(start=start, low=low, tag=tag)
+    assert digest.read(part) is None
 
 
-def test_who_is_gone_does_not_count():
+def test_dead_nodes_are_excluded():
     digest = digest_of({"a": (1, 5, 0), "b": (1, 5, 0)})
     slot = digest.after("a")[0]
     slot.state = MemberState.DEAD
@@ -119,7 +121,7 @@ def test_who_is_gone_does_not_count():
 
 
 @given(views, names)
-def test_the_ring_begins_with_whoever_follows(view, name):
+def test_ring_starts_at_the_successor(view, name):
     ring = [slot.node for slot in digest_of(view).after(name)]
     order = sorted({*view, name})
     place = order.index(name)

@@ -30,7 +30,7 @@ async def test_contract(check):
 
 
 @limited
-async def test_a_short_key_leaves_room_for_a_larger_value():
+async def test_short_key_allows_a_larger_value():
     async with gossip_cluster(["a", "b"]) as kvs:
         value = "x" * (kvs["a"].value_bytes_max + 100)
         await kvs["a"].write("k", value)
@@ -41,7 +41,7 @@ async def test_a_short_key_leaves_room_for_a_larger_value():
 
 
 @limited
-async def test_keys_of_its_own_are_hidden_and_refused():
+async def test_reserved_keys_are_hidden_and_refused():
     async with gossip_cluster(["a"]) as kvs:
         assert await kvs["a"].scan() == {}
         assert await kvs["a"].read_from("a", "gossip:addr") is None
@@ -51,7 +51,7 @@ async def test_keys_of_its_own_are_hidden_and_refused():
 
 
 @limited
-async def test_a_key_with_a_time_to_live_goes_by_itself():
+async def test_key_with_a_ttl_expires():
     async with gossip_cluster(["a", "b"]) as kvs, kvs["b"].watch() as events:
         await kvs["a"].write("k", "1", ttl_s=0.1)
         assert (await anext(events)).value == "1"
@@ -60,7 +60,7 @@ async def test_a_key_with_a_time_to_live_goes_by_itself():
 
 
 @limited
-async def test_the_keys_of_who_left_are_gone():
+async def test_keys_of_a_departed_node_are_removed():
     async with gossip_cluster(["a"]) as kvs:
         a = kvs["a"]
         config = GossipConfig(interval_s=0.01)

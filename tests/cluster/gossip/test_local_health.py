@@ -1,4 +1,4 @@
-"""Whose fault a silence may be."""
+"""Local health: a node's own lateness does not count as its peers' silence."""
 
 from hypothesis import given
 from hypothesis import strategies as st
@@ -6,7 +6,7 @@ from hypothesis import strategies as st
 from laminar.cluster.gossip.local_health import LocalHealth
 
 
-def test_lateness_stops_the_clock_of_silences():
+def test_late_tick_is_excluded_from_uptime():
     health = LocalHealth(0.0, 1.0)
     health.tick(1.0, 2.0)
     assert health.uptime(1.5) == 1.5
@@ -20,20 +20,20 @@ def test_lateness_stops_the_clock_of_silences():
     assert health.stretch == 1.0
 
 
-def test_while_no_tick_comes_the_clock_rests():
+def test_uptime_stops_without_ticks():
     health = LocalHealth(0.0, 1.0)
     assert health.uptime(50.0) == 1.5
 
 
 @given(st.lists(st.floats(0.0, 10.0), max_size=50))
-def test_the_clock_never_goes_back_and_never_overtakes(pauses):
+def test_uptime_is_monotonic_and_at_most_the_elapsed_time(pauses):
     health, now, before = LocalHealth(0.0, 1.0), 0.0, 0.0
     for pause in pauses:
         now += pause
-        for heard in (
+        for uptime in (
             health.uptime(now),
             (health.tick(now, now + 1.0), health.uptime(now))[1],
         ):
-            assert before - 1e-9 <= heard <= now + 1e-9
-            before = heard
+            assert before - 1e-9 <= uptime <= now + 1e-9
+            before = uptime
     assert health.score <= LocalHealth.SCORE_MAX

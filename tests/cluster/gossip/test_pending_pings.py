@@ -1,4 +1,4 @@
-"""Who is asked again, and when asking was in vain."""
+"""Ping retries and timeouts."""
 
 import pytest
 from hypothesis import given
@@ -32,7 +32,7 @@ def test_a_ping_is_repeated_until_it_is_answered():
     assert pings.due == LATE
 
 
-def test_asking_twice_does_not_begin_anew():
+def test_repeated_ping_keeps_its_start_time():
     pings = PendingPings(1.0)
     pings.asked("a", 10.0, 1.0)
     pings.asked("a", 10.2, 1.0)
@@ -40,7 +40,7 @@ def test_asking_twice_does_not_begin_anew():
     assert pings.due == 10.25
 
 
-def test_the_last_ping_ends_with_the_patience():
+def test_last_retry_is_due_at_the_deadline():
     pings = PendingPings(1.0)
     ping = pings.schedule_now("a", 10.0)
     assert pings.take_due(10.0) == [("a", ping)]
@@ -50,13 +50,13 @@ def test_the_last_ping_ends_with_the_patience():
     assert pings.due == 10.35
 
 
-def test_who_is_slow_itself_waits_longer():
+def test_poor_local_health_stretches_the_retry_interval():
     pings = PendingPings(1.0)
     pings.asked("a", 10.0, 3.0)
     assert pings.due == 10.75
 
 
-def test_only_pings_that_were_asked_count():
+def test_only_sent_pings_count_as_timeouts():
     pings = PendingPings(1.0)
     pings.schedule_now("a", 10.0)
     pings.asked("b", 10.0, 1.0)
@@ -65,7 +65,7 @@ def test_only_pings_that_were_asked_count():
 
 
 @given(st.floats(0.0, 0.9))
-def test_where_much_is_lost_more_have_to_be_in_vain(loss):
+def test_packet_loss_raises_the_failure_threshold(loss):
     pings = PendingPings(1.0)
     for number in range(400):
         ping = pings.schedule_now("a", 0.0)
@@ -80,7 +80,7 @@ def test_where_much_is_lost_more_have_to_be_in_vain(loss):
         assert pings.extra_intervals > 0
 
 
-def test_what_is_asked_in_vain_of_the_dead_does_not_count_as_lost():
+def test_pings_to_dead_nodes_do_not_count_as_loss():
     pings = PendingPings(1.0)
     for _ in range(100):
         pings.schedule_now("a", 0.0).asked = 20
@@ -88,7 +88,7 @@ def test_what_is_asked_in_vain_of_the_dead_does_not_count_as_lost():
     assert pings.extra_intervals == 0
 
 
-def test_loss_is_forgotten():
+def test_loss_estimate_decays():
     pings = PendingPings(1.0)
     pings.schedule_now("a", 0.0).asked = 50
     pings.answered("a")

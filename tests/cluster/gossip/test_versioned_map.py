@@ -1,4 +1,4 @@
-"""Copies of a lane against its owner's log: whatever was exchanged, no copy says what is not so."""
+"""Replicas of a versioned map stay consistent with the owner's log under any exchange."""
 
 import pytest
 from hypothesis import given, settings
@@ -10,27 +10,27 @@ from laminar.cluster.gossip.versioned_map import NEVER, VersionedMap
 from laminar.model import Incarnation, NodeId
 
 A = NodeId("a")
-LIFE = Incarnation(1)
+INCARNATION = Incarnation(1)
 COPIES = 4
 KEYS = "abcd"
 
 
-def delta_of(lane, other, now=0.0, cut=None):
-    """What ``lane`` has for the copy ``other``, cut short after ``cut`` items."""
-    start = lane.start_for(other.max_version, other.gc_version)
+def delta_of(keys, other, now=0.0, cut=None):
+    """What ``keys`` has for the copy ``other``, cut short after ``cut`` items."""
+    start = keys.start_for(other.max_version, other.gc_version)
     if start is None:
         return None
-    items = lane.since(start, now)
-    end = lane.max_version
+    items = keys.since(start, now)
+    end = keys.max_version
     if cut is not None and cut < len(items):
         items = items[:cut]
         end = items[-1].version if items else start
     if end <= start:
         return None
-    return Delta(A, LIFE, start, end, lane.gc_version, items)
+    return Delta(A, INCARNATION, start, end, keys.gc_version, items)
 
 
-class LaneMachine(RuleBasedStateMachine):
+class ReplicationMachine(RuleBasedStateMachine):
     """An owner and copies that exchange deltas, whole, cut, late and twice, and drop tombstones."""
 
     def __init__(self):
@@ -40,7 +40,7 @@ class LaneMachine(RuleBasedStateMachine):
         self.owner = self.copies[0]
         self.log = []
         self.late = []
-        self.told = [{} for _ in range(COPIES)]
+        self.reported = [{} for _ in range(COPIES)]
 
     @rule(key=st.sampled_from(KEYS), value=st.sampled_from([None, "1", "2", "3"]))
     def change(self, key, value):
@@ -48,25 +48,25 @@ class LaneMachine(RuleBasedStateMachine):
             return
         self.owner.set(key, value, self.now)
         self.log.append((key, value))
-        self.told[0][key] = value
+        self.reported[0][key] = value
 
     @rule(
-        giver=st.integers(0, COPIES - 1),
-        taker=st.integers(1, COPIES - 1),
+        source=st.integers(0, COPIES - 1),
+        replica=st.integers(1, COPIES - 1),
         cut=st.none() | st.integers(1, 3),
         late=st.booleans(),
     )
-    def exchange(self, giver, taker, cut, late):
-        delta = delta_of(self.copies[giver], self.copies[taker], self.now, cut)
+    def exchange(self, source, replica, cut, late):
+        delta = delta_of(self.copies[source], self.copies[replica], self.now, cut)
         if delta is not None:
             self.late.append(delta)
             if not late:
-                self.take(taker, delta)
+                self.take(replica, delta)
 
-    @rule(taker=st.integers(1, COPIES - 1), index=st.integers(0, 50))
-    def exchange_late(self, taker, index):
+    @rule(replica=st.integers(1, COPIES - 1), index=st.integers(0, 50))
+    def exchange_late(self, replica, index):
         if self.late:
-            self.take(taker, self.late[index % len(self.late)])
+            self.take(replica, self.late[index % len(self.late)])
 
     @rule(copy=st.integers(0, COPIES - 1), age=st.integers(0, 3), most=st.integers(0, 3))
     def collect(self, copy, age, most):
@@ -76,11 +76,11 @@ class LaneMachine(RuleBasedStateMachine):
     def pass_time(self):
         self.now += 1
 
-    def take(self, taker, delta):
-        if self.copies[taker].accepts(delta):
-            for key, value in self.copies[taker].apply(delta, self.now):
-                assert self.told[taker].get(key) != value
-                self.told[taker][key] = value
+    def take(self, replica, delta):
+        if self.copies[replica].accepts(delta):
+            for key, value in self.copies[replica].apply(delta, self.now):
+                assert self.reported[replica].get(key) != value
+                self.reported[replica][key] = value
 
     def state_at(self, version):
         state = dict(self.log[:version])
@@ -97,13 +97,13 @@ class LaneMachine(RuleBasedStateMachine):
                 assert held.items() <= set(self.log)
 
     @invariant()
-    def events_tell_the_state(self):
-        for copy, told in zip(self.copies, self.told, strict=True):
-            shown = {key: value for key, value in told.items() if value is not None}
+    def events_match_the_state(self):
+        for copy, reported in zip(self.copies, self.reported, strict=True):
+            shown = {key: value for key, value in reported.items() if value is not None}
             assert shown == dict(copy.items(self.now))
 
     @invariant()
-    def books_are_right(self):
+    def accounting_is_consistent(self):
         for copy in self.copies:
             entries = [*copy._entries.items(), *(copy._stale or {}).items()]
             assert copy.size_bytes == sum(len(k) + len(e.value or "") for k, e in entries)
@@ -113,12 +113,12 @@ class LaneMachine(RuleBasedStateMachine):
             assert len(copy) == len(entries)
 
     def teardown(self):
-        """Whatever happened: once all talk to the owner, all are equal."""
+        """After any history, syncing with the owner makes all copies equal."""
         for copy in self.copies[1:]:
             for _ in range(len(self.log) + 1):
                 delta = delta_of(self.owner, copy, self.now, 1)
                 if delta is None:
-                    # The owner gives when it has dropped what the copy began without.
+                    # The owner sends a delta once it has dropped what the copy began without.
                     if copy.max_version < self.owner.max_version:
                         self.owner.collect(self.now, 0)
                         continue
@@ -130,11 +130,12 @@ class LaneMachine(RuleBasedStateMachine):
 
 def test_copies_hold_what_they_claim():
     run_state_machine_as_test(
-        LaneMachine, settings=settings(max_examples=150, stateful_step_count=40, deadline=None)
+        ReplicationMachine,
+        settings=settings(max_examples=150, stateful_step_count=40, deadline=None),
     )
 
 
-def test_a_deletion_reaches_who_slept_past_the_tombstone():
+def test_deletion_reaches_a_copy_that_missed_the_tombstone():
     owner, copy = VersionedMap(), VersionedMap()
     owner.set("k", "1", 0)
     owner.set("x", "1", 0)
@@ -149,7 +150,7 @@ def test_a_deletion_reaches_who_slept_past_the_tombstone():
     assert dict(copy.items(2)) == {"x": "1", "y": "1"}
 
 
-def test_keys_stay_readable_while_a_copy_begins_anew():
+def test_keys_stay_readable_during_a_full_resync():
     owner, copy = VersionedMap(), VersionedMap()
     for key in "abc":
         owner.set(key, "1", 0)
@@ -164,7 +165,7 @@ def test_keys_stay_readable_while_a_copy_begins_anew():
     assert copy.apply(delta_of(owner, copy), 2) == [("d", "1"), ("c", None)]
 
 
-def test_an_incomplete_copy_refuses_who_still_has_tombstones():
+def test_incomplete_copy_refuses_a_source_with_an_older_gc_version():
     owner, behind, copy = VersionedMap(), VersionedMap(), VersionedMap()
     owner.set("a", "1", 0)
     owner.set("k", "1", 0)
@@ -175,7 +176,7 @@ def test_an_incomplete_copy_refuses_who_still_has_tombstones():
     copy.apply(delta_of(owner, copy, cut=1), 2)
     assert (copy.max_version, copy.gc_version) == (1, 3)
     assert behind.start_for(1, 3) is None
-    assert not copy.accepts(Delta(A, LIFE, 1, 2, 0, [Item("k", 2, "1")]))
+    assert not copy.accepts(Delta(A, INCARNATION, 1, 2, 0, [Item("k", 2, "1")]))
 
 
 @pytest.mark.parametrize(
@@ -185,11 +186,11 @@ def test_deltas_that_do_not_continue_the_copy_are_refused(start, end):
     copy = VersionedMap()
     copy.set("a", "1", 0)
     copy.set("b", "1", 0)
-    assert not copy.accepts(Delta(A, LIFE, start, end, 0, []))
+    assert not copy.accepts(Delta(A, INCARNATION, start, end, 0, []))
 
 
 @given(ttl=st.floats(0.001, 1e6))
-def test_a_time_to_live_travels(ttl):
+def test_ttl_is_replicated(ttl):
     owner, copy = VersionedMap(), VersionedMap()
     owner.set("k", "1", 10.0, 10.0 + ttl)
     copy.apply(delta_of(owner, copy, now=10.0), 500.0)
@@ -199,21 +200,21 @@ def test_a_time_to_live_travels(ttl):
 
 
 def test_keys_expire_once():
-    lane = VersionedMap()
-    lane.set("k", "1", 0.0, 5.0)
-    lane.set("l", "1", 0.0)
-    assert lane.next_expiry_after(0.0) == 5.0
-    assert lane.expire(4.0, 0.0) == []
-    assert lane.expire(6.0, 4.0) == [("k", None)]
-    assert lane.expire(7.0, 6.0) == []
-    assert lane.next_expiry_after(7.0) == NEVER
-    assert dict(lane.items(7.0)) == {"l": "1"}
+    keys = VersionedMap()
+    keys.set("k", "1", 0.0, 5.0)
+    keys.set("l", "1", 0.0)
+    assert keys.next_expiry_after(0.0) == 5.0
+    assert keys.expire(4.0, 0.0) == []
+    assert keys.expire(6.0, 4.0) == [("k", None)]
+    assert keys.expire(7.0, 6.0) == []
+    assert keys.next_expiry_after(7.0) == NEVER
+    assert dict(keys.items(7.0)) == {"l": "1"}
 
 
-def test_too_many_tombstones_go_early():
-    lane = VersionedMap()
+def test_excess_tombstones_are_collected_early():
+    keys = VersionedMap()
     for number in range(10):
-        lane.set(str(number), "1", 0.0)
-        lane.set(str(number), None, 0.0)
-    assert lane.collect(-1.0, 4) == 6
-    assert (lane.tombstones, lane.gc_version) == (4, 12)
+        keys.set(str(number), "1", 0.0)
+        keys.set(str(number), None, 0.0)
+    assert keys.collect(-1.0, 4) == 6
+    assert (keys.tombstones, keys.gc_version) == (4, 12)

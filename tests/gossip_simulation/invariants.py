@@ -1,4 +1,4 @@
-"""What every node really did, and whether what others believe of it is so."""
+"""Checks every node's view against the real history of the others."""
 
 from collections import defaultdict
 
@@ -7,15 +7,15 @@ from laminar.cluster.gossip.slot import RESERVED_PREFIX
 from laminar.cluster.kv import KvEvent
 
 
-class Life:
+class History:
     """All changes that one process made to its slot."""
 
     def __init__(self):
         self.changes = []
-        """Version, key and value of each change that can have been told to anybody."""
+        """Version, key and value of each change that may have been gossiped."""
         self.heartbeat = 0
 
-    def note(self, slot, now):
+    def record(self, slot, now):
         self.heartbeat = slot.heartbeat
         known = self.changes[-1][0] if self.changes else 0
         if slot.keys.max_version > known:
@@ -33,34 +33,38 @@ class Life:
         return {key: value for key, value in state.items() if value is not None}, later
 
 
-class Ledger:
-    """Watches a world. What it finds wrong is an ``AssertionError``."""
+class InvariantChecker:
+    """Observes a world, and raises ``AssertionError`` on a violated invariant."""
 
-    def __init__(self, world, mortal=()):
+    def __init__(self, world, expiring=()):
         self.world = world
-        self.lives = {}
-        self.told = defaultdict(dict)
+        self.histories = {}
+        self.reported = defaultdict(dict)
         self.members = defaultdict(dict)
         self._by_core = {}
-        self._mortal = set(mortal)
+        self._expiring = set(expiring)
         """Keys with a time to live, which may vanish by themselves."""
         world.after = self.after
 
     def after(self, node):
         core = node.core
         if core not in self._by_core:
-            self._by_core[core] = Life()
-        life = self._by_core[core]
-        life.note(core._own, node.now)
+            self._by_core[core] = History()
+        history = self._by_core[core]
+        history.record(core._own, node.now)
         key = (core.node, core.incarnation)
-        assert self.lives.setdefault(key, life) is life, f"two lives have the incarnation of {key}"
+        assert self.histories.setdefault(key, history) is history, (
+            f"two processes have the incarnation of {key}"
+        )
         for event in core.take_events():
             if isinstance(event, KvEvent):
-                cells = self.told[core]
-                assert cells.get((event.node, event.key)) != event.value, f"told twice: {event}"
+                cells = self.reported[core]
+                assert cells.get((event.node, event.key)) != event.value, (
+                    f"duplicate event: {event}"
+                )
                 cells[event.node, event.key] = event.value
             else:
-                assert self.members[core].get(event.node) != event, f"told twice: {event}"
+                assert self.members[core].get(event.node) != event, f"duplicate event: {event}"
                 self.members[core][event.node] = event
 
     def check(self):
@@ -74,14 +78,16 @@ class Ledger:
 
     def _check_view(self, node):
         for slot in node.core._view.others():
-            life = self.lives.get((slot.node, slot.incarnation))
-            assert life is not None, f"{node.node} believes in a life that never was: {slot.digest}"
-            assert slot.heartbeat <= life.heartbeat, f"{slot.node} never lived so long"
+            history = self.histories.get((slot.node, slot.incarnation))
+            assert history is not None, (
+                f"{node.node} has an incarnation that never existed: {slot.digest}"
+            )
+            assert slot.heartbeat <= history.heartbeat, f"{slot.node} never reached this heartbeat"
             if not slot.keys.complete:
                 continue
-            state, later = life.state_at(slot.keys.max_version)
+            state, later = history.state_at(slot.keys.max_version)
             held = dict(slot.keys.items(node.now))
-            ever = {(key, value) for _, key, value in life.changes}
+            ever = {(key, value) for _, key, value in history.changes}
             # Of what was changed later, a copy may have an older value than it has seen.
             wrong = {
                 (key, value)
@@ -89,27 +95,29 @@ class Ledger:
                 if key not in later or (key, value) not in ever
             }
             assert not wrong, f"{node.node} reads what {slot.node} deleted or never had: {wrong}"
-            lost = state.keys() - held.keys() - later - self._mortal
+            lost = state.keys() - held.keys() - later - self._expiring
             assert not lost, f"{node.node} has lost keys of {slot.node}: {lost}"
 
     def _check_events(self, node):
-        told = {
+        reported = {
             cell: value
-            for cell, value in self.told[node.core].items()
-            if value is not None and cell[1] not in self._mortal
+            for cell, value in self.reported[node.core].items()
+            if value is not None and cell[1] not in self._expiring
         }
         held = {
             (name, key): value
             for name, keys in node.core.scan("", node.now).items()
             for key, value in keys.items()
-            if key not in self._mortal
+            if key not in self._expiring
         }
-        told = {
-            cell: value for cell, value in told.items() if not cell[1].startswith(RESERVED_PREFIX)
+        reported = {
+            cell: value
+            for cell, value in reported.items()
+            if not cell[1].startswith(RESERVED_PREFIX)
         }
-        assert told == held, f"{node.node} was told {told} and reads {held}"
+        assert reported == held, f"{node.node} has events for {reported} and reads {held}"
         for name, member in node.core.members().items():
-            # The address is a key like others, and told as one.
+            # The address is an ordinary key, and is reported as one.
             last = self.members[node.core][name]
             assert (last.incarnation, last.state) == (member.incarnation, member.state)
 
@@ -127,7 +135,7 @@ class Ledger:
             assert slot.keys.tombstones <= config.tombstones_max + 1
 
     def check_equal(self):
-        """All that run see one another alive, and the same keys: their own."""
+        """All running nodes see each other as alive, and read the keys that each owner has."""
         running = [node for node in self.world.nodes.values() if node.running]
         truth = {}
         for node in running:
@@ -149,13 +157,13 @@ class Ledger:
             assert seen == truth, f"{node.node} reads {seen} instead of {truth}"
 
     def check_gone(self):
-        """Nobody remembers the keys or the state of those who are gone."""
+        """No running node still lists a stopped one."""
         running = {node.node for node in self.world.nodes.values() if node.running}
         for node in self.world.nodes.values():
             if node.running:
-                ghosts = {
+                stale = {
                     name: member.state
                     for name, member in node.core.members().items()
                     if name not in running
                 }
-                assert not ghosts, f"{node.node} still sees {ghosts}"
+                assert not stale, f"{node.node} still sees {stale}"

@@ -1,4 +1,4 @@
-"""A cluster's bad days, drawn from a seed: all goes wrong, then nothing; then all is well."""
+"""A seeded scenario: random faults, then a fault-free period, then convergence checks."""
 
 from functools import partial
 from random import Random
@@ -6,7 +6,7 @@ from random import Random
 from laminar.config import DatagramConfig, GossipConfig
 from laminar.testing.datagrams import FAULTS, DatagramFaults
 from laminar.testing.gossip import GossipWorld
-from tests.gossip_simulation.ledger import Ledger
+from tests.gossip_simulation.invariants import InvariantChecker
 
 CONFIG = GossipConfig(
     interval_s=1.0,
@@ -21,25 +21,25 @@ DATAGRAMS = DatagramConfig(datagram_bytes_max=840)
 CHAOS_S = 50
 SETTLE_S = 25
 """After that many rounds without faults all views are equal."""
-DOUBLE_S = 40
+DUPLICATE_ID_S = 40
 """After that many more rounds only one is left of two nodes with one id."""
 FORGET_S = 60
-"""After that many more nobody remembers those who are gone."""
+"""After that many more, all stopped nodes are forgotten."""
 
 STALE_S = 15
-"""For so long what is still said of a node that is gone may pass for its life."""
+"""For this long, stale gossip about a stopped node may look like a live duplicate."""
 
 NAMES = ("n0", "n1", "n2", "n3", "n4")
 KEYS = ("shuffle:addr", "k0", "k1", "k2", "k3")
-MORTAL = "mortal"
+EXPIRING_KEY = "mortal"
 SEEDS = ("10.0.0.1:1", "10.0.0.1:2")
 """Where the first two always are, unless seeds have names."""
 
 DNS_LAG_S = 3.0
-"""For so long, at most, a name stands for the last address of its node."""
+"""Maximum time for which a name resolves to its node's previous address."""
 
 
-STRIKES = (
+FAULT_KINDS = (
     *FAULTS,
     "crash",
     "restart",
@@ -50,32 +50,32 @@ STRIKES = (
     "lookup",
     "moved",
     "leave",
-    "double",
-    "taken",
+    "duplicate_id",
+    "id_taken",
 )
-"""All that goes wrong: with datagrams, and with nodes."""
+"""All kinds of faults, of datagrams and of nodes."""
 
 
-class Plan:
-    """One run: ``run`` raises ``AssertionError`` at the first thing that is not as it should be."""
+class Scenario:
+    """One run: ``run`` raises ``AssertionError`` at the first violated invariant."""
 
     def __init__(self, seed):
         self.rng = rng = Random(seed)
         self.world = GossipWorld(rng.randrange(2**32), CONFIG, self._faults(), DATAGRAMS)
-        self.ledger = Ledger(self.world, [MORTAL])
+        self.checker = InvariantChecker(self.world, [EXPIRING_KEY])
         self.names = NAMES[: rng.randint(3, len(NAMES))]
         self.running = {}
         self.left = set()
-        self.named = rng.choice(["nobody", "seeds", "all"])
-        """Who is known by a DNS name, and at another address in each life."""
+        self.named = rng.choice(["none", "seeds", "all"])
+        """Which nodes have a DNS name, and a new address in each incarnation."""
         self.sleeps = rng.random() < 0.5
-        """Not always: who starts after that is newer than its last life whatever its clock."""
+        """Not always: a node started after a sleep has a newer incarnation whatever its clock."""
         self.restarts = 0
         self.moves = 0
         self.addrs = {}
         """Where each was last started, if that has a name."""
         self.old_clocks = 0
-        self.doubles = 0
+        self.duplicates = 0
         self.taken = set()
         """Those that stopped because another live node has their id."""
         self.alive = {}
@@ -88,40 +88,46 @@ class Plan:
             for _ in range(self.rng.randint(0, 3)):
                 self._act()
             self.world.run(1.0)
-            self._look_at_doubles()
-            self.ledger.check()
+            self._check_duplicates()
+            self.checker.check()
         self._heal()
         self._settle()
-        self.ledger.check()
-        self.ledger.check_equal()
+        self.checker.check()
+        self.checker.check_equal()
         if len(self.running) < len(self.names):
             self.world.run(FORGET_S)
-            self.ledger.check()
-            self.ledger.check_equal()
-            self.ledger.check_gone()
+            self.checker.check()
+            self.checker.check_equal()
+            self.checker.check_gone()
 
     @property
-    def struck(self):
-        """Which of ``STRIKES`` really did, and how often."""
-        lives = {
+    def injected(self):
+        """How often each of ``FAULT_KINDS`` was injected."""
+        node_faults = {
             "restart": self.restarts,
             "moved": self.moves,
             "old_clock": self.old_clocks,
             "leave": len(self.left),
-            "double": self.doubles,
-            "taken": len(self.taken),
+            "duplicate_id": self.duplicates,
+            "id_taken": len(self.taken),
         }
-        return self.world.weather.struck + self.world.struck + type(self.world.struck)(lives)
+        return self.world.weather.struck + self.world.struck + type(self.world.struck)(node_faults)
 
-    # -- what can happen ------------------------------------------------------------------------
+    # -- actions --------------------------------------------------------------------------------
 
     def _act(self):
         actions = (
             [self._write] * 8
             + [self._delete] * 4
-            + [self._write_mortal, self._weather, self._pause, self._crash, self._restart]
+            + [self._write_expiring, self._change_faults, self._pause, self._crash, self._restart]
             + [self._sleep, self._connect]
-            + [self._cut, self._cut_one_way, self._join_again, self._leave, self._double]
+            + [
+                self._cut,
+                self._cut_one_way,
+                self._heal_partitions,
+                self._leave,
+                self._start_duplicate,
+            ]
         )
         self.rng.choice(actions)()
 
@@ -134,11 +140,11 @@ class Plan:
         if self.running:
             self._any().delete(self.rng.choice(KEYS))
 
-    def _write_mortal(self):
+    def _write_expiring(self):
         if self.running:
-            self._any().write(MORTAL, self.rng.choice("xyz"), self.rng.uniform(0.5, 20))
+            self._any().write(EXPIRING_KEY, self.rng.choice("xyz"), self.rng.uniform(0.5, 20))
 
-    def _weather(self):
+    def _change_faults(self):
         self.world.weather.faults = self._faults()
         self.world.lookups_lost = self.rng.choice([0.0, 0.5, 1.0])
 
@@ -151,7 +157,7 @@ class Plan:
             self.world.sleep(2 * CONFIG.incarnation_ahead_s)
 
     def _connect(self):
-        """A busy data connection, or an idle one, which says little."""
+        """A busy data connection, or an idle one, which gives little evidence."""
         if len(self.running) > 1:
             names = self.rng.sample(sorted(self.running), 2)
             self.world.connect(*(self.running[name] for name in names), self.rng.choice([1.0, 6.0]))
@@ -177,12 +183,12 @@ class Plan:
             self._end(node)
             self._start(node.node)
 
-    def _double(self):
-        """Another live node with the id of one that goes on, and no better clock."""
+    def _start_duplicate(self):
+        """Start a second node with the id of a running one, and no better clock."""
         if self.running:
             name = self._any().node
-            self._start(name, f"10.0.2.1:{len(self.ledger.lives)}")
-            self.doubles += 1
+            self._start(name, f"10.0.2.1:{len(self.checker.histories)}")
+            self.duplicates += 1
 
     def _cut(self):
         one, other = self._sides()
@@ -192,7 +198,7 @@ class Plan:
     def _cut_one_way(self):
         self.world.weather.cut(*self._sides())
 
-    def _join_again(self):
+    def _heal_partitions(self):
         self.world.weather.heal()
 
     def _heal(self):
@@ -201,7 +207,7 @@ class Plan:
         self.world.lookups_lost = 0.0
         for name in self.names[:2]:
             if name not in self.running or (
-                self.named == "nobody" and self.running[name].addr not in SEEDS
+                self.named == "none" and self.running[name].addr not in SEEDS
             ):
                 self._start(name)
         for node in list(self.world.nodes.values()):
@@ -209,30 +215,30 @@ class Plan:
 
     def _settle(self):
         """Without faults, until all must agree."""
-        doubled = any(len(lives) > 1 for lives in self._lives().values())
-        for _ in range(SETTLE_S + DOUBLE_S * doubled):
+        has_duplicates = any(len(nodes) > 1 for nodes in self._running_by_id().values())
+        for _ in range(SETTLE_S + DUPLICATE_ID_S * has_duplicates):
             for name in self.running.keys() & self.names[:2]:  # of the others DNS may stay wrong
                 self.world.names[_dns_name(name)] = self.running[name].addr
             self.world.run(1.0)
-            self._look_at_doubles()
-        for name, lives in self._lives().items():
-            assert len(lives) == 1, f"there are still {len(lives)} live nodes with the id {name}"
+            self._check_duplicates()
+        for name, nodes in self._running_by_id().items():
+            assert len(nodes) == 1, f"there are still {len(nodes)} live nodes with the id {name}"
 
-    # -- two with one id ------------------------------------------------------------------------
+    # -- duplicate ids --------------------------------------------------------------------------
 
-    def _lives(self):
-        """Those that run, by name."""
-        lives = {}
+    def _running_by_id(self):
+        """The running nodes, by id."""
+        nodes = {}
         for node in self.world.nodes.values():
             if node.running:
-                lives.setdefault(node.node, []).append(node)
-        return lives
+                nodes.setdefault(node.node, []).append(node)
+        return nodes
 
-    def _look_at_doubles(self):
-        """Who stops had a double, and that one is the later."""
-        alive, now = self._lives(), self.world.now
-        for lives in alive.values():
-            self.alive.update({node.core: now for node in lives})
+    def _check_duplicates(self):
+        """A node stops only if it had a duplicate that started later."""
+        alive, now = self._running_by_id(), self.world.now
+        for nodes in alive.values():
+            self.alive.update({node.core: now for node in nodes})
         for addr, node in list(self.world.nodes.items()):
             if node.core.error is None:
                 continue
@@ -251,7 +257,7 @@ class Plan:
                 if name in alive:
                     self.running[name] = alive[name][0]
 
-    # -- with what ------------------------------------------------------------------------------
+    # -- helpers --------------------------------------------------------------------------------
 
     def _faults(self):
         rng = self.rng
@@ -274,18 +280,18 @@ class Plan:
 
     def _start(self, name, addr=None):
         index = self.names.index(name)
-        doubles = addr is not None
-        if addr is None and index < len(SEEDS) and self.named == "nobody":
+        is_duplicate = addr is not None
+        if addr is None and index < len(SEEDS) and self.named == "none":
             addr = SEEDS[index]
         if addr in self.world.nodes:
             self._end(self.world.nodes[addr])
-        before = max((life[1] for life in self.ledger.lives if life[0] == name), default=0)
+        before = max((key[1] for key in self.checker.histories if key[0] == name), default=0)
         offset = 0.0
         if before:
             self.restarts += name not in self.running
             offset = self.rng.choice([0.0, -3600.0]) + self.rng.random()
-        addr = addr or f"10.0.1.{index}:{len(self.ledger.lives)}"
-        if doubles or self.named == "nobody":
+        addr = addr or f"10.0.1.{index}:{len(self.checker.histories)}"
+        if is_duplicate or self.named == "none":
             node = self.world.start(name, seeds=self._seeds(), addr=addr, wall_offset_s=offset)
         else:
             self._move(name, addr)
@@ -297,10 +303,10 @@ class Plan:
         self.running[name] = node
 
     def _seeds(self):
-        return SEEDS if self.named == "nobody" else tuple(map(_dns_name, self.names[:2]))
+        return SEEDS if self.named == "none" else tuple(map(_dns_name, self.names[:2]))
 
     def _move(self, name, addr):
-        """DNS hears of it late, but not when the node is new."""
+        """DNS is updated late, except for a new node."""
         known, self.addrs[name] = name in self.addrs, addr
         self.moves += known
         lag = self.rng.uniform(0, DNS_LAG_S) if known else 0.0

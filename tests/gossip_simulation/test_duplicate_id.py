@@ -1,4 +1,4 @@
-"""Two live nodes with one id, on a good day: the later one has it, whatever its clock says."""
+"""Two live nodes with one id, without faults: the later one wins whatever its clock."""
 
 import pytest
 
@@ -14,7 +14,7 @@ SEED = "10.0.0.1:1"
 @pytest.mark.parametrize("clock_s", [0.0, 3600.0, -3600.0], ids=["right", "ahead", "behind"])
 @pytest.mark.parametrize("age_s", [3, 60], ids=["young", "settled"])
 @pytest.mark.parametrize("others", [1, 4])
-def test_the_later_of_two_with_one_id_stays(others, age_s, clock_s):
+def test_later_node_wins_a_duplicate_id(others, age_s, clock_s):
     world = GossipWorld(seed=others, config=CONFIG)
     known = [world.start(f"o{number}", seeds=[SEED]) for number in range(others)]
     world.run(30)
@@ -33,13 +33,13 @@ def test_the_later_of_two_with_one_id_stays(others, age_s, clock_s):
         assert node.core.read("double", "k", node.now) == "later"
 
 
-def test_three_with_one_id_leave_the_last():
+def test_last_of_three_nodes_wins_a_duplicate_id():
     world = GossipWorld(seed=1, config=CONFIG)
     other = world.start("o", seeds=[SEED])
-    doubles = []
+    duplicates = []
     for _ in range(3):
-        doubles.append(world.start("double", seeds=[other.addr]))
+        duplicates.append(world.start("double", seeds=[other.addr]))
         world.run(4)
     world.run(80)
-    assert [node.core.error is None for node in doubles] == [False, False, True]
-    assert other.core.members()["double"].addr == doubles[-1].addr
+    assert [node.core.error is None for node in duplicates] == [False, False, True]
+    assert other.core.members()["double"].addr == duplicates[-1].addr

@@ -1,4 +1,4 @@
-"""Who is not proven yet is answered with no more than it sent, and all find each other even so."""
+"""Replies to unverified peers are not amplified, and the cluster still converges."""
 
 import pytest
 
@@ -14,8 +14,8 @@ def states(node):
 
 
 @pytest.mark.parametrize("loss", [0.0, 0.3])
-def test_a_seed_that_has_forgotten_everybody_is_found_again(loss):
-    """The others know it as proven, and dead; it knows none of them, and has no seeds itself."""
+def test_restarted_seed_without_state_is_rediscovered(loss):
+    """The others have it as verified and dead; it knows none of them, and has no seeds."""
     world = GossipWorld(5, faults=DatagramFaults(loss=loss))
     seed = world.start("seed")
     others = [world.start(name, seeds=[seed.addr]) for name in "ab"]
@@ -29,8 +29,8 @@ def test_a_seed_that_has_forgotten_everybody_is_found_again(loss):
         assert states(node) == {"seed": ALIVE, "a": ALIVE, "b": ALIVE}
 
 
-def test_long_names_and_short_ones_find_each_other():
-    """The answer of one is larger than the question of the other, if nobody takes care."""
+def test_nodes_with_long_and_short_ids_converge():
+    """With a long id, a reply would be larger than the request unless that is padded."""
     world = GossipWorld(6)
     names = ["a", "b" * 128, "c", "d" * 128, "e" * 40]
     nodes = [world.start(names[0])]
@@ -41,7 +41,7 @@ def test_long_names_and_short_ones_find_each_other():
     assert all(states(node) == dict.fromkeys(names, ALIVE) for node in nodes)
 
 
-def test_a_newcomer_knows_everybody_at_once():
+def test_new_node_learns_all_members_at_once():
     world = GossipWorld(7)
     seed = world.start("seed")
     for number in range(20):
