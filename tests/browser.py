@@ -1,4 +1,4 @@
-"""A real browser: Debian's chromium without a screen, asked over its DevTools protocol."""
+"""Headless chromium, driven over the DevTools protocol."""
 
 import base64
 import shutil
@@ -26,58 +26,62 @@ class Page:
 
     def __init__(self, socket):
         self._socket = socket
-        self._asked = 0
-        self.complaints = []
-        """What the browser refused to do, and errors that nobody caught."""
+        self._request_id = 0
+        self.errors = []
+        """Browser log entries and uncaught exceptions."""
 
-    async def ask(self, method, **parameters):
-        self._asked += 1
-        await self._socket.send_json({"id": self._asked, "method": method, "params": parameters})
+    async def call(self, method, **parameters):
+        self._request_id += 1
+        await self._socket.send_json(
+            {"id": self._request_id, "method": method, "params": parameters}
+        )
         while True:
-            told = await self._socket.receive_json()
-            if told.get("method") in ("Log.entryAdded", "Runtime.exceptionThrown"):
-                self.complaints.append(told["params"])
-            if told.get("id") == self._asked:
-                assert "error" not in told, told
-                return told["result"]
+            message = await self._socket.receive_json()
+            if message.get("method") in ("Log.entryAdded", "Runtime.exceptionThrown"):
+                self.errors.append(message["params"])
+            if message.get("id") == self._request_id:
+                assert "error" not in message, message
+                return message["result"]
 
     async def open(self, url, *, width=1200, height=900, scheme="light"):
         for domain in ("Log", "Runtime", "Page"):
-            await self.ask(f"{domain}.enable")
+            await self.call(f"{domain}.enable")
         size = {"width": width, "height": height, "deviceScaleFactor": 1, "mobile": width < 600}
-        await self.ask("Emulation.setDeviceMetricsOverride", **size)
+        await self.call("Emulation.setDeviceMetricsOverride", **size)
         feature = {"name": "prefers-color-scheme", "value": scheme}
-        await self.ask("Emulation.setEmulatedMedia", features=[feature])
-        await self.ask("Page.navigate", url=url)
+        await self.call("Emulation.setEmulatedMedia", features=[feature])
+        await self.call("Page.navigate", url=url)
 
     async def evaluate(self, expression):
-        how = {"returnByValue": True, "awaitPromise": True}
-        found = await self.ask("Runtime.evaluate", expression=expression, **how)
+        options = {"returnByValue": True, "awaitPromise": True}
+        found = await self.call("Runtime.evaluate", expression=expression, **options)
         assert "exceptionDetails" not in found, found
         return found["result"].get("value")
 
     async def until(self, condition):
-        """Wait until that is true."""
+        """Wait until the JavaScript expression ``condition`` is true."""
         look = f"const look = () => ({condition}) ? done() : setTimeout(look, 20)"
         await self.evaluate(f"new Promise(done => {{ {look}; look(); }})")
 
     async def screenshot(self, path):
-        taken = await self.ask("Page.captureScreenshot", captureBeyondViewport=True)
+        taken = await self.call("Page.captureScreenshot", captureBeyondViewport=True)
         path.write_bytes(base64.b64decode(taken["data"]))
 
 
 @asynccontextmanager
 async def browser():
-    """A page of a browser that has never been used."""
+    """A page of a browser with a fresh profile."""
     with tempfile.TemporaryDirectory(ignore_cleanup_errors=True) as folder:
         command = [PROGRAM, "--headless", "--no-sandbox", "--disable-gpu", "about:blank"]
         command += ["--remote-debugging-port=0", f"--user-data-dir={folder}"]
         async with await anyio.open_process(command, stdout=subprocess.DEVNULL) as process:
-            said = BufferedByteReceiveStream(process.stderr)
-            addr = (await said.receive_until(b"/devtools/", 1 << 16)).rpartition(b"//")[2].decode()
+            stderr = BufferedByteReceiveStream(process.stderr)
+            addr = (
+                (await stderr.receive_until(b"/devtools/", 1 << 16)).rpartition(b"//")[2].decode()
+            )
             async with aiohttp.ClientSession(f"http://{addr}") as session:
-                async with session.get("/json") as answer:
-                    (page,) = [it for it in await answer.json() if it["type"] == "page"]
+                async with session.get("/json") as response:
+                    (page,) = [it for it in await response.json() if it["type"] == "page"]
                 async with session.ws_connect(
                     page["webSocketDebuggerUrl"], max_msg_size=0
                 ) as socket:

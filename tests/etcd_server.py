@@ -57,8 +57,8 @@ class EtcdServer:
         end = time.monotonic() + START_LIMIT_S
         while True:
             try:
-                with urlopen(f"{self.endpoint}/health", timeout=1) as answer:
-                    if b'"true"' in answer.read():
+                with urlopen(f"{self.endpoint}/health", timeout=1) as response:
+                    if b'"true"' in response.read():
                         return
             except (URLError, OSError) as error:
                 if self.process.poll() is not None or time.monotonic() > end:
@@ -67,12 +67,12 @@ class EtcdServer:
             time.sleep(0.02)
 
     def kill(self) -> None:
-        """As a crash would."""
+        """Simulate a crash."""
         self.process.kill()
         self.process.wait()
 
     def stop(self) -> None:
-        """With a goodbye."""
+        """Shut down gracefully."""
         self.process.send_signal(signal.SIGTERM)
         self.process.wait()
 

@@ -12,7 +12,7 @@ def anyio_backend(request):
 
 @pytest.fixture(autouse=True)
 def _nothing_is_logged(caplog):
-    """Neither what was asked nor that somebody hung up is worth a line."""
+    """Neither requests nor client disconnects are logged."""
     yield
     ours = ("aiohttp", "laminar.admin")
     assert not [record for record in caplog.get_records("call") if record.name.startswith(ours)]

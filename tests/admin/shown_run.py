@@ -1,4 +1,4 @@
-"""Something for a dashboard to show: a run that ends when a test says so."""
+"""A fake run for the dashboard, which ends on demand."""
 
 from contextlib import asynccontextmanager
 
@@ -9,7 +9,7 @@ from laminar.config import AdminConfig
 
 
 class Run:
-    """Something that ends, and has names that are markup."""
+    """A run whose names contain HTML markup."""
 
     EVIL = "<img src=x onerror=alert(1)>"
 

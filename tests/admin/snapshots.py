@@ -1,4 +1,4 @@
-"""A snapshot in which every number is another one."""
+"""Statistics snapshots with distinct values."""
 
 from laminar.admin.statistics import DiscoveryStatistics, JobStatistics, NodeStatistics
 from laminar.bus.statistics import BusPeerStatistics, BusStatistics

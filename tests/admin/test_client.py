@@ -1,4 +1,4 @@
-"""Asking servers of real nodes, and others that are none."""
+"""The admin client against real nodes and foreign servers."""
 
 from contextlib import asynccontextmanager
 
@@ -25,7 +25,7 @@ QUICK = GossipConfig(interval_s=0.02)
 
 
 @asynccontextmanager
-async def asked():
+async def served_node():
     async with (
         Node(NodeConfig("a", gossip=QUICK)) as node,
         Admin(node, "127.0.0.1:0") as admin,
@@ -35,9 +35,9 @@ async def asked():
 
 
 @asynccontextmanager
-async def answering(*answers):
-    """A client of somebody who says these bytes, whatever it is asked, and hangs up."""
-    left = list(answers)
+async def canned_server(*responses):
+    """A client of a server that sends these bytes for any request, and disconnects."""
+    left = list(responses)
 
     async def serve(stream):
         async with stream:
@@ -61,15 +61,15 @@ def http(body, status="200 OK", length=None):
 
 
 @limited
-async def test_an_answer_is_what_json_has():
-    async with asked() as (node, _, client):
+async def test_get_returns_the_decoded_json():
+    async with served_node() as (node, _, client):
         assert (await client.get("/healthz"))["addr"] == node.local_addr
         assert set(await client.get("/kv", prefix="shuffle:")) == {"a"}
 
 
 @limited
-async def test_a_watch_tells_changes_and_can_be_left():
-    async with asked() as (node, _, client):
+async def test_watch_yields_changes_and_can_be_closed():
+    async with served_node() as (node, _, client):
         async with client.watch("/kv", prefix="k", watch="1") as events:
             await node.kv.write("k", "v")
             assert await anext(events) == {"node": "a", "key": "k", "value": "v"}
@@ -79,28 +79,28 @@ async def test_a_watch_tells_changes_and_can_be_left():
 
 
 @limited
-async def test_heartbeats_are_no_changes():
-    async with answering(http(b'\n\n{"a":1}\n\n')) as client, client.watch("/kv") as events:
+async def test_watch_skips_heartbeats():
+    async with canned_server(http(b'\n\n{"a":1}\n\n')) as client, client.watch("/kv") as events:
         assert [event async for event in events] == [{"a": 1}]
 
 
 @limited
 async def test_a_refusal_has_the_reason_and_the_status():
-    async with asked() as (_, _, client):
-        with pytest.raises(AdminRefusedError, match="node a has no key 'k'") as refused:
+    async with served_node() as (_, _, client):
+        with pytest.raises(AdminRefusedError, match="node a has no key 'k'") as raised:
             await client.get("/kv/a/k")
-        assert refused.value.status == 404
+        assert raised.value.status == 404
 
 
 @limited
-async def test_nobody_answers():
+async def test_refused_connection_raises_unreachable():
     async with AdminClient(free_addr()) as client:
         with pytest.raises(PeerUnreachableError, match="is `laminar node` running there"):
             await client.get("/members")
 
 
 @limited
-async def test_somebody_says_nothing(monkeypatch):
+async def test_silent_server_times_out(monkeypatch):
     monkeypatch.setattr(module, "ANSWER_TIMEOUT_S", 0.05)
     with silent_listener() as addr:
         async with AdminClient(addr) as client:
@@ -110,7 +110,7 @@ async def test_somebody_says_nothing(monkeypatch):
 
 @limited
 @pytest.mark.parametrize(
-    "said",
+    "response",
     [
         b"SSH-2.0-OpenSSH_9.6\r\n",
         http(b"<html>"),
@@ -119,38 +119,38 @@ async def test_somebody_says_nothing(monkeypatch):
         http(b"", "302 Found"),
     ],
 )
-async def test_somebody_else_answers(said):
-    async with answering(said) as client:
+async def test_foreign_server_is_a_protocol_error(response):
+    async with canned_server(response) as client:
         with pytest.raises(ProtocolError, match="not from a Laminar admin server") as raised:
             await client.get("/members")
         assert "\n" not in str(raised.value)
 
 
 @limited
-async def test_a_node_that_dies_within_an_answer():
-    async with answering(http(b"[", length=9)) as client:
+async def test_truncated_response_raises_peer_lost():
+    async with canned_server(http(b"[", length=9)) as client:
         with pytest.raises(PeerLostError, match="closed the connection"):
             await client.get("/members")
 
 
 @limited
-async def test_what_is_too_large(monkeypatch):
+async def test_oversized_response_is_refused(monkeypatch):
     monkeypatch.setattr(module, "ANSWER_BYTES_MAX", 100)
-    async with answering(http(b'"' + b"x" * 200 + b'"')) as client:
+    async with canned_server(http(b'"' + b"x" * 200 + b'"')) as client:
         with pytest.raises(ProtocolError, match="exceeds 100 bytes"):
             await client.get("/members")
 
 
 @limited
-async def test_a_line_without_an_end(monkeypatch):
+async def test_unterminated_line_is_refused(monkeypatch):
     monkeypatch.setattr(module, "LINE_BYTES_MAX", 1000)
-    async with answering(http(b"x" * 100_000)) as client, client.watch("/kv") as events:
+    async with canned_server(http(b"x" * 100_000)) as client, client.watch("/kv") as events:
         with pytest.raises(ProtocolError, match="an unterminated line"):
             await anext(events)
 
 
 @limited
-async def test_it_is_used_as_it_is_meant():
+async def test_invalid_address_and_use_outside_the_block_are_refused():
     with pytest.raises(ConfigError):
         AdminClient("nowhere")
     client = AdminClient(free_addr())

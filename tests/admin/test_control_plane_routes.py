@@ -10,7 +10,7 @@ from laminar.admin.client import AdminClient
 from laminar.cli.commands import status
 from laminar.config import AdminConfig, MetadataConfig
 from laminar.errors import AdminRefusedError, ConfigError, MetadataUnavailableError
-from tests.admin.asking import admin_of, ask, asked, refused
+from tests.admin.clients import admin_of, get_error, get_json, served_node
 from tests.metadata.test_client import running
 from tests.node.clusters import config_of
 
@@ -31,7 +31,7 @@ async def test_every_write_route_requires_the_current_token(tmp_path):
                     route.method, path, headers={"Authorization": value}
                 ) as reply:
                     assert (reply.status, reply.headers["WWW-Authenticate"]) == (401, "Bearer")
-        assert await ask(client, "/metadata") == {}
+        assert await get_json(client, "/metadata") == {}
         async with AdminClient(admin.local_addr, token="secret") as authorized:
             await authorized.change("PUT", "/metadata/k", b"1")
             file.write_text("rotated")
@@ -47,14 +47,14 @@ async def test_an_unusable_token_file_fails_the_start(tmp_path, content):
     if content is not None:
         (tmp_path / "token").write_bytes(content)
     with pytest.raises(ConfigError, match="admin token file"):
-        await asked(AdminConfig(token_file=str(tmp_path / "token"))).__aenter__()
+        await served_node(AdminConfig(token_file=str(tmp_path / "token"))).__aenter__()
 
 
 async def test_a_foreign_origin_is_refused():
     async with Node(config_of("a")) as node, admin_of(node) as (admin, client):
-        await ask(client, "/members", headers={"Origin": f"http://{admin.local_addr}"})
+        await get_json(client, "/members", headers={"Origin": f"http://{admin.local_addr}"})
         for origin in ("https://a.example", "null", "http://127.0.0.1:1"):
-            assert "Origin" in await refused(client, "/members", 403, headers={"Origin": origin})
+            assert "Origin" in await get_error(client, "/members", 403, headers={"Origin": origin})
             async with client.put("/metadata/k", headers={"Origin": origin}) as reply:
                 assert reply.status == 403
 
@@ -76,5 +76,5 @@ async def test_health_metric_and_status_report_the_quorum(tmp_path, capsys, vote
                 await status._show(cli, as_json=True)
         shown = json.loads(capsys.readouterr().out)
         assert (shown["quorum"], shown["voters"]) == (quorum, list(voters))
-        assert (await ask(client, "/healthz"))["quorum"] is quorum
+        assert (await get_json(client, "/healthz"))["quorum"] is quorum
         assert b"\nlaminar_consensus_has_quorum %d.0" % quorum in await cli.download("/metrics")

@@ -11,21 +11,21 @@ from laminar.admin.server import Admin
 from laminar.node.node import Node
 from laminar.wire.messages import Data
 from tests import browser
-from tests.admin.asking import asked, config_of, refused
+from tests.admin.clients import config_of, get_error, served_node
 from tests.admin.shown_run import Run, served
 from tests.wiring import limited, numbered
 
 HTML = {"Accept": "text/html,application/xhtml+xml,*/*;q=0.8"}
 
 
-async def send_without_end(node, to):
+async def send_forever(node, to):
     while True:
         await node.sender.send_to(to, Data(numbered(0, 100_000), "orders"))
 
 
 @asynccontextmanager
-async def held_up():
-    """Node a sends to b, which takes nothing. Yields the admin server of each."""
+async def backpressured_pair():
+    """Node a sends to b, which never receives. Yields the admin server of each."""
     async with Node(config_of("a")) as a, Node(config_of("b", a.local_addr)) as b:
         await a.ready(2)
         async with (
@@ -33,21 +33,21 @@ async def held_up():
             Admin(b, "127.0.0.1:0") as of_b,
             anyio.create_task_group() as tasks,
         ):
-            tasks.start_soon(send_without_end, a, "b")
+            tasks.start_soon(send_forever, a, "b")
             try:
                 yield of_a, of_b
             finally:
                 tasks.cancel_scope.cancel()
-                while b.receiver.drain_available():  # or it could not say goodbye
+                while b.receiver.drain_available():  # or it could not leave gracefully
                     pass
 
 
 @limited
-async def test_both_ends_say_who_waits_for_whom():
-    async with held_up() as servers:
+async def test_both_ends_report_backpressure():
+    async with backpressured_pair() as servers:
         for server in servers:
-            async with AdminClient(server.local_addr) as client, client.watch("/events") as told:
-                async for overview in told:
+            async with AdminClient(server.local_addr) as client, client.watch("/events") as events:
+                async for overview in events:
                     if overview["waits"] and overview["waits"][0]["share"] > 0.5:
                         break
             wait = overview["waits"][0]
@@ -57,33 +57,33 @@ async def test_both_ends_say_who_waits_for_whom():
 
 @limited
 async def test_browsers_get_a_page_that_loads_nothing_from_elsewhere():
-    async with asked() as (_, client), client.get("/", headers=HTML) as answer:
-        text = await answer.text()
-        assert (answer.status, answer.content_type) == (200, "text/html")
-        policy = answer.headers["Content-Security-Policy"]
+    async with served_node() as (_, client), client.get("/", headers=HTML) as response:
+        text = await response.text()
+        assert (response.status, response.content_type) == (200, "text/html")
+        policy = response.headers["Content-Security-Policy"]
     assert policy.startswith("default-src 'none'; script-src 'sha256-")
     assert "unsafe" not in policy
     assert "http" not in text.replace("http://www.w3.org/2000/svg", "")
 
 
 @limited
-async def test_events_are_as_browsers_expect_them():
-    async with asked() as (_, client), client.get("/events") as answer:
-        assert answer.content_type == "text/event-stream"
-        event, end = await answer.content.readline(), await answer.content.readline()
+async def test_events_use_the_event_stream_format():
+    async with served_node() as (_, client), client.get("/events") as response:
+        assert response.content_type == "text/event-stream"
+        event, end = await response.content.readline(), await response.content.readline()
     assert json.loads(event.removeprefix(b"data: "))["headline"]["title"] == "node a"
     assert end == b"\n"
 
 
 @limited
-async def test_pages_of_others_read_no_events():
-    async with asked() as (_, client):
-        told = await refused(client, "/events", 403, headers={"Host": "evil.example"})
-        assert "Host header" in told
+async def test_events_refuse_a_foreign_host_header():
+    async with served_node() as (_, client):
+        error = await get_error(client, "/events", 403, headers={"Host": "evil.example"})
+        assert "Host header" in error
 
 
 @limited
-async def test_there_is_nothing_to_see_of_a_node_that_does_not_run():
+async def test_events_fail_for_a_node_that_is_not_running():
     async with (
         Admin(Node(config_of("a")), "127.0.0.1:0") as admin,
         AdminClient(admin.local_addr) as client,
@@ -94,17 +94,17 @@ async def test_there_is_nothing_to_see_of_a_node_that_does_not_run():
 
 
 @limited
-async def test_who_watches_sees_the_end():
+async def test_watcher_receives_the_final_state():
     run, seen = Run(), []
     async with (
         served(run) as (dashboard, server),
         AdminClient(server.local_addr) as client,
-        client.watch("/events") as told,
+        client.watch("/events") as events,
     ):
-        seen.append((await anext(told))["headline"]["state"])
+        seen.append((await anext(events))["headline"]["state"])
         run.ended = True
         await dashboard.end()
-        seen += [overview["headline"]["state"] async for overview in told]
+        seen += [overview["headline"]["state"] async for overview in events]
     assert seen == ["shuffling", "finished"]
 
 
@@ -130,4 +130,4 @@ async def test_the_page_in_a_browser(width, scheme, tmp_path):
         run.ended = True
         await dashboard.end()
         await page.until("document.getElementById('state').textContent.startsWith('finished')")
-        assert page.complaints == []
+        assert page.errors == []

@@ -21,7 +21,7 @@ def graphs(dashboard):
     return [panel for panel in dashboard["panels"] if panel["type"] != "row"]
 
 
-def questions(dashboard, graphs):
+def queries(dashboard, graphs):
     yield from (target["expr"] for graph in graphs for target in graph["targets"])
     variables = dashboard["templating"]["list"]
     yield from (each["query"]["query"] for each in variables if each["type"] == "query")
@@ -32,16 +32,16 @@ def exported():
     return set(re.findall(r"^(\w+)(?:{.*})? \S+$", text.decode(), re.MULTILINE))
 
 
-def test_it_asks_only_for_what_is_exported(dashboard, graphs):
-    asked = set()
-    for question in questions(dashboard, graphs):
-        names = re.findall(r"\b(?:laminar|process|python)_\w+", question)
-        assert names, question
-        asked.update(names)
-    assert asked <= exported()
+def test_queries_use_only_exported_metrics(dashboard, graphs):
+    queried = set()
+    for query in queries(dashboard, graphs):
+        names = re.findall(r"\b(?:laminar|process|python)_\w+", query)
+        assert names, query
+        queried.update(names)
+    assert queried <= exported()
 
 
-def test_it_uses_labels_that_there_are(graphs):
+def test_queries_use_only_existing_labels(graphs):
     text, _ = Exposition(lambda: FULL).text("")
     for graph in graphs:
         for target in graph["targets"]:
@@ -53,7 +53,7 @@ def test_it_uses_labels_that_there_are(graphs):
             assert set(re.findall(r"{{(\w+)}}", target["legendFormat"])) == set(by)
 
 
-def test_counters_are_asked_for_their_rate(graphs):
+def test_counters_are_queried_as_rates(graphs):
     for graph in graphs:
         for target in graph["targets"]:
             grows = "_total{" in target["expr"]
@@ -69,7 +69,7 @@ def test_the_data_source_is_a_variable(dashboard, graphs):
         assert all(target["datasource"] == VARIABLE for target in graph["targets"])
 
 
-def test_panels_are_told_apart_and_do_not_overlap(dashboard):
+def test_panels_have_unique_ids_and_do_not_overlap(dashboard):
     ids = [panel["id"] for panel in dashboard["panels"]]
     assert len(ids) == len(set(ids))
     taken = set()

@@ -104,15 +104,15 @@ VALUES = [
 
 
 @pytest.mark.parametrize(("name", "labels", "value"), VALUES)
-def test_each_number_is_under_its_name(name, labels, value):
+def test_each_metric_has_its_snapshot_value(name, labels, value):
     assert samples(FULL)[f"laminar_{name}", *labels] == value
 
 
-def test_each_number_there_is_was_looked_at():
+def test_every_metric_is_covered():
     assert {f"laminar_{name}" for name, *_ in VALUES} == {metric.name for metric in METRICS}
 
 
-def test_both_formats_say_the_same():
+def test_both_formats_have_the_same_samples():
     text, _ = Exposition(lambda: FULL).text("application/openmetrics-text; version=1.0.0")
     families = openmetrics.text_string_to_metric_families(text.decode())
     found = {
@@ -124,7 +124,7 @@ def test_both_formats_say_the_same():
     assert found == samples(FULL)
 
 
-def test_of_what_there_is_nothing_nothing_is_said():
+def test_absent_components_export_no_metrics():
     found = samples(EMPTY)
     assert {name for name, *_ in found} == {
         "laminar_node_info",
@@ -136,7 +136,7 @@ def test_of_what_there_is_nothing_nothing_is_said():
     assert silent not in samples(FULL)  # there is no connection
 
 
-def test_the_process_is_told_of_too():
+def test_process_metrics_are_exported():
     text, _ = Exposition(lambda: EMPTY).text("")
     names = {family.name for family in text_string_to_metric_families(text.decode())}
     assert {"process_resident_memory_bytes", "python_info", "python_gc_collections"} <= names
@@ -151,13 +151,13 @@ def test_names_follow_the_conventions(metric):
     assert metric.help.endswith(".")
 
 
-def test_no_name_is_given_twice():
+def test_metric_names_are_unique():
     names = [metric.name for metric in METRICS]
     assert len(names) == len(set(names))
 
 
-def test_the_page_lists_all_of_them():
-    """When one is new, the difference shows what the table there should be."""
+def test_docs_list_every_metric():
+    """After adding a metric, the diff shows the expected table."""
     page = PAGE.read_text()
     start = page.index("| metric |")
     assert page[start:].partition("\n\n")[0] == table()

@@ -5,8 +5,8 @@ from aiohttp.test_utils import make_mocked_request
 from laminar.admin.middleware import guard, is_loopback_host
 
 
-async def answer(host, *, local, method="GET", remote="127.0.0.1"):
-    """What becomes of a request that asks for ``host``."""
+async def status_of(host, *, local, method="GET", remote="127.0.0.1"):
+    """The response status of a request with this ``Host`` header."""
     request = make_mocked_request(method, "/", headers={"Host": host}).clone(remote=remote)
 
     async def handler(request):
@@ -23,8 +23,8 @@ async def answer(host, *, local, method="GET", remote="127.0.0.1"):
         ("a.example:7947", False, 200),
     ],
 )
-async def test_where_only_this_machine_may_ask_it_says_so_by_name(host, local, status):
-    assert await answer(host, local=local) == status
+async def test_loopback_server_requires_a_loopback_host_header(host, local, status):
+    assert await status_of(host, local=local) == status
 
 
 @pytest.mark.parametrize(
@@ -36,16 +36,16 @@ async def test_where_only_this_machine_may_ask_it_says_so_by_name(host, local, s
         ("a.example:7947", "127.0.0.1", 403),
     ],
 )
-async def test_changes_are_only_made_from_this_machine(host, remote, status):
+async def test_writes_are_accepted_only_from_loopback(host, remote, status):
     for method in ("PUT", "DELETE"):
-        assert await answer(host, local=False, method=method, remote=remote) == status
+        assert await status_of(host, local=False, method=method, remote=remote) == status
 
 
 @pytest.mark.parametrize(
     "host",
     ["localhost", "LocalHost:80", "localhost.", "127.0.0.1", "127.1.2.3:1", "[::1]", "[::1]:9"],
 )
-def test_names_of_this_machine(host):
+def test_loopback_hosts_are_recognised(host):
     assert is_loopback_host(host)
 
 
@@ -63,5 +63,5 @@ def test_names_of_this_machine(host):
         "127.1",
     ],
 )
-def test_names_that_could_be_anybody(host):
+def test_other_hosts_are_not_loopback(host):
     assert not is_loopback_host(host)

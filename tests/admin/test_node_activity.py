@@ -6,7 +6,7 @@ from laminar.shuffle.statistics import ReceiverStatistics
 from tests.admin.snapshots import EMPTY, FULL, PEER, RECEIVED
 
 
-def test_all_that_a_node_knows_of_the_others():
+def test_activity_summarises_peers_and_jobs():
     found = node_activity(FULL)
     assert [(total.name, total.value) for total in found.totals] == [
         ("rows read", 101),
@@ -20,7 +20,7 @@ def test_all_that_a_node_knows_of_the_others():
         ("b", "alive"),
         ("c", "dead"),
     ]
-    for worker in found.workers[:2]:  # what is with b is all that there is
+    for worker in found.workers[:2]:  # all traffic is with b
         assert [figure.value for figure in worker.figures] == [24, 25, 13, 14]
     assert found.waited_s == {("a", "b"): 7.5}
     assert found.notes == (
@@ -29,13 +29,13 @@ def test_all_that_a_node_knows_of_the_others():
     )
 
 
-def test_a_node_alone():
+def test_activity_of_a_single_node():
     found = node_activity(EMPTY)
     assert [worker.name for worker in found.workers] == ["a"]
     assert (found.waits, found.notes) == ((), ())
 
 
-def test_whose_window_is_full_here_waits():
+def test_peer_with_a_full_receive_window_is_waiting():
     full = replace(RECEIVED, window_used_bytes=900, credit_bytes=100)
     peers = {"b": replace(PEER, channels={"orders": RECEIVED, "lines": full}), "c": PEER}
     found = node_activity(replace(FULL, receiver=ReceiverStatistics(peers, {}, 0)))

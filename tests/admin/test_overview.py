@@ -27,7 +27,7 @@ def last(*activities):
     return [recorder.add(each) for each in activities][-1]
 
 
-def test_how_fast_is_of_the_last_seconds():
+def test_rate_covers_the_last_seconds():
     found = last(*(activity(t, rows=1000 * max(0, t - 20)) for t in range(31)))
     (series,) = found.series
     assert (series.total.value, series.rate) == (10_000, 1000)
@@ -35,19 +35,19 @@ def test_how_fast_is_of_the_last_seconds():
     assert found.times == tuple(range(31))
 
 
-def test_of_what_has_ended_the_average_counts():
+def test_finished_run_reports_averages():
     *before, end = (activity(t, rows=100 * t, waited_s={("a", "b"): t / 2}) for t in range(9))
     ended = replace(end, headline=replace(end.headline, seconds=80, ended=True))
     found = last(*before, ended)
     assert (found.series[0].rate, found.waits) == (10, (Wait("a", "b", 0.05),))
 
 
-def test_what_begins_anew_has_no_negative_rate():
+def test_counter_reset_gives_no_negative_rate():
     found = last(activity(0, rows=500), activity(1, rows=3))
     assert (found.series[0].rate, found.series[0].rates) == (0, (0,))
 
 
-def test_the_whole_time_is_kept_in_few_points():
+def test_history_is_downsampled():
     recorder = Recorder()
     for second in range(10_000):
         found = recorder.add(activity(second, rows=second * 7))
@@ -58,7 +58,7 @@ def test_the_whole_time_is_kept_in_few_points():
     assert len(found.times) > HISTORY_MAX / 2 - 2
 
 
-def test_who_waits_is_told_in_shares_of_the_last_seconds():
+def test_waits_are_shares_of_the_last_seconds():
     before = {("a", "b"): 100.0, ("b", "a"): 3.0}
     found = last(
         activity(0, waited_s=before),
@@ -77,13 +77,13 @@ def test_who_waits_is_told_in_shares_of_the_last_seconds():
         ({("a", "b"): 0.1}, None),
     ],
 )
-def test_the_end_of_the_chain_is_named(waits, slowest):
+def test_bottleneck_is_the_end_of_the_wait_chain(waits, slowest):
     found = last(activity(0), activity(1, waited_s=waits)).findings
     assert len(found) == (slowest is not None)
     assert all(finding.startswith(slowest) for finding in found)
 
 
-def test_a_partition_much_larger_than_the_others_is_named():
+def test_skewed_partition_is_reported():
     rows = [1000] * 300
     assert last(activity(0, partition_rows=rows)).findings == ()
     rows[177] = 9000
@@ -94,12 +94,12 @@ def test_a_partition_much_larger_than_the_others_is_named():
     assert max(found.partitions.bars) == 9000
 
 
-def test_few_rows_are_uneven_by_chance():
+def test_skew_is_not_reported_for_few_rows():
     assert last(activity(0, partition_rows=[1, 0, 9, 0])).findings == ()
     assert last(activity(0, partition_rows=[0, 0])).partitions is None
 
 
-def test_of_very_many_workers_those_are_shown_that_others_wait_for():
+def test_truncated_worker_list_keeps_the_bottleneck():
     names = [f"w{number}" for number in range(1000)]
     found = last(activity(0, names=names), activity(1, names=names, waited_s={("w1", "w999"): 1.0}))
     assert len(found.workers) == WORKERS_MAX

@@ -1,4 +1,4 @@
-"""The bus over simulated connections: whatever they do, at most once and in order."""
+"""The bus over simulated connections: at-most-once, ordered delivery under any fault."""
 
 import random
 from contextlib import closing, suppress
@@ -36,7 +36,7 @@ LAST = 999
 
 
 class Buses:
-    """Nodes that know each other from the start, and shake no hands."""
+    """Buses whose nodes know each other from the start, without authentication."""
 
     def __init__(self, simulation, names, config=None, connect=True):
         self.network = simulation.network
@@ -69,11 +69,11 @@ class Buses:
 
     async def _run(self, name, *, task_status):
         node, host, rng = node_id(name), self.network.host(name), random.Random(name)
-        life = Incarnation(1)
-        dialler = Dialler(node, life, SHUFFLE, None, host)
+        incarnation = Incarnation(1)
+        dialler = Dialler(node, incarnation, SHUFFLE, None, host)
         async with (
             Acceptor(node, f"{name}:1", config=SHUFFLE, network=host, rng=rng) as acceptor,
-            Bus(node, life, dialler.dial, rng, SHUFFLE, self._config) as bus,
+            Bus(node, incarnation, dialler.dial, rng, SHUFFLE, self._config) as bus,
         ):
             self._buses[name] = bus
             acceptor.handlers[Purpose.BUS] = bus.take
@@ -87,7 +87,7 @@ class Buses:
         await self._stopped[name].wait()
 
 
-def test_messages_arrive_by_topic_and_from_oneself_too():
+def test_messages_are_routed_by_topic_including_to_self():
     async def scenario(simulation):
         async with Buses(simulation, "abc") as buses:
             votes, orders = buses["b"].subscribe("votes"), buses["b"].subscribe("orders")
@@ -98,7 +98,7 @@ def test_messages_arrive_by_topic_and_from_oneself_too():
             assert await anext(orders) == ("c", b"2")
             with pytest.raises(ConfigError, match="already"):
                 buses["b"].subscribe("votes")
-            del votes  # who lets go of it makes room for another one
+            del votes  # dropping the subscription frees the topic
             buses["b"].subscribe("votes")
 
     simulate(1, scenario)
@@ -114,7 +114,7 @@ def test_there_is_one_connection_a_pair_and_the_lower_id_dials_it():
                 if stream.host.name < stream.peer.host.name
             ]
             assert sorted(dialled) == [(a, b) for a in "abcd" for b in "abcd" if a < b]
-            await anyio.sleep(60)  # and whoever is connected is not dialled again
+            await anyio.sleep(60)  # and a connected peer is not dialled again
             generations = {
                 peer.generation
                 for name in "abcd"
@@ -126,7 +126,7 @@ def test_there_is_one_connection_a_pair_and_the_lower_id_dials_it():
 
 
 @pytest.mark.parametrize("order", [(1, 2), (2, 1)], ids=["before", "after"])
-def test_a_connection_may_end_before_or_after_the_one_that_took_its_place(monkeypatch, order):
+def test_superseded_connection_may_end_before_or_after_its_successor(monkeypatch, order):
     ends = {}
 
     async def run(connection, decoder, frames):
@@ -136,9 +136,11 @@ def test_a_connection_may_end_before_or_after_the_one_that_took_its_place(monkey
 
     async def scenario(simulation):
         async with Buses(simulation, "b") as buses, anyio.create_task_group() as tasks:
-            bus, life = buses["b"], Incarnation(1)
+            bus, incarnation = buses["b"], Incarnation(1)
             for _ in range(2):
-                tasks.start_soon(bus._serve, bus._install("a", None, life), None, life)
+                tasks.start_soon(
+                    bus._serve, bus._install("a", None, incarnation), None, incarnation
+                )
                 await anyio.sleep(1)
             for generation in order:
                 ends[generation].set()
@@ -150,7 +152,7 @@ def test_a_connection_may_end_before_or_after_the_one_that_took_its_place(monkey
     simulate(1, scenario)
 
 
-def test_a_peer_that_takes_nothing_fills_its_own_queue_only():
+def test_stalled_peer_fills_only_its_own_queue():
     config = BusConfig(send_queue_bytes=4096)
 
     async def scenario(simulation):
@@ -175,14 +177,14 @@ def test_a_peer_that_takes_nothing_fills_its_own_queue_only():
 
 
 @limited
-async def test_a_peer_that_never_reads_its_socket_delays_nobody_else():
-    patient = ShuffleConfig(keepalive_timeout_s=2 * TEST_LIMIT_S)
-    dialler = Dialler(node_id("a"), Incarnation(1), patient, None, TcpNetwork())
-    async with cluster("b", "c", shuffle=patient, gossip=GossipConfig()) as (b, c):
+async def test_peer_that_never_reads_does_not_delay_others():
+    long_timeout = ShuffleConfig(keepalive_timeout_s=2 * TEST_LIMIT_S)
+    dialler = Dialler(node_id("a"), Incarnation(1), long_timeout, None, TcpNetwork())
+    async with cluster("b", "c", shuffle=long_timeout, gossip=GossipConfig()) as (b, c):
         await b.bus.wait_connected("c")
         received, refused_in_a_row = c.bus.subscribe("t"), 0
-        deaf = await dialler.dial(b.id, b.local_addr, Purpose.BUS, DialBudget(patient))
-        with closing(deaf.stream):
+        stalled = await dialler.dial(b.id, b.local_addr, Purpose.BUS, DialBudget(long_timeout))
+        with closing(stalled.stream):
             while refused_in_a_row < 200:  # the queue stays full only when the kernel's buffers are
                 try:
                     b.bus.try_send("a", "t", bytes(100_000))
@@ -194,7 +196,7 @@ async def test_a_peer_that_never_reads_its_socket_delays_nobody_else():
             assert b.bus.statistics().peers["a"].sent > 0
 
 
-def test_what_was_queued_for_a_lost_connection_does_not_go_over_the_next_one():
+def test_messages_queued_for_a_lost_connection_are_dropped():
     async def scenario(simulation):
         async with Buses(simulation, "ab") as buses:
             received = buses["b"].subscribe("t")
@@ -213,7 +215,7 @@ def test_what_was_queued_for_a_lost_connection_does_not_go_over_the_next_one():
     simulate(4, scenario)
 
 
-def test_leaving_sends_what_was_queued_and_waits_no_longer_than_it_may():
+def test_closing_flushes_the_queues_within_a_timeout():
     async def scenario(simulation):
         async with Buses(simulation, "abc") as buses:
             received = buses["b"].subscribe("t")
@@ -244,8 +246,8 @@ FAULTS = Faults(
 )
 
 
-class Chatter:
-    """Everybody sends numbers to everybody, and takes notes."""
+class Traffic:
+    """All-to-all traffic of numbered messages, with a record of what arrives."""
 
     def __init__(self, buses, names, rng):
         self.received = {pair: [] for pair in product(names, names)}
@@ -257,12 +259,12 @@ class Chatter:
         for number in range(200):
             for peer in self._names:
                 with suppress(Backpressure, PeerUnreachableError):
-                    ballast = bytes(self._rng.randrange(100))
-                    self._buses[name].try_send(peer, "t", b"%d" % number + ballast)
+                    padding = bytes(self._rng.randrange(100))
+                    self._buses[name].try_send(peer, "t", b"%d" % number + padding)
             await anyio.sleep(self._rng.random() * 0.2)
 
     async def send_last(self, name, peer):
-        """What is half open is noticed by its silence: send until it arrives."""
+        """A half-open connection is detected by timeout: resend until the message arrives."""
         while LAST not in self.received[name, peer]:
             await self._buses[name].wait_connected(peer)
             self._buses[name].try_send(peer, "t", b"%d" % LAST)
@@ -272,14 +274,16 @@ class Chatter:
         async for peer, payload in self._buses[name].subscribe("t"):
             self.received[peer, name].append(int(payload.rstrip(b"\0")))
 
-    async def follow(self, name):
-        told = {}
+    async def check_peer_events(self, name):
+        last_event = {}
         async with self._buses[name].watch_peers() as events:
             async for event in events:
-                if event.generation:  # not a dial in vain
+                if event.generation:  # not a failed dial
                     now = event.generation, not event.connected
-                    assert now > told.get(event.peer, (0, False)), "a beginning or end told twice"
-                    told[event.peer] = now
+                    assert now > last_event.get(event.peer, (0, False)), (
+                        "duplicate connection event"
+                    )
+                    last_event[event.peer] = now
 
 
 @pytest.mark.parametrize("seed", range(4))
@@ -287,40 +291,40 @@ def test_at_most_once_and_in_order_whatever_the_network_does(seed):
     async def scenario(simulation):
         names = "abcd"
         async with Buses(simulation, names) as buses, anyio.create_task_group() as tasks:
-            chatter = Chatter(buses, names, simulation.rng)
+            traffic = Traffic(buses, names, simulation.rng)
             for name in names:
-                tasks.start_soon(chatter.receive, name)
-                tasks.start_soon(chatter.follow, name)
+                tasks.start_soon(traffic.receive, name)
+                tasks.start_soon(traffic.check_peer_events, name)
             async with anyio.create_task_group() as senders:
                 for name in names:
-                    senders.start_soon(chatter.send, name)
+                    senders.start_soon(traffic.send, name)
             simulation.network.calm()
             for name, peer in permutations(names, 2):
-                await chatter.send_last(name, peer)
+                await traffic.send_last(name, peer)
             tasks.cancel_scope.cancel()
-        return chatter.received
+        return traffic.received
 
     for numbers in simulate(seed, scenario, faults=FAULTS).result.values():
-        told = [number for number in numbers if number != LAST]
-        assert told == sorted(set(told))
+        delivered = [number for number in numbers if number != LAST]
+        assert delivered == sorted(set(delivered))
 
 
-@pytest.mark.parametrize(("busy", "newcomer"), ["ab", "ba"], ids=["who is to dial", "who is not"])
-def test_who_is_too_busy_to_connect_is_told_from_who_is_not_there(busy, newcomer):
+@pytest.mark.parametrize(("busy", "joiner"), ["ab", "ba"], ids=["busy dialler", "busy acceptor"])
+def test_busy_peer_is_distinguished_from_an_absent_one(busy, joiner):
     async def scenario(simulation):
-        async with Buses(simulation, busy + newcomer, connect=False) as buses:
+        async with Buses(simulation, busy + joiner, connect=False) as buses:
             simulation.network.host(busy).pause()
-            buses[newcomer].join(busy, f"{busy}:1")
-            buses[newcomer].join("gone", "gone:1")
+            buses[joiner].join(busy, f"{busy}:1")
+            buses[joiner].join("gone", "gone:1")
             await anyio.sleep(SHUFFLE.backoff_max_s + 1)
             for _ in range(120):
-                assert buses[newcomer].busy() == [busy]
+                assert buses[joiner].busy() == [busy]
                 await anyio.sleep(1)
             simulation.network.host(busy).resume()
-            buses[busy].join(newcomer, f"{newcomer}:1")
+            buses[busy].join(joiner, f"{joiner}:1")
             with anyio.fail_after(5):
-                await buses[newcomer].wait_connected(busy)
-            assert buses[newcomer].busy() == []
+                await buses[joiner].wait_connected(busy)
+            assert buses[joiner].busy() == []
 
     simulate(1, scenario)
 
@@ -355,8 +359,8 @@ def test_an_unreachable_member_is_a_failure_until_it_connects_and_a_busy_one_is_
     simulate(1, scenario)
 
 
-class DeafStream:
-    """Takes nothing more, and its peer's host gives signs of life only now and then."""
+class StalledStream:
+    """A stream whose sends block, and whose peer's host responds only occasionally."""
 
     def host_heard(self):
         return False
@@ -365,8 +369,8 @@ class DeafStream:
         await anyio.sleep_forever()
 
 
-async def test_who_reads_nothing_is_no_less_alive_as_it_cannot_even_be_asked():
+async def test_peer_that_cannot_be_probed_counts_as_alive():
     connection = BusConnection(
-        node_id("b"), 1, DeafStream(), SHUFFLE, BusConfig(), lambda *message: None
+        node_id("b"), 1, StalledStream(), SHUFFLE, BusConfig(), lambda *message: None
     )
     assert [connection.probe_host(float(now)) for now in range(4)] == [False, True, True, True]

@@ -12,15 +12,15 @@ def decode(frame: bytes) -> tuple[str, bytes]:
     decoder.open_for_data(lambda channel, length: None, 0)
     frames = []
     while frame:
-        room = decoder.buffer()
-        part, frame = frame[: len(room)], frame[len(room) :]
-        room[: len(part)] = part
+        buffer = decoder.buffer()
+        part, frame = frame[: len(buffer)], frame[len(buffer) :]
+        buffer[: len(part)] = part
         frames += decoder.received(len(part))
     return decode_message(*frames)
 
 
 @given(st.text(min_size=1, max_size=TOPIC_BYTES_MAX // 4), st.binary())
-def test_what_is_encoded_is_decoded(topic, payload):
+def test_message_round_trip(topic, payload):
     assert decode(encode_message(topic, payload)) == (topic, payload)
 
 
@@ -32,13 +32,13 @@ def test_the_largest_message_fits_and_a_larger_one_is_refused():
 
 
 @pytest.mark.parametrize("topic", ["", "x" * (TOPIC_BYTES_MAX + 1)])
-def test_a_topic_has_a_length(topic):
+def test_empty_or_long_topic_is_refused(topic):
     with pytest.raises(ConfigError, match="topic"):
         encode_message(topic, b"")
 
 
 @given(st.integers(0, 2**16 - 1), st.binary(max_size=200))
-def test_whatever_a_peer_sends_is_a_message_or_a_protocol_error(length, body):
+def test_any_frame_decodes_or_is_a_protocol_error(length, body):
     frame = Frame(Kind.MESSAGE, 0, length, 0, body)
     if 1 <= length <= min(len(body), TOPIC_BYTES_MAX) and is_utf8(body[:length]):
         assert decode_message(frame) == (body[:length].decode(), body[length:])

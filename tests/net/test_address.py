@@ -7,14 +7,14 @@ from laminar.net.address import format_addr, is_unspecified, parse_addr, reaches
 
 
 @pytest.mark.parametrize("addr", ["127.0.0.1:0", "host.example:65535", "[::1]:4000"])
-def test_addresses_survive_parsing(addr):
+def test_address_round_trip(addr):
     assert format_addr(*parse_addr(addr)) == addr
 
 
 @pytest.mark.parametrize(
     "addr", ["", "host", ":1", "host:", "host:x", "host:-1", "host:65536", "::1:80", "host:٣"]
 )
-def test_what_is_no_address_is_refused(addr):
+def test_invalid_address_is_refused(addr):
     with pytest.raises(ConfigError):
         parse_addr(addr)
 
@@ -34,7 +34,7 @@ def test_what_is_no_address_is_refused(addr):
         ("simulated:1", False),
     ],
 )
-def test_who_can_reach_an_address(addr, beyond):
+def test_non_loopback_addresses_are_recognised(addr, beyond):
     assert reaches_beyond_loopback(addr) is beyond
 
 
@@ -42,5 +42,5 @@ def test_who_can_reach_an_address(addr, beyond):
     ("addr", "unspecified"),
     [("0.0.0.0:1", True), ("[::]:1", True), ("127.0.0.1:1", False), ("host.example:1", False)],
 )
-def test_what_stands_for_every_address(addr, unspecified):
+def test_unspecified_addresses_are_recognised(addr, unspecified):
     assert is_unspecified(addr) is unspecified

@@ -1,4 +1,4 @@
-"""Certificate files: read at once, read again when they change, and never trusted blindly."""
+"""Loading, reloading and validation of certificate files."""
 
 import os
 import ssl
@@ -19,7 +19,7 @@ def authority(tmp_path):
 
 
 @pytest.mark.parametrize("server_side", [True, False])
-def test_only_tls_1_3_and_only_between_certificates(authority, server_side):
+def test_context_requires_tls_1_3_and_a_peer_certificate(authority, server_side):
     context = Certificates(authority.certify("a")).context(server_side=server_side)
     assert context.minimum_version == ssl.TLSVersion.TLSv1_3
     assert context.verify_mode == ssl.CERT_REQUIRED
@@ -49,19 +49,19 @@ def test_half_written_files_leave_the_last_good_ones_in_force(authority):
     Path(config.certificate).write_bytes(whole[: len(whole) // 2])
     for _ in range(3):
         assert credentials.context(server_side=True) is good
-    told = credentials.statistics()
-    assert (told.reloads, told.failures) == (0, 1)
-    assert "cannot be used" in told.last_failure
+    statistics = credentials.statistics()
+    assert (statistics.reloads, statistics.failures) == (0, 1)
+    assert "cannot be used" in statistics.last_failure
     Path(config.certificate).unlink()
     assert credentials.context(server_side=True) is good
     assert credentials.statistics().failures == 2
     Path(config.certificate).write_bytes(whole)
     assert credentials.context(server_side=True) is not good
-    told = credentials.statistics()
-    assert (told.reloads, told.failures, told.last_failure) == (1, 2, None)
+    statistics = credentials.statistics()
+    assert (statistics.reloads, statistics.failures, statistics.last_failure) == (1, 2, None)
 
 
-def test_a_certificate_that_waits_for_its_key(authority, tmp_path):
+def test_new_certificate_is_used_only_with_its_key(authority, tmp_path):
     """Two files cannot change at once: between them they do not belong together."""
     config = authority.certify("a")
     credentials = Certificates(config)
@@ -71,8 +71,8 @@ def test_a_certificate_that_waits_for_its_key(authority, tmp_path):
     assert credentials.context(server_side=True) is good
     os.replace(new.key, config.key)
     assert credentials.context(server_side=True) is not good
-    told = credentials.statistics()
-    assert (told.reloads, told.failures) == (1, 1)
+    statistics = credentials.statistics()
+    assert (statistics.reloads, statistics.failures) == (1, 1)
 
 
 def garbled(config, tmp_path):
@@ -82,26 +82,26 @@ def garbled(config, tmp_path):
 
 
 @pytest.mark.parametrize("field", ["certificate", "key", "ca"])
-@pytest.mark.parametrize("what", ["missing", "garbage", "folder"])
-def test_files_that_cannot_be_used_are_the_callers_error(authority, tmp_path, field, what):
+@pytest.mark.parametrize("problem", ["missing", "garbage", "folder"])
+def test_unusable_files_are_a_config_error(authority, tmp_path, field, problem):
     config = authority.certify("a")
     path = {
         "missing": tmp_path / "nowhere.pem",
         "garbage": garbled(config, tmp_path),
         "folder": tmp_path,
-    }[what]
+    }[problem]
     with pytest.raises(ConfigError, match="PEM file") as caught:
         Certificates(replace(config, **{field: path}))
     assert str(path) in str(caught.value)
 
 
 def test_a_key_of_another_certificate_is_refused(authority):
-    mine, yours = authority.certify("a"), authority.certify("b")
+    mine, theirs = authority.certify("a"), authority.certify("b")
     with pytest.raises(ConfigError, match="matching PEM files"):
-        Certificates(replace(mine, key=yours.key))
+        Certificates(replace(mine, key=theirs.key))
 
 
-def test_an_encrypted_key_is_refused_and_nobody_is_asked(authority):
+def test_encrypted_key_is_refused_without_a_prompt(authority):
     config = authority.certify("a")
     key = serialization.load_pem_private_key(Path(config.key).read_bytes(), None)
     encrypted = key.private_bytes(

@@ -1,4 +1,4 @@
-"""A port that several processes share: who gets what, and what nobody gets."""
+"""Dispatch of connections and datagrams on a port that several processes share."""
 
 from contextlib import asynccontextmanager
 
@@ -42,24 +42,24 @@ async def opened(undecided_max=100, timeout_s=0.2):
 
 
 async def closed(stream):
-    """Wait until the other side has hung up."""
+    """Wait until the peer has closed the stream."""
     assert await stream.receive_into(memoryview(bytearray(1))) == 0
     stream.close()
 
 
 @limited
-async def test_each_gets_the_connections_meant_for_it():
+async def test_connections_are_routed_to_their_shard():
     async with opened() as (dispatcher, networks, _):
         for shard, network in enumerate(networks):
             listener = await network.listen("whatever:0")
-            caller = await TcpNetwork().connect(shard_addr(shard, dispatcher.local_addr))
-            await caller.send_vectored([b"hello"])
+            client = await TcpNetwork().connect(shard_addr(shard, dispatcher.local_addr))
+            await client.send_vectored([b"hello"])
             accepted = await listener.accept()
             assert await receive_exactly(accepted, 5) == b"hello"
             await accepted.send_vectored([b"yes"])
-            assert await receive_exactly(caller, 3) == b"yes"
+            assert await receive_exactly(client, 3) == b"yes"
             accepted.close()
-            await closed(caller)
+            await closed(client)
             dispatcher.inlets[shard].close()
             with pytest.raises(StreamClosedError):
                 await listener.accept()
@@ -70,22 +70,22 @@ async def test_each_gets_the_connections_meant_for_it():
 async def test_datagrams_go_both_ways_between_shards_and_others():
     async with opened() as (dispatcher, networks, at):
         first, second = [await network.bind("whatever:0") for network in networks]
-        stranger = await UdpNetwork().bind("127.0.0.1:0")
+        remote = await UdpNetwork().bind("127.0.0.1:0")
         for sender, to, receiver, source in (
-            (stranger, shard_addr(1, at), second, stranger.local_addr),
-            (second, stranger.local_addr, stranger, shard_addr(1, at)),
+            (remote, shard_addr(1, at), second, remote.local_addr),
+            (second, remote.local_addr, remote, shard_addr(1, at)),
             (second, at, first, shard_addr(1, at)),
             (first, shard_addr(1, at), second, at),
-            (first, stranger.local_addr, stranger, at),
+            (first, remote.local_addr, remote, at),
         ):
             await sender.send_to(to, b"hello")
             assert await receiver.receive() == (source, b"hello")
-        # What is for another process is not taken for one's own, as it would once shards are gone.
-        await second.send_to(shard_addr(5, stranger.local_addr), b"hello")
-        assert await stranger.receive() == (at, encode_selector(5, 1) + b"hello")
-        await stranger.send_to(shard_addr(5, at), b"hello")
+        # A datagram for another process is not handled locally, as it would be without shards.
+        await second.send_to(shard_addr(5, remote.local_addr), b"hello")
+        assert await remote.receive() == (at, encode_selector(5, 1) + b"hello")
+        await remote.send_to(shard_addr(5, at), b"hello")
         await eventually(lambda: dispatcher.drops == {("datagram", "shard"): 1})
-        stranger.close()
+        remote.close()
 
 
 @pytest.mark.parametrize(
@@ -98,17 +98,17 @@ async def test_datagrams_go_both_ways_between_shards_and_others():
     ],
 )
 @limited
-async def test_a_connection_that_nobody_gets_is_counted(first, reason):
+async def test_undeliverable_connection_is_counted(first, reason):
     async with opened() as (dispatcher, _, _):
-        caller = await TcpNetwork().connect(dispatcher.local_addr)
+        client = await TcpNetwork().connect(dispatcher.local_addr)
         if first:
-            await caller.send_vectored([first])
-        await closed(caller)
+            await client.send_vectored([first])
+        await closed(client)
         assert dispatcher.drops == {("connection", reason): 1}
 
 
 @limited
-async def test_who_does_not_say_whom_he_means_takes_no_more_than_his_place():
+async def test_connections_without_a_selector_are_limited():
     async with opened(undecided_max=1, timeout_s=60) as (dispatcher, _, _):
         silent = await TcpNetwork().connect(dispatcher.local_addr)
         await closed(await TcpNetwork().connect(dispatcher.local_addr))
@@ -117,36 +117,36 @@ async def test_who_does_not_say_whom_he_means_takes_no_more_than_his_place():
 
 
 @limited
-async def test_a_process_that_takes_nothing_holds_up_no_other():
-    """The system's buffers are really full: no other way shows that nobody waits."""
+async def test_stalled_shard_does_not_block_the_others():
+    """The kernel's buffers are really filled: nothing else shows that no call blocks."""
     async with opened() as (dispatcher, networks, at):
-        stranger = await UdpNetwork().bind("127.0.0.1:0")
+        remote = await UdpNetwork().bind("127.0.0.1:0")
         while not dispatcher.drops["datagram", "busy"]:
-            await stranger.send_to(shard_addr(1, at), bytes(1000))
+            await remote.send_to(shard_addr(1, at), bytes(1000))
             await anyio.lowlevel.checkpoint()
-        callers = []
+        clients = []
         while not dispatcher.drops["connection", "busy"]:
-            callers.append(await TcpNetwork().connect(shard_addr(1, dispatcher.local_addr)))
+            clients.append(await TcpNetwork().connect(shard_addr(1, dispatcher.local_addr)))
             await anyio.lowlevel.checkpoint()
         first, listener = await networks[0].bind("-"), await networks[0].listen("-")
-        await stranger.send_to(at, b"hello")
-        assert await first.receive() == (stranger.local_addr, b"hello")
-        callers.append(await TcpNetwork().connect(dispatcher.local_addr))
-        await callers[-1].send_vectored([b"hello"])
+        await remote.send_to(at, b"hello")
+        assert await first.receive() == (remote.local_addr, b"hello")
+        clients.append(await TcpNetwork().connect(dispatcher.local_addr))
+        await clients[-1].send_vectored([b"hello"])
         (await listener.accept()).close()
-        for stream in (stranger, *callers):
+        for stream in (remote, *clients):
             stream.close()
 
 
 @limited
 async def test_a_descriptor_that_got_lost_ends_one_connection_only():
-    """What a process with too many open files is sent comes without its descriptor."""
+    """A process with too many open files receives the message without its descriptor."""
     async with opened() as (dispatcher, networks, _):
         listener = await networks[0].listen("-")
         dispatcher.inlets[0]._connections.send(b"\0")
         with pytest.raises(StreamBrokenError, match="too many open files"):
             await listener.accept()
-        caller = await TcpNetwork().connect(dispatcher.local_addr)
-        await caller.send_vectored([b"hello"])
+        client = await TcpNetwork().connect(dispatcher.local_addr)
+        await client.send_vectored([b"hello"])
         (await listener.accept()).close()
-        caller.close()
+        client.close()

@@ -21,7 +21,7 @@ def target(addr):
 
 
 class BlackHole:
-    """An address at which nobody answers, not even to refuse: the queue of its listener is full."""
+    """An address that neither accepts nor refuses: its listener's backlog is full."""
 
     def __enter__(self):
         self.sockets = [socket.socket()]
@@ -40,7 +40,7 @@ class BlackHole:
 
 
 @given(st.lists(st.sampled_from([V4, V6])))
-def test_families_take_turns_and_keep_their_order(families):
+def test_families_are_interleaved_in_order(families):
     targets = [Target(family, ("x", port)) for port, family in enumerate(families)]
     found = interleaved(targets)
     assert sorted(found) == sorted(targets)
@@ -55,7 +55,7 @@ def test_families_take_turns_and_keep_their_order(families):
 
 
 @limited
-async def test_an_address_that_swallows_packets_does_not_make_a_host_unreachable(monkeypatch):
+async def test_black_holed_address_does_not_make_a_host_unreachable(monkeypatch):
     with BlackHole() as hole, closing(await TcpNetwork().listen("127.0.0.1:0")) as listener:
 
         async def resolve(addr):
@@ -69,7 +69,7 @@ async def test_an_address_that_swallows_packets_does_not_make_a_host_unreachable
 
 
 @limited
-async def test_an_address_that_refuses_is_passed_over_at_once(monkeypatch):
+async def test_refusing_address_is_skipped_at_once(monkeypatch):
     monkeypatch.setattr("laminar.net.happy_eyeballs.ATTEMPT_DELAY_S", 60)
     refusing = [target(free_addr()) for _ in range(3)]
     with silent_listener() as addr:

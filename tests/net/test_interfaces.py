@@ -60,7 +60,7 @@ async def test_listeners_take_the_ports_of_a_range_in_order():
 
 
 @pytest.mark.skipif(sys.platform != "linux", reason="only Linux lets two sockets bind one port")
-async def test_of_two_processes_that_bind_one_port_the_later_to_listen_moves_on(monkeypatch):
+async def test_loser_of_a_listen_race_takes_the_next_port(monkeypatch):
     first, last = free_range(2)
     listen = socket.socket.listen
     with socket.socket() as rival:

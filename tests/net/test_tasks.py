@@ -1,4 +1,4 @@
-"""Leaving what an object owns: what its user's block raised stays what it was."""
+"""Unwinding an object's exit stack preserves the exception of the user's block."""
 
 from contextlib import AsyncExitStack
 
@@ -12,7 +12,7 @@ pytestmark = pytest.mark.every_loop
 
 
 class Owner:
-    """Has a task of its own, and takes its time to leave."""
+    """Owns a task, and awaits during exit."""
 
     async def __aenter__(self):
         self.stack = AsyncExitStack()
@@ -36,11 +36,11 @@ async def test_an_error_of_the_block_is_not_wrapped():
 
 
 @limited
-async def test_a_cancellation_that_comes_again_while_leaving_has_an_end():
+async def test_repeated_cancellation_during_exit_has_no_cyclic_context():
     """On asyncio, a task group follows the contexts of a cancellation to the last one."""
-    lasts = []
+    chain_ends = []
 
-    async def live():
+    async def run_owner():
         try:
             async with Owner():
                 await anyio.sleep_forever()
@@ -48,18 +48,18 @@ async def test_a_cancellation_that_comes_again_while_leaving_has_an_end():
             contexts = [error]
             while contexts[-1].__context__ not in (None, *contexts):
                 contexts.append(contexts[-1].__context__)
-            lasts.append(contexts[-1].__context__)
+            chain_ends.append(contexts[-1].__context__)
             contexts[-1].__context__ = None  # else this test would not end
             raise
 
     async with anyio.create_task_group() as tasks:
-        tasks.start_soon(live)
+        tasks.start_soon(run_owner)
         await anyio.wait_all_tasks_blocked()
         tasks.cancel_scope.cancel()
-    assert lasts == [None]
+    assert chain_ends == [None]
 
 
-class RaisesAgain:
+class Reraiser:
     """As a task group does with its own cancellation."""
 
     async def __aenter__(self):
@@ -70,27 +70,27 @@ class RaisesAgain:
             raise exc
 
 
-class Notes:
+class ExitRecorder:
     def __init__(self):
-        self.told = []
+        self.exceptions = []
 
     async def __aenter__(self):
         return self
 
     async def __aexit__(self, exc_type, exc, traceback):
-        self.told.append(exc)
+        self.exceptions.append(exc)
 
 
-async def test_an_error_of_the_block_is_not_told():
-    stack, notes = AsyncExitStack(), Notes()
-    await stack.enter_async_context(notes)
+async def test_error_of_the_block_is_not_passed_to_the_stack():
+    stack, recorder = AsyncExitStack(), ExitRecorder()
+    await stack.enter_async_context(recorder)
     await leave(stack, ValueError("of the user"))
-    assert notes.told == [None]
+    assert recorder.exceptions == [None]
 
 
-async def test_cancellation_is_told():
-    stack, notes = AsyncExitStack(), Notes()
-    await stack.enter_async_context(notes)
+async def test_cancellation_is_passed_to_the_stack():
+    stack, recorder = AsyncExitStack(), ExitRecorder()
+    await stack.enter_async_context(recorder)
     cancelled = anyio.get_cancelled_exc_class()
     with anyio.CancelScope() as scope:
         scope.cancel()
@@ -99,13 +99,13 @@ async def test_cancellation_is_told():
         except cancelled as error:
             await leave(stack, error)
             raise
-    assert [type(error) for error in notes.told] == [cancelled]
+    assert [type(error) for error in recorder.exceptions] == [cancelled]
 
 
-async def test_an_error_that_comes_back_is_not_its_own_context():
-    """Or else the next exit stack that sees it looks for the end of a circle."""
+async def test_reraised_error_is_not_its_own_context():
+    """Otherwise the next exit stack loops for ever on the cyclic context."""
     stack = AsyncExitStack()
-    await stack.enter_async_context(RaisesAgain())
+    await stack.enter_async_context(Reraiser())
     try:
         raise KeyError("handled meanwhile")
     except KeyError as handled:

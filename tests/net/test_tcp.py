@@ -50,11 +50,11 @@ def no_descriptor_left():
         resource.setrlimit(resource.RLIMIT_NOFILE, limits)
 
 
-# -- who is there -----------------------------------------------------------------------------
+# -- host liveness ----------------------------------------------------------------------------
 
 
 @pytest.mark.nightly
-def test_the_host_of_a_process_that_reads_nothing_is_heard(monkeypatch):
+def test_host_of_a_process_that_never_reads_responds(monkeypatch):
     """Also when its buffer is full, and ever fewer probes of the window are sent."""
     monkeypatch.setattr("laminar.net.tcp.PROBE_S", 1)
     with socket.create_server(("127.0.0.1", 0)) as server:
@@ -64,15 +64,15 @@ def test_the_host_of_a_process_that_reads_nothing_is_heard(monkeypatch):
         with suppress(BlockingIOError):
             while True:
                 near._socket.send(bytes(MIB))
-        heard = []
+        responded = []
         for _ in range(5):
             time.sleep(1.3)  # the kernel's clock is the real one
-            heard.append(near.host_heard())
-        assert heard == [True] * 5
+            responded.append(near.host_heard())
+        assert responded == [True] * 5
 
 
 @limited
-async def test_a_host_that_says_nothing_is_not_heard():
+async def test_host_response_requires_new_traffic():
     near, far = await connected()
     with closing(near), closing(far):
         await near.send_vectored([b"x"])
@@ -117,7 +117,7 @@ async def test_a_send_larger_than_the_kernel_holds_waits_and_arrives():
 
 
 @limited
-async def test_the_end_of_one_direction_leaves_the_other_open():
+async def test_half_close_leaves_the_other_direction_open():
     near, far = await connected()
     with closing(near), closing(far):
         await near.send_vectored([b"last words"])
@@ -139,7 +139,7 @@ async def test_a_message_that_ends_early_is_an_error():
 
 
 @limited
-async def test_a_stream_that_never_blocks_lets_others_run():
+async def test_stream_that_never_blocks_yields_to_other_tasks():
     near, far = await connected()
     turns = 0
 
@@ -263,7 +263,7 @@ async def test_closing_a_listener_ends_an_accept_that_waits():
 
 
 @limited
-async def test_nobody_there_is_a_broken_stream():
+async def test_refused_connection_is_a_broken_stream():
     with pytest.raises(StreamBrokenError, match="cannot connect"):
         await TcpNetwork().connect(free_addr())
 
@@ -279,7 +279,7 @@ async def test_a_name_that_cannot_be_resolved_is_a_broken_stream(addr):
 
 
 @limited
-async def test_a_taken_address_is_a_broken_stream():
+async def test_address_in_use_is_a_broken_stream():
     with (
         closing(await TcpNetwork().listen("127.0.0.1:0")) as listener,
         pytest.raises(StreamBrokenError, match="cannot listen"),
@@ -342,7 +342,7 @@ async def test_a_cancelled_connect_leaves_no_descriptor_behind():
 
 
 @limited
-async def test_a_closed_descriptor_number_that_is_used_again_is_not_mixed_up():
+async def test_reused_descriptor_number_does_not_wake_the_old_stream():
     """A stream that waits while its socket is closed must not wake for its successor."""
     for _ in range(20):
         near, far = await connected()

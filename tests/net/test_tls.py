@@ -1,4 +1,4 @@
-"""Streams inside TLS 1.3: whole, in order, never torn, and between nodes that know each other."""
+"""Streams inside TLS 1.3: whole, in order, never torn, and mutually authenticated."""
 
 # Blocks nest here, and what raises is often a whole block.
 # ruff: noqa: PT012
@@ -29,7 +29,7 @@ from laminar.net.tls import RECORD_BYTES, TlsNetwork, TlsStream, _pieces, certif
 from laminar.testing.certificates import Authority
 from tests.wiring import KIB, MIB, limited, silent_listener
 
-TICKLISH = [0, 1, 100, RECORD_BYTES - 1, RECORD_BYTES, RECORD_BYTES + 1, 256 * KIB, 256 * KIB + 1]
+EDGE_SIZES = [0, 1, 100, RECORD_BYTES - 1, RECORD_BYTES, RECORD_BYTES + 1, 256 * KIB, 256 * KIB + 1]
 
 
 @pytest.fixture(scope="module")
@@ -43,44 +43,44 @@ def authority(folder):
 
 
 @pytest.fixture(scope="module")
-def mine(authority):
+def client_tls(authority):
     return authority.certify("a")
 
 
 @pytest.fixture(scope="module")
-def yours(authority):
+def server_tls(authority):
     return authority.certify("b")
 
 
-class Meddler:
-    """TCP, but what is received is what ``meddle`` makes of it, and sends wait while held."""
+class TamperingNetwork:
+    """TCP whose received bytes pass through ``tamper``, in chunks of at most ``chunk``."""
 
-    def __init__(self, meddle=lambda data: data, chunk=MIB) -> None:
-        self.meddle = meddle
+    def __init__(self, tamper=lambda data: data, chunk=MIB) -> None:
+        self.tamper = tamper
         self.chunk = chunk
         self.streams = []
         self._tcp = TcpNetwork()
 
     async def connect(self, addr):
-        return self._meddled(await self._tcp.connect(addr))
+        return self._wrap(await self._tcp.connect(addr))
 
     async def listen(self, addr):
         return await self._tcp.listen(addr)
 
-    def _meddled(self, stream):
-        self.streams.append(_MeddledStream(stream, self))
+    def _wrap(self, stream):
+        self.streams.append(_TamperedStream(stream, self))
         return self.streams[-1]
 
 
-class _MeddledStream:
-    def __init__(self, stream, meddler) -> None:
-        self._stream, self._meddler = stream, meddler
+class _TamperedStream:
+    def __init__(self, stream, network) -> None:
+        self._stream, self._network = stream, network
         self.send_vectored, self.send_eof = stream.send_vectored, stream.send_eof
         self.closed = False
 
     async def receive_into(self, buffer):
-        count = await self._stream.receive_into(buffer[: self._meddler.chunk])
-        buffer[:count] = self._meddler.meddle(bytes(buffer[:count]))
+        count = await self._stream.receive_into(buffer[: self._network.chunk])
+        buffer[:count] = self._network.tamper(bytes(buffer[:count]))
         return count
 
     def close(self):
@@ -89,9 +89,9 @@ class _MeddledStream:
 
 
 @asynccontextmanager
-async def connected(mine, yours, network=None):
+async def connected(client_tls, server_tls, network=None):
     """The end that connects, and the one that accepts, after the handshake."""
-    with closing(await TlsNetwork(TcpNetwork(), yours).listen("127.0.0.1:0")) as listener:
+    with closing(await TlsNetwork(TcpNetwork(), server_tls).listen("127.0.0.1:0")) as listener:
         ends = []
 
         async def accept():
@@ -100,7 +100,9 @@ async def connected(mine, yours, network=None):
 
         async with anyio.create_task_group() as tasks:
             tasks.start_soon(accept)
-            near = await TlsNetwork(network or TcpNetwork(), mine).connect(listener.local_addr)
+            near = await TlsNetwork(network or TcpNetwork(), client_tls).connect(
+                listener.local_addr
+            )
             await near.handshake()
     with closing(near), closing(ends[0]):
         yield near, ends[0]
@@ -136,8 +138,8 @@ async def refused(connect, accept_as):
 # -- bytes ------------------------------------------------------------------------------------
 
 
-@given(st.lists(st.one_of(st.sampled_from(TICKLISH), st.integers(0, 3 * RECORD_BYTES))))
-def test_pieces_are_the_buffers_and_few(sizes):
+@given(st.lists(st.one_of(st.sampled_from(EDGE_SIZES), st.integers(0, 3 * RECORD_BYTES))))
+def test_buffers_are_coalesced_into_few_pieces(sizes):
     buffers = [bytes([number % 256]) * size for number, size in enumerate(sizes)]
     pieces = list(_pieces(buffers))
     assert b"".join(pieces) == b"".join(buffers)
@@ -146,13 +148,13 @@ def test_pieces_are_the_buffers_and_few(sizes):
 
 @pytest.mark.parametrize("chunk", [1, 1000, MIB])
 @limited
-async def test_what_is_sent_arrives_in_order_whatever_the_sizes(mine, yours, chunk):
+async def test_what_is_sent_arrives_in_order_whatever_the_sizes(client_tls, server_tls, chunk):
     rng = random.Random(chunk)
-    sizes = TICKLISH if chunk > 1 else [0, 1, 100, 5000]
+    sizes = EDGE_SIZES if chunk > 1 else [0, 1, 100, 5000]
     pieces = [rng.randbytes(size) for size in sizes]
     expected = b"".join(pieces)
     given = [pa.py_buffer(p) if n % 2 else memoryview(p) for n, p in enumerate(pieces)]
-    async with connected(mine, yours, Meddler(chunk=chunk)) as (near, far):
+    async with connected(client_tls, server_tls, TamperingNetwork(chunk=chunk)) as (near, far):
         received = b""
 
         async def receive():
@@ -169,10 +171,10 @@ async def test_what_is_sent_arrives_in_order_whatever_the_sizes(mine, yours, chu
 
 
 @limited
-async def test_both_directions_flow_at_once(mine, yours):
+async def test_both_directions_flow_at_once(client_tls, server_tls):
     """Far more than the kernel holds, so that each side must receive in order to send."""
     there, back = os.urandom(12 * MIB), os.urandom(12 * MIB)
-    async with connected(mine, yours) as (near, far):
+    async with connected(client_tls, server_tls) as (near, far):
         arrived = {}
 
         async def receive(name, stream):
@@ -187,19 +189,21 @@ async def test_both_directions_flow_at_once(mine, yours):
 
 
 @limited
-async def test_nothing_is_readable_on_the_way(mine, yours):
+async def test_plaintext_is_not_on_the_wire(client_tls, server_tls):
     seen = []
-    async with connected(mine, yours, Meddler(lambda data: seen.append(data) or data)) as (a, b):
+    async with connected(
+        client_tls, server_tls, TamperingNetwork(lambda data: seen.append(data) or data)
+    ) as (a, b):
         await b.send_vectored([b"a very secret secret" * 100])
         await receive_exactly(a, 2000)
     assert b"secret" not in b"".join(seen)
 
 
 @limited
-async def test_the_end_of_one_direction_leaves_the_other_open(mine, yours):
-    async with connected(mine, yours) as (near, far):
+async def test_half_close_leaves_the_other_direction_open(client_tls, server_tls):
+    async with connected(client_tls, server_tls) as (near, far):
         await far.send_vectored([b"not read yet" * 1000])
-        assert await receive_exactly(near, 12) == b"not read yet"  # and more lies there already
+        assert await receive_exactly(near, 12) == b"not read yet"  # and more is buffered already
         await near.send_vectored([b"last words"])
         await near.send_eof()
         assert await receive_exactly(far, 10) == b"last words"
@@ -213,10 +217,10 @@ async def test_the_end_of_one_direction_leaves_the_other_open(mine, yours):
 
 
 @limited
-async def test_an_end_without_goodbye_is_a_broken_stream(mine, yours):
-    """Somebody on the way may have cut it."""
-    network = Meddler()
-    async with connected(mine, yours, network) as (near, far):
+async def test_eof_without_close_notify_is_a_broken_stream(client_tls, server_tls):
+    """It may be a truncation attack."""
+    network = TamperingNetwork()
+    async with connected(client_tls, server_tls, network) as (near, far):
         await near.send_vectored([b"hello"])
         assert await receive_exactly(far, 5) == b"hello"
         await network.streams[0].send_eof()
@@ -225,10 +229,10 @@ async def test_an_end_without_goodbye_is_a_broken_stream(mine, yours):
 
 
 @limited
-async def test_a_flipped_bit_is_noticed(mine, yours):
-    network = Meddler()
-    async with connected(mine, yours, network) as (near, far):
-        network.meddle = lambda data: data[:-1] + bytes([data[-1] ^ 1])
+async def test_a_flipped_bit_is_noticed(client_tls, server_tls):
+    network = TamperingNetwork()
+    async with connected(client_tls, server_tls, network) as (near, far):
+        network.tamper = lambda data: data[:-1] + bytes([data[-1] ^ 1])
         await far.send_vectored([b"hello"])
         with pytest.raises(StreamBrokenError, match="cannot decrypt a TLS record"):
             await near.receive_into(memoryview(bytearray(5)))
@@ -236,10 +240,10 @@ async def test_a_flipped_bit_is_noticed(mine, yours):
 
 
 @limited
-async def test_a_cancelled_send_leaves_no_torn_record(mine, yours):
-    async with connected(mine, yours) as (near, far):
+async def test_a_cancelled_send_leaves_no_torn_record(client_tls, server_tls):
+    async with connected(client_tls, server_tls) as (near, far):
         with anyio.move_on_after(0.05) as scope:
-            await near.send_vectored([bytes(64 * MIB)])  # nobody reads
+            await near.send_vectored([bytes(64 * MIB)])  # the peer does not read
         assert scope.cancelled_caught
         with pytest.raises(StreamClosedError):
             await near.send_vectored([b"x"])
@@ -250,8 +254,8 @@ async def test_a_cancelled_send_leaves_no_torn_record(mine, yours):
 
 
 @limited
-async def test_a_cancelled_receive_loses_nothing(mine, yours):
-    async with connected(mine, yours) as (near, far):
+async def test_a_cancelled_receive_loses_nothing(client_tls, server_tls):
+    async with connected(client_tls, server_tls) as (near, far):
         for number in range(20):
             with anyio.move_on_after(0):
                 await far.receive_into(memoryview(bytearray(1)))
@@ -260,8 +264,8 @@ async def test_a_cancelled_receive_loses_nothing(mine, yours):
 
 
 @limited
-async def test_closing_ends_a_pending_receive(mine, yours):
-    async with connected(mine, yours) as (near, _far):
+async def test_closing_ends_a_pending_receive(client_tls, server_tls):
+    async with connected(client_tls, server_tls) as (near, _far):
         async with anyio.create_task_group() as tasks:
 
             async def receive():
@@ -280,8 +284,8 @@ async def test_closing_ends_a_pending_receive(mine, yours):
 
 
 @limited
-async def test_both_sides_know_whom_they_talk_to(mine, yours):
-    async with connected(mine, yours) as (near, far):
+async def test_handshake_certifies_both_peers(client_tls, server_tls):
+    async with connected(client_tls, server_tls) as (near, far):
         assert await certified(near) == {node_uri("laminar", "b")}
         assert await certified(far) == {node_uri("laminar", "a")}
         assert near._tls.version() == "TLSv1.3"
@@ -298,9 +302,9 @@ async def test_a_plain_stream_certifies_nothing():
 
 
 @limited
-async def test_the_first_call_makes_the_handshake(mine, yours):
+async def test_the_first_call_makes_the_handshake(client_tls, server_tls):
     """Whichever it is, and if both tasks of a driver begin at once."""
-    with closing(await TlsNetwork(TcpNetwork(), yours).listen("127.0.0.1:0")) as listener:
+    with closing(await TlsNetwork(TcpNetwork(), server_tls).listen("127.0.0.1:0")) as listener:
         async with anyio.create_task_group() as tasks:
 
             async def serve():
@@ -310,15 +314,17 @@ async def test_the_first_call_makes_the_handshake(mine, yours):
                         assert await receive_exactly(stream, 5) == b"olleh"
 
             tasks.start_soon(serve)
-            with closing(await TlsNetwork(TcpNetwork(), mine).connect(listener.local_addr)) as near:
+            with closing(
+                await TlsNetwork(TcpNetwork(), client_tls).connect(listener.local_addr)
+            ) as near:
                 assert await receive_exactly(near, 5) == b"hello"
                 await near.send_vectored([b"olleh"])
 
 
 @limited
-async def test_accepting_waits_for_nobodys_handshake(mine, yours):
+async def test_accept_does_not_wait_for_the_handshake(client_tls, server_tls):
     with (
-        closing(await TlsNetwork(TcpNetwork(), yours).listen("127.0.0.1:0")) as listener,
+        closing(await TlsNetwork(TcpNetwork(), server_tls).listen("127.0.0.1:0")) as listener,
         closing(await TcpNetwork().connect(listener.local_addr)),
         closing(await listener.accept()) as silent,
     ):
@@ -330,21 +336,21 @@ async def test_accepting_waits_for_nobodys_handshake(mine, yours):
 
 
 @limited
-async def test_the_caller_limits_the_time_for_the_handshake(mine):
+async def test_the_caller_limits_the_time_for_the_handshake(client_tls):
     with silent_listener() as addr:
-        stream = await TlsNetwork(TcpNetwork(), mine).connect(addr)
+        stream = await TlsNetwork(TcpNetwork(), client_tls).connect(addr)
         with closing(stream), pytest.raises(TimeoutError), anyio.fail_after(0.05):
             await stream.handshake()
 
 
 @limited
-async def test_a_peer_that_speaks_no_tls_is_refused(mine, yours):
+async def test_a_peer_that_speaks_no_tls_is_refused(client_tls, server_tls):
     async def hello(addr):
         stream = await TcpNetwork().connect(addr)
         await stream.send_vectored([b"LMNR\x01\x00\x01\x00" * 100])
         return stream
 
-    errors = await refused(hello, TlsNetwork(TcpNetwork(), yours))
+    errors = await refused(hello, TlsNetwork(TcpNetwork(), server_tls))
     (error,) = (error for error in errors if isinstance(error, StreamUntrustedError))
     assert error.reason == "tls"
     assert "set ShuffleConfig.tls on both sides" in str(error)
@@ -352,23 +358,23 @@ async def test_a_peer_that_speaks_no_tls_is_refused(mine, yours):
     with closing(await TcpNetwork().listen("127.0.0.1:0")) as listener:
         async with anyio.create_task_group() as tasks:
 
-            async def chatter():
+            async def serve_http():
                 with closing(await listener.accept()) as stream, suppress(StreamError):
                     await stream.send_vectored([b"HTTP/1.1 400 Bad Request\r\n\r\n"])
                     await stream.receive_into(memoryview(bytearray(KIB)))
 
-            tasks.start_soon(chatter)
-            near = await TlsNetwork(TcpNetwork(), mine).connect(listener.local_addr)
+            tasks.start_soon(serve_http)
+            near = await TlsNetwork(TcpNetwork(), client_tls).connect(listener.local_addr)
             with closing(near), pytest.raises(StreamUntrustedError, match="set ShuffleConfig"):
                 await near.handshake()
 
 
 @limited
-async def test_a_certificate_of_a_strange_authority_is_refused(tmp_path, mine, yours):
-    stranger = Authority(tmp_path, name="stranger").certify("a")
-    trusting = replace(stranger, ca=mine.ca)
+async def test_client_of_an_unknown_authority_is_refused(tmp_path, client_tls, server_tls):
+    untrusted = Authority(tmp_path, name="stranger").certify("a")
+    trusting = replace(untrusted, ca=client_tls.ca)
     errors = await refused(
-        TlsNetwork(TcpNetwork(), trusting).connect, TlsNetwork(TcpNetwork(), yours)
+        TlsNetwork(TcpNetwork(), trusting).connect, TlsNetwork(TcpNetwork(), server_tls)
     )
     theirs = [error for error in errors if isinstance(error, StreamUntrustedError)]
     assert [error.reason for error in theirs] == ["certificate"]
@@ -379,34 +385,34 @@ async def test_a_certificate_of_a_strange_authority_is_refused(tmp_path, mine, y
 
 
 @limited
-async def test_a_listener_of_a_strange_authority_is_refused(tmp_path, mine):
-    stranger = Authority(tmp_path, name="stranger").certify("b")
+async def test_server_of_an_unknown_authority_is_refused(tmp_path, client_tls):
+    untrusted = Authority(tmp_path, name="stranger").certify("b")
     errors = await refused(
-        TlsNetwork(TcpNetwork(), mine).connect, TlsNetwork(TcpNetwork(), stranger)
+        TlsNetwork(TcpNetwork(), client_tls).connect, TlsNetwork(TcpNetwork(), untrusted)
     )
     assert {type(error) for error in errors} == {StreamUntrustedError}
     assert {error.reason for error in errors} == {"certificate"}
 
 
 @limited
-async def test_an_expired_certificate_is_refused(authority, yours):
+async def test_an_expired_certificate_is_refused(authority, server_tls):
     expired = authority.certify("a", file="expired", lifetime=datetime.timedelta(hours=-1))
     errors = await refused(
-        TlsNetwork(TcpNetwork(), expired).connect, TlsNetwork(TcpNetwork(), yours)
+        TlsNetwork(TcpNetwork(), expired).connect, TlsNetwork(TcpNetwork(), server_tls)
     )
     assert any(
         isinstance(error, StreamUntrustedError) and "expired" in str(error) for error in errors
     )
 
 
-@pytest.mark.parametrize("how", ["no certificate", "an older TLS"])
+@pytest.mark.parametrize("defect", ["no certificate", "an older TLS"])
 @limited
-async def test_a_peer_that_does_not_do_its_part_is_refused(yours, mine, how):
+async def test_peer_without_a_certificate_or_tls_1_3_is_refused(server_tls, client_tls, defect):
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.check_hostname = False
-    context.load_verify_locations(yours.ca)
-    if how == "an older TLS":
-        context.load_cert_chain(mine.certificate, mine.key)
+    context.load_verify_locations(server_tls.ca)
+    if defect == "an older TLS":
+        context.load_cert_chain(client_tls.certificate, client_tls.key)
         context.maximum_version = ssl.TLSVersion.TLSv1_2
 
     async def connect(addr):
@@ -414,16 +420,16 @@ async def test_a_peer_that_does_not_do_its_part_is_refused(yours, mine, how):
         await stream.handshake()
         return stream
 
-    errors = await refused(connect, TlsNetwork(TcpNetwork(), yours))
+    errors = await refused(connect, TlsNetwork(TcpNetwork(), server_tls))
     reasons = {error.reason for error in errors if isinstance(error, StreamUntrustedError)}
-    assert reasons == {"certificate" if how == "no certificate" else "tls"}
+    assert reasons == {"certificate" if defect == "no certificate" else "tls"}
 
 
 @limited
 async def test_certificates_change_without_a_restart(tmp_path):
     authority = Authority(tmp_path)
-    mine = authority.certify("a")
-    network = TlsNetwork(TcpNetwork(), mine)
+    client_tls = authority.certify("a")
+    network = TlsNetwork(TcpNetwork(), client_tls)
     listening = TlsNetwork(TcpNetwork(), authority.certify("b"))
     with closing(await listening.listen("127.0.0.1:0")) as listener, ExitStack() as stack:
 

@@ -32,7 +32,7 @@ async def test_a_datagram_arrives_whole_with_its_source(pair):
 
 
 @limited
-async def test_many_in_a_row_let_others_run(pair):
+async def test_burst_of_sends_yields_to_other_tasks(pair):
     one, other = pair
     received = []
 
@@ -65,7 +65,7 @@ async def test_closing_ends_a_receive(pair):
 
 
 @limited
-async def test_what_the_system_refuses_is_told_and_the_socket_goes_on(pair):
+async def test_send_error_is_raised_and_the_socket_stays_usable(pair):
     one, other = pair
     with pytest.raises(StreamBrokenError, match="failed"):
         await one.send_to(other.local_addr, bytes(70_000))
@@ -75,17 +75,17 @@ async def test_what_the_system_refuses_is_told_and_the_socket_goes_on(pair):
     assert await other.receive() == (one.local_addr, b"hello")
 
 
-class Full(socket.socket):
-    """There is no room for what it is to send."""
+class FullSocket(socket.socket):
+    """A socket whose send buffer is full."""
 
     def sendto(self, *_):
         raise BlockingIOError(errno.EAGAIN, "there is no room")
 
 
 @limited
-async def test_nobody_waits_for_room_that_a_dead_host_takes():
+async def test_send_fails_instead_of_blocking_on_a_full_buffer():
     with (
-        Full(socket.AF_INET, socket.SOCK_DGRAM) as full,
+        FullSocket(socket.AF_INET, socket.SOCK_DGRAM) as full,
         pytest.raises(StreamBrokenError, match="no room"),
     ):
         await UdpSocket(full).send_to("127.0.0.1:1", b"x")

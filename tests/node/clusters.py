@@ -15,7 +15,7 @@ def config_of(name, *seeds, **settings):
 
 @asynccontextmanager
 async def cluster(*names, settings_of=lambda _: {}, **settings):
-    """One seed, and the others know it. ``settings_of`` are those of each by itself."""
+    """A cluster seeded by its first node. ``settings_of`` gives per-node settings."""
     async with AsyncExitStack() as stack:
         nodes = []
         for name in names:

@@ -8,7 +8,7 @@ from laminar.node.config import NodeConfig
 
 
 @pytest.mark.parametrize(
-    ("settings", "says"),
+    ("settings", "message"),
     [
         ({"node": "a b"}, "printable"),
         ({"listen": "somewhere"}, "address"),
@@ -29,18 +29,18 @@ from laminar.node.config import NodeConfig
         ({"keys_file": "k", "shuffle": ShuffleConfig(keys=(bytes(16),))}, "not both"),
     ],
 )
-def test_what_cannot_be_is_refused(settings, says):
-    with pytest.raises(ConfigError, match=says):
+def test_invalid_config_is_refused(settings, message):
+    with pytest.raises(ConfigError, match=message):
         NodeConfig(**{"node": "a"} | settings)
 
 
-def test_every_address_may_be_listened_at_if_others_are_told_one():
+def test_wildcard_listen_is_allowed_with_advertise():
     assert NodeConfig("a", "0.0.0.0:7946", advertise="h:7946").advertise == "h:7946"
 
 
-def test_idle_connections_say_nothing_of_members_where_nobody_gossips():
+def test_keepalive_interval_is_limited_only_by_gossip_evidence():
     slow = ShuffleConfig(keepalive_interval_s=10.0)
     assert NodeConfig("a", peers={"b": "h:1"}, shuffle=slow).shuffle is slow
     assert NodeConfig("a", etcd=EtcdConfig(), shuffle=slow).shuffle is slow
-    patient = GossipConfig(direct_evidence_s=20.0)
-    assert NodeConfig("a", shuffle=slow, gossip=patient).gossip is patient
+    long_evidence = GossipConfig(direct_evidence_s=20.0)
+    assert NodeConfig("a", shuffle=slow, gossip=long_evidence).gossip is long_evidence

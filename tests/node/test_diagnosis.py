@@ -1,4 +1,4 @@
-"""What real clusters on one machine do not show."""
+"""Diagnoses that real clusters on one machine cannot produce."""
 
 from dataclasses import replace
 
@@ -17,7 +17,7 @@ def answer(node, *refused):
     return Answer(node=node, status=Status(MEMBERS, refused))
 
 
-def judged(findings, level, expected=2):
+def verdicts_at(findings, level, expected=2):
     verdicts = diagnose(findings, expected)
     return {(it.about, it.text) for it in verdicts if it.level is level}
 
@@ -32,10 +32,10 @@ def judged(findings, level, expected=2):
         ({"a", "c"}, "; missing: c; not expected: b"),
     ],
 )
-def test_exactly_those_that_are_expected(expected, wrong):
+def test_members_must_match_the_expectation(expected, wrong):
     findings = Findings({A: None}, {A: [answer("a")], B: [answer("b")]})
-    said = {("members", f"2 answered: a, b{wrong}")} if wrong else set()
-    assert judged(findings, Level.WRONG, expected) == said
+    wanted = {("members", f"2 answered: a, b{wrong}")} if wrong else set()
+    assert verdicts_at(findings, Level.WRONG, expected) == wanted
 
 
 @pytest.mark.parametrize(
@@ -47,7 +47,7 @@ def test_exactly_those_that_are_expected(expected, wrong):
         ({"a"}, "add them to --expect"),
     ],
 )
-def test_what_to_do_about_one_that_nobody_has_heard_of(expected, advice):
+def test_advice_for_missing_or_unexpected_members(expected, advice):
     findings = Findings({A: None}, {A: [answer("a")], B: [answer("b")]})
     (wrong,) = (it for it in diagnose(findings, expected) if it.level is Level.WRONG)
     assert advice in wrong.advice
@@ -55,27 +55,27 @@ def test_what_to_do_about_one_that_nobody_has_heard_of(expected, advice):
 
 def test_refusals_are_noted():
     findings = Findings({A: None}, {A: [answer("a")], B: [answer("b", "refused 3 connections")]})
-    assert judged(findings, Level.WRONG) == set()
-    assert judged(findings, Level.NOTE) == {("node b", "refused 3 connections")}
+    assert verdicts_at(findings, Level.WRONG) == set()
+    assert verdicts_at(findings, Level.NOTE) == {("node b", "refused 3 connections")}
 
 
-def test_who_does_not_tell_whom_it_sees_is_not_well():
+def test_node_without_a_membership_view_is_an_error():
     findings = Findings({A: None}, {A: [answer("a")], B: [Answer(node="b")]})
-    (wrong,) = judged(findings, Level.WRONG)
+    (wrong,) = verdicts_at(findings, Level.WRONG)
     assert wrong == ("node b", f"{B}: responds, but does not report its membership view")
 
 
-def test_a_name_that_stands_for_several_nodes():
+def test_name_may_resolve_to_several_nodes():
     findings = Findings({"all:1": None}, {"all:1": [answer("a"), answer("b")]})
-    assert judged(findings, Level.WRONG) == set()
-    assert {("node a", "all:1: responds"), ("node b", "all:1: responds")} <= judged(
+    assert verdicts_at(findings, Level.WRONG) == set()
+    assert {("node a", "all:1: responds"), ("node b", "all:1: responds")} <= verdicts_at(
         findings, Level.OK
     )
 
 
-def test_not_all_is_well_when_not_all_was_tried():
+def test_unprobed_addresses_are_an_error():
     findings = Findings({A: None}, {A: [answer("a"), answer("b")]}, unprobed=3)
-    ((about, text),) = judged(findings, Level.WRONG)
+    ((about, text),) = verdicts_at(findings, Level.WRONG)
     assert (about, text.endswith("3 more addresses were not probed")) == ("members", True)
 
 
@@ -100,10 +100,12 @@ def test_quorum(a, b, wrong):
         replica = replace(REPLICA, replica=f"{node}@1", **changes)
         return [Answer(node, Status(MEMBERS, consensus=replica))]
 
-    found = judged(Findings({A: None}, {A: voter("a", a), B: voter("b", b)}), Level.WRONG)
+    found = verdicts_at(Findings({A: None}, {A: voter("a", a), B: voter("b", b)}), Level.WRONG)
     assert [text[: len(wrong or text)] for _, text in found] == ([wrong] if wrong else [])
 
 
 def test_no_quorum_when_all_voters_have_left():
     findings = Findings({A: None}, {A: [answer("a")], B: [answer("b")]}, voters=("v",))
-    assert judged(findings, Level.WRONG) == {("quorum", "no quorum: none of the voters v responds")}
+    assert verdicts_at(findings, Level.WRONG) == {
+        ("quorum", "no quorum: none of the voters v responds")
+    }

@@ -1,4 +1,4 @@
-"""The doctor on real clusters: it says that all is well only if it is."""
+"""The doctor on real clusters: it reports success only for a healthy one."""
 
 import secrets
 from contextlib import asynccontextmanager
@@ -34,24 +34,24 @@ async def examine(*seeds, expect=None, network=None, **settings):
 
 
 class Switch(UdpNetwork):
-    """Carries what is sent on loopback, but not from one segment to another."""
+    """Loopback UDP that can be partitioned into segments."""
 
     def __init__(self, others=None):
-        """``others``: the segment of whoever is in none; the default is in all."""
+        """``others``: the segment of unassigned addresses; the default is in all."""
         self.segments, self.others = {}, others
         self.streams = []
         """With the address of both ends' listeners."""
 
-    def parts(self, *addrs):
-        """Whether there is no way from one of ``addrs`` to the other."""
+    def separates(self, *addrs):
+        """Whether a partition separates ``addrs``."""
         return len({self.segments.get(addr, self.others) for addr in addrs} - {None}) > 1
 
     async def bind(self, addr):
         sock = await super().bind(addr)
-        send = sock.send_nowait  # which the thread beside a late event loop uses, too
+        send = sock.send_nowait  # which the backup thread uses, too
 
         def send_within(addr, datagram):
-            if not self.parts(sock.local_addr, addr):
+            if not self.separates(sock.local_addr, addr):
                 send(addr, datagram)
 
         sock.send_nowait = send_within
@@ -61,11 +61,11 @@ class Switch(UdpNetwork):
         for number, nodes in enumerate(segments):
             self.segments |= {node.local_addr: number for node in nodes}
         for stream, *ends in self.streams:
-            if self.parts(*ends):
+            if self.separates(*ends):
                 stream.close()
 
 
-class Wires(TcpNetwork):
+class SwitchedTcp(TcpNetwork):
     """The TCP of one node, which goes through the same switch."""
 
     def __init__(self, switch):
@@ -77,23 +77,23 @@ class Wires(TcpNetwork):
         return listener
 
     async def connect(self, addr):
-        if self.switch.parts(self.addr, addr):
+        if self.switch.separates(self.addr, addr):
             raise StreamBrokenError(f"cannot connect to {addr}: there is no way")
         stream = await super().connect(addr)
         self.switch.streams.append((stream, self.addr, addr))
-        self.switch.cut()  # it may have parted them meanwhile
+        self.switch.cut()  # a partition may have begun meanwhile
         return stream
 
 
 @asynccontextmanager
-async def five():
-    """``a`` to ``e``, the switch between them, and a way to end some."""
+async def five_nodes():
+    """Nodes ``a`` to ``e``, their switch, and an event to stop each."""
     switch, nodes, ends = Switch(), {}, {}
 
-    async def live(name, *, task_status):
+    async def run_node(name, *, task_status):
         seeds = [nodes["a"].local_addr] if nodes else []
         async with Node(
-            config_of(name, *seeds), network=Wires(switch), datagram_network=switch
+            config_of(name, *seeds), network=SwitchedTcp(switch), datagram_network=switch
         ) as node:
             nodes[name], ends[name] = node, anyio.Event()
             task_status.started()
@@ -101,7 +101,7 @@ async def five():
 
     async with anyio.create_task_group() as tasks:
         for name in "abcde":
-            await tasks.start(live, name)
+            await tasks.start(run_node, name)
         for node in nodes.values():
             await node.ready(5)
         yield nodes, switch, ends
@@ -109,8 +109,8 @@ async def five():
             end.set()
 
 
-async def until(nodes, **states):
-    """Wait until each of ``nodes`` sees others so."""
+async def wait_for_states(nodes, **states):
+    """Wait until each of ``nodes`` sees the given member states."""
     for node in nodes:
         await eventually(
             lambda node=node: (
@@ -121,7 +121,7 @@ async def until(nodes, **states):
 
 
 @limited
-async def test_all_well_takes_those_that_are_expected():
+async def test_success_requires_an_expected_membership():
     async with cluster(*"abcde") as nodes:
         last, wrong = await examine(nodes[2].local_addr, expect=5)
         assert (last.level, wrong) == (Level.OK, [])
@@ -131,14 +131,14 @@ async def test_all_well_takes_those_that_are_expected():
 
 
 @limited
-async def test_two_of_five_are_dead():
-    async with five() as (nodes, switch, ends):
+async def test_dead_nodes_are_reported():
+    async with five_nodes() as (nodes, switch, ends):
         a, b, c, d, e = nodes.values()
         addrs = d.local_addr, e.local_addr
-        switch.cut([a, b, c], [d], [e])  # so that nobody hears them go
+        switch.cut([a, b, c], [d], [e])  # so that their leave is not announced
         ends["d"].set()
         ends["e"].set()
-        await until([a, b, c], d="dead", e="dead")
+        await wait_for_states([a, b, c], d="dead", e="dead")
         _, wrong = await examine(b.local_addr)
         assert [about for about, _ in wrong] == ["node d", "node e", "views"]
         for (_, text), addr in zip(wrong, addrs, strict=False):
@@ -147,22 +147,22 @@ async def test_two_of_five_are_dead():
 
 
 @limited
-async def test_a_partition_shows_who_sees_whom_from_either_side():
-    async with five() as (nodes, switch, _):
+async def test_partition_is_reported_from_either_side():
+    async with five_nodes() as (nodes, switch, _):
         a, b, c, d, e = nodes.values()
         switch.cut([a, b, c], [d, e])
-        await until([a, b, c], d="dead", e="dead")
-        await until([d, e], a="dead", b="dead", c="dead")
+        await wait_for_states([a, b, c], d="dead", e="dead")
+        await wait_for_states([d, e], a="dead", b="dead", c="dead")
         for seed in (a, e):
             last, wrong = await examine(seed.local_addr, expect=5)
-            assert last.level is Level.OK  # that all run is true, and not enough
+            assert last.level is Level.OK  # all nodes run, which is not enough
             (_, one), (_, other) = wrong
             assert one.startswith("a, b, c see a, b, c alive; d (since 20")
             assert other.startswith("d, e see d, e alive; a (since 20")
 
 
 @limited
-async def test_a_split_into_two_clusters():
+async def test_split_into_two_clusters_is_reported():
     async with cluster("a", "b", "c") as (a, _, _), cluster("d", "e") as (d, _):
         _, wrong = await examine(a.local_addr, d.local_addr, expect=5)
         assert wrong == [("views", "a, b, c see a, b, c alive"), ("views", "d, e see d, e alive")]
@@ -171,7 +171,7 @@ async def test_a_split_into_two_clusters():
 
 
 @limited
-async def test_seeds_that_do_not_answer():
+async def test_unreachable_seeds_are_reported():
     addr = free_addr()
     _, wrong = await examine(addr, "nobody.invalid:7946")
     assert [about for about, _ in wrong] == [f"seed {addr}", "seed nobody.invalid:7946", "members"]
@@ -181,20 +181,20 @@ async def test_seeds_that_do_not_answer():
 
 @limited
 @pytest.mark.parametrize(
-    ("keys", "said"),
+    ("keys", "message"),
     [((OTHER,), "offers no matching key"), ((), "offers no key, but this node requires one")],
 )
-async def test_another_key(keys, said):
+async def test_key_mismatch_is_reported(keys, message):
     async with cluster("a", shuffle=ShuffleConfig(keys=(KEY,))) as (a,):
         _, wrong = await examine(a.local_addr, shuffle=ShuffleConfig(keys=keys))
         assert [about for about, _ in wrong] == [f"seed {a.local_addr}", "members"]
-        assert said in wrong[0][1]
+        assert message in wrong[0][1]
         last, wrong = await examine(a.local_addr, shuffle=ShuffleConfig(keys=(KEY,)), expect=1)
         assert (last.level, wrong) == (Level.OK, [])
 
 
 @limited
-async def test_udp_is_blocked_and_tcp_is_not():
+async def test_blocked_udp_is_reported():
     async with cluster("a") as (a,):
         switch = Switch(others=1)
         switch.cut([a])
@@ -203,8 +203,8 @@ async def test_udp_is_blocked_and_tcp_is_not():
 
 
 @limited
-async def test_nodes_do_not_take_the_doctor_for_one():
-    """Not even one that has found nobody yet, and with an id that a node has."""
+async def test_doctor_does_not_become_a_member():
+    """Not even an isolated node, and not if the doctor uses a node's id."""
     async with Node(config_of("a", free_addr())) as a:
         _, wrong = await examine(a.local_addr)
         assert wrong == [("views", "a sees a joining")]
@@ -213,7 +213,7 @@ async def test_nodes_do_not_take_the_doctor_for_one():
 
 
 @limited
-async def test_certificates_name_whom_the_doctor_is(tmp_path):
+async def test_doctor_needs_its_own_certificate(tmp_path):
     authority = Authority(tmp_path)
     tls = {node: ShuffleConfig(tls=authority.certify(node)) for node in ("a", "doctor")}
     async with Node(config_of("a", shuffle=tls["a"])) as a:
@@ -224,7 +224,7 @@ async def test_certificates_name_whom_the_doctor_is(tmp_path):
 
 
 @limited
-async def test_a_fixed_list_of_peers():
+async def test_static_peers_are_examined():
     a, b, c = free_addr(), free_addr(), free_addr()
     async with (
         Node(NodeConfig("a", a, peers={"b": b})) as one,
@@ -252,7 +252,7 @@ def etcd(tmp_path_factory):
 
 @missing
 @limited
-async def test_nodes_that_find_each_other_in_etcd(etcd):
+async def test_nodes_registered_in_etcd_are_examined(etcd):
     config = EtcdConfig((etcd.endpoint,), prefix=f"/{secrets.token_hex(4)}")
     async with Node(NodeConfig("a", etcd=config)), EtcdKv("b", config) as b:
         last, wrong = await examine(etcd=config, expect=frozenset("a"))
@@ -265,7 +265,7 @@ async def test_nodes_that_find_each_other_in_etcd(etcd):
 
 
 @limited
-async def test_no_etcd_answers():
+async def test_unreachable_etcd_is_reported():
     endpoint = f"http://{free_addr()}"
     _, wrong = await examine(etcd=EtcdConfig((endpoint,), request_timeout_s=0.3))
     assert [about for about, _ in wrong] == ["etcd", "members"]

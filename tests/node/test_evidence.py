@@ -1,4 +1,4 @@
-"""What the data connections tell of the other nodes."""
+"""Liveness evidence from data connections."""
 
 from dataclasses import replace
 
@@ -7,27 +7,27 @@ from laminar.model import Incarnation, NodeId
 from laminar.node.evidence import PROBE_S, Evidence, Silent
 
 
-def test_only_what_is_new_is_a_sign_of_life():
+def test_only_new_traffic_is_evidence():
     evidence = Evidence()
     assert sorted(evidence.active_peers({"b": 1.0}, {"c": 1.0})) == ["b", "c"]
     assert evidence.active_peers({"b": 1.0}, {"c": 1.0}) == []
     assert evidence.active_peers({"b": 1.0}, {"c": 2.0}) == ["c"]
 
 
-def test_the_end_that_heard_last_counts():
+def test_latest_traffic_of_either_direction_counts():
     evidence = Evidence()
     assert evidence.active_peers({"b": 1.0}, {"b": 3.0}) == ["b"]
     assert evidence.active_peers({"b": 2.0}, {"b": 3.0}) == []
 
 
-def test_a_connection_that_ended_tells_nothing():
+def test_closed_connection_gives_no_evidence():
     evidence = Evidence()
     evidence.active_peers({"b": 1.0}, {"b": 2.0})
     assert evidence.active_peers({}, {}) == []
     assert evidence.active_peers({"b": 2.5}, {}) == ["b"]
 
 
-def test_who_was_suspected_is_asked_for_a_while_unless_it_is_gone():
+def test_suspect_is_probed_for_a_while_unless_dead():
     silent = Silent()
     b, c = (Member(NodeId(name), Incarnation(1), MemberState.SUSPECT, "") for name in "bc")
     assert silent.peers_to_probe([b, c], 0.0) == ["b", "c"]

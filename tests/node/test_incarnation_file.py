@@ -1,4 +1,4 @@
-"""Lives, remembered from one to the next."""
+"""The incarnation, persisted across restarts."""
 
 import os
 import stat
@@ -9,7 +9,7 @@ from laminar.errors import ConfigError
 from laminar.node.incarnation_file import IncarnationFile
 
 
-def test_the_next_life_is_newer_also_when_the_clock_went_back(tmp_path):
+def test_incarnation_increases_when_the_clock_goes_back(tmp_path):
     path = tmp_path / "state"
     first = IncarnationFile(path).begin(2_000_000)
     assert first == 2_000_000
@@ -19,18 +19,18 @@ def test_the_next_life_is_newer_also_when_the_clock_went_back(tmp_path):
     assert third == 9 * 10**18
 
 
-def test_what_a_life_took_meanwhile_counts(tmp_path):
+def test_renewed_incarnation_is_persisted(tmp_path):
     path = tmp_path / "state"
-    life = IncarnationFile(path)
-    life.begin(1_000)
-    life.note(10**15)
-    life.note(5)
+    state_file = IncarnationFile(path)
+    state_file.begin(1_000)
+    state_file.note(10**15)
+    state_file.note(5)
     assert IncarnationFile(path).begin(2_000) > 10**15
     assert [file.name for file in tmp_path.iterdir()] == ["state"]
 
 
 @pytest.mark.parametrize("content", [b"soon", b"-1", b"\xff", b"1" * 20, b""])
-def test_another_file_is_refused_and_left_alone(tmp_path, content):
+def test_foreign_file_is_refused_and_left_unchanged(tmp_path, content):
     path = tmp_path / "state"
     path.write_bytes(content)
     with pytest.raises(ConfigError, match="state file"):
@@ -39,8 +39,8 @@ def test_another_file_is_refused_and_left_alone(tmp_path, content):
 
 
 @pytest.mark.skipif(os.name != "posix", reason="folders are synced on POSIX")
-def test_a_life_is_on_disk_when_it_begins(tmp_path, monkeypatch):
-    """The number, and then the name under which the next life looks for it."""
+def test_incarnation_is_synced_before_use(tmp_path, monkeypatch):
+    """First the content is synced, then the directory entry."""
     synced = []
 
     def fsync(descriptor):
@@ -53,7 +53,7 @@ def test_a_life_is_on_disk_when_it_begins(tmp_path, monkeypatch):
     assert synced == ["file", "folder"]
 
 
-def test_a_file_that_cannot_be_written(tmp_path):
-    life = IncarnationFile(tmp_path / "folder" / "state")
+def test_unwritable_file_is_a_config_error(tmp_path):
+    state_file = IncarnationFile(tmp_path / "folder" / "state")
     with pytest.raises(ConfigError, match="cannot write"):
-        life.begin(1)
+        state_file.begin(1)

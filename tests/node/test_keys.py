@@ -1,4 +1,4 @@
-"""Keys are replaced by replacing a file, for data and gossip at once, while all goes on."""
+"""Online key rotation through the keys file, for data and gossip at once."""
 
 import pytest
 
@@ -36,37 +36,37 @@ async def test_a_key_is_replaced_in_three_steps_without_a_refusal(tmp_path):
     def node(name, *seeds):
         return Node(config_of(name, *seeds, keys_file=str(tmp_path / name)))
 
-    async def talk(source, target):
+    async def send_rows(source, target):
         await source.sender.send_to(target.id, Data(numbered(0, 3)))
         assert (await target.receiver.recv())[0] == source.id
 
     distribute(OLD)
     async with node("a") as a, node("b", a.local_addr) as b:
         await a.ready(2)
-        await talk(a, b)
+        await send_rows(a, b)
         for ring in ((OLD, NEW), (NEW, OLD), (NEW,)):
             distribute(*ring)
             for viewer in (a, b):  # that is how an operator knows that the next step may come
                 async with viewer.kv.watch(KEYS_KEY) as changes:
-                    told = {}
-                    while told != dict.fromkeys("ab", ids(*ring)):
+                    published = {}
+                    while published != dict.fromkeys("ab", ids(*ring)):
                         event = await anext(changes)
-                        told[event.node] = event.value
-            await talk(a, b)  # on the connection that there was
-        await talk(b, a)  # on a new one
+                        published[event.node] = event.value
+            await send_rows(a, b)  # on the existing connection
+        await send_rows(b, a)  # on a new one
         async with node("c", a.local_addr) as c:
             assert await c.ready(3) == ["a", "b", "c"]
-            await talk(c, b)
+            await send_rows(c, b)
         for each in (a, b):
             statistics = each.statistics()
             assert (statistics.keys.reloads, statistics.keys.failures) == (3, 0)
             assert statistics.discovery.seal.refused == {}
             assert statistics.receiver.drops == {}
-        async with ShuffleSender("d", config=ShuffleConfig(keys=(OLD,))) as stranger:
-            stranger.register_peer("b", b.local_addr)
-            await stranger.send_to("b", Data(numbered(0, 3)))
+        async with ShuffleSender("d", config=ShuffleConfig(keys=(OLD,))) as outdated:
+            outdated.register_peer("b", b.local_addr)
+            await outdated.send_to("b", Data(numbered(0, 3)))
             with pytest.raises(HandshakeRefusedError):
-                await stranger.flush()
+                await outdated.flush()
 
 
 @limited
@@ -84,7 +84,7 @@ async def test_a_broken_file_leaves_the_keys_in_force(tmp_path):
 
 
 @limited
-async def test_who_has_which_keys_is_published_once_the_kv_is_back(caplog):
+async def test_key_ids_are_published_once_the_kv_recovers(caplog):
     class Flaky(InMemoryKv):
         failures = 3
 

@@ -11,7 +11,7 @@ import pytest
 from laminar.errors import ConfigError
 from laminar.node.node import Node
 from tests.node.clusters import config_of
-from tests.node.leading import VOTERS
+from tests.node.leader_process import VOTERS
 from tests.wiring import free_addr
 
 DEADLINE_S = 50.0
@@ -27,11 +27,11 @@ class Leaders:
 
     def start(self, name):
         others = [addr for node, addr in self.addrs.items() if node != name]
-        program = [sys.executable, "-m", "tests.node.leading", str(self.folder), name]
+        program = [sys.executable, "-m", "tests.node.leader_process", str(self.folder), name]
         self.processes[name] = subprocess.Popen([*program, self.addrs[name], *others])
 
     def terms(self):
-        """Each line: a term, and who leads in it."""
+        """The term and the leader of each line."""
         file = self.folder / "terms"
         lines = file.read_text().splitlines() if file.exists() else []
         return [(int(term), name) for term, name in map(str.split, lines)]
@@ -43,8 +43,8 @@ class Leaders:
             terms = self.terms()
             if terms and terms[-1][0] > term:
                 return terms[-1]
-            time.sleep(0.02)  # a file tells nobody that it has grown
-        raise AssertionError(f"nobody was elected after term {term}")
+            time.sleep(0.02)  # a file has no change notification
+        raise AssertionError(f"no leader was elected after term {term}")
 
 
 @pytest.fixture
@@ -67,11 +67,11 @@ def test_another_node_leads_when_the_leader_is_killed(leaders):
         term, leader = leaders.wait_for_term_after(term)
         leaders.start(killed)
     terms = [term for term, _ in groupby(leaders.terms())]
-    assert terms == sorted(set(terms))  # nobody wrote when the next one had begun
+    assert terms == sorted(set(terms))  # no leader wrote after its successor had begun
     assert len({term for term, _ in terms}) == len(terms)
 
 
-async def test_a_node_without_voters_elects_nobody_and_keeps_no_metadata():
+async def test_leadership_and_metadata_require_voters():
     async with Node(config_of("a")) as node:
         with pytest.raises(ConfigError, match="replica_folder"):
             node.lead("reports")

@@ -6,23 +6,23 @@ B = NodeId("b")
 CONFIG = GossipConfig(interval_s=1.0, suspicion_intervals_max=3.5)
 
 
-def states(table, *looks):
-    """Of ``b``, after each look."""
+def states(table, *times):
+    """The state of ``b`` after each timeout check."""
     found = []
-    for now in looks:
+    for now in times:
         table.check_timeouts(now)
         found.append(table.members[B].state)
     return found
 
 
-def test_who_is_never_reached_is_dead_after_the_time_of_suspicion():
+def test_unreached_member_is_dead_after_the_suspicion_timeout():
     table = MemberTable(CONFIG)
     table.published(B, "b:1", now=10.0)
     assert states(table, 11, 12, 13, 14) == [MemberState.JOINING] * 3 + [MemberState.DEAD]
 
 
-def test_nobody_dies_of_a_pause_of_this_very_process():
-    """What others said meanwhile has yet to be read."""
+def test_local_pause_does_not_count_towards_the_timeout():
+    """Messages that arrived during the pause have yet to be read."""
     table = MemberTable(CONFIG)
     table.connected(B, "b:1", Incarnation(1), now=10.0)
     table.check_timeouts(11.0)

@@ -1,6 +1,6 @@
-"""The contract of membership, in every way in which nodes find each other.
+"""The membership contract, for every discovery method.
 
-In virtual time with the settings that nodes come with; with etcd, which has none, in a hurry.
+In virtual time with the default settings; etcd needs real time, so it runs with short intervals.
 """
 
 import random
@@ -18,7 +18,7 @@ from laminar.testing.datagram_network import SimulatedDatagrams
 from laminar.testing.datagrams import DatagramWeather
 from laminar.testing.simulation import simulate
 from tests import etcd_server
-from tests.node.lives import Cluster
+from tests.node.crashable_cluster import Cluster
 from tests.wiring import free_addr
 
 JOINING, ALIVE, SUSPECT, LEFT, DEAD = MemberState
@@ -28,78 +28,78 @@ ETCD_LIMIT_S = 30
 
 @asynccontextmanager
 async def recorded(node):
-    """All that ``node`` tells of ``b``, as it comes."""
-    told = []
+    """The member events of ``node`` about ``b``, as they arrive."""
+    events = []
 
     async def record(watch):
         async with watch as members:
             async for member in members:
                 if member.node == "b":
-                    told.append(member)
+                    events.append(member)
 
     async with anyio.create_task_group() as tasks:
         tasks.start_soon(record, node.watch_members())
-        yield told
+        yield events
         tasks.cancel_scope.cancel()
 
 
 async def until(condition, cluster):
-    while not condition():  # noqa: ASYNC110 - nothing tells that a member was forgotten
+    while not condition():  # noqa: ASYNC110 - forgetting a member emits no event
         await anyio.sleep(cluster.gossip.interval_s / 10)
 
 
-def is_in_life(node, incarnation):
-    """Whether ``node`` has ``b`` in that life, and not still in the one before."""
+def has_incarnation(node, incarnation):
+    """Whether ``node`` sees ``b`` in this incarnation, not the previous one."""
     return node.members()["b"].incarnation == incarnation
 
 
-async def nobody_is_alive_before_it_is_up(cluster):
-    async with cluster.life("a") as a:
+async def members_are_alive_only_after_starting(cluster):
+    async with cluster.run_node("a") as a:
         with anyio.move_on_after(20 * cluster.gossip.interval_s) as waiting:
             await a.ready(3)
         assert waiting.cancelled_caught
         assert set(a.alive()) <= {"a"}
-        async with cluster.life("b") as b, cluster.life("c") as c:
+        async with cluster.run_node("b") as b, cluster.run_node("c") as c:
             for node in (a, b, c):
                 assert await node.ready(3) == ["a", "b", "c"]
 
 
-async def who_leaves_has_left_and_who_crashes_is_dead(cluster):
-    """Each life has one incarnation, whoever looks; who left is forgotten after a time."""
-    ends, lives = [DEAD, LEFT, DEAD, LEFT], []
-    async with cluster.life("a") as a, cluster.life("c") as c, recorded(a) as told:
+async def leave_and_crash_are_distinguished(cluster):
+    """All observers see one incarnation per run; a departed node is forgotten later."""
+    ends, incarnations = [DEAD, LEFT, DEAD, LEFT], []
+    async with cluster.run_node("a") as a, cluster.run_node("c") as c, recorded(a) as events:
         for end in ends:
-            async with cluster.life("b", crashes=end is DEAD) as b:
-                lives.append(b.members()["b"].incarnation)
+            async with cluster.run_node("b", crashes=end is DEAD) as b:
+                incarnations.append(b.members()["b"].incarnation)
                 for node in (a, b, c):
                     assert await node.ready(3) == ["a", "b", "c"]
-                    await until(partial(is_in_life, node, lives[-1]), cluster)
-            await until(lambda: told[-1].state.gone, cluster)
+                    await until(partial(has_incarnation, node, incarnations[-1]), cluster)
+            await until(lambda: events[-1].state.gone, cluster)
             assert await a.ready(2) == ["a", "c"]
-        assert [member.state for member in told if member.state.gone] == ends
-        met = [member.incarnation for member in told if member.state is ALIVE]
-        assert list(dict.fromkeys(met)) == lives == sorted(set(lives))
+        assert [member.state for member in events if member.state.gone] == ends
+        observed = [member.incarnation for member in events if member.state is ALIVE]
+        assert list(dict.fromkeys(observed)) == incarnations == sorted(set(incarnations))
         await until(lambda: "b" not in a.members(), cluster)
 
 
-async def who_comes_back_at_once_has_restarted_once(cluster):
-    """Before anybody has missed it."""
-    async with cluster.life("a") as a, recorded(a) as told, AsyncExitStack() as crashed:
-        lives = []
+async def immediate_restart_is_one_new_incarnation(cluster):
+    """The restart precedes failure detection."""
+    async with cluster.run_node("a") as a, recorded(a) as events, AsyncExitStack() as crashed:
+        incarnations = []
         for _ in range(3):
-            b = await crashed.enter_async_context(cluster.life("b", crashes=True))
-            lives.append(b.members()["b"].incarnation)
-            await until(lambda: told and told[-1].incarnation == lives[-1], cluster)
+            b = await crashed.enter_async_context(cluster.run_node("b", crashes=True))
+            incarnations.append(b.members()["b"].incarnation)
+            await until(lambda: events and events[-1].incarnation == incarnations[-1], cluster)
             await a.ready(2)
-            b.plug.pull()
-        met = [member.incarnation for member in told if member.state is ALIVE]
-        assert list(dict.fromkeys(met)) == lives == sorted(set(lives))
+            b.kill_switch.kill()
+        observed = [member.incarnation for member in events if member.state is ALIVE]
+        assert list(dict.fromkeys(observed)) == incarnations == sorted(set(incarnations))
 
 
 CONTRACT = [
-    nobody_is_alive_before_it_is_up,
-    who_leaves_has_left_and_who_crashes_is_dead,
-    who_comes_back_at_once_has_restarted_once,
+    members_are_alive_only_after_starting,
+    leave_and_crash_are_distinguished,
+    immediate_restart_is_one_new_incarnation,
 ]
 contract = pytest.mark.parametrize("check", CONTRACT, ids=lambda check: check.__name__)
 
@@ -120,9 +120,9 @@ def test_membership(discovery, check):
     simulate(1, scenario)
 
 
-@pytest.mark.parametrize(("busy", "newcomer"), ["ab", "ba"])
-def test_a_newcomer_does_not_take_a_busy_node_for_dead(busy, newcomer):
-    """Nor one that is gone for busy. Neither has ever been connected with it."""
+@pytest.mark.parametrize(("busy", "joiner"), ["ab", "ba"])
+def test_new_node_does_not_declare_a_busy_node_dead(busy, joiner):
+    """Nor a dead node for busy. Neither was ever connected to the new node."""
 
     async def scenario(simulation):
         cluster = Cluster(
@@ -131,14 +131,14 @@ def test_a_newcomer_does_not_take_a_busy_node_for_dead(busy, newcomer):
             lambda node: (simulation.network.host(node), None),
             GossipConfig(),
         )
-        async with cluster.life(busy):
+        async with cluster.run_node(busy):
             simulation.network.host(busy).pause()
-            async with cluster.life("c", crashes=True):
+            async with cluster.run_node("c", crashes=True):
                 pass  # its address stays in the KV
-            async with cluster.life(newcomer) as node:
+            async with cluster.run_node(joiner) as node:
                 await anyio.sleep(60)
                 states = {name: member.state for name, member in node.members().items()}
-                assert states == {busy: JOINING, newcomer: ALIVE, "c": DEAD}
+                assert states == {busy: JOINING, joiner: ALIVE, "c": DEAD}
                 simulation.network.host(busy).resume()
                 assert await node.ready(2) == ["a", "b"]
 

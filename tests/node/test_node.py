@@ -67,7 +67,7 @@ async def test_a_port_that_is_taken_for_data_is_not_chosen():
 
 
 @limited
-async def test_rows_go_where_their_partition_is():
+async def test_exchange_delivers_all_rows():
     async with cluster("a", "b") as nodes:
         partitioner = HashPartitioner(["row"], ["a", "b"])
         exchanges = [node.exchange("rows", partitioner) for node in nodes]
@@ -88,19 +88,19 @@ async def test_rows_go_where_their_partition_is():
 
 
 @limited
-async def test_a_key_is_for_data_and_gossip():
+async def test_key_protects_data_and_gossip():
     secured = ShuffleConfig(keys=(KEY,))
     async with cluster("a", "b", shuffle=secured) as (a, b):
         await a.sender.send_to("b", Data(numbered(0, 1)))
         assert (await b.receiver.recv())[0] == "a"
-        async with Node(config_of("c", a.local_addr)) as stranger:
+        async with Node(config_of("c", a.local_addr)) as keyless:
             await eventually(lambda: a.statistics().discovery.seal.refused.get("unsealed", 0) > 2)
-            assert stranger.alive() == []
+            assert keyless.alive() == []
         assert "c" not in a.members()
 
 
 @limited
-async def test_nobody_gossips_with_the_world_by_accident():
+async def test_wildcard_listen_requires_a_key():
     open_to_all = config_of("a", listen="0.0.0.0:0", advertise="127.0.0.1:1")
     with pytest.raises(ConfigError, match=r"keys_file or shuffle\.keys"):
         async with Node(open_to_all):
@@ -110,7 +110,7 @@ async def test_nobody_gossips_with_the_world_by_accident():
 
 
 @limited
-async def test_leaving_says_goodbye():
+async def test_leave_is_announced():
     async with cluster("a") as (a,), a.watch_members() as members:
         async with Node(config_of("b", a.local_addr)) as b:
             await b.ready(2)
@@ -122,7 +122,7 @@ async def test_leaving_says_goodbye():
 
 
 @limited
-async def test_who_leaves_is_not_suspected_though_it_leaves_rows_behind():
+async def test_leaving_with_unread_rows_causes_no_suspicion():
     async with cluster("a") as (a,):
         async with Node(config_of("b", a.local_addr)) as b:
             await a.ready(2)
@@ -152,12 +152,12 @@ async def test_senders_follow_a_node_to_another_address():
 
 
 @limited
-async def test_a_sender_leaves_a_connection_to_where_a_peer_is_no_more():
-    """Nothing tells it that the old one is dead: it would wait for a sign of life."""
-    patient = ShuffleConfig(keepalive_timeout_s=10 * TEST_LIMIT_S)
+async def test_sender_drops_the_connection_to_a_peers_old_address():
+    """The old connection looks alive: the sender would wait for the keepalive timeout."""
+    long_timeout = ShuffleConfig(keepalive_timeout_s=10 * TEST_LIMIT_S)
     kv = InMemoryKv("a")
     async with (
-        Node(NodeConfig("a", shuffle=patient), kv=kv) as a,
+        Node(NodeConfig("a", shuffle=long_timeout), kv=kv) as a,
         ShuffleReceiver.bind("b") as before,
         Proxy(before.local_addr).running() as proxy,
     ):
@@ -181,13 +181,13 @@ async def test_nodes_talk_over_the_bus_as_soon_as_they_know_each_other():
     async with cluster("a", "b") as nodes:
         for one, other in permutations(nodes):
             await one.bus.wait_connected(other.id)
-            asked = other.bus.subscribe("questions")
+            received = other.bus.subscribe("questions")
             one.bus.try_send(other.id, "questions", b"well?")
-            assert await anext(asked) == (one.id, b"well?")
+            assert await anext(received) == (one.id, b"well?")
 
 
 @limited
-async def test_a_later_node_of_the_same_id_ends_the_earlier_one():
+async def test_later_node_wins_a_duplicate_id():
     async with cluster("a") as (a,):
         ended = anyio.Event()
 
@@ -212,7 +212,7 @@ async def test_a_later_node_of_the_same_id_ends_the_earlier_one():
 
 
 @limited
-async def test_a_later_node_of_the_same_id_ends_the_earlier_one_without_gossip_too():
+async def test_later_node_wins_a_duplicate_id_without_gossip():
     kvs = InMemoryKv.cluster(["a", "b"])
 
     async def earlier():
@@ -228,14 +228,14 @@ async def test_a_later_node_of_the_same_id_ends_the_earlier_one_without_gossip_t
         async with Node(NodeConfig("b"), kv=kvs["b"]) as later:
             await ended.wait()
             assert await kvs["a"].read_from("b", SHUFFLE_ADDR_KEY) == later.local_addr
-            life = later.members()["b"].incarnation
-            await eventually(lambda: a.members()["b"].incarnation == life)
+            incarnation = later.members()["b"].incarnation
+            await eventually(lambda: a.members()["b"].incarnation == incarnation)
             assert await a.ready(2) == ["a", "b"]
             assert later.error is None
 
 
 @limited
-async def test_a_node_in_a_fixed_list():
+async def test_nodes_connect_through_static_peers():
     addrs = {name: free_addr() for name in "abc"}
 
     def fixed(name):
@@ -250,7 +250,7 @@ async def test_a_node_in_a_fixed_list():
 
 
 @limited
-async def test_a_node_on_a_kv_of_the_engines_own():
+async def test_nodes_connect_through_a_custom_kv():
     kvs = InMemoryKv.cluster(["a", "b"])
     async with (
         Node(NodeConfig("a"), kv=kvs["a"]) as a,
@@ -262,8 +262,8 @@ async def test_a_node_on_a_kv_of_the_engines_own():
 
 
 @limited
-async def test_what_the_data_plane_sees_counts():
-    """The gossip of ``b`` is deaf and dumb to ``a``, but its data connection lives."""
+async def test_data_traffic_counts_as_liveness_evidence():
+    """``a`` gets no gossip from ``b``, but their data connection works."""
     async with cluster("a", "b") as (a, b):
         await a.sender.send_to("b", Data(numbered(0, 1)))
         await b.receiver.recv()
@@ -276,7 +276,7 @@ async def test_what_the_data_plane_sees_counts():
 
 
 @limited
-async def test_the_next_life_is_newer_also_when_the_clock_went_back(tmp_path, monkeypatch):
+async def test_incarnation_increases_when_the_clock_goes_back(tmp_path, monkeypatch):
     state = str(tmp_path / "state")
     async with Node(config_of("a", state_file=state)) as node:
         first = node.members()["a"].incarnation
@@ -286,7 +286,7 @@ async def test_the_next_life_is_newer_also_when_the_clock_went_back(tmp_path, mo
 
 
 @limited
-async def test_outside_its_block_a_node_says_so():
+async def test_use_outside_the_block_is_refused():
     node = Node(config_of("a"))
     for use in (node.members, node.statistics, lambda: node.kv, lambda: node.local_addr):
         with pytest.raises(ClosedError):
@@ -299,7 +299,7 @@ async def test_outside_its_block_a_node_says_so():
 
 
 @limited
-async def test_an_error_of_the_block_comes_out_as_it_is():
+async def test_error_of_the_block_is_not_wrapped():
     with pytest.raises(ZeroDivisionError):
         async with Node(config_of("a")):
             raise ZeroDivisionError

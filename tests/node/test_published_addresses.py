@@ -11,7 +11,7 @@ from tests.wiring import limited
 
 
 @limited
-async def test_the_extra_that_it_takes_is_named(monkeypatch):
+async def test_missing_etcd_extra_is_named(monkeypatch):
     monkeypatch.setitem(sys.modules, "laminar.cluster.etcd.client", None)
     with pytest.raises(ConfigError, match=r"pip install 'laminar-fabric\[etcd\]'"):
         await published(EtcdConfig())

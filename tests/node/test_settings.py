@@ -37,7 +37,7 @@ def path(tmp_path):
     return path
 
 
-def test_a_file_says_all(path):
+def test_settings_are_read_from_a_file(path):
     config = read_config(path)
     assert config.node == "a"
     assert config.seeds == ("seed.example:7946", "10.0.0.2:7946")
@@ -46,7 +46,7 @@ def test_a_file_says_all(path):
     assert config.gossip.interval_s == 1.0
 
 
-def test_files_are_looked_for_beside_the_file_that_names_them(path):
+def test_relative_paths_resolve_against_the_config_file(path):
     config = read_config(path)
     assert config.keys_file == str(path.parent / "laminar.keys")
     assert config.state_file == "/var/lib/laminar/a"
@@ -55,7 +55,7 @@ def test_files_are_looked_for_beside_the_file_that_names_them(path):
     )
 
 
-def test_the_environment_beats_the_file_and_the_caller_beats_both(path):
+def test_overrides_take_precedence_over_environment_over_file(path):
     environ = {
         "LAMINAR_LISTEN": "10.0.0.9:1",
         "LAMINAR_SEEDS": "x:1, y:2",
@@ -95,14 +95,14 @@ def test_the_environment_alone_is_enough():
     )
 
 
-def test_a_section_that_is_off_is_on_once_it_is_named():
+def test_optional_section_is_enabled_by_any_of_its_settings():
     assert read_config(overrides={"node": "a"}).etcd is None
     environ = {"LAMINAR_NODE": "a", "LAMINAR_ETCD_ENDPOINTS": "http://e:1"}
     assert read_config(environ=environ).etcd == EtcdConfig(endpoints=("http://e:1",))
 
 
 @pytest.mark.parametrize(
-    ("text", "says"),
+    ("text", "message"),
     [
         ("node = ", "not valid TOML"),
         ('listen = "h:1"', "needs an id"),
@@ -119,17 +119,17 @@ def test_a_section_that_is_off_is_on_once_it_is_named():
         ('node = "a"\nseeds = ["h"]', "address"),
     ],
 )
-def test_what_is_wrong_in_a_file_is_said_with_its_place(tmp_path, text, says):
+def test_file_errors_name_the_file_and_setting(tmp_path, text, message):
     path = tmp_path / "node.toml"
     path.write_text(text)
-    with pytest.raises(ConfigError, match=says) as raised:
+    with pytest.raises(ConfigError, match=message) as raised:
         read_config(path)
-    if "needs an id" not in says:
+    if "needs an id" not in message:
         assert str(path) in str(raised.value)
 
 
 @pytest.mark.parametrize(
-    ("environ", "says"),
+    ("environ", "message"),
     [
         ({"LAMINAR_SHUFFLE_WINDOW_BYTES": "many"}, "LAMINAR_SHUFFLE_WINDOW_BYTES: Expected `int`"),
         ({"LAMINAR_SHUFFLE_WINDOW": "1"}, "did you mean LAMINAR_SHUFFLE_WINDOW_BYTES"),
@@ -137,12 +137,12 @@ def test_what_is_wrong_in_a_file_is_said_with_its_place(tmp_path, text, says):
         ({"LAMINAR_SHUFFLE_KEYS": "?"}, "LAMINAR_SHUFFLE_KEYS"),
     ],
 )
-def test_what_is_wrong_in_the_environment_is_said_by_name(environ, says):
-    with pytest.raises(ConfigError, match=says):
+def test_environment_errors_name_the_variable(environ, message):
+    with pytest.raises(ConfigError, match=message):
         read_config(environ={"LAMINAR_NODE": "a"} | environ)
 
 
-def test_a_file_that_is_not_there(tmp_path):
+def test_missing_file_is_a_config_error(tmp_path):
     with pytest.raises(ConfigError, match="cannot read"):
         read_config(tmp_path / "none.toml")
 

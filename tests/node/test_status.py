@@ -1,4 +1,4 @@
-"""A status comes from whoever answers: it is one, or a ``ProtocolError``."""
+"""A status is untrusted input: it decodes, or raises ``ProtocolError``."""
 
 import pytest
 from hypothesis import given
@@ -29,6 +29,6 @@ def test_damage_is_refused_or_harmless(data):
 @pytest.mark.parametrize(
     "text", [b'{"members":[],"refused":["\xff"]}', TEXT.replace(b"5.0", b"1e300")]
 )
-def test_what_once_was_taken(text):
+def test_invalid_utf8_and_huge_timestamp_are_refused(text):
     with pytest.raises(ProtocolError):
         decode(text)

@@ -1,4 +1,4 @@
-"""Whole nodes in virtual time, with the settings they come with."""
+"""Whole nodes in virtual time, with the default settings."""
 
 import logging
 import random
@@ -27,7 +27,7 @@ B_NAME = "b.example:7946"
 KEYED = ShuffleConfig(keys=(bytes(range(32)),))
 
 
-class Named:
+class ResolvingNetwork:
     """The network of a host that knows the DNS names of others."""
 
     def __init__(self, host, names):
@@ -39,11 +39,11 @@ class Named:
 
 
 class Hosts:
-    """Where nodes can be, and what is between them."""
+    """Simulated hosts, and the network between them."""
 
     def __init__(self, simulation):
-        weather = DatagramWeather(random.Random(simulation.seed), DatagramFaults())
-        self.streams, self.datagrams = simulation.network, SimulatedDatagrams(weather)
+        link = DatagramWeather(random.Random(simulation.seed), DatagramFaults())
+        self.streams, self.datagrams = simulation.network, SimulatedDatagrams(link)
         self.names = self.datagrams.names
 
     def node(self, name, listen, *seeds, advertise=None, interval_s=1.0):
@@ -52,7 +52,9 @@ class Hosts:
             name, listen, advertise=advertise, seeds=seeds, shuffle=KEYED, gossip=gossip
         )
         host = self.streams.host(listen.partition(":")[0])
-        return Node(config, network=Named(host, self.names), datagram_network=self.datagrams)
+        return Node(
+            config, network=ResolvingNetwork(host, self.names), datagram_network=self.datagrams
+        )
 
     def cut_datagrams(self):
         self.datagrams.weather.cut([A], [B])
@@ -80,10 +82,10 @@ async def send_a_row(one, other):
     await one.sender.flush()
 
 
-# -- nothing to send ----------------------------------------------------------------------------
+# -- failure detection --------------------------------------------------------------------------
 
 
-async def send_without_end(one, other, in_turn):
+async def send_forever(one, other, in_turn):
     """Rows in both directions, some in a second, and none in each other 10 s if ``in_turn``."""
 
     async def send(sender, peer):
@@ -104,14 +106,14 @@ async def send_without_end(one, other, in_turn):
 
 
 async def watch_while_cut(simulation, cut, connected=True, busy=False, interval_s=1.0, limit_s=240):
-    """What ``a`` says of ``b`` for so long after ``cut``, and when."""
-    hosts, told = Hosts(simulation), []
+    """The states of ``b`` that ``a`` reports after ``cut``, with their times."""
+    hosts, changes = Hosts(simulation), []
     with suppress(PeerLostError):  # rows on their way are lost with their connection
-        await _watch_while_cut(hosts, told, cut, connected, busy, interval_s, limit_s)
-    return told
+        await _watch_while_cut(hosts, changes, cut, connected, busy, interval_s, limit_s)
+    return changes
 
 
-async def _watch_while_cut(hosts, told, cut, connected, busy, interval_s, limit_s):
+async def _watch_while_cut(hosts, changes, cut, connected, busy, interval_s, limit_s):
     async with (
         hosts.node("a", A, interval_s=interval_s) as a,
         hosts.node("b", B, A, interval_s=interval_s) as b,
@@ -122,7 +124,7 @@ async def _watch_while_cut(hosts, told, cut, connected, busy, interval_s, limit_
         if connected:
             await send_a_row(a, b)
         if busy:
-            tasks.start_soon(send_without_end, a, b, busy == "in turn")
+            tasks.start_soon(send_forever, a, b, busy == "in turn")
         await anyio.sleep(30 * interval_s)
         cut(hosts)
         began = anyio.current_time()
@@ -130,7 +132,7 @@ async def _watch_while_cut(hosts, told, cut, connected, busy, interval_s, limit_
             with anyio.move_on_after(limit_s):
                 async for member in members:
                     if member.node == "b":
-                        told.append((member.state, round(anyio.current_time() - began, 1)))
+                        changes.append((member.state, round(anyio.current_time() - began, 1)))
         tasks.cancel_scope.cancel()
         hosts.heal()
 
@@ -146,7 +148,7 @@ def test_keepalive_alone_keeps_a_node_alive(seed, interval_s):
 
 
 @pytest.mark.parametrize("seed", range(2))
-def test_a_node_that_sends_nothing_and_answers_no_datagrams_is_kept_alive_by_its_system(seed):
+def test_unresponsive_process_is_kept_alive_by_its_host(seed):
     """As one does whose process holds the interpreter's lock for long."""
     watch = partial(watch_while_cut, cut=Hosts.cut_datagrams, connected=False)
     states = [state for state, _ in simulate(seed, watch).result]
@@ -156,31 +158,31 @@ def test_a_node_that_sends_nothing_and_answers_no_datagrams_is_kept_alive_by_its
 
 @pytest.mark.parametrize("seed", range(2))
 def test_a_host_that_vanishes_is_dead_in_seconds(seed):
-    told = simulate(seed, partial(watch_while_cut, cut=Hosts.cut, connected=False)).result
-    assert [state for state, _ in told] == [
+    changes = simulate(seed, partial(watch_while_cut, cut=Hosts.cut, connected=False)).result
+    assert [state for state, _ in changes] == [
         MemberState.ALIVE,
         MemberState.SUSPECT,
         MemberState.DEAD,
     ]
-    assert told[-1][1] < 7.0
+    assert changes[-1][1] < 7.0
 
 
 @pytest.mark.parametrize("seed", range(3))
 def test_a_host_that_vanishes_with_its_connections_is_dead_soon(seed):
-    told = simulate(seed, partial(watch_while_cut, cut=Hosts.cut)).result
-    assert dict(reversed(told))[MemberState.DEAD] < 20.0
+    changes = simulate(seed, partial(watch_while_cut, cut=Hosts.cut)).result
+    assert dict(reversed(changes))[MemberState.DEAD] < 20.0
 
 
 @pytest.mark.parametrize("seed", range(5))
 def test_a_host_with_busy_connections_is_dead_as_soon_as_one_without(seed):
     watch = partial(watch_while_cut, cut=Hosts.cut, busy="always", limit_s=20)
-    told = simulate(seed, watch).result
-    assert 3.5 < dict(reversed(told))[MemberState.DEAD] < 7.0
+    changes = simulate(seed, watch).result
+    assert 3.5 < dict(reversed(changes))[MemberState.DEAD] < 7.0
 
 
 @pytest.mark.parametrize("how", ["dies", "restarts", "leaves"])
-def test_an_exchange_hears_of_an_input_that_is_gone_before_it_ever_connected(how):
-    """Its barriers would wait for ever. Whoever begins afterwards waits for the next life."""
+def test_exchange_fails_if_an_input_is_gone_before_connecting(how):
+    """Its barriers would wait for ever. A later exchange waits for the next incarnation."""
 
     async def scenario(simulation):
         hosts = Hosts(simulation)
@@ -189,7 +191,7 @@ def test_an_exchange_hears_of_an_input_that_is_gone_before_it_ever_connected(how
                 nodes = await a.ready(2)
                 before = a.exchange("before", SinglePartitioner("a"), inputs=nodes)
                 if how != "leaves":
-                    hosts.cut()  # so that nobody hears it go
+                    hosts.cut()  # so that its leave is not announced
             if how == "restarts":
                 hosts.heal()
             async with AsyncExitStack() as stack:
@@ -199,9 +201,9 @@ def test_an_exchange_hears_of_an_input_that_is_gone_before_it_ever_connected(how
                 with anyio.fail_after(20), pytest.raises(error, match="peer b"):
                     await anext(before)
                 after = a.exchange("after", SinglePartitioner("a"), inputs=nodes)
-                with anyio.move_on_after(100) as patience:
+                with anyio.move_on_after(100) as waiting:
                     await anext(after)
-                assert patience.cancelled_caught
+                assert waiting.cancelled_caught
             hosts.heal()
 
     simulate(1, scenario)
@@ -214,10 +216,10 @@ def test_a_busy_connection_keeps_a_node_alive_that_answers_no_datagrams(busy):
 
 
 @pytest.mark.parametrize("seed", range(2))
-def test_who_is_dialled_in_vain_is_suspect_for_so_long_whatever_the_gossip_says(seed):
-    """The keepalive gives the connection up; then there are so many seconds of dialling."""
-    told = simulate(seed, partial(watch_while_cut, cut=Hosts.cut_streams)).result
-    (first, _), (second, broken), (third, over) = told
+def test_undialable_peer_is_suspect_despite_gossip(seed):
+    """The keepalive closes the connection; then dialling lasts for the reconnect timeout."""
+    changes = simulate(seed, partial(watch_while_cut, cut=Hosts.cut_streams)).result
+    (first, _), (second, broken), (third, over) = changes
     assert (first, second, third) == (MemberState.ALIVE, MemberState.SUSPECT, MemberState.ALIVE)
     assert broken <= KEYED.keepalive_timeout_s + 2 * KEYED.keepalive_interval_s
     assert over - broken > KEYED.reconnect_timeout_s
@@ -240,14 +242,14 @@ def test_a_dead_member_is_counted_until_it_returns_though_the_gossip_forgets_it(
     simulate(0, cut_until_forgotten)
 
 
-# -- a name that stays ---------------------------------------------------------------------------
+# -- stable DNS names ----------------------------------------------------------------------------
 
 
 @pytest.mark.parametrize("dead", [False, True], ids=["at once", "when it is dead"])
-def test_rows_follow_a_node_at_once_that_comes_back_elsewhere_under_its_name(dead):
-    """The keepalive has not given up the connection to where the name led before."""
+def test_rows_follow_a_restarted_node_to_its_new_address_at_once(dead):
+    """The keepalive has not yet closed the connection to the name's previous address."""
 
-    async def come_back(simulation):
+    async def restart_elsewhere(simulation):
         hosts = Hosts(simulation)
         hosts.names[B_NAME] = [B]
         async with hosts.node("a", A) as a, hosts.node("b", B, A, advertise=B_NAME) as b:
@@ -265,7 +267,7 @@ def test_rows_follow_a_node_at_once_that_comes_back_elsewhere_under_its_name(dea
                             pass
                     await send_a_row(a, again)
 
-    simulate(1, come_back)
+    simulate(1, restart_elsewhere)
 
 
 # -- a clock that went back ----------------------------------------------------------------------
@@ -273,33 +275,33 @@ def test_rows_follow_a_node_at_once_that_comes_back_elsewhere_under_its_name(dea
 
 @pytest.mark.parametrize("seed", range(5))
 def test_a_crashed_node_can_send_again_though_its_clock_went_back(seed, monkeypatch, caplog):
-    """It kept nothing, and those it sends to still hold its last life."""
+    """It has no state file, and its receivers still know its previous incarnation."""
 
-    async def crash_and_come_back(simulation):
+    async def crash_and_restart(simulation):
         hosts = Hosts(simulation)
         async with hosts.node("a", A) as a:
             async with hosts.node("b", B, A) as b:
                 await a.ready(2)
                 await b.ready(2)
                 await send_a_row(b, a)
-                hosts.cut()  # so that nobody hears it go
+                hosts.cut()  # so that its leave is not announced
             now = time.time_ns()
             monkeypatch.setattr("time.time_ns", lambda: now - 3600 * 10**9)
             async with hosts.node("b", ELSEWHERE, A) as b:
                 await b.ready(2)
-                with pytest.raises(PeerRestartedError):  # says the receiver
+                with pytest.raises(PeerRestartedError):  # raised by the receiver
                     await send_a_row(b, a)
                 await send_a_row(b, a)
                 await a.ready(2)
                 await send_a_row(a, b)
                 hosts.heal()
 
-    simulate(seed, crash_and_come_back)
+    simulate(seed, crash_and_restart)
     events = [record.event for record in caplog.records if record.name == "laminar.node"]
-    assert [event.node for event in events if event.event == "renewed"] == ["b"]  # said once
+    assert [event.node for event in events if event.event == "renewed"] == ["b"]  # logged once
 
 
-def test_an_embedded_node_that_nobody_answers_says_so(caplog):
+def test_isolated_embedded_node_logs_a_warning(caplog):
     async def scenario(simulation):
         async with Hosts(simulation).node("a", A, B):
             await anyio.sleep(ISOLATED_S + 2)

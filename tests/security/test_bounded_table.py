@@ -1,15 +1,15 @@
-"""Newcomers push out newcomers, or those who fell silent."""
+"""A new entry evicts an idle entry, or else the newest one."""
 
 from hypothesis import given
 from hypothesis import strategies as st
 
 from laminar.security.bounded_table import BoundedTable
 
-ROOM, IDLE_S = 4, 10.0
+CAPACITY, IDLE_S = 4, 10.0
 
 
-def test_a_flood_leaves_those_who_were_there():
-    table = BoundedTable(ROOM, IDLE_S)
+def test_flood_does_not_evict_active_entries():
+    table = BoundedTable(CAPACITY, IDLE_S)
     for name in "abc":
         table.put(name, name.upper(), 0.0)
     for number in range(1000):
@@ -17,14 +17,14 @@ def test_a_flood_leaves_those_who_were_there():
         if number % 500 == 0:
             for name in "abc":
                 table.seen(name, now)
-        table.put(number, "stranger", now)
+        table.put(number, "flood", now)
     assert [table.get(name) for name in "abc"] == ["A", "B", "C"]
-    assert table.get(999) == "stranger"
+    assert table.get(999) == "flood"
     assert table.get(998) is None
-    assert len(table) == ROOM
+    assert len(table) == CAPACITY
 
 
-def test_the_one_that_was_silent_longest_makes_room():
+def test_longest_idle_entry_is_evicted():
     table = BoundedTable(2, IDLE_S)
     table.put("a", 1, 0.0)
     table.put("b", 2, 1.0)
@@ -33,7 +33,7 @@ def test_the_one_that_was_silent_longest_makes_room():
     assert (table.get("a"), table.get("b"), table.get("c")) == (1, None, 3)
 
 
-def test_putting_again_needs_no_room():
+def test_overwriting_evicts_nothing():
     table = BoundedTable(2, IDLE_S)
     table.put("a", 1, 0.0)
     table.put("b", 2, 0.0)
@@ -52,30 +52,30 @@ STEPS = st.lists(
 
 
 @given(STEPS)
-def test_against_a_plain_list(steps):
-    table, model, now = BoundedTable(ROOM, IDLE_S), {}, 0.0
-    for what, key, passed in steps:
+def test_table_matches_a_model(steps):
+    table, model, now = BoundedTable(CAPACITY, IDLE_S), {}, 0.0
+    for action, key, passed in steps:
         now += passed
-        if what == "put":
-            if key not in model and len(model) == ROOM:
-                silent = min(model, key=lambda name: model[name][1])
-                gone = silent if now - model[silent][1][0] > IDLE_S else list(model)[-1]
-                del model[gone]
+        if action == "put":
+            if key not in model and len(model) == CAPACITY:
+                oldest = min(model, key=lambda name: model[name][1])
+                evicted = oldest if now - model[oldest][1][0] > IDLE_S else list(model)[-1]
+                del model[evicted]
             model[key] = ("entry", (now, _tick()))
             table.put(key, "entry", now)
-        elif key in model and what == "see":
+        elif key in model and action == "see":
             model[key] = ("entry", (now, _tick()))
             table.seen(key, now)
         elif key in model:
             del model[key]
             table.drop(key)
         assert {name for name in range(9) if table.get(name)} == model.keys()
-        assert len(table) == len(table._seen) == len(model) <= ROOM
+        assert len(table) == len(table._seen) == len(model) <= CAPACITY
 
 
 _TICKS = iter(range(10**9))
 
 
 def _tick():
-    """Tells apart what happened at one time."""
+    """Orders events with the same timestamp."""
     return next(_TICKS)

@@ -16,13 +16,13 @@ from laminar.security.keyring import Keyring, key_id
 
 KEY, OTHER = b"k" * 32, b"o" * 32
 SOURCE = "192.0.2.1:7000"
-LIVES = iter(range(1, 10**9))
+SALTS = iter(range(1, 10**9))
 
 
-def sealer(node="a", keys=(KEY,), cluster="laminar", life=None, **limits):
-    life = life if life is not None else next(LIVES).to_bytes(SALT_BYTES, "big")
+def sealer(node="a", keys=(KEY,), cluster="laminar", salt=None, **limits):
+    salt = salt if salt is not None else next(SALTS).to_bytes(SALT_BYTES, "big")
     ring = Keyring(keys) if keys else None
-    return DatagramSealer(cluster, node, life, ring, DatagramConfig(**limits))
+    return DatagramSealer(cluster, node, salt, ring, DatagramConfig(**limits))
 
 
 def refused(by, datagram, now=0.0):
@@ -41,7 +41,7 @@ def refused(by, datagram, now=0.0):
 
 
 @given(st.binary(max_size=1000), st.sampled_from([(KEY,), (OTHER, KEY), ()]))
-def test_what_is_sealed_is_opened(payload, keys):
+def test_seal_round_trip(payload, keys):
     a, b = sealer("a", keys), sealer("b", keys)
     datagram = a.seal(payload)
     assert b.open(datagram, SOURCE, 0.0) == Opened("a", payload)
@@ -77,7 +77,7 @@ def test_no_byte_can_be_changed_or_cut(keys):
     assert b.open(datagram, SOURCE, 0.0).payload == b"payload"
 
 
-def test_each_datagram_counts_once():
+def test_replayed_datagram_is_refused():
     a, b, c = sealer("a"), sealer("b"), sealer("c")
     datagram = a.seal(b"x")
     b.open(datagram, SOURCE, 0.0)
@@ -101,7 +101,7 @@ def test_any_order_opens_each_once(order):
             opened.add(number)
 
 
-def test_a_new_life_starts_anew():
+def test_new_salt_has_its_own_replay_window():
     b = sealer("b")
     first = sealer("a")
     for _ in range(5):
@@ -112,14 +112,14 @@ def test_a_new_life_starts_anew():
     assert b.statistics().senders == 2
 
 
-def test_what_is_sent_back_is_refused():
+def test_reflected_datagram_is_refused():
     a = sealer("a")
     assert refused(a, a.seal(b"x")) == "echo"
     plain = sealer("a", ())
     assert refused(plain, plain.seal(b"x")) == "echo"
 
 
-def test_wrong_cluster_key_and_version_are_told_apart():
+def test_wrong_cluster_key_and_version_have_distinct_reasons():
     b, plain = sealer("b"), sealer("b", ())
     assert refused(b, sealer("a", cluster="other").seal(b"x")) == "cluster"
     assert refused(b, sealer("a", (OTHER,)).seal(b"x")) == "key"
@@ -162,22 +162,23 @@ def test_keys_change_under_traffic():
     assert refused(b, recorded) == "key"
 
 
-def forge(inside, number=0, life=b"f" * SALT_BYTES):
-    """What one who has the key can make."""
-    a = sealer("a", life=life)
-    header = struct.pack("<B4s8s12sQ", 1, a._cluster_id, key_id(KEY), life, number)
-    cipher, nonce = datagram_seal._cipher(KEY, life, number)
-    return header + cipher.encrypt(nonce, inside, header + b"laminar")
+def forge(plaintext, number=0, salt=b"f" * SALT_BYTES):
+    """A validly sealed datagram with arbitrary plaintext."""
+    a = sealer("a", salt=salt)
+    header = struct.pack("<B4s8s12sQ", 1, a._cluster_id, key_id(KEY), salt, number)
+    cipher, nonce = datagram_seal._cipher(KEY, salt, number)
+    return header + cipher.encrypt(nonce, plaintext, header + b"laminar")
 
 
 @pytest.mark.parametrize(
-    "inside", [b"", b"\x00", b"\x00x", b"\x02a", b"\x81" + b"a" * 129, b"\x03a b", b"\x02\xc3\xa4"]
+    "plaintext",
+    [b"", b"\x00", b"\x00x", b"\x02a", b"\x81" + b"a" * 129, b"\x03a b", b"\x02\xc3\xa4"],
 )
-def test_a_holder_of_the_key_must_name_itself(inside):
-    assert refused(sealer("b"), forge(inside)) == "sender"
+def test_invalid_sender_id_is_refused(plaintext):
+    assert refused(sealer("b"), forge(plaintext)) == "sender"
 
 
-def test_a_known_sender_may_jump_to_the_end():
+def test_sequence_number_may_jump_to_the_maximum():
     b = sealer("b")
     assert b.open(forge(b"\x01a", 2**64 - 1), SOURCE, 0.0) == Opened("a", b"")
     assert refused(b, forge(b"\x01a", 0)) == "late"
@@ -213,7 +214,7 @@ def test_numbers_beyond_four_bytes_open():
         assert b.open(a.seal(b"x"), SOURCE, 0.0).sender == "a"
 
 
-def test_senders_are_bounded_and_a_flood_of_lives_forgets_no_honest_one():
+def test_flood_of_salts_does_not_evict_an_active_sender():
     b, honest = sealer("b", senders_max=4, sender_idle_s=10.0), sealer("honest")
     recorded = [honest.seal(b"x") for _ in range(3)]
     for datagram in recorded:
@@ -225,21 +226,21 @@ def test_senders_are_bounded_and_a_flood_of_lives_forgets_no_honest_one():
     assert {refused(b, datagram, 25.0) for datagram in recorded} == {"replay"}
 
 
-def test_replaying_keeps_no_place():
+def test_replay_does_not_refresh_a_senders_entry():
     b, gone = sealer("b", senders_max=2, sender_idle_s=10.0), sealer("gone")
     recorded = gone.seal(b"x")
     b.open(recorded, SOURCE, 0.0)
     b.open(sealer("a").seal(b"x"), SOURCE, 1.0)
     assert refused(b, recorded, 10.0) == "replay"
     b.open(sealer("c").seal(b"x"), SOURCE, 10.5)
-    # The place went to c, so b no longer knows what it opened: that is the limit of memory.
+    # c took the entry, so b no longer detects the replay: the cost of bounded memory.
     assert b.open(recorded, SOURCE, 10.5).sender == "gone"
 
 
-@pytest.mark.parametrize("life", [b"", bytes(11), bytes(13)])
-def test_a_life_has_a_length(life):
+@pytest.mark.parametrize("salt", [b"", bytes(11), bytes(13)])
+def test_salt_of_the_wrong_length_is_refused(salt):
     with pytest.raises(ConfigError, match="12 bytes"):
-        sealer("a", life=life)
+        sealer("a", salt=salt)
 
 
 def test_a_sealer_needs_a_valid_name():
@@ -253,14 +254,14 @@ def mutations(rng, datagrams):
         data = bytearray(rng.choice(datagrams))
         for _ in range(rng.randint(1, 4)):
             where = rng.randrange(len(data) + 1)
-            what = rng.randrange(5)
-            if what == 0 and where < len(data):
+            mutation = rng.randrange(5)
+            if mutation == 0 and where < len(data):
                 data[where] ^= 1 << rng.randrange(8)
-            elif what == 1:
+            elif mutation == 1:
                 del data[where : where + rng.randint(1, 40)]
-            elif what == 2:
+            elif mutation == 2:
                 data[where:where] = rng.randbytes(rng.randint(1, 40))
-            elif what == 3:
+            elif mutation == 3:
                 other = rng.choice(datagrams)
                 data[where:] = other[where:]
             else:
@@ -281,11 +282,11 @@ def test_many_bad_datagrams_change_nothing(keys):
     for _ in range(count):
         with pytest.raises(ProtocolError):
             b.open(next(bad), SOURCE, 0.0)
-    told = b.statistics()
-    assert told.opened == told.senders == 0
-    assert sum(told.refused.values()) == count
-    assert told.refused.keys() <= REASONS.keys()
+    statistics = b.statistics()
+    assert statistics.opened == statistics.senders == 0
+    assert sum(statistics.refused.values()) == count
+    assert statistics.refused.keys() <= REASONS.keys()
     wanted = {"size", "short", "version", "cluster", "key", "forged"}
-    assert wanted <= told.refused.keys()
+    assert wanted <= statistics.refused.keys()
     for datagram in seeds[:5]:
         assert b.open(datagram, SOURCE, 0.0).sender == "a"

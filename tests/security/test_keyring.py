@@ -1,4 +1,4 @@
-"""Keys come, are used, and go, and are never shown."""
+"""The keyring: key order, validation, and no key in any output."""
 
 import pytest
 
@@ -17,7 +17,7 @@ def test_the_first_key_seals_and_all_open():
 
 
 @pytest.mark.parametrize(
-    ("keys", "why"),
+    ("keys", "message"),
     [
         ((), "at least one key"),
         *(((key,), "16 to 64 random bytes") for key in (b"", b"x" * 15, b"x" * 65)),
@@ -26,16 +26,16 @@ def test_the_first_key_seals_and_all_open():
         (tuple(bytes([number]) * 32 for number in range(9)), "at most 8 keys"),
     ],
 )
-def test_what_is_no_keyring_changes_nothing_and_is_not_shown(keys, why):
+def test_invalid_keys_are_refused_without_being_shown(keys, message):
     ring = Keyring([OLD])
-    with pytest.raises(ConfigError, match=why) as failure:
+    with pytest.raises(ConfigError, match=message) as failure:
         ring.replace(keys)
     assert "xxx" not in str(failure.value)
     assert ring.keys == (OLD,)
 
 
 def test_a_ring_does_not_print_its_keys():
-    shown = repr(Keyring([OLD, NEW]))
-    assert key_id(OLD).hex() in shown
-    assert "ooo" not in shown
-    assert OLD.hex() not in shown
+    text = repr(Keyring([OLD, NEW]))
+    assert key_id(OLD).hex() in text
+    assert "ooo" not in text
+    assert OLD.hex() not in text

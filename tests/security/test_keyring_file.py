@@ -1,4 +1,4 @@
-"""A keyring file is whole, private, and says what is wrong with it without showing a key."""
+"""A keyring file is written atomically and private; its errors show no key."""
 
 import errno
 import os
@@ -22,7 +22,7 @@ def path(tmp_path):
 
 @pytest.fixture
 def owned_by(monkeypatch):
-    """Has every file belong to somebody: only root could really change that."""
+    """Fakes the owner of every file: only root could really change it."""
     fstat = os.fstat
 
     def pretend(owner):
@@ -51,7 +51,7 @@ def test_the_first_key_of_the_file_seals(path):
     assert keyring_file.load(str(path)).keys == (OLD, NEW)
 
 
-def test_what_is_saved_is_loaded(path):
+def test_save_and_load_round_trip(path):
     keyring_file.save(path, Keyring([NEW, OLD]))
     assert keyring_file.load(path).keys == (NEW, OLD)
     assert mode_of(path) == 0o600
@@ -82,7 +82,7 @@ def test_a_new_file_has_one_new_key(path, tmp_path):
     assert keyring_file.load(path).keys == ring.keys
 
 
-def test_a_link_stays_one(path, tmp_path):
+def test_saving_preserves_a_symlink(path, tmp_path):
     real = tmp_path / "secret" / "keys"
     real.parent.mkdir()
     path.symlink_to(real)
@@ -104,7 +104,7 @@ def test_a_file_that_others_can_use_is_refused(path, owner, mode, owned_by):
     assert keyring_file.load(path).keys == (OLD,)
 
 
-def test_the_group_may_read_a_file_of_roots(path, owned_by):
+def test_root_owned_file_may_be_group_readable(path, owned_by):
     """That is how Kubernetes gives a secret to a process of another user (``fsGroup``)."""
     put(path, OLD64, 0o440)
     owned_by(0)
@@ -112,7 +112,7 @@ def test_the_group_may_read_a_file_of_roots(path, owned_by):
 
 
 @pytest.mark.parametrize(
-    ("text", "why"),
+    ("text", "message"),
     [
         ("", "it contains no key"),
         ("# nothing\n", "it contains no key"),
@@ -127,16 +127,16 @@ def test_the_group_may_read_a_file_of_roots(path, owned_by):
         (f"{OLD64}\n" + "#" * 16384, "more than 16384 bytes"),
     ],
 )
-def test_what_is_no_keyring_is_told(path, text, why):
+def test_invalid_file_is_reported_without_its_keys(path, text, message):
     put(path, text)
-    with pytest.raises(ConfigError, match=why) as caught:
+    with pytest.raises(ConfigError, match=message) as caught:
         keyring_file.load(path)
     assert str(path) in str(caught.value)
     for secret in (OLD64, OLD64[:20], "c2hvcnQ", "not base64"):
         assert secret not in str(caught.value)
 
 
-def test_a_file_that_is_not_there_is_told(path, tmp_path):
+def test_missing_file_or_folder_is_reported(path, tmp_path):
     with pytest.raises(ConfigError, match=r"No such file.*laminar keys new"):
         keyring_file.load(path)
     with pytest.raises(ConfigError, match=rf"{tmp_path} is not a keyring: it is a folder"):
@@ -147,16 +147,16 @@ def test_a_file_that_is_not_there_is_told(path, tmp_path):
 
 
 @pytest.mark.parametrize(
-    ("number", "said"),
+    ("number", "message"),
     [(errno.EACCES, "Permission denied; run this as the file's owner"), (errno.EIO, r"error$")],
 )
-def test_a_file_that_cannot_be_read_is_told(path, number, said, monkeypatch):
+def test_unreadable_file_is_reported(path, number, message, monkeypatch):
     def refuse(*_):
         raise OSError(number, os.strerror(number))
 
     keyring_file.create(path)
     monkeypatch.setattr("os.open", refuse)
-    with pytest.raises(ConfigError, match=f"cannot read the keyring {path}: .*{said}"):
+    with pytest.raises(ConfigError, match=f"cannot read the keyring {path}: .*{message}"):
         keyring_file.load(path)
 
 

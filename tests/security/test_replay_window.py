@@ -31,7 +31,7 @@ def test_the_edge_of_the_window():
     assert window.see(1) == "replay"
 
 
-def test_a_jump_to_the_end_costs_nothing():
+def test_jump_to_the_maximum_is_cheap():
     window = ReplayWindow(1024)
     assert window.see(0) == "new"
     assert window.see(2**64 - 1) == "new"

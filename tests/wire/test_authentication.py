@@ -1,4 +1,4 @@
-"""A key is proven on both sides, and no proof is good for anything else."""
+"""Mutual key authentication, and proofs that cannot be reused."""
 
 import dataclasses
 
@@ -15,10 +15,10 @@ from laminar.wire.frames import MAGIC, PREFACE, encode_preface
 from laminar.wire.messages import Challenge, Hello, Proof
 
 OLD, NEW, OTHER = (bytes([number]) * 32 for number in (1, 2, 3))
-HERE, THERE = b"h" * 32, b"t" * 32
+CLIENT_NONCE, SERVER_NONCE = b"h" * 32, b"t" * 32
 
 
-def greeted(sender_keys, receiver_keys, *, here=HERE, there=THERE, **more):
+def greeted(sender_keys, receiver_keys, *, here=CLIENT_NONCE, there=SERVER_NONCE, **more):
     """A prover with its greeting, and the challenger that has answered it."""
     prover = Prover(sender_keys, here)
     fields = {"cluster": "c", "node": "a", "incarnation": 7, "round": 3, **more}
@@ -38,17 +38,17 @@ def answered(prover, body, challenge):
     st.permutations([OLD, NEW, OTHER]),
     st.integers(1, 3),
 )
-def test_two_sides_with_a_key_in_common_agree_on_the_first_one_of_the_sender(
-    mine, mine_count, yours, yours_count
+def test_senders_first_common_key_is_chosen(
+    sender_keys, sender_count, receiver_keys, receiver_count
 ):
-    mine, yours = mine[:mine_count], yours[:yours_count]
-    common = [key for key in mine if key in yours]
+    sender_keys, receiver_keys = sender_keys[:sender_count], receiver_keys[:receiver_count]
+    common = [key for key in sender_keys if key in receiver_keys]
     if not common:
         with pytest.raises(ProtocolError, match="no matching key") as caught:
-            greeted(mine, yours)
+            greeted(sender_keys, receiver_keys)
         assert caught.value.reason == "key"
         return
-    prover, body, challenger, challenge = greeted(mine, yours)
+    prover, body, challenger, challenge = greeted(sender_keys, receiver_keys)
     assert challenge.key_id == key_id(common[0])
     challenger.check(answered(prover, body, challenge))
 
@@ -63,30 +63,32 @@ PARTS = {
 }
 
 
-def test_a_proof_covers_everything_that_was_said():
-    said = Transcript(encode_preface(), encode_preface(), b"hello", "b", THERE, key_id(OLD))
-    assert PARTS.keys() == {field.name for field in dataclasses.fields(said)}
+def test_proof_covers_the_whole_transcript():
+    transcript = Transcript(
+        encode_preface(), encode_preface(), b"hello", "b", SERVER_NONCE, key_id(OLD)
+    )
+    assert PARTS.keys() == {field.name for field in dataclasses.fields(transcript)}
     for role, reflected in (("sender", "receiver"), ("receiver", "sender")):
-        proof = said.proof(role, OLD)
-        said.check(role, OLD, proof)
-        for changed in [dataclasses.replace(said, **{name: PARTS[name]}) for name in PARTS]:
+        proof = transcript.proof(role, OLD)
+        transcript.check(role, OLD, proof)
+        for changed in [dataclasses.replace(transcript, **{name: PARTS[name]}) for name in PARTS]:
             with pytest.raises(ProtocolError, match=f"the {role} did not prove"):
                 changed.check(role, OLD, proof)
         for wrong in ((reflected, OLD, proof), (role, NEW, proof), (role, OLD, proof[:-1])):
             with pytest.raises(ProtocolError, match="did not prove"):
-                said.check(*wrong)
+                transcript.check(*wrong)
 
 
-def test_parts_do_not_run_into_each_other():
-    one = Transcript(b"p", b"q", b"ab", "c", THERE, key_id(OLD))
-    two = Transcript(b"p", b"q", b"a", "bc", THERE, key_id(OLD))
+def test_transcript_fields_are_delimited():
+    one = Transcript(b"p", b"q", b"ab", "c", SERVER_NONCE, key_id(OLD))
+    two = Transcript(b"p", b"q", b"a", "bc", SERVER_NONCE, key_id(OLD))
     assert one.proof("sender", OLD) != two.proof("sender", OLD)
 
 
 @pytest.mark.parametrize(
     "more", [{"node": "z"}, {"incarnation": 8}, {"round": 4}, {"cluster": "z"}, {"here": b"z" * 32}]
 )
-def test_a_proof_is_of_one_greeting(more):
+def test_proof_is_bound_to_its_hello(more):
     _, _, challenger, challenge = greeted([OLD], [OLD])
     prover, body, _, _ = greeted([OLD], [OLD], **more)
     with pytest.raises(ProtocolError, match="the receiver did not prove"):
@@ -98,14 +100,14 @@ def test_a_proof_is_of_one_greeting(more):
         challenger.check(Proof(forged.proof("sender", OLD)))
 
 
-def test_a_proof_cannot_be_sent_back():
-    """A stranger opens a connection and hands the receiver's own proof to it."""
+def test_reflected_proof_is_refused():
+    """An attacker connects and returns the receiver's own proof."""
     _, _, challenger, challenge = greeted([OLD], [OLD])
     with pytest.raises(ProtocolError, match="the sender did not prove"):
         challenger.check(Proof(challenge.proof))
 
 
-def test_another_version_range_on_the_way_is_noticed():
+def test_tampered_version_range_is_detected():
     prover, body, _, challenge = greeted([OLD], [OLD])
     with pytest.raises(ProtocolError, match="the receiver did not prove"):
         prover.answer(challenge, encode_preface(), PREFACE.pack(MAGIC, 1, 9), body)
@@ -116,7 +118,7 @@ def test_a_receiver_without_the_key_is_not_answered():
     for forged in (
         replace(challenge, proof=bytes(32)),
         replace(challenge, key_id=key_id(NEW)),
-        Challenge("b", THERE, b"unknown!", challenge.proof),
+        Challenge("b", SERVER_NONCE, b"unknown!", challenge.proof),
     ):
         with pytest.raises(ProtocolError) as caught:
             answered(prover, body, forged)
@@ -124,20 +126,20 @@ def test_a_receiver_without_the_key_is_not_answered():
 
 
 def test_a_proof_before_the_challenge_is_refused():
-    challenger = Challenger([OLD], THERE, "b", encode_preface())
+    challenger = Challenger([OLD], SERVER_NONCE, "b", encode_preface())
     with pytest.raises(ProtocolError) as caught:
         challenger.check(Proof(bytes(32)))
     assert caught.value.reason == "order"
 
 
-def test_no_keys_is_another_reason_than_the_wrong_ones():
-    challenger = Challenger([OLD], THERE, "b", encode_preface())
+def test_missing_key_has_its_own_message():
+    challenger = Challenger([OLD], SERVER_NONCE, "b", encode_preface())
     with pytest.raises(ProtocolError, match="offers no key, but this node requires one"):
         challenger.challenge(Hello("c", "a", 1, 1), b"", encode_preface())
 
 
 @pytest.mark.parametrize("nonce", [b"", bytes(31), bytes(33)])
-def test_a_nonce_is_not_forgotten(nonce):
+def test_nonce_of_the_wrong_length_is_refused(nonce):
     with pytest.raises(ConfigError, match="a nonce must have 32 bytes"):
         Prover([OLD], nonce)
     with pytest.raises(ConfigError, match="a nonce must have 32 bytes"):

@@ -1,4 +1,4 @@
-"""Control bodies: what is valid survives the wire, whatever else is refused by name."""
+"""Control bodies: valid ones round-trip, and all others are refused with a reason."""
 
 import pytest
 from hypothesis import given
@@ -114,7 +114,7 @@ class TestRoundTrip:
         cut = control.decode_close(control.encode_close(Close("x" * 10_000)))
         assert cut.reason == "x" * CLOSE_REASON_LENGTH_MAX
 
-    def test_unknown_fields_are_left_to_newer_versions(self):
+    def test_unknown_fields_are_ignored(self):
         body = encode({"name": "orders", "colour": "blue"})
         assert control.decode_channel_name(body) == "orders"
 
@@ -213,7 +213,7 @@ def refused(decode, body):
     with pytest.raises(ProtocolError) as caught:
         decode(body)
     assert caught.value.reason == "control"
-    assert len(str(caught.value)) < 400  # a stranger does not write our logs
+    assert len(str(caught.value)) < 400  # untrusted input must not flood the logs
 
 
 def reason(decode, body):
@@ -230,12 +230,12 @@ class TestRefusals:
         assert sorted(WRONG) == sorted(FIELDS)
 
     @pytest.mark.parametrize("message", VALID)
-    def test_the_valid_one_is_valid(self, message):
+    def test_valid_body_is_accepted(self, message):
         decode, fields = VALID[message]
         decode(encode(fields))
 
     @pytest.mark.parametrize(("message", "field"), [it for it in FIELDS if it[1] not in DEFAULTS])
-    def test_missing(self, message, field):
+    def test_missing_field_is_refused(self, message, field):
         decode, fields = VALID[message]
         refused(decode, encode({k: v for k, v in fields.items() if k != field}))
 
@@ -243,7 +243,7 @@ class TestRefusals:
         ("message", "field", "value"),
         [(*where, value) for where, values in WRONG.items() for value in values],
     )
-    def test_wrong(self, message, field, value):
+    def test_invalid_field_is_refused(self, message, field, value):
         decode, fields = VALID[message]
         refused(decode, encode({**fields, field: value}))
 
@@ -259,13 +259,13 @@ class TestRefusals:
             encode({1: 2}),
             encode({"name": 1})[:-1],
             b"\x81\xa1x\xa1\xff",  # a text that is not UTF-8
-            b"\x91" * 5000,  # a nest
+            b"\x91" * 5000,  # deep nesting
             b"\x81\x90\xc0",  # a list as a key
-            b"\xdf\xff\xff\xff\xff",  # four billion entries, it says
+            b"\xdf\xff\xff\xff\xff",  # claims four billion entries
             b"\x81\xa1x\xc7\x03\xff\0\0\0",  # a broken time
         ],
     )
-    def test_not_a_message(self, message, body):
+    def test_malformed_body_is_refused(self, message, body):
         refused(VALID[message][0], body)
 
     @given(st.sampled_from(sorted(VALID)), st.binary(max_size=100))
@@ -285,8 +285,8 @@ class TestRefusals:
         refused(control.decode_timestamp, bytes(size))
 
 
-class TestTheCallersMistakes:
-    """They are told to the caller, and nothing is sent that the peer would refuse."""
+class TestCallerErrors:
+    """They raise in the caller, and nothing is sent that the peer would refuse."""
 
     @pytest.mark.parametrize("value", [-1, 2**64, 1.5])
     @pytest.mark.parametrize("field", ["checkpoint_id", "epoch"])

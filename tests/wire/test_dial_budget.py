@@ -7,7 +7,7 @@ CONFIG = ShuffleConfig(dial_timeout_s=5, reconnect_timeout_s=30, busy_timeout_s=
 
 
 def attempts(budget, attempt_s, *, busy):
-    """How many there are until it is spent."""
+    """The number of attempts until the budget is spent."""
     count = 0
     while budget.exceeded_s is None:
         budget.accepted = busy
@@ -17,19 +17,19 @@ def attempts(budget, attempt_s, *, busy):
     return count
 
 
-def test_who_is_not_there_is_given_up_after_the_reconnect_timeout():
+def test_absent_peer_is_given_up_after_the_reconnect_timeout():
     assert attempts(DialBudget(CONFIG), 5.0, busy=False) == 5
 
 
-def test_a_pause_of_ones_own_counts_for_one_attempt():
+def test_local_pause_counts_as_one_attempt():
     assert attempts(DialBudget(CONFIG), 3600.0, busy=False) == 5
 
 
-def test_who_is_busy_has_longer_and_is_asked_less_and_less_often():
-    budget, asked = DialBudget(CONFIG), 0.0
+def test_busy_peer_gets_the_busy_timeout_with_backoff():
+    budget, elapsed_s = DialBudget(CONFIG), 0.0
     count = 0
     while budget.exceeded_s is None:
-        asked += budget.attempt_s + 1
+        elapsed_s += budget.attempt_s + 1
         budget.accepted = True
         assert budget.busy
         budget.failed(budget.attempt_s, silent=True)
@@ -37,11 +37,11 @@ def test_who_is_busy_has_longer_and_is_asked_less_and_less_often():
         count += 1
     assert budget.exceeded_s == 600
     assert not budget.busy
-    assert asked >= 600
+    assert elapsed_s >= 600
     assert count <= 8
 
 
-def test_who_accepts_and_hangs_up_is_not_busy():
+def test_peer_that_accepts_and_disconnects_is_not_busy():
     budget = DialBudget(CONFIG)
     for _ in range(6):
         budget.accepted = True

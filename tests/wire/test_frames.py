@@ -1,4 +1,4 @@
-"""Frames come out as they went in, however the network cuts them, and limits come first."""
+"""Frames round-trip under any chunking, and limits are checked before allocation."""
 
 import tracemalloc
 
@@ -114,7 +114,7 @@ CHUNKS = st.one_of(
 
 @settings(max_examples=150)
 @given(frame_lists(), CHUNKS)
-def test_what_goes_in_comes_out(frames, chunks):
+def test_frames_round_trip_under_any_chunking(frames, chunks):
     decoder = opened()
     assert decoder.idle
     out = deliver(decoder, encoded(frames), chunks)
@@ -196,7 +196,7 @@ class TestLargeBodies:
         size = self.SIZE + HEADER_BYTES
         assert counts == [SCRATCH_BYTES, size + HEADER_BYTES - SCRATCH_BYTES, size, self.SIZE]
 
-    def test_are_followed_by_a_frame_that_may_not_be(self):
+    def test_are_delivered_before_the_error_of_the_next_frame(self):
         """The good one is handed out before the error."""
         decoder = opened()
         wire = encode_frame(Kind.DATA, NOISE[: self.SIZE]) + HEADER.pack(0, 99, 0, 0, 0)
@@ -240,22 +240,22 @@ class TestAdmission:
 
     def test_comes_after_the_frames_before_it_were_handed_out(self):
         """They may be what makes it admissible: an Open, or data that is consumed at once."""
-        asked = []
-        decoder = opened(lambda *what: asked.append(what))
+        calls = []
+        decoder = opened(lambda *what: calls.append(what))
         wire = encode_frame(Kind.OPEN, b"name", channel=7) + self.header()
         buffer = decoder.buffer()
         buffer[: len(wire)] = wire
         (frame,) = decoder.received(len(wire))
         assert frame.kind == Kind.OPEN
-        assert asked == []
+        assert calls == []
         decoder.buffer()
-        assert asked == [(7, self.LENGTH)]
+        assert calls == [(7, self.LENGTH)]
 
-    def test_is_asked_once_per_body(self):
-        asked = []
-        decoder = opened(lambda *what: asked.append(what))
+    def test_is_checked_once_per_body(self):
+        calls = []
+        decoder = opened(lambda *what: calls.append(what))
         deliver(decoder, (self.header() + NOISE[: self.LENGTH]) * 2, [10_000])
-        assert asked == [(7, self.LENGTH)] * 2
+        assert calls == [(7, self.LENGTH)] * 2
 
     def test_refused_means_no_memory(self):
         def refuse(channel, length):
@@ -289,15 +289,15 @@ class TestLimits:
         st.sampled_from([[1], [7], [1 << 30]]),
     )
     def test_no_memory_for_an_oversized_body(self, length, before, chunks):
-        asked = []
-        decoder = opened(lambda *what: asked.append(what))
+        calls = []
+        decoder = opened(lambda *what: calls.append(what))
         wire = encode_frame(Kind.PING) * before + HEADER.pack(length, Kind.DATA, 0, 1, 1)
         allocated = pa.total_allocated_bytes()
         assert refusal(decoder, wire, chunks) == "size"
         assert pa.total_allocated_bytes() == allocated
-        assert asked == []
+        assert calls == []
 
-    def test_the_largest_body_is_let_in(self):
+    def test_largest_body_is_accepted(self):
         wire = encode_frame(Kind.DATA, NOISE[:DATA_BYTES_MAX])
         assert len(deliver(opened(), wire, [1 << 30])) == 1
 
@@ -359,7 +359,7 @@ class TestPreface:
     @example(b"GET ")
     @example(b"\x16\x03\x01\x02")
     @example(MAGIC.lower())
-    def test_a_stranger(self, magic):
+    def test_foreign_magic_is_refused(self, magic):
         with pytest.raises(ProtocolError, match="not a Laminar peer") as caught:
             negotiate(PREFACE.pack(magic, VERSION_MIN, VERSION_MAX))
         assert caught.value.reason == "magic"

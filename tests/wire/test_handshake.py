@@ -1,4 +1,4 @@
-"""What a receiver asks of a stranger, and in which order."""
+"""The handshake's checks of an unauthenticated peer, and their order."""
 
 import pytest
 from hypothesis import given
@@ -13,20 +13,20 @@ from laminar.wire.handshake import ClientHandshake, ServerHandshake
 from laminar.wire.messages import Hello, Proof
 
 KEY, OTHER = b"k" * 16, b"o" * 16
-HERE, THERE = b"h" * 32, b"t" * 32
+CLIENT_NONCE, SERVER_NONCE = b"h" * 32, b"t" * 32
 
 
-def greeting(certified=None, keys=(), **settings):
-    stranger = ServerHandshake("b", ShuffleConfig(**settings), keys, THERE)
-    stranger.certified = certified
-    stranger.on_preface(encode_preface())
-    return stranger
+def server_handshake(certified=None, keys=(), **settings):
+    server = ServerHandshake("b", ShuffleConfig(**settings), keys, SERVER_NONCE)
+    server.certified = certified
+    server.on_preface(encode_preface())
+    return server
 
 
-def introduction(*, cluster="laminar", node="a", keys=(), incarnation=1):
-    introduced = ClientHandshake(Hello(cluster, node, incarnation, 1), keys, HERE)
-    introduced.peer_preface = encode_preface()
-    return introduced
+def client_handshake(*, cluster="laminar", node="a", keys=(), incarnation=1):
+    client = ClientHandshake(Hello(cluster, node, incarnation, 1), keys, CLIENT_NONCE)
+    client.peer_preface = encode_preface()
+    return client
 
 
 def frame(wire, kind):
@@ -34,8 +34,8 @@ def frame(wire, kind):
     return Frame(kind, 0, 0, 0, wire[HEADER_BYTES:])
 
 
-def hello(**how):
-    return frame(introduction(**how).frame, Kind.HELLO)
+def hello(**options):
+    return frame(client_handshake(**options).frame, Kind.HELLO)
 
 
 def reason(action, *arguments):
@@ -44,88 +44,90 @@ def reason(action, *arguments):
     return caught.value.reason
 
 
-def test_without_keys_the_hello_is_all():
-    stranger = greeting()
-    assert stranger.on_frame(hello()) == Hello("laminar", "a", 1, 1)
-    assert stranger.prefaced(b"welcome") == encode_preface() + b"welcome"
-    assert stranger.prefaced(b"more") == b"more"
+def test_hello_completes_a_handshake_without_keys():
+    server = server_handshake()
+    assert server.on_frame(hello()) == Hello("laminar", "a", 1, 1)
+    assert server.prefaced(b"welcome") == encode_preface() + b"welcome"
+    assert server.prefaced(b"more") == b"more"
 
 
 def challenged(keys=(KEY,)):
-    stranger, introduced = greeting(keys=keys), introduction(keys=keys)
-    reply = stranger.on_frame(frame(introduced.frame, Kind.HELLO))
+    server, client = server_handshake(keys=keys), client_handshake(keys=keys)
+    reply = server.on_frame(frame(client.frame, Kind.HELLO))
     assert isinstance(reply, bytes)
     assert reply.startswith(encode_preface())
     body = reply[PREFACE.size :]
-    return stranger, introduced, control.decode_challenge(frame(body, Kind.CHALLENGE).body)
+    return server, client, control.decode_challenge(frame(body, Kind.CHALLENGE).body)
 
 
 def test_with_keys_both_prove_that_they_have_one():
-    stranger, introduced, challenge = challenged()
-    assert reason(introduced.check_proven) == "key"
-    proof = introduced.answer(challenge)
-    introduced.check_proven()
-    accepted = stranger.on_frame(frame(proof, Kind.PROOF))
-    assert (accepted.node, accepted.nonce) == ("a", HERE)
-    assert stranger.prefaced(b"welcome") == b"welcome"
+    server, client, challenge = challenged()
+    assert reason(client.check_proven) == "key"
+    proof = client.answer(challenge)
+    client.check_proven()
+    accepted = server.on_frame(frame(proof, Kind.PROOF))
+    assert (accepted.node, accepted.nonce) == ("a", CLIENT_NONCE)
+    assert server.prefaced(b"welcome") == b"welcome"
 
 
-def test_a_proof_that_is_none_is_refused():
-    stranger, _, _ = challenged()
+def test_forged_proof_is_refused():
+    server, _, _ = challenged()
     forged = Frame(Kind.PROOF, 0, 0, 0, control.encode(Proof(bytes(32))))
-    assert reason(stranger.on_frame, forged) == "key"
+    assert reason(server.on_frame, forged) == "key"
 
 
 @pytest.mark.parametrize("kind", [Kind.HELLO, Kind.OPEN, Kind.DATA, Kind.WELCOME, Kind.CHALLENGE])
 def test_anything_but_a_proof_is_refused(kind):
-    stranger, _, _ = challenged()
-    assert reason(stranger.on_frame, Frame(kind, 0, 0, 0, b"")) == "order"
+    server, _, _ = challenged()
+    assert reason(server.on_frame, Frame(kind, 0, 0, 0, b"")) == "order"
 
 
 @pytest.mark.parametrize("kind", [Kind.PROOF, Kind.OPEN, Kind.DATA, Kind.WELCOME, Kind.CLOSE])
 @pytest.mark.parametrize("keys", [(), (KEY,)])
 def test_anything_but_a_hello_is_refused_at_first(kind, keys):
-    assert reason(greeting(keys=keys).on_frame, Frame(kind, 0, 0, 0, b"")) == "order"
+    assert reason(server_handshake(keys=keys).on_frame, Frame(kind, 0, 0, 0, b"")) == "order"
 
 
-def test_a_challenge_that_was_not_asked_for_is_refused():
-    _, introduced, challenge = challenged()
-    assert reason(introduction().answer, challenge) == "order"
-    introduced.answer(challenge)
-    assert reason(introduced.answer, challenge) == "order"
+def test_unsolicited_challenge_is_refused():
+    _, client, challenge = challenged()
+    assert reason(client_handshake().answer, challenge) == "order"
+    client.answer(challenge)
+    assert reason(client.answer, challenge) == "order"
 
 
 @pytest.mark.parametrize(
     ("theirs", "ours"), [((), (KEY,)), ((KEY,), ()), ((KEY,), (OTHER,))], ids=str
 )
-def test_a_side_with_keys_and_one_without_do_not_meet(theirs, ours):
-    assert reason(greeting(keys=ours).on_frame, hello(keys=theirs)) == "key"
+def test_key_mismatch_is_refused(theirs, ours):
+    assert reason(server_handshake(keys=ours).on_frame, hello(keys=theirs)) == "key"
 
 
 @pytest.mark.parametrize("keys", [(), (KEY,)])
 def test_another_cluster_and_the_own_id_are_refused(keys):
-    assert reason(greeting(keys=keys).on_frame, hello(cluster="prod", keys=keys)) == "cluster"
-    assert reason(greeting(keys=keys).on_frame, hello(node="b", keys=keys)) == "identity"
+    assert (
+        reason(server_handshake(keys=keys).on_frame, hello(cluster="prod", keys=keys)) == "cluster"
+    )
+    assert reason(server_handshake(keys=keys).on_frame, hello(node="b", keys=keys)) == "identity"
 
 
-def test_a_refusal_tells_nothing_of_the_own_cluster():
+def test_refusal_does_not_reveal_the_cluster_name():
     with pytest.raises(ProtocolError) as caught:
-        greeting(cluster="secret").on_frame(hello(cluster="prod"))
+        server_handshake(cluster="secret").on_frame(hello(cluster="prod"))
     assert "secret" not in str(caught.value)
 
 
-def test_a_certificate_is_of_the_node_that_says_hello():
+def test_certificate_must_match_the_hello():
     mine = {node_uri("laminar", "a")}
-    assert greeting(mine).on_frame(hello()).node == "a"
-    assert greeting({"spiffe://x/a", *mine}).on_frame(hello()).node == "a"
-    assert reason(greeting(mine).on_frame, hello(node="c")) == "certificate"
-    assert reason(greeting(set()).on_frame, hello()) == "certificate"
-    assert reason(greeting({node_uri("prod", "a")}).on_frame, hello()) == "certificate"
+    assert server_handshake(mine).on_frame(hello()).node == "a"
+    assert server_handshake({"spiffe://x/a", *mine}).on_frame(hello()).node == "a"
+    assert reason(server_handshake(mine).on_frame, hello(node="c")) == "certificate"
+    assert reason(server_handshake(set()).on_frame, hello()) == "certificate"
+    assert reason(server_handshake({node_uri("prod", "a")}).on_frame, hello()) == "certificate"
 
 
 def test_a_certificate_does_not_replace_the_key():
     mine = {node_uri("laminar", "a")}
-    assert reason(greeting(mine, keys=(KEY,)).on_frame, hello()) == "key"
+    assert reason(server_handshake(mine, keys=(KEY,)).on_frame, hello()) == "key"
 
 
 @pytest.mark.parametrize(
@@ -136,14 +138,14 @@ def test_a_certificate_does_not_replace_the_key():
         (b"\x16\x03\x01\x02\x00\x01\x00\x01", "magic"),
     ],
 )
-def test_first_bytes_of_others(preface, expected):
-    stranger = ServerHandshake("b", ShuffleConfig(), (), THERE)
-    assert reason(stranger.on_preface, preface) == expected
+def test_foreign_preface_is_refused(preface, expected):
+    server = ServerHandshake("b", ShuffleConfig(), (), SERVER_NONCE)
+    assert reason(server.on_preface, preface) == expected
 
 
-def test_a_peer_that_speaks_tls_is_told_so():
+def test_tls_peer_gets_a_configuration_hint():
     with pytest.raises(ProtocolError, match=r"TLS: set ShuffleConfig\.tls on both sides"):
-        ServerHandshake("b", ShuffleConfig(), (), THERE).on_preface(
+        ServerHandshake("b", ShuffleConfig(), (), SERVER_NONCE).on_preface(
             b"\x16\x03\x01\x02\x00\x01\x00\x01"
         )
 
@@ -161,15 +163,15 @@ BODIES = st.one_of(
 
 
 @given(st.lists(st.tuples(KINDS, BODIES), max_size=6), st.booleans())
-def test_nothing_that_a_stranger_says_opens_the_door(frames, knows_the_id):
-    """Whatever it sends, also back: it has no key."""
-    stranger = greeting(keys=(KEY,))
+def test_peer_without_the_key_is_never_accepted(frames, knows_the_id):
+    """No sequence of frames, reflected ones included, succeeds without the key."""
+    server = server_handshake(keys=(KEY,))
     if knows_the_id:
-        reply = stranger.on_frame(hello(keys=(KEY,)))
+        reply = server.on_frame(hello(keys=(KEY,)))
         challenge = control.decode_challenge(reply[PREFACE.size + HEADER_BYTES :])
         frames.append((Kind.PROOF, control.encode(Proof(challenge.proof))))
     for kind, body in frames:
         try:
-            assert isinstance(stranger.on_frame(Frame(kind, 0, 0, 0, body)), bytes)
+            assert isinstance(server.on_frame(Frame(kind, 0, 0, 0, body)), bytes)
         except ProtocolError:
             return  # and the driver closes the connection

@@ -14,7 +14,7 @@ def test_the_default_channel():
     assert {message.channel for message in messages} == {DEFAULT_CHANNEL}
 
 
-def test_they_compare_by_value():
+def test_messages_compare_by_value():
     assert Data(BATCH, "c") == Data(pa.RecordBatch.from_pydict({"x": [1]}), "c")
     assert Data(BATCH, "c") != Data(BATCH, "d")
     assert Watermark(1) != Watermark(2)

@@ -1,4 +1,4 @@
-"""Probing receivers: what they answer, why they do not, and that no session notices."""
+"""Probing receivers: replies, failures, and no effect on sessions."""
 
 import random
 import socket
@@ -39,7 +39,7 @@ async def refusal(addr, **settings):
 @limited
 @pytest.mark.parametrize("size", [0, 3, 3 * CONTROL_BODY_BYTES_MAX])
 @pytest.mark.parametrize("keys", [(), (OTHER, KEY)])
-async def test_a_receiver_tells_its_status(size, keys):
+async def test_probe_returns_the_receivers_status(size, keys):
     async with receiver(keys=keys) as b:
         status = random.Random(size).randbytes(size)
         b.acceptor.status = lambda: status
@@ -50,7 +50,7 @@ async def test_a_receiver_tells_its_status(size, keys):
 
 @limited
 @pytest.mark.parametrize(
-    ("own", "theirs", "reason", "words"),
+    ("own", "theirs", "reason", "message"),
     [
         ({"cluster": "other"}, {}, "cluster", "this node's cluster is not 'other'"),
         ({"keys": (KEY,)}, {"keys": (OTHER,)}, "key", "offers no matching key"),
@@ -58,36 +58,36 @@ async def test_a_receiver_tells_its_status(size, keys):
         ({"keys": (KEY,)}, {}, "key", "doctor requires a key, but this node has no"),
     ],
 )
-async def test_a_refusal_is_told_as_it_was_said(own, theirs, reason, words):
+async def test_refusal_keeps_its_reason_and_detail(own, theirs, reason, message):
     async with receiver(**theirs) as b:
         error = await refusal(b.local_addr, **own)
     assert error.reason == reason
-    assert words in error.detail
+    assert message in error.detail
 
 
 @limited
-async def test_nobody_is_there():
+async def test_refused_connection_is_reported():
     assert "cannot connect" in str(await refusal(free_addr()))
 
 
 @limited
-async def test_somebody_says_nothing():
+async def test_silent_listener_times_out():
     with silent_listener() as addr:
         assert (await refusal(addr, timeout_s=0.05)).reason == "timeout"
 
 
 @limited
 @pytest.mark.parametrize(
-    ("said", "reason"), [(b"HTTP/1.1 400 Bad Request\r\n\r\n", "magic"), (b"", "hangup")]
+    ("reply", "reason"), [(b"HTTP/1.1 400 Bad Request\r\n\r\n", "magic"), (b"", "hangup")]
 )
-async def test_somebody_else_answers(said, reason):
+async def test_foreign_server_is_reported(reply, reason):
     with socket.create_server(("127.0.0.1", 0)) as server:
 
         def answer():
             stream, _ = server.accept()
             with stream:
                 stream.recv(4096)
-                stream.sendall(said)
+                stream.sendall(reply)
 
         async with anyio.create_task_group() as tasks:
             tasks.start_soon(anyio.to_thread.run_sync, answer)

@@ -9,11 +9,11 @@ from laminar.errors import PeerLostError
 from laminar.testing.simulation import simulate
 from tests.wiring import QUICK, Proxy, eventually, limited, numbered, rows_of
 
-WATCHFUL = replace(QUICK, keepalive_interval_s=0.02, keepalive_timeout_s=0.2)
+SHORT_KEEPALIVE = replace(QUICK, keepalive_interval_s=0.02, keepalive_timeout_s=0.2)
 
 
 @asynccontextmanager
-async def far_apart(network, config):
+async def simulated_pair(network, config):
     """A sender and a receiver on hosts of a simulated network."""
     async with (
         ShuffleReceiver.bind("b", "b:1", config=config, network=network.host("b")) as receiver,
@@ -25,10 +25,10 @@ async def far_apart(network, config):
         yield sender, receiver
 
 
-def test_both_sides_notice_a_cut_cable_and_go_on_over_the_next():
+def test_both_sides_detect_a_partition_and_reconnect():
     async def scenario(simulation):
         network = simulation.network
-        async with far_apart(network, ShuffleConfig()) as (sender, receiver):
+        async with simulated_pair(network, ShuffleConfig()) as (sender, receiver):
             cut_at = anyio.current_time()
             network.cut("a", "b")
             await sender.send_to("b", Data(numbered(10, 10)))
@@ -56,7 +56,7 @@ def test_a_process_that_is_busy_for_minutes_keeps_its_connection(busy):
 
     async def scenario(simulation):
         network = simulation.network
-        async with far_apart(network, ShuffleConfig()) as (sender, receiver):
+        async with simulated_pair(network, ShuffleConfig()) as (sender, receiver):
             network.host(busy).pause()
             async with ShuffleSender("c", network=network.host("c")) as late:
                 late.register_peer("b", "b:1")
@@ -74,12 +74,12 @@ def test_a_process_that_is_busy_for_minutes_keeps_its_connection(busy):
     simulate(1, scenario)
 
 
-def test_a_process_that_is_busy_for_ever_is_lost_in_the_end():
+def test_process_busy_beyond_the_busy_timeout_is_lost():
     async def scenario(simulation):
         network = simulation.network
         config = ShuffleConfig(busy_timeout_s=100)
         with pytest.raises(PeerLostError, match="but did not respond"):  # noqa: PT012 - by leaving
-            async with far_apart(network, config) as (sender, _):
+            async with simulated_pair(network, config) as (sender, _):
                 await sender.send_to("b", Data(numbered(10, 10)))
                 network.host("b").pause()
                 before = anyio.current_time()
@@ -94,8 +94,8 @@ def test_a_process_that_is_busy_for_ever_is_lost_in_the_end():
 
 
 @limited
-async def test_idle_connections_stay():
-    """They are silent but for the pings, whose answers are signs of life."""
+async def test_idle_connections_stay_open():
+    """Their only traffic is pings, whose replies keep them alive."""
     config = replace(QUICK, keepalive_interval_s=0.01, keepalive_timeout_s=2)
     async with (
         ShuffleReceiver.bind("b", config=config) as receiver,
@@ -108,11 +108,11 @@ async def test_idle_connections_stay():
         quiet = proxy.forwarded
         await eventually(lambda: proxy.forwarded > quiet + 20 * 16)
         assert sender.statistics().peers["b"].connections == 1
-        await sender.flush()  # no sign of life passes for the answer to a flush
+        await sender.flush()  # a pong is not mistaken for the reply to a flush
 
 
 @limited
-async def test_each_side_knows_when_it_last_heard_the_other():
+async def test_each_side_tracks_when_it_last_received():
     config = replace(QUICK, keepalive_interval_s=60, keepalive_timeout_s=60)
     async with (
         ShuffleReceiver.bind("b", config=config) as receiver,
@@ -124,7 +124,7 @@ async def test_each_side_knows_when_it_last_heard_the_other():
         await sender.send_to("b", Watermark(1))
         await sender.flush()
         first = sender.heard(), receiver.heard()
-        assert [set(heard) for heard in first] == [{"b"}, {"a"}]
+        assert [set(received_at) for received_at in first] == [{"b"}, {"a"}]
         assert (sender.heard(), receiver.heard()) == first  # nothing came since
         before = anyio.current_time()
         await sender.send_to("b", Watermark(2))
@@ -146,7 +146,7 @@ async def test_each_side_knows_when_it_last_heard_the_other():
 
 @limited
 async def test_a_peer_with_a_full_window_is_not_a_silent_one():
-    config = replace(WATCHFUL, window_bytes=1000)
+    config = replace(SHORT_KEEPALIVE, window_bytes=1000)
     async with (
         ShuffleReceiver.bind("b", config=config) as receiver,
         Proxy(receiver.local_addr).running() as proxy,
@@ -166,16 +166,16 @@ async def test_a_peer_with_a_full_window_is_not_a_silent_one():
 
 def test_a_host_that_is_gone_for_good_is_lost_once_on_either_side():
     async def scenario(simulation):
-        async with far_apart(simulation.network, ShuffleConfig()) as (sender, receiver):
+        async with simulated_pair(simulation.network, ShuffleConfig()) as (sender, receiver):
             await receiver.recv()
             simulation.network.cut("a", "b")
             await sender.send_to("b", Data(numbered(10, 10)))
             for side, peer in ((sender, "b"), (receiver, "a")):
                 event = await side.wait_dead(peer)
                 assert (event.state, event.deaths) == (PeerState.LOST, 1)
-            with pytest.raises(PeerLostError, match="no data received") as told:
+            with pytest.raises(PeerLostError, match="no data received") as raised:
                 await receiver.recv()
-            assert told.value.peer == "a"
+            assert raised.value.peer == "a"
             assert receiver.drain_available() == []
             with pytest.raises(PeerLostError):
                 await sender.flush()

@@ -1,4 +1,4 @@
-"""Nodes of one cluster that come, leave and crash, whatever way they find each other."""
+"""Nodes that join, leave and crash, under any discovery method."""
 
 from contextlib import asynccontextmanager
 
@@ -11,17 +11,17 @@ from laminar.node.config import NodeConfig
 from laminar.node.node import Node
 
 
-class Plug:
-    """A network for streams and datagrams: once it is pulled, nothing goes in or out."""
+class KillSwitch:
+    """A stream and datagram network that passes nothing after ``kill``."""
 
     def __init__(self, streams, datagrams):
-        self.pulled = False
+        self.killed = False
         self._streams, self._datagrams = streams, datagrams
         self._open = []
 
-    def pull(self):
+    def kill(self):
         """As when the process is killed: its kernel closes what it had open."""
-        self.pulled = True
+        self.killed = True
         for each in self._open:
             each.close()
 
@@ -40,50 +40,50 @@ class Plug:
     async def use(self, opening):
         opened = await opening
         self._open.append(opened)
-        if self.pulled:
+        if self.killed:
             opened.close()
-            raise StreamBrokenError("the plug was pulled")
+            raise StreamBrokenError("the process was killed")
         return opened
 
 
 class _Listener:
-    """A listener whose streams are closed when the plug is pulled."""
+    """A listener whose streams are closed by the kill switch."""
 
-    def __init__(self, inner, plug):
+    def __init__(self, inner, kill_switch):
         self.local_addr, self.close = inner.local_addr, inner.close
-        self._inner, self._plug = inner, plug
+        self._inner, self._kill_switch = inner, kill_switch
 
     async def accept(self):
-        return await self._plug.use(self._inner.accept())
+        return await self._kill_switch.use(self._inner.accept())
 
 
 class _Socket:
-    """A socket for datagrams whose owner does not notice that the plug was pulled."""
+    """A socket for datagrams whose owner does not notice the kill switch."""
 
-    def __init__(self, inner, plug):
+    def __init__(self, inner, kill_switch):
         self.local_addr, self.close = inner.local_addr, inner.close
-        self._inner, self._plug = inner, plug
+        self._inner, self._kill_switch = inner, kill_switch
 
     async def send_to(self, addr, datagram):
-        if not self._plug.pulled:
+        if not self._kill_switch.killed:
             await self._inner.send_to(addr, datagram)
 
     async def receive(self):
         try:
             return await self._inner.receive()
         except StreamClosedError:
-            if self._plug.pulled:
+            if self._kill_switch.killed:
                 await anyio.sleep_forever()
             raise
 
 
-class DyingKv(InMemoryKv):
+class CrashableKv(InMemoryKv):
     """The KV of an engine, in which a crashed node can delete nothing any more."""
 
-    plug = None
+    kill_switch = None
 
     async def delete(self, key):
-        if not self.plug.pulled:
+        if not self.kill_switch.killed:
             await super().delete(key)
 
 
@@ -91,15 +91,15 @@ class Cluster:
     """Starts nodes ``a``, ``b`` and ``c``; ``discovery`` is how they find each other."""
 
     def __init__(self, discovery, addrs, networks, gossip, etcd=None):
-        """``networks`` makes those of a node: for streams and for datagrams."""
+        """``networks`` returns a node's stream network and datagram network."""
         self.gossip = gossip
         self._discovery, self._addrs, self._networks, self._etcd = discovery, addrs, networks, etcd
-        self._kv = DyingKv("nobody")
+        self._kv = CrashableKv("nobody")
 
     @asynccontextmanager
-    async def life(self, name, *, crashes=False):
+    async def run_node(self, name, *, crashes=False):
         """One process; at the end of the block it leaves, or crashes."""
-        plug = Plug(*self._networks(name))
+        kill_switch = KillSwitch(*self._networks(name))
         settings, kv = {}, None
         others = {node: addr for node, addr in self._addrs.items() if node != name}
         if self._discovery == "gossip":
@@ -110,13 +110,15 @@ class Cluster:
             settings["etcd"] = self._etcd
         else:
             kv = self._kv.for_node(name)
-            kv.plug = plug
+            kv.kill_switch = kill_switch
         config = NodeConfig(name, self._addrs[name], gossip=self.gossip, **settings)
         with anyio.CancelScope() as scope:
-            async with Node(config, kv=kv, network=plug, datagram_network=plug) as node:
-                node.plug = plug
+            async with Node(
+                config, kv=kv, network=kill_switch, datagram_network=kill_switch
+            ) as node:
+                node.kill_switch = kill_switch
                 yield node
                 if crashes:
-                    plug.pull()
+                    kill_switch.kill()
                     scope.cancel()
                     await anyio.lowlevel.checkpoint()

@@ -1,6 +1,6 @@
-"""A node that leads whenever it is its turn, and says so in a file that all of them share.
+"""A node that campaigns for leadership, and logs its terms to a shared file.
 
-python -m tests.node.leading FOLDER NAME LISTEN SEED...
+python -m tests.node.leader_process FOLDER NAME LISTEN SEED...
 """
 
 import os
