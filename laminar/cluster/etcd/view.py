@@ -40,9 +40,14 @@ class EtcdView:
         """The revision up to which all changes are delivered; ``None`` if a full read is needed."""
         return None if self._lost else self._notified
 
+    @property
+    def _newest(self) -> int:
+        """The highest revision that the store is known to have reached."""
+        return max([self._notified, *self._ahead.values()])
+
     def begin(self) -> None:
         """Record the start of a full read."""
-        self._floor = max(self._notified, *self._ahead.values(), 0)
+        self._floor = self._newest
 
     def read(self, store: int, revision: int, changes: Sequence[Change]) -> None:
         """Apply a full read of ``store`` at ``revision``, started after :meth:`begin`."""
@@ -74,7 +79,7 @@ class EtcdView:
             self._lost = True
         elif response.created:
             # After a rollback, the watch would stay silent until the store reaches that revision.
-            self._lost = response.revision < self._notified
+            self._lost = response.revision < self._newest
         else:
             for change in response.changes:
                 self._learn(change, change.revision)

@@ -36,6 +36,8 @@ class EtcdWatch:
         self._counters = counters
         self._failed_attempts = 0
         """Consecutive attempts that received no message."""
+        self._leases_lost = 0
+        """This node's count at the last full read."""
 
     def own(self, store: int, change: Change) -> None:
         """Deliver a local change."""
@@ -61,6 +63,7 @@ class EtcdWatch:
         """Watch until etcd ends the stream or the idle timeout expires."""
         if self._view.revision is None:
             self._view.begin()
+            self._leases_lost = self._counters.leases_lost
             found = await read_all(
                 self._client, self._layout, self._config.page_keys_max, self._counters
             )
@@ -77,6 +80,9 @@ class EtcdWatch:
                 response = parse_watch_response(message, self._layout)
                 self._counters.strange_keys += response.unrecognized
                 self._view.watched(response)
+                if self._counters.leases_lost != self._leases_lost:
+                    # An etcd that lost its data keeps its id, and may be past this revision again.
+                    self._view.lose()
                 if self._view.revision is None:
                     return
 

@@ -214,11 +214,31 @@ async def test_keys_are_rewritten_after_etcd_loses_its_data(server):
         while await b.read_from("a", "k") != "19":
             pass
         assert a.statistics().leases_lost == 1
-        await eventually(lambda: b.statistics().rereads == 2)
+        await eventually(lambda: b.statistics().rereads >= 2)
         await a.write("last", "1")
         event = await anext(events)
         while event.key != "last":
             event = await anext(events)
+
+
+@limited
+async def test_watch_drops_lost_keys_although_etcd_has_passed_its_revision_again(server):
+    config = settings(server, lease_s=2, request_timeout_s=20)
+    async with EtcdKv("b", config) as b, b.watch() as events:
+        async with EtcdKv("a", config) as a:
+            await a.write("k", "1")
+            await state_of(events, {("a", "k"): "1"})
+            (watcher,) = b._watches.values()
+            watcher._client = held = GatedClient(watcher._client)
+            server.kill()
+            server.forget()
+            a._slot._keys.clear()  # as if it had died with etcd
+            await anyio.to_thread.run_sync(server.start)
+        for number in range(20):
+            await b.write("own", str(number))
+        held.released.set()
+        while await anext(events) != KvEvent("a", "k", None):
+            pass
 
 
 @limited

@@ -1,6 +1,6 @@
 """The view of one watcher, against a store whose watch breaks, lags and is compacted."""
 
-from hypothesis import given
+from hypothesis import example, given
 from hypothesis import strategies as st
 
 from laminar.cluster.etcd.messages import Change, WatchResponse
@@ -95,11 +95,14 @@ STEPS = st.lists(
 
 
 @given(STEPS)
+@example([("connect",), ("own", ("a", "x"), "1"), ("empty",)])
 def test_reported_state_converges_however_the_watch_breaks(steps):
     store = Store()
     watched = Watched(store)
+    emptied = refilled = False
     for action, *rest in steps:
         if action in ("own", "other"):
+            refilled = emptied
             change = store.change(*rest)
             if action == "own":
                 watched.view.own(store.identity, change)
@@ -116,7 +119,9 @@ def test_reported_state_converges_however_the_watch_breaks(steps):
             watched.position = None
         elif action == "empty":
             store.log, store.compacted = [], 0
-            watched.position = None
+            watched.position, emptied = None, True
+    if refilled:  # revisions cannot show the loss, so the driver acts on the lost lease
+        watched.view.lose()
     watched.position = None
     while watched.position is None:
         watched.connect()
