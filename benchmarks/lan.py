@@ -48,7 +48,7 @@ class Lan:
     def __init__(self, *hosts: str, rootless: bool | None = None, ipv6: bool = False) -> None:
         """``rootless`` uses an unprivileged user namespace; by default it is detected."""
         self._hosts = hosts
-        self._rootless = find_way().rootless if rootless is None else rootless
+        self._rootless = probe_support().rootless if rootless is None else rootless
         self._enter: list[str] = []
         """Command prefix that enters the namespaces in which hosts can be created."""
         self.prefix = f"laminar-{os.getpid()}-{next(_numbers)}"
@@ -216,25 +216,27 @@ def _run(*command: str) -> str:
     return done.stdout
 
 
-class Way(NamedTuple):
+class LanSupport(NamedTuple):
     """Whether and how hosts can be created on this machine."""
 
     rootless: bool
-    why_not: str
+    unsupported_reason: str
     """Why they cannot; empty if they can."""
 
 
 @cache
-def find_way() -> Way:
+def probe_support() -> LanSupport:
     """Probe whether and how hosts can be created."""
     for command, package in {"ip": "iproute2", "unshare": "util-linux"}.items():
         if shutil.which(command) is None:
-            return Way(False, f"no `{command}` on the path (Debian: apt-get install {package})")
+            return LanSupport(
+                False, f"no `{command}` on the path (Debian: apt-get install {package})"
+            )
     errors = []
     for rootless in (False, True):
         try:
             with Lan("probe", rootless=rootless):
-                return Way(rootless, "")
+                return LanSupport(rootless, "")
         except LanError as error:
             errors.append(str(error))
-    return Way(False, f"as root: {errors[0]}; rootless: {errors[1]}")
+    return LanSupport(False, f"as root: {errors[0]}; rootless: {errors[1]}")

@@ -16,7 +16,7 @@ from benchmarks.errors import PeerMissing
 PROJECT = Path(__file__).parents[1]
 BASELINE = "d677ae3"
 """The last release without worker threads, wire compression and encryption."""
-PREVIOUS = f"Laminar {BASELINE}"
+PREVIOUS = "Laminar 0.2.0"
 
 
 @contextmanager

@@ -49,7 +49,7 @@ class Fleet:
 
     def __init__(self, workers: int, slow: Mapping[int, float] | None = None) -> None:
         self.splits = workers * SPLITS_PER_READER
-        self.heard: Counter[str] = Counter()
+        self.received: Counter[str] = Counter()
         """Messages by kind,"""
         self.received_bytes = self.sent_bytes = 0
         """and the bytes of all."""
@@ -98,7 +98,7 @@ class Fleet:
 
     def _send(self, message: AnyMessage, event: Callable[[], Iterable[Order]]) -> None:
         line = encode(message)
-        self.heard[type(message).__name__] += 1
+        self.received[type(message).__name__] += 1
         self.received_bytes += len(line)
         started = time.process_time()
         decode(line)
@@ -171,7 +171,7 @@ def main() -> None:
         peak_mib = resource.getrusage(resource.RUSAGE_SELF).ru_maxrss >> 10
         print(
             f"{name}: {fleet.now:.1f} times a split, {fleet.reads:,} reads, "
-            f"{sum(fleet.heard.values()):,} messages "
+            f"{sum(fleet.received.values()):,} messages "
             f"({fleet.received_bytes / 1e6:,.0f} MB) received, "
             f"{fleet.sent_bytes / 1e6:,.0f} MB sent, {fleet.cpu_s:.0f} s of CPU, {peak_mib} MiB",
             flush=True,

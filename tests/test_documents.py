@@ -9,6 +9,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.compat.releases import RELEASES
 from tests.test_examples import ENVIRONMENT
 
 ROOT = Path(__file__).parent.parent
@@ -85,3 +86,8 @@ def test_mentioned_files_and_modules_exist(page):
     for name in re.findall(r"`(laminar(?:\.[a-z_]+)+)`", page.read_text()):
         path = "/" + name.replace(".", "/")
         assert {path, f"{path}.py"} & files or pkgutil.resolve_name(name)
+
+
+def test_only_the_upgrade_page_names_the_commits_of_releases():
+    naming = [it.name for it in PAGES if any(commit in it.read_text() for commit in RELEASES)]
+    assert naming == ["upgrading.md"]

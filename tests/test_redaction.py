@@ -35,7 +35,7 @@ from laminar.repartition.scheduler import Received
 from laminar.repartition.spec import JobSpec
 from laminar.storage.opening import open_store
 from tests.iceberg_catalog import catalog
-from tests.repartition.stopping import stop_at_the_first_save
+from tests.repartition.stopping import stop_at_first_checkpoint
 from tests.storage import moto_server
 
 __all__ = ["catalog"]
@@ -331,7 +331,7 @@ def test_a_shuffle_resumes_with_a_rotated_secret(is_earlier, service):
 def test_an_interrupted_shuffle_keeps_no_secret(service, search):
     options = {"by": ("id",), "workers": 1, "partitions": 2, "save_every_s": 0.01}
     spec = JobSpec(inputs=(f"{LAKE}/in",), out=f"{LAKE}/stopped", **options)
-    anyio.run(stop_at_the_first_save, spec)
+    anyio.run(stop_at_first_checkpoint, spec)
     assert service.objects("stopped/") == [MANIFEST]
     search()
     lake = "s3://new:rotated@lake"

@@ -9,7 +9,7 @@ import itertools
 import random
 import socket
 import struct
-from collections.abc import Awaitable, Callable, Iterator
+from collections.abc import Callable, Iterator
 from contextlib import asynccontextmanager, contextmanager
 
 import anyio
@@ -143,7 +143,7 @@ class Proxy:
         self.cuts = 0
         self.forwarded = 0
         self.open = True
-        self.swallowing = False
+        self.black_hole = False
         """Whether bytes are silently dropped, as by a black hole."""
         self._next_cut = next_cut
         self._current: set[tuple[TcpStream, TcpStream]] = set()
@@ -205,7 +205,7 @@ class Proxy:
                 if left[0] is not None:
                     count = min(count, left[0])
                     left[0] -= count
-                if self.swallowing:
+                if self.black_hole:
                     continue
                 await sink.send_vectored([bytes(buffer[:count])])
                 self.forwarded += count
@@ -215,12 +215,12 @@ class Proxy:
                         self.cuts += 1
                     break
             else:
-                if not self.swallowing:
+                if not self.black_hole:
                     await sink.send_eof()
                 return
         except StreamError:
             pass
-        if self.swallowing:
+        if self.black_hole:
             return  # a black hole drops the close too
         for stream in ends:
             stream.close()
@@ -376,15 +376,3 @@ def dial_and_reset(addr: str, *pieces: bytes) -> None:
     sock.sendall(b"".join(pieces))
     sock.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
     sock.close()
-
-
-async def raises_within(limit_s: float, action: Callable[[], Awaitable[object]]) -> BaseException:
-    """The error that ``action`` raises within ``limit_s``."""
-    try:
-        with anyio.fail_after(limit_s):
-            result = await action()
-    except TimeoutError:
-        raise AssertionError(f"nothing happened within {limit_s} s") from None
-    except Exception as error:  # noqa: BLE001 - returned for the test to inspect
-        return error
-    raise AssertionError(f"nothing was raised, but returned: {result!r}")

@@ -12,7 +12,7 @@ from pathlib import Path
 from benchmarks import data, release, shapes
 from benchmarks.batch.verify import scan, verify
 from benchmarks.contest import Contest, Contestant, Measure, Sample
-from benchmarks.lan import Lan, find_way
+from benchmarks.lan import Lan, probe_support
 from benchmarks.parquet import (
     KEY,
     OURS,
@@ -152,8 +152,8 @@ def _cluster(
     settings: Settings, root: Path, mbit: int = MBIT, **options: object
 ) -> Iterator[tuple[Lan, str]]:
     """Hosts with a Dask cluster that imports Laminar from ``root``, and its address."""
-    if why_not := find_way().why_not:
-        raise PeerMissing(f"no hosts can be made: {why_not}")
+    if unsupported_reason := probe_support().unsupported_reason:
+        raise PeerMissing(f"no hosts can be made: {unsupported_reason}")
     if shutil.which("tc") is None:
         raise PeerMissing("the command tc is not installed (iproute2)")
     with Lan(*HOSTS) as lan, ExitStack() as stack:

@@ -23,7 +23,7 @@ from benchmarks.settings import Settings
 from benchmarks.streaming.events import WORKERS, folder_of, row_count
 
 RELEASE = "964ac68"
-OURS, PREVIOUS, FLINK = "Laminar", f"Laminar {RELEASE}", "PyFlink"
+OURS, PREVIOUS, FLINK = "Laminar", "Laminar 0.1.0", "PyFlink"
 BATCHES, ROWS = "Bytewax, Arrow batches", "Bytewax, single rows"
 ARRAYS = "Bytewax, Arrow batches, numpy state"
 HADOOP = "org.apache.hadoop:hadoop-client-runtime:3.4.1"

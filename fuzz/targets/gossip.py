@@ -3,7 +3,7 @@
 An input is a list of steps: datagrams of any payload, damaged ones, well-formed but false ones,
 exchanges with an honest node, ticks, and local API calls. The seal is transparent here, so all of
 it reaches the core; the target ``seal`` covers the real one. The invariants checked after each step
-are in :mod:`fuzz.witness`.
+are in :mod:`fuzz.gossip_oracle`.
 """
 
 from __future__ import annotations
@@ -12,7 +12,7 @@ from collections.abc import Iterator
 from functools import cached_property
 
 from fuzz.cursor import ByteCursor
-from fuzz.witness import ADDRS, CONFIG, NAMES, WALL_NS, GossipOracle, TransparentSealer
+from fuzz.gossip_oracle import ADDRS, CONFIG, NAMES, WALL_NS, GossipOracle, TransparentSealer
 from laminar.cluster.gossip.codec import MessageWriter
 from laminar.cluster.gossip.messages import (
     NUMBER_MAX,

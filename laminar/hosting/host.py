@@ -68,7 +68,7 @@ class WorkerProcess(ABC):
 
     @abstractmethod
     async def follow(
-        self, said: Callable[[bytes], None], on_stderr: Callable[[str], None] | None = None
+        self, on_stdout: Callable[[bytes], None], on_stderr: Callable[[str], None] | None = None
     ) -> int:
         """Forward its lines of standard output and error until it exits; returns the exit code.
 
@@ -95,9 +95,9 @@ class WorkerProcess(ABC):
             how = f"was killed by {signal.Signals(-code).name}{LIKELY_CAUSES.get(-code, '')}"
         else:
             how = f"exited with code {code}"
-        said = [line.strip() for line in self._stderr if line.strip()]
+        lines = [line.strip() for line in self._stderr if line.strip()]
         # A fatal interpreter error is followed by a traceback, which is less useful to users.
-        last = next((line for line in said if line.startswith(FATAL)), said[-1] if said else "")
+        last = next((line for line in lines if line.startswith(FATAL)), lines[-1] if lines else "")
         return f"{self.name} {how}" + (f"; last output: {last}" if last else "")
 
     def _stderr_splitter(self, on_stderr: Callable[[str], None] | None) -> LineSplitter:

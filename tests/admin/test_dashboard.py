@@ -12,7 +12,7 @@ from laminar.node.node import Node
 from laminar.wire.messages import Data
 from tests import browser
 from tests.admin.clients import config_of, get_error, served_node
-from tests.admin.shown_run import Run, served
+from tests.admin.fake_run import Run, served
 from tests.wiring import limited, numbered
 
 HTML = {"Accept": "text/html,application/xhtml+xml,*/*;q=0.8"}

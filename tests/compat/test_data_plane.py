@@ -14,7 +14,7 @@ from laminar.net.tcp import TcpNetwork
 from laminar.wire.messages import SchemaChanged
 from laminar.wire.probe import Prober
 from tests.compat.releases import PEER_RELEASES, release
-from tests.shuffle.test_exchange import SMALL, cluster
+from tests.shuffle.endpoints import SMALL, cluster
 from tests.wiring import eventually, limited, numbered, rows_of
 
 KEY = b"k" * 32

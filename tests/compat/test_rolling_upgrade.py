@@ -130,7 +130,7 @@ def test_a_running_job_moves_from_old_nodes_to_a_raft_follower(tmp_path):
         assert claim(standby) == before
 
         voters.kill("abc")
-        job.wait_for_the_end_of_workers()
+        job.wait_for_workers_to_exit()
         voters.start([first, witness])
         wait_for(lambda: voters.get(witness, "/voters"))
         (job.folder / "linger").unlink()

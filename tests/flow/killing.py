@@ -76,7 +76,7 @@ class KilledJob:
             time.sleep(0.01)
         return False
 
-    def wait_for_the_end_of_workers(self) -> None:
+    def wait_for_workers_to_exit(self) -> None:
         """No worker outlives its supervisor."""
         deadline = time.monotonic() + START_TIMEOUT_S
         while self.workers():
@@ -108,7 +108,7 @@ def kill_until_finished(
                 time.sleep(rng.random() * 0.8)  # kill at a random moment
                 _kill(left.pop(0), job.workers(), process, rng, pause_s_max)
             out, err = process.communicate(timeout=120)
-            job.wait_for_the_end_of_workers()
+            job.wait_for_workers_to_exit()
             if process.returncode == 0:
                 assert len(left) < len(victims), "the job finished before the first kill"
                 return

@@ -54,7 +54,7 @@ def test_rolled_files_and_tables_are_exactly_once_after_kills(
         while not any(tmp_path.rglob("*-*.parquet")):
             assert process.poll() is None, process.stderr.read()
             time.sleep(0.05)
-    job.wait_for_the_end_of_workers()
+    job.wait_for_workers_to_exit()
     kill_until_finished(job, ["worker", "all"], random.Random(seed))
     if sink != "rolled":
         is_delta = sink == "delta"

@@ -4,11 +4,11 @@ import shutil
 
 import pytest
 
-from benchmarks.lan import Lan, LanError, find_way
+from benchmarks.lan import Lan, LanError, probe_support
 
 __all__ = ["Lan", "LanError", "missing", "needs"]
 
-_why_not = find_way().why_not
+_why_not = probe_support().unsupported_reason
 missing = pytest.mark.skipif(bool(_why_not), reason=f"NOT TESTED ON REAL HOSTS: {_why_not}")
 
 

@@ -25,7 +25,7 @@ from laminar.storage.cloud.object_store import ObjectStore
 from laminar.testing.storage import STORE_CHECKS
 from tests.iceberg_catalog import catalog
 from tests.interop.servers import requires, running
-from tests.repartition.stopping import stop_at_the_first_save
+from tests.repartition.stopping import stop_at_first_checkpoint
 from tests.storage.aws_profiles import only_profile, sso_profile
 from tests.wiring import free_addr
 
@@ -100,7 +100,7 @@ def test_store_contract(lake, check):
 async def test_a_shuffle_resumes_from_its_checkpoint(minio, lake, restarted):
     job = {"inputs": (f"{lake}/in",), "by": ("id",), "out": f"{lake}/out", "workers": 1}
     job |= {"partitions": 2, "save_every_s": 0.01}
-    await stop_at_the_first_save(JobSpec(**job))
+    await stop_at_first_checkpoint(JobSpec(**job))
     if restarted:
         minio.restart()
     summary = await run_job(JobSpec(**job, resume=True))

@@ -29,7 +29,7 @@ from laminar.testing.faulty_store import FaultyStore, StoreFaults
 from laminar.testing.simulation import Outcome, Simulation, simulate
 from laminar.wire.messages import Barrier, Data
 from tests.job_simulation.plan import FAULTS_END_S, SUPERVISOR, Plan, plan_of
-from tests.simulation.world import strike
+from tests.simulation.world import inject_fault
 
 LIMIT_S = 120.0
 TURNS_MAX = 60_000
@@ -201,7 +201,7 @@ class World:
         if kind == "crash":
             self.crash(host)
         else:
-            await strike(self.network, event)
+            await inject_fault(self.network, event)
 
     # -- invariants ----------------------------------------------------------------------------
 

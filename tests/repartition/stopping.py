@@ -23,7 +23,7 @@ Reader.batches = slowly
 """
 
 
-async def stop_at_the_first_save(spec):
+async def stop_at_first_checkpoint(spec):
     """Slows the readers down: a small input would finish before the first checkpoint."""
     with (
         TemporaryDirectory() as folder,
@@ -38,7 +38,7 @@ async def stop_at_the_first_save(spec):
     assert scope.cancelled_caught
 
 
-def saved_file(beside: Path) -> Path:
+def checkpointed_file(beside: Path) -> Path:
     """A file in the manifest of the run into ``beside / "out"``; others may be unfinished."""
     (left,) = beside.glob(".out.laminar-staging-*")
     return left / Manifest.decode((left / MANIFEST).read_bytes(), left).files[0].name

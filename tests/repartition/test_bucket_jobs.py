@@ -22,7 +22,7 @@ from laminar.repartition.coordinator.job import run_job
 from laminar.repartition.spec import JobSpec
 from laminar.storage.cloud.buckets import open_bucket
 from laminar.storage.opening import open_store
-from tests.repartition.stopping import stop_at_the_first_save
+from tests.repartition.stopping import stop_at_first_checkpoint
 from tests.repartition.test_recovery import Killer
 from tests.storage import azurite, gcs_server, moto_server
 from tests.wiring import TEST_LIMIT_S
@@ -187,7 +187,7 @@ async def test_a_worker_lost_during_an_upload_is_replaced(service, lake, orders,
 
 @pytest.mark.nightly
 async def test_a_stopped_run_is_resumed(service, lake, orders, multiset):
-    await stop_at_the_first_save(spec(lake, save_every_s=0.01))
+    await stop_at_first_checkpoint(spec(lake, save_every_s=0.01))
     assert outputs(service, lake) == [MANIFEST]
     with anyio.fail_after(TEST_LIMIT_S):
         summary = await run_job(spec(lake, save_every_s=0.01, resume=True))

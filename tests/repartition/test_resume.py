@@ -16,7 +16,7 @@ from laminar.io.output_options import OutputOptions
 from laminar.repartition.coordinator.job import run_job
 from laminar.repartition.sizing import Sizing
 from laminar.repartition.spec import JobSpec
-from tests.repartition.stopping import saved_file, stop_at_the_first_save
+from tests.repartition.stopping import checkpointed_file, stop_at_first_checkpoint
 from tests.wiring import TEST_LIMIT_S
 
 
@@ -44,7 +44,7 @@ async def stopped(rows, write, tmp_path):
 async def stop_a_run(rows, write, tmp_path, **changes):
     write(rows.slice(0, 60_000), tmp_path / "in" / "a.parquet", row_group_size=1_000)
     write(rows.slice(60_000), tmp_path / "in" / "b.parquet", row_group_size=1_000)
-    await stop_at_the_first_save(spec(tmp_path, **changes))
+    await stop_at_first_checkpoint(spec(tmp_path, **changes))
     return tmp_path
 
 
@@ -110,7 +110,7 @@ async def test_an_incompatible_resume_is_refused_and_keeps_the_checkpoint(stoppe
         pytest.raises(ResumeError, match=r"b\.parquet has changed: start over with --overwrite"),
     ):
         await run_job(spec(stopped, resume=True))
-    os.truncate(saved_file(stopped), 1_000)
+    os.truncate(checkpointed_file(stopped), 1_000)
     with anyio.fail_after(TEST_LIMIT_S), pytest.raises(ResumeError, match="was modified"):
         await run_job(spec(stopped, resume=True))
     assert len(list(stopped.glob(f".out*/{MANIFEST}"))) == 1

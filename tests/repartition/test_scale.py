@@ -26,7 +26,7 @@ def test_messages_per_worker_do_not_grow_with_the_worker_count():
     few.run()
     many.run()
     assert many.reads == 4 * few.reads
-    assert sum(many.heard.values()) <= 4.1 * sum(few.heard.values())
+    assert sum(many.received.values()) <= 4.1 * sum(few.received.values())
 
 
 @pytest.mark.parametrize("slow", [3.0, 4.0, 5.0])

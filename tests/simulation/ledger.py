@@ -248,7 +248,9 @@ class Ledger:
             self._fail("generation", f"{lane.name}: {generation} after {lane.generation}")
         if generation > lane.generation:
             if lane.generation >= 0 and not lane.reported:
-                self._fail("told", f"{lane.name}: {generation} follows, but no loss was reported")
+                self._fail(
+                    "reporting", f"{lane.name}: {generation} follows, but no loss was reported"
+                )
             lane.gap = generation > 0
             lane.generation = generation
         lane.reported = False

@@ -75,11 +75,11 @@ BUGS = {
                 "[inbox.put_gone(names, peer, cause, incarnation) for _ in range(2)]",
             )
         ],
-        {"told"},
+        {"reporting"},
     ),
     "a peer restart is not reported": (
         [(ShuffleReceiver._take, "if ended is not None and ended.begun:", "if False:")],
-        {"told", "generation"},
+        {"reporting", "generation"},
     ),
     "a new incarnation gets frames that the last one may have received": (
         [
@@ -89,15 +89,15 @@ BUGS = {
                 "lambda channel: False)",
             )
         ],
-        {"once", "honest peers", "told", "barrier", "order", "loss"},
+        {"once", "honest peers", "reporting", "barrier", "order", "loss"},
     ),
     "a loss is not reported to the channel's sender": (
         [(ChannelTable.reset, "self.losses.add(channel.name, error)", "pass")],
-        {"loss", "barrier", "told"},
+        {"loss", "barrier", "reporting"},
     ),
     "an error about one peer ends the links to all": (
         [(Connector._try_to_connect, "except Exception as error:", "except StreamError as error:")],
-        {"crash", "told"},
+        {"crash", "reporting"},
     ),
     "the aligner emits a barrier before the last input has delivered it": (
         [(BarrierAligner._complete, "< len(self._live)", "< len(self._live) - 1")],
@@ -119,7 +119,7 @@ BUGS = {
     ),
     "a compressed frame does not start the stream that its original starts": (
         [(ChannelScheduler.finish, "flags | Flag.COMPRESSED", "Flag.COMPRESSED")],
-        {"honest peers", "told", "loss"},
+        {"honest peers", "reporting", "loss"},
     ),
     "a cancelled receive loses a message": (
         [

@@ -121,7 +121,7 @@ class World:
             tasks.start_soon(self.inject_failure)
             for fault in self.plan.fault_events:
                 await anyio.sleep(max(0.0, fault.at_s - anyio.current_time()))
-                tasks.start_soon(strike, self.network, fault)
+                tasks.start_soon(inject_fault, self.network, fault)
             await anyio.sleep(FAULTS_END_S - anyio.current_time())
             self.network.calm()
             for kv in self.kvs.values():
@@ -235,27 +235,27 @@ class World:
         session, before = self.open[name][peer]
         lost = before - {*session.channels, *session.losses._due}
         if not lost:
-            self.fail("told", f"{name}: {error}, though nothing was lost")
+            self.fail("reporting", f"{name}: {error}, though nothing was lost")
         for channel in lost:
             self.record_sender_loss(self.ledger.lane(name, peer, channel), error, started)
 
     def record_sender_loss(self, lane: Lane, error: LaminarError, started: int) -> None:
         """Record a loss on ``lane``, raised by a call that began at ``started``."""
         if not isinstance(error, RemoteError) or self.plan.failure == "lossless":
-            self.fail("told", f"{lane.name}: {type(error).__name__}: {error}")
+            self.fail("reporting", f"{lane.name}: {type(error).__name__}: {error}")
             return
         known = self.reported.get((id(error), lane.name))
         if known is None:
             self.reported[id(error), lane.name] = (error, self.calls)
             self.ledger.lost(lane)
         elif started > known[1]:
-            self.fail("told", f"{lane.name}: duplicate report of {error}")
+            self.fail("reporting", f"{lane.name}: duplicate report of {error}")
         self.calls += 1
 
     def peer_of(self, error: LaminarError) -> str:
         found = re.match(r"peer (\w+) ", str(error))
         if found is None:
-            self.fail("told", f"an error does not say which peer: {error!r}")
+            self.fail("reporting", f"an error does not say which peer: {error!r}")
             return "?"
         return found[1]
 
@@ -464,11 +464,11 @@ class World:
         if "was disconnected" in str(error):
             self.fail("honest peers", f"{name}: {error}")
         if self.plan.failure == "lossless":
-            self.fail("told", f"{name}: {type(error).__name__}: {error}")
+            self.fail("reporting", f"{name}: {type(error).__name__}: {error}")
         key = (name, inbox, peer)
         self.loss_reports[key] = self.loss_reports.get(key, 0) + 1
         if self.loss_reports[key] > len(self.monitor.sessions.get((name, peer), ())):
-            self.fail("told", f"{name}: duplicate report of {error}")
+            self.fail("reporting", f"{name}: duplicate report of {error}")
         self.mark_loss_reported(peer, name, inbox)
 
     def mark_loss_reported(self, sender: str, receiver: str, inbox: str) -> None:
@@ -496,7 +496,7 @@ def run_seed(seed: int) -> Outcome[None]:
         raise Violation("crash", f"the fabric itself failed: {error!r}") from error
 
 
-async def strike(network, fault) -> None:
+async def inject_fault(network, fault) -> None:
     """Inject a reset, pause or partition, and heal it after its duration."""
     _, kind, first, second, duration_s = fault
     if kind == "reset":

@@ -248,7 +248,7 @@ class GossipCore:
         """Record a failure to reach ``node`` outside gossip; see :meth:`reachable`."""
         slot = self._slot_of(node, incarnation)
         if slot is not None:
-            self._detector.unreached(slot, now)
+            self._detector.record_unreachable(slot, now)
 
     def _slot_of(self, node: NodeId, incarnation: int) -> Slot | None:
         """The slot of a remote node, unless it has a later incarnation."""
@@ -315,7 +315,7 @@ class GossipCore:
         for addr, slot in self._peers.choose(self._round, pings, more, now, rng):
             out.append(self._builder.syn(addr, slot, differ, uptime, rng))
             if slot is not None:
-                self._detector.asked(slot, uptime)
+                self._detector.record_request(slot, uptime)
         out += self._builder.pass_on(self._forgotten.values(), now)
         self._forgotten.clear()
         return out

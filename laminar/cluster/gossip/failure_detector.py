@@ -109,9 +109,9 @@ class FailureDetector:
         if ping is None and len(self.pings) >= PINGS_MAX:
             return False
         ping = ping or self.pings.schedule_now(slot.node, uptime)
-        if ping.told:
+        if ping.broadcast:
             return False
-        ping.told = True
+        ping.broadcast = True
         self.silent.append(slot.node)
         return True
 
@@ -119,10 +119,10 @@ class FailureDetector:
         """Whether the node sent a message so recently that a ping is unnecessary."""
         return uptime < slot.contacted_at + self._config.interval_s / 2
 
-    def asked(self, slot: Slot, uptime: float) -> None:
+    def record_request(self, slot: Slot, uptime: float) -> None:
         """Record that the node was sent a message that requires a reply."""
         if not slot.state.gone and not slot.indirect_only:
-            self.pings.asked(slot.node, uptime, self._health.stretch)
+            self.pings.record_request(slot.node, uptime, self._health.stretch)
 
     def reached(self, slot: Slot, now: float) -> None:
         """Record direct evidence, from outside gossip, that the node is alive."""
@@ -146,7 +146,7 @@ class FailureDetector:
         usual = EVIDENCE_MARGIN * (uptime - slot.reached)
         return min(longest, max(usual, slot.evidence_s * EVIDENCE_DECAY))
 
-    def unreached(self, slot: Slot, now: float) -> None:
+    def record_unreachable(self, slot: Slot, now: float) -> None:
         """Record a failed attempt to reach the node outside gossip."""
         uptime = self._health.uptime(now)
         slot.unreachable_until = uptime + self._config.direct_evidence_s
@@ -198,7 +198,7 @@ class FailureDetector:
                 self.pings.drop(node)
             else:
                 # Peers ping it too, so back off unless the network is lossy.
-                slow_down = ping.told and self.pings.extra_intervals == 0
+                slow_down = ping.broadcast and self.pings.extra_intervals == 0
                 stretch = self._health.stretch * (PING_SLOWDOWN if slow_down else 1)
                 self.pings.again(ping, uptime, self._deadline(slot, ping), stretch)
                 again.append(slot)
@@ -210,8 +210,8 @@ class FailureDetector:
             return False
         if slot.state is MemberState.JOINING:
             return True
-        if not ping.told:
-            ping.told = True
+        if not ping.broadcast:
+            ping.broadcast = True
             self.silent.append(slot.node)
         if slot.state is MemberState.ALIVE:
             if uptime >= self._deadline(slot, ping):
@@ -269,7 +269,7 @@ class FailureDetector:
     def _clear(self, slot: Slot) -> None:
         """Broadcast once that the node is alive, if it was reported as unresponsive."""
         ping = self.pings.get(slot.node)
-        if ping is not None and ping.told and not ping.cleared:
+        if ping is not None and ping.broadcast and not ping.cleared:
             ping.cleared = True
             self.cleared.append(slot.node)
 

@@ -32,16 +32,16 @@ WEIGHT: Final = 0.05
 class Ping:
     """The probe state of one node since its last reply."""
 
-    __slots__ = ("asked", "cleared", "due", "since", "told")
+    __slots__ = ("broadcast", "cleared", "due", "requests", "since")
 
     def __init__(self, since: float) -> None:
         self.since = since
         """When the first ping was sent or scheduled."""
-        self.asked = 0
+        self.requests = 0
         """Number of pings sent."""
         self.due = since
         """When the current ping times out."""
-        self.told = False
+        self.broadcast = False
         """Whether the node was broadcast as unresponsive."""
         self.cleared = False
         """Whether the node was then broadcast as alive."""
@@ -75,7 +75,7 @@ class PendingPings:
         """The pending ping to ``node``, if any."""
         return self._pings.get(node)
 
-    def asked(self, node: NodeId, uptime: float, stretch: float) -> None:
+    def record_request(self, node: NodeId, uptime: float, stretch: float) -> None:
         """Record that ``node`` was just sent a request."""
         if node not in self._pings:
             ping = self._pings[node] = Ping(uptime)
@@ -90,7 +90,7 @@ class PendingPings:
 
     def again(self, ping: Ping, uptime: float, deadline: float, stretch: float) -> None:
         """Record another ping; it times out after a short pause, or at ``deadline`` if sooner."""
-        ping.asked += 1
+        ping.requests += 1
         often = max(1 / REPEATS, len(self._pings) / PINGS_PER_INTERVAL)
         pause = self._interval_s * stretch * often
         ping.due = uptime + pause
@@ -100,12 +100,12 @@ class PendingPings:
     def take_due(self, uptime: float) -> list[tuple[NodeId, Ping]]:
         """Return the pings that are due, and count the timeouts."""
         due = [item for item in self._pings.items() if item[1].due <= uptime]
-        self.timeouts_total += sum(ping.asked > 0 for _, ping in due)
+        self.timeouts_total += sum(ping.requests > 0 for _, ping in due)
         return due
 
     def has_failed(self, ping: Ping) -> bool:
         """Whether enough pings timed out to indicate a failure."""
-        return ping.asked >= self._enough
+        return ping.requests >= self._enough
 
     @property
     def extra_intervals(self) -> float:
@@ -121,8 +121,8 @@ class PendingPings:
     def answered(self, node: NodeId) -> None:
         """Record a reply from ``node``, and update the loss estimate."""
         ping = self._pings.pop(node, None)
-        if ping is not None and ping.asked:
-            for _ in range(ping.asked - 1):
+        if ping is not None and ping.requests:
+            for _ in range(ping.requests - 1):
                 self._loss += WEIGHT * (1 - self._loss)
             self._loss -= WEIGHT * self._loss
 

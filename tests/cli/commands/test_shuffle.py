@@ -18,7 +18,7 @@ import pyarrow.parquet as pq
 import pytest
 
 from laminar.cli.main import main
-from tests.repartition.stopping import saved_file
+from tests.repartition.stopping import checkpointed_file
 
 ROWS = 3_000
 
@@ -323,7 +323,7 @@ def test_an_interrupted_run_prints_a_resume_hint_and_resumes(large, tmp_path):
         r"from there",
         hint,
     )
-    part = saved_file(tmp_path)
+    part = checkpointed_file(tmp_path)
     whole = part.with_name(".whole")
     part.rename(whole)
     refused = run(*given, "--resume")

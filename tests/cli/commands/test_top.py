@@ -20,7 +20,7 @@ import pytest
 from laminar.admin.overview import Recorder
 from laminar.cli.commands.top import STEPS_MAX, render, steps
 from laminar.repartition.coordinator.activity import run_activity
-from tests.admin.shown_run import Run, served
+from tests.admin.fake_run import Run, served
 from tests.repartition.coordinator.test_activity import NOW, SPEC
 from tests.wiring import limited
 

@@ -1,0 +1,15 @@
+"""A split keeps every row, or is refused."""
+
+import numpy as np
+import pyarrow as pa
+import pytest
+
+from laminar.errors import ConfigError
+from laminar.partition.batch_split import split_by_node
+
+
+@pytest.mark.parametrize("nodes", [2, 9])
+@pytest.mark.parametrize("wrong", [-256, -1, 9, 256])
+def test_node_index_out_of_range_is_refused(nodes, wrong):
+    with pytest.raises(ConfigError, match=f"from 0 to {nodes - 1}"):
+        split_by_node(pa.record_batch({"k": [1, 2, 3]}), np.array([0, wrong, 1]), nodes)
