@@ -42,7 +42,7 @@ class Leadership:
         self.progress: dict[ReplicaId, ReplicaProgress] = {}
         """Replication progress of all replicas, including the leader."""
         self.resigning = False
-        """Whether the leader steps down as soon as there is an :meth:`successor`."""
+        """Whether the leader steps down as soon as there is a :meth:`successor`."""
         self._replica, self._term, self._log, self._config = replica, term, log, config
         self._round = self._last_round = 0
         self._rounds: deque[tuple[int, float]] = deque()

@@ -337,12 +337,12 @@ class GossipCore:
         self._detector.hand_over(self._broadcasts)
 
     def _send_broadcasts(self, now: float, rng: Random) -> list[Outgoing]:
-        broadcast_at, silent = self._broadcasts.take(now)
-        if self._round <= YOUNG_ROUNDS and self.node in broadcast_at:
+        updates, unresponsive = self._broadcasts.take(now)
+        if self._round <= YOUNG_ROUNDS and self.node in updates:
             self._own.heartbeat += 1  # so that peers that just discovered it see it as alive
         uptime = self.health.uptime(now)
         return [
-            self._builder.push(addr, broadcast_at, silent, now, uptime)
+            self._builder.push(addr, updates, unresponsive, now, uptime)
             for addr in self._peers.sample(self._detector.pings, now, rng)
         ]
 

@@ -109,7 +109,7 @@ def _plan(request: PlanRequest, dry_run: bool) -> Plan:
     sources = find_sources(spec.inputs, kinds, rules=request.rules, earlier=earlier)
     check_report_path(reading.bad_rows, (*spec.inputs, *(source.name for source in sources)))
     check_apart(spec, [source.name for source in sources])
-    inspect_files = partial(
+    inspect_one = partial(
         inspect,
         whole_csv=whole_csv,
         sample_int96=not whole_csv,
@@ -118,7 +118,7 @@ def _plan(request: PlanRequest, dry_run: bool) -> Plan:
         compared=columns_in(reading.where),
         record_bytes_max=memory_budget.divide(spec.memory_limit_bytes, 1).record_bytes,
     )
-    facts = inspect_all(sources, inspect_files, reading.bad_rows, write=not dry_run)
+    facts = inspect_all(sources, inspect_one, reading.bad_rows, write=not dry_run)
     try:
         plan = divide(spec, facts, open_table(spec.target), existing_schema(spec), request)
         if spec.writing.append:
