@@ -5,19 +5,25 @@ import logging
 import os
 import re
 import signal
+import subprocess
 from collections import Counter, defaultdict
+from contextlib import closing
 from zlib import crc32
 
 import hypothesis
 import pytest
 
 from tests import no_metadata
+from tests.fork_server import client as fork_server
 
 BACKENDS = {
     "asyncio": ("asyncio", {"use_uvloop": False}),
     "uvloop": ("asyncio", {"use_uvloop": True}),
     "trio": ("trio", {}),
 }
+
+FRESH_PROCESSES = {"fresh_processes", "nightly", "interop", "tpc"}
+"""Tests with one of these marks do not use the fork servers."""
 
 LOOP_ID = re.compile(rf"(?<=[\[-])({'|'.join(BACKENDS)})(?=[]-])")
 
@@ -94,6 +100,24 @@ def pytest_terminal_summary(terminalreporter):
 @pytest.fixture(params=BACKENDS.values(), ids=BACKENDS.keys())
 def anyio_backend(request):
     return request.param
+
+
+@pytest.fixture(scope="session")
+def fork_servers():
+    with closing(fork_server.ForkServers()) as servers:
+        yield servers
+
+
+@pytest.fixture(autouse=True)
+def _fork_processes(request):
+    """Nightly runs, which include ``--every-loop``, start every process as a user does."""
+    marks = {mark.name for mark in request.node.iter_markers()}
+    fresh = request.config.getoption("--every-loop") or marks & FRESH_PROCESSES
+    with pytest.MonkeyPatch.context() as patch:
+        if fork_server.IS_SUPPORTED and not fresh:
+            servers = request.getfixturevalue("fork_servers")
+            patch.setattr(subprocess, "_fork_exec", servers.fork_exec)
+        yield
 
 
 @pytest.fixture(autouse=True)

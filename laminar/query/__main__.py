@@ -3,6 +3,7 @@
 import gc
 import os
 import sys
+from collections.abc import Callable
 from importlib import import_module
 
 from laminar.repartition.__main__ import keep_freed_pages
@@ -18,8 +19,8 @@ class _WithoutPandas:
             raise ModuleNotFoundError(name)
 
 
-def start() -> None:
-    """Configure the allocators, import the libraries, and run the worker."""
+def load() -> Callable[[], None]:
+    """Configure the allocators, import the libraries, and return the worker's entry point."""
     keep_freed_pages()
     if int(sys.argv[3]) < SMALL_LIMIT_BYTES:
         os.environ.setdefault("MIMALLOC_PURGE_DELAY", "0")
@@ -35,8 +36,8 @@ def start() -> None:
 
     gc.freeze()
     gc.enable()
-    main()
+    return main
 
 
 if __name__ == "__main__":
-    start()
+    load()()

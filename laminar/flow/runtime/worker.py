@@ -84,6 +84,7 @@ def main() -> NoReturn:
     warm_up()
     gc.freeze()  # exclude the loaded modules from garbage collection
     gc.set_threshold(GC_OBJECTS)
+    gc.enable()
     head = json.loads(source.readline() or leave(0))
     # Where the user's modules are found; on another machine the libraries may be elsewhere.
     sys.path[:] = [*head["path"], *(path for path in sys.path if path not in head["path"])]
