@@ -26,8 +26,10 @@ from laminar.hosting.host import LineSplitter, WorkerProcess
 from laminar.hosting.network import DEFAULT_OPTIONS, NetworkOptions, WorkerNetwork, new_key
 from laminar.net.address import reaches_beyond_loopback
 
-LAST_WORDS_S: Final = 0.5
-"""How long to keep draining a process's pipes after it has exited."""
+DRAIN_TIMEOUT_S: Final = 0.5
+"""How long to wait for output after a process has exited: its children may hold its pipes."""
+DRAIN_BYTES_MAX: Final = 2 << 20
+"""More than a pipe and its reader buffer, so any further output is from those children."""
 
 ENVIRONMENT: Final = {
     # Of Arrow's allocators, jemalloc requests the fewest fresh pages for this workload.
@@ -144,12 +146,9 @@ async def start(
 async def follow(process: Process, on_stdout: Piecewise, on_stderr: Piecewise) -> int:
     """Forward a child's output until it exits; returns its exit code."""
     async with anyio.create_task_group() as tasks:
-        tasks.start_soon(_each_piece, process.stdout, on_stdout)
-        tasks.start_soon(_each_piece, process.stderr, on_stderr)
-        code = await process.wait()
-        # Its own children may have inherited the pipes, and outlive it.
-        tasks.cancel_scope.deadline = anyio.current_time() + LAST_WORDS_S
-    return code
+        tasks.start_soon(_forward, process, process.stdout, on_stdout)
+        tasks.start_soon(_forward, process, process.stderr, on_stderr)
+        return await process.wait()
 
 
 def kill(process: Process) -> None:
@@ -168,7 +167,18 @@ def environment() -> dict[str, str]:
     return {**ENVIRONMENT, **os.environ, "PYTHONPATH": path, "PYTHONUTF8": "1"}
 
 
-async def _each_piece(stream: ByteReceiveStream | None, function: Piecewise) -> None:
-    if stream is not None:
-        async for piece in stream:
-            await function(piece)
+async def _forward(process: Process, stream: ByteReceiveStream | None, to: Piecewise) -> None:
+    """Only reading has a timeout: the last message may have to wait for a slow link."""
+    wait_s, bytes_left = DRAIN_TIMEOUT_S, DRAIN_BYTES_MAX
+    while stream is not None and wait_s > 0 and bytes_left > 0:
+        has_exited, start, piece = process.returncode is not None, anyio.current_time(), b""
+        try:
+            with anyio.move_on_after(wait_s):
+                piece = await stream.receive()
+        except anyio.EndOfStream:
+            return
+        if has_exited:
+            wait_s -= anyio.current_time() - start
+            bytes_left -= len(piece)
+        if piece:
+            await to(piece)
