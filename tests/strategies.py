@@ -73,7 +73,8 @@ with suppress(pa.ArrowKeyError):  # pytest may import this module more than once
 
 METADATA = st.none() | st.dictionaries(
     st.sampled_from(["unit", "note", "ünï"]), st.text("xyzé", max_size=3), min_size=1, max_size=2
-)
+).map(lambda pairs: dict(sorted(pairs.items())))
+"""Sorted, because schemas that differ only in the order of their metadata are equal."""
 NAMES = st.sampled_from(["a", "b", "", "item", "ä b"])
 
 

@@ -85,6 +85,8 @@ def _plain(array: Any) -> Any:
     """Decode an extension, dictionary or run-end-encoded array to its plain values."""
     if isinstance(array.type, pa.BaseExtensionType):
         return _plain(array.storage)
-    if pat.is_dictionary(array.type) or pat.is_run_end_encoded(array.type):
+    if pat.is_dictionary(array.type):
+        return decoded(pa.DictionaryArray.from_arrays(array.indices, _plain(array.dictionary)))
+    if pat.is_run_end_encoded(array.type):
         return _plain(decoded(array))
     return array

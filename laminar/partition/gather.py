@@ -193,11 +193,27 @@ def decoded(array: Any) -> pa.Array[Any]:
     if pat.is_run_end_encoded(array.type):
         places = np.arange(len(array)) + array.offset
         return gather(array.values, np.searchsorted(array.run_ends, places, "right"))
-    # Copy first: pyarrow cannot concatenate some dictionaries imported from other libraries.
-    values = gather(array.dictionary, np.arange(len(array.dictionary)))
-    values = pa.concat_arrays([values, null_row(values.type)])
+    values, kind = array.dictionary, array.type.value_type
     valid, positions = valid_rows(array.indices), array.indices.fill_null(0).to_numpy()
-    return gather(values, np.where(valid, positions.astype(np.int64), len(values) - 1))
+    positions = positions.astype(np.int64)
+    has_bitmap = not (pat.is_union(kind) or pat.is_run_end_encoded(kind))
+    if len(values) and kind.num_fields and has_bitmap:
+        # pyarrow cannot concatenate values whose own dictionaries contain nulls.
+        return _with_nulls(gather(values, positions), valid)
+    # Copy first: pyarrow cannot concatenate some dictionaries imported from other libraries.
+    values = pa.concat_arrays([gather(values, np.arange(len(values))), null_row(kind)])
+    return gather(values, np.where(valid, positions, len(values) - 1))
+
+
+def _with_nulls(array: Any, valid: npt.NDArray[np.bool_]) -> pa.Array[Any]:
+    """A newly gathered struct or list array, with nulls where ``valid`` is false."""
+    kind = array.type
+    bitmap = pa.py_buffer(np.packbits(valid & valid_rows(array), bitorder="little").tobytes())
+    buffers = [bitmap, *array.buffers()[1 : kind.num_buffers]]
+    fields = range(kind.num_fields)
+    children = list(map(array.field, fields)) if pat.is_struct(kind) else [array.values]
+    masked = pa.Array.from_buffers(kind, len(array), buffers, children=children)
+    return gather(masked, np.arange(len(array)))  # drops the items of null lists
 
 
 def _view_parts(array: pa.Array[Any], cuts: Sequence[int]) -> list[pa.Array[Any]]:

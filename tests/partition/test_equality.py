@@ -29,12 +29,32 @@ def test_equality_agrees_with_the_hash(kind, rng):
     assert equal_values(values, values).all()
 
 
+def test_a_dictionary_of_lists_of_a_dictionary_with_nulls():
+    items = pa.DictionaryArray.from_arrays(pa.array([0, 1], pa.int8()), pa.array([7, None]))
+    lists = pa.ListArray.from_arrays([0, 1, 2], items)
+    one, other = (
+        pa.DictionaryArray.from_arrays(pa.array(indices, pa.int8()), lists)
+        for indices in ([0, 1, None, None, 1], [0, 1, None, 0, 0])
+    )
+    assert equal_values(one, other).tolist() == [True, True, True, False, False]
+
+
+def is_null(array):
+    """Of a single row. ``to_pylist`` aborts on some extension types within dictionaries."""
+    if isinstance(array, pa.ExtensionArray):
+        return is_null(array.storage)
+    if isinstance(array, pa.RunEndEncodedArray):
+        return is_null(array.values)
+    return is_null(array.field(0)) if isinstance(array, pa.UnionArray) else array.null_count == 1
+
+
 @given(TYPES)
 def test_a_null_row_is_one_null_of_its_type(kind):
     null = null_row(kind)
     null.validate(full=True)
     assert null.type == kind
-    assert null.to_pylist() == [None]
+    assert len(null) == 1
+    assert is_null(null)
 
 
 @pytest.mark.parametrize("kind", [pa.float16(), pa.float32(), pa.float64()])

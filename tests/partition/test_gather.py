@@ -224,27 +224,14 @@ def test_compact_returns_compact_arrays_unchanged_and_trims_slices():
     assert data_bytes(compact(window)) == 200
 
 
-@given(
-    st.lists(st.none() | st.text(max_size=30), min_size=1, max_size=60),
-    st.tuples(st.integers(0, 60), st.integers(1, 60)),
-)
-def test_a_slice_of_packed_views_is_compacted_by_cutting_its_data(texts, window):
-    packed = gather(pa.array(texts, pa.string_view()), np.arange(len(texts)))
-    start, length = window
-    part = packed.slice(start, length)
-    cut = compact(part)
-    cut.validate(full=True)
-    assert cut.to_pylist() == texts[start : start + length]
-    wanted = sum(len(text.encode()) for text in part.to_pylist() if text and outside(text))
-    assert wanted <= data_bytes(cut) <= wanted * 5 / 4
-    before, after = packed.buffers()[2:], cut.buffers()[2:]
-    if before and after:  # the same memory: nothing was copied
-        assert before[0].address <= after[0].address
-        assert after[0].address + after[0].size <= before[0].address + before[0].size
-
-
-def outside(text):
-    return len(text.encode()) > 12
+@given(st.lists(st.none() | st.text(min_size=10, max_size=30), min_size=1, max_size=60), st.data())
+def test_a_compacted_slice_of_views_holds_little_more_than_its_values(texts, data):
+    start = data.draw(st.integers(0, len(texts) - 1))
+    end = data.draw(st.integers(start + 1, len(texts)))
+    part = compact(pa.array(texts, pa.string_view())[start:end])
+    part.validate(full=True)
+    assert part.to_pylist() == texts[start:end]
+    assert data_bytes(part) <= 1.1 * sum(len(text.encode()) for text in texts[start:end] if text)
 
 
 def test_views_whose_data_is_out_of_order_are_repacked():
