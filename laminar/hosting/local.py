@@ -148,7 +148,8 @@ async def follow(process: Process, on_stdout: Piecewise, on_stderr: Piecewise) -
     async with anyio.create_task_group() as tasks:
         tasks.start_soon(_forward, process, process.stdout, on_stdout)
         tasks.start_soon(_forward, process, process.stderr, on_stderr)
-        return await process.wait()
+        code = await process.wait()
+    return code  # noqa: RET504 - a task group may swallow the exception of a return within it
 
 
 def kill(process: Process) -> None:

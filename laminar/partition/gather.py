@@ -93,10 +93,31 @@ def is_plain(kind: pa.DataType) -> bool:
         return is_plain(kind.storage_type)
     if is_view(kind) or pat.is_run_end_encoded(kind):
         return False
-    if pat.is_list_view(kind) or pat.is_large_list_view(kind):
+    if pat.is_list_view(kind) or pat.is_large_list_view(kind) or _is_matrix(kind):
         return False
     inner: Any = kind
     return all(is_plain(inner.field(index).type) for index in range(kind.num_fields))
+
+
+def _is_matrix(kind: Any) -> bool:
+    """Whether ``kind`` nests fixed-size lists: pyarrow takes the wrong rows from their slices."""
+    return pat.is_fixed_size_list(kind) and pat.is_fixed_size_list(_storage(kind.value_type))
+
+
+def _has_matrix(kind: Any) -> bool:
+    kind = _storage(kind)
+    return _is_matrix(kind) or any(_has_matrix(kind.field(n).type) for n in range(kind.num_fields))
+
+
+def _storage(kind: Any) -> Any:
+    return _storage(kind.storage_type) if isinstance(kind, pa.BaseExtensionType) else kind
+
+
+def filter_rows(batch: pa.RecordBatch, condition: Any) -> pa.RecordBatch:
+    """``batch.filter(condition)``, which is wrong for slices of nested fixed-size lists."""
+    if any(map(_has_matrix, batch.schema.types)):
+        batch = gather_rows(batch, np.arange(batch.num_rows))  # a copy has no offsets
+    return batch.filter(condition)
 
 
 def compact(array: pa.Array[Any]) -> pa.Array[Any]:

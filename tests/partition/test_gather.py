@@ -1,6 +1,7 @@
 """Gathered rows of any layout keep their values and type, and retain no other rows."""
 
 from decimal import Decimal
+from itertools import product
 
 import numpy as np
 import pyarrow as pa
@@ -8,7 +9,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from laminar.partition.gather import compact, gather, gather_parts, is_plain
+from laminar.partition.gather import compact, filter_rows, gather, gather_parts, is_plain
 
 TEXT = [
     "",
@@ -120,6 +121,27 @@ def test_parts_are_the_rows_between_cuts(name, cuts):
     assert len(parts) == len(cuts) - 1
     for part, start, stop in zip(parts, cuts[:-1], cuts[1:], strict=True):
         check(part, ARRAYS[name], positions[start:stop])
+
+
+@pytest.mark.parametrize("wrapper", ["none", "struct", "list", "extension"])
+@pytest.mark.parametrize("shape", [(1, 2), (2, 2), (3, 1, 2)])
+def test_slices_of_nested_fixed_size_lists_keep_their_rows(shape, wrapper):
+    """Pyarrow's own take and filter add up the offsets of the levels wrongly."""
+    for offsets in product((0, 1), repeat=len(shape) + 1):
+        array = pa.array(np.arange(200, dtype=np.int16))[offsets[0] :]
+        for size, offset in zip(shape, offsets[1:], strict=True):
+            whole = array[: len(array) // size * size]
+            array = pa.FixedSizeListArray.from_arrays(whole, size)[offset:]
+        if wrapper == "struct":
+            array = pa.StructArray.from_arrays([array], ["a"])
+        elif wrapper == "list":
+            array = pa.ListArray.from_arrays(range(len(array) + 1), array)
+        elif wrapper == "extension":
+            array = pa.ExtensionArray.from_storage(pa.opaque(array.type, "a", "b"), array)
+        rows, batch = array.to_pylist(), pa.record_batch({"x": array})
+        assert gather(array, np.array([9, 2, 5])).to_pylist() == [rows[9], rows[2], rows[5]]
+        odd = pa.array(np.arange(len(rows)) % 2 == 1)
+        assert filter_rows(batch, odd)["x"].to_pylist() == rows[1::2]
 
 
 def test_plain_types_are_those_that_pyarrow_take_supports():

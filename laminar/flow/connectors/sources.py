@@ -11,6 +11,7 @@ from typing import Final, NamedTuple, Protocol, TypeAlias, cast, runtime_checkab
 import pyarrow as pa
 
 from laminar.errors import ConfigError
+from laminar.partition.gather import filter_rows
 from laminar.shuffle.arrow.codec import ArrowData, single_batch
 from laminar.state.snapshot import Json
 
@@ -104,7 +105,7 @@ class AcknowledgingSource(Protocol):
 def decoded_rows(batch: pa.RecordBatch) -> pa.RecordBatch:
     """The rows that are not dead letters, without the column :data:`DEAD_LETTER`."""
     dead, rows = batch[DEAD_LETTER], batch.drop_columns([DEAD_LETTER])
-    return rows if dead.null_count == len(dead) else rows.filter(dead.is_null())
+    return rows if dead.null_count == len(dead) else filter_rows(rows, dead.is_null())
 
 
 def dead_letter_rows(batch: pa.RecordBatch) -> pa.RecordBatch:

@@ -12,6 +12,7 @@ import pyarrow.compute as pc
 from laminar.flow.operators.grouping import with_column
 from laminar.flow.operators.times import timestamps
 from laminar.flow.steps import Filter, Map, Stateless
+from laminar.partition.gather import filter_rows
 from laminar.shuffle.arrow.codec import single_batch
 
 
@@ -52,4 +53,4 @@ def _filtered(operation: Filter, batch: pa.RecordBatch) -> pa.RecordBatch:
         condition = condition(batch)
         if not isinstance(condition, pa.Array | pa.ChunkedArray):
             condition = pa.array(condition)
-    return batch.filter(condition)
+    return filter_rows(batch, condition)

@@ -14,8 +14,8 @@ class KnownSchema:
     """A schema that others are compared with, metadata included.
 
     ``Schema.equals`` alone is insufficient: it treats fixed-size lists of extensions of different
-    lengths as equal, and ignores metadata within dictionaries. Schemas with such types are compared
-    in serialized form.
+    lengths as equal, and ignores metadata within dictionaries and the parameters of extensions
+    defined in Python. Schemas with such types are compared in serialized form.
     """
 
     __slots__ = ("_written", "schema", "subtle")
@@ -59,7 +59,7 @@ class SchemaWatch:
 def _is_subtle(kind: Any) -> bool:
     """Whether ``kind`` has parts that ``equals`` may overlook."""
     if isinstance(kind, pa.BaseExtensionType):
-        return _is_nested(kind.storage_type)
+        return isinstance(kind, pa.ExtensionType) or _is_nested(kind.storage_type)
     if pat.is_dictionary(kind):
         return _is_nested(kind.value_type)
     inner = [kind.field(index).type for index in range(kind.num_fields)]

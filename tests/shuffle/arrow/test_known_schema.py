@@ -4,6 +4,7 @@ import pyarrow as pa
 import pytest
 
 from laminar.shuffle.arrow.known_schema import KnownSchema
+from tests.strategies import Labelled
 from tests.wiring import numbered
 
 PLAIN = numbered(0, 3)
@@ -25,6 +26,7 @@ def with_note(note):
         (of(pa.list_(with_note("1"))), of(pa.list_(with_note("2")))),
         (of(pa.map_(pa.string(), pa.int8())), of(pa.map_(pa.string(), pa.int8(), True))),
         # schema.equals() considers these pairs equal.
+        (of(Labelled(pa.int8(), "m")), of(Labelled(pa.int8(), "km"))),
         (of(pa.list_(pa.uuid(), 2)), of(pa.list_(pa.uuid(), 3))),
         (
             of(pa.dictionary(pa.int8(), pa.struct([with_note("1")]))),

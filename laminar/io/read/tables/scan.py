@@ -14,6 +14,7 @@ from laminar.io import hive
 from laminar.io.nested import Field, FieldPath, children, map_children, walk
 from laminar.io.read.plan import TableScan
 from laminar.io.read.sources import FieldIdentity, SourceFile
+from laminar.partition.gather import filter_rows
 
 _SEPARATOR: Final = "\x1f"
 """Joins the names in a field's path, and marks a field that the table has dropped."""
@@ -178,7 +179,7 @@ class Scanner:
                     self._scan.fills[name], schema.field(name).type, len(live)
                 )
             rows = pa.record_batch(columns)
-            yield rows.filter(live) if self._scan.deleted else rows
+            yield filter_rows(rows, live) if self._scan.deleted else rows
 
     def _live(self, start: int, stop: int) -> Any:
         """The bitmap may end before the file does."""

@@ -33,6 +33,7 @@ from laminar.io.read.where.sql import (
     descendants,
 )
 from laminar.io.schema import as_decimal128, check_columns, physical_type
+from laminar.partition.gather import filter_rows
 from laminar.shuffle.arrow.codec import any_type
 
 _IMPURE_SYNTAX: Final = {"SUBQUERY": "select", "WINDOW": "over", "STAR": "columns"}
@@ -85,7 +86,7 @@ class RowFilter:
             if "overflow" in str(error).lower():
                 remedy = "cast an operand to a wider type, as in x::HUGEINT"
             raise InputError(f"{name}: {_option(self._where)}: {error} ({remedy})") from error
-        return batch if mask.true_count == batch.num_rows else batch.filter(mask)
+        return batch if mask.true_count == batch.num_rows else filter_rows(batch, mask)
 
     def possible(self, pieces: Sequence[tuple[Ranges, Keys]]) -> set[int]:
         """The indices of the pieces whose statistics and partition values allow a match."""
