@@ -53,10 +53,7 @@ class DnsCache:
         return () if entry is None else entry.addrs
 
     def look_up(self, addr: str, now: float) -> tuple[str, ...]:
-        """Like :meth:`known`, for sending: also queues a lookup if the entry is stale.
-
-        The addresses are rotated on each call, because one may be unreachable.
-        """
+        """Like :meth:`known`, but also queues a lookup if the entry is stale."""
         if ip_version(addr) is not None:
             return (addr,)
         entry = self._entries.get(addr)
@@ -67,10 +64,19 @@ class DnsCache:
         if now >= entry.due:
             entry.due = inf
             self.unresolved.append(addr)
-        addrs = entry.addrs
+        return entry.addrs
+
+    def next_address(self, addr: str, now: float) -> str | None:
+        """The address for one datagram. They take turns, because one may be unreachable or stale.
+
+        Only sending advances the turn: with other calls in between, it could always skip one.
+        """
+        addrs = self.look_up(addr, now)
+        if len(addrs) < 2:
+            return next(iter(addrs), None)
+        entry = self._entries[addr]
         entry.turn += 1
-        first = entry.turn % len(addrs) if addrs else 0
-        return addrs[first:] + addrs[:first]
+        return addrs[entry.turn % len(addrs)]
 
     def answer(self, name: str, addrs: tuple[str, ...], now: float) -> None:
         """Record the result of a lookup; ``addrs`` is empty if it failed."""

@@ -104,8 +104,8 @@ class View:
 
     def locate(self, slot: Slot, now: float) -> str | None:
         """The numeric address to send to; ``None`` while there is none, or if it is this node's."""
-        found = () if slot.addr is None else self.dns.look_up(slot.addr, now)
-        return found[0] if found and found[0] not in self.here(now) else None
+        found = None if slot.addr is None else self.dns.next_address(slot.addr, now)
+        return None if found in self.here(now) else found
 
     def is_at(self, node: NodeId, source: str) -> bool:
         """Whether ``source`` is a known address of ``node`` or of a seed."""

@@ -41,12 +41,17 @@ def test_failed_lookup_keeps_the_entry_and_is_retried(cache):
     assert cache.unresolved == [NAME]
 
 
-def test_several_addresses_are_rotated(cache):
+@pytest.mark.parametrize("lookups", range(4))
+def test_several_addresses_take_turns_whatever_is_looked_up_in_between(cache, lookups):
     cache.record_source(NAME, ADDR)
     assert cache.known(NAME) == (ADDR,)
     cache.record_source(NAME, OTHER)  # DNS does not have the new address yet
-    assert {cache.look_up(NAME, 0.0)[0] for _ in range(2)} == {ADDR, OTHER}
-    assert sorted(cache.look_up(NAME, 0.0)) == [ADDR, OTHER]
+    used = set()
+    for _ in range(2):
+        used.add(cache.next_address(NAME, 0.0))
+        for _ in range(lookups):
+            assert sorted(cache.look_up(NAME, 0.0)) == [ADDR, OTHER]
+    assert used == {ADDR, OTHER}
 
 
 def test_cache_size_is_limited(cache):
