@@ -1,4 +1,4 @@
-"""Programs, settings files and commands written for release 5d7eed5."""
+"""Programs, settings files and commands written for earlier releases."""
 
 import json
 import runpy
@@ -10,6 +10,7 @@ from dataclasses import replace
 from importlib import import_module
 
 import anyio
+import msgspec
 import pytest
 
 import laminar
@@ -21,6 +22,7 @@ from laminar.node.settings import read_config
 from laminar.security import keyring_file
 from laminar.security.datagram_seal import DatagramSealer
 from laminar.security.keyring import key_id
+from tests.checkpoint.test_history import checkpoint
 from tests.compat.releases import PROJECT, RELEASES, release
 from tests.wiring import eventually, free_addr, limited, numbered
 
@@ -301,3 +303,10 @@ for ring in None, Keyring([{OLD}]):
         with pytest.raises(laminar.ProtocolError) as caught:
             DatagramSealer("laminar", "new", bytes(12), ring).open(datagram, "old:1", 0)
         assert caught.value.reason == reason
+
+
+def test_checkpoint_life_is_its_incarnation_and_keeps_its_stored_name():
+    record = checkpoint(1, incarnation="abc")
+    with deprecation("use incarnation"):
+        assert record.life == "abc"
+    assert msgspec.to_builtins(record)["life"] == "abc"

@@ -85,6 +85,7 @@ def test_a_refused_job_releases_the_cluster(run, monkeypatch):
 
 
 @limited
+@pytest.mark.fresh_processes
 async def test_the_key_is_in_no_command_line_environment_or_text(module):
     name = module("import time; time.sleep(60)")
     cluster = ProcessCluster(1)

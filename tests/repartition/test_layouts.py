@@ -167,6 +167,7 @@ def test_a_dry_run_previews_the_run(orders, write, tmp_path):
 
 
 @pytest.mark.nightly
+@pytest.mark.fresh_processes
 async def test_a_partition_is_sorted_in_little_memory(tmp_path):
     """The partition is five times the limit: half of all rows have one key."""
     rows = 8_000_000

@@ -248,6 +248,7 @@ async def test_parquet_to_arrow_keeps_string_views(orders, write, multiset, tmp_
 
 @pytest.mark.nightly
 @pytest.mark.parametrize(("threads", "limit"), [(1, 64 << 20), (8, 64 << 20), (8, 128 << 20)])
+@pytest.mark.fresh_processes
 async def test_memory_is_bounded_for_an_input_above_the_limit(write, tmp_path, threads, limit):
     rows = limit // 16  # in memory, four and a half times the limit
     rng = np.random.default_rng(3)
@@ -276,6 +277,7 @@ def table_of_long_text():
     ("make", "suffix"),
     [(wide_table, "parquet"), pytest.param(table_of_long_text, "arrow", marks=pytest.mark.nightly)],
 )
+@pytest.mark.fresh_processes
 async def test_memory_is_bounded_by_bytes_not_by_rows(write, tmp_path, make, suffix):
     source = write(make(), tmp_path / f"in.{suffix}")
     limit = 64 << 20
