@@ -27,8 +27,12 @@ def split_by_node(
     batch: pa.RecordBatch, destinations: npt.NDArray[np.integer[Any]], nodes: int
 ) -> Parts:
     """The rows of ``batch`` by ``destinations``, an index below ``nodes`` for each row."""
-    if len(destinations) and not 0 <= destinations.min() <= destinations.max() < nodes:
-        raise ConfigError(f"a partitioner must give each row a node index from 0 to {nodes - 1}")
+    least, most = (destinations.min(), destinations.max()) if len(destinations) else (0, 0)
+    if least < 0 or most >= nodes:
+        raise ConfigError(
+            f"the partition function must return node indices 0 to {nodes - 1}, but "
+            f"returned {least} to {most}"
+        )
     ranks = destinations.astype(np.min_scalar_type(nodes), copy=False)
     return split_by_rank(batch, ranks, np.arange(nodes + 1))
 

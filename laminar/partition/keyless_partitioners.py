@@ -110,10 +110,4 @@ class CustomPartitioner:
                 f"the partition function must return {batch.num_rows} integers, one per row, but "
                 f"returned {destinations.dtype} of shape {destinations.shape}"
             )
-        least, most = int(destinations.min()), int(destinations.max())
-        if least < 0 or most >= len(self.nodes):
-            raise ConfigError(
-                f"the partition function must return node indices 0 to {len(self.nodes) - 1}, but "
-                f"returned {least} to {most}"
-            )
         return split_by_node(batch, destinations, len(self.nodes))

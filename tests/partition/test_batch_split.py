@@ -11,5 +11,5 @@ from laminar.partition.batch_split import split_by_node
 @pytest.mark.parametrize("nodes", [2, 9])
 @pytest.mark.parametrize("wrong", [-256, -1, 9, 256])
 def test_node_index_out_of_range_is_refused(nodes, wrong):
-    with pytest.raises(ConfigError, match=f"from 0 to {nodes - 1}"):
+    with pytest.raises(ConfigError, match=f"indices 0 to {nodes - 1}, but returned .*{wrong}"):
         split_by_node(pa.record_batch({"k": [1, 2, 3]}), np.array([0, wrong, 1]), nodes)
