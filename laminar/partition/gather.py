@@ -229,8 +229,7 @@ def decoded(array: Any) -> pa.Array[Any]:
 def _with_nulls(array: Any, valid: npt.NDArray[np.bool_]) -> pa.Array[Any]:
     """A newly gathered struct or list array, with nulls where ``valid`` is false."""
     kind = array.type
-    bitmap = pa.py_buffer(np.packbits(valid & valid_rows(array), bitorder="little").tobytes())
-    buffers = [bitmap, *array.buffers()[1 : kind.num_buffers]]
+    buffers = [bitmap_of(valid & valid_rows(array)), *array.buffers()[1 : kind.num_buffers]]
     fields = range(kind.num_fields)
     children = list(map(array.field, fields)) if pat.is_struct(kind) else [array.values]
     masked = pa.Array.from_buffers(kind, len(array), buffers, children=children)
