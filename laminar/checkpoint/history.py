@@ -82,7 +82,8 @@ def is_superseded(log: JobLog, epoch: Epoch) -> bool:
     uncommitted files and fences its transactions, so its errors say nothing about the job.
     """
     try:
-        return bool(log.numbers()) and owner_of(log)[1] > epoch
+        numbers = log.numbers()
+        return bool(numbers) and _writer(log, numbers[-1])[1] > epoch
     except LaminarError as error:
         _log.warning("cannot tell whether epoch %d has ended: %s", epoch, error)
         return False
@@ -90,7 +91,10 @@ def is_superseded(log: JobLog, epoch: Epoch) -> bool:
 
 def owner_of(log: JobLog) -> tuple[NodeId, Epoch]:
     """The coordinator that wrote the newest record, and its epoch."""
-    number = log.numbers()[-1]
+    return _writer(log, log.numbers()[-1])
+
+
+def _writer(log: JobLog, number: int) -> tuple[NodeId, Epoch]:
     record = log.read(number)
     epoch = Epoch(number) if isinstance(record, Generation) else record.epoch
     return record.coordinator, epoch
