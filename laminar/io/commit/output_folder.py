@@ -18,7 +18,7 @@ from __future__ import annotations
 import os
 import shutil
 from collections.abc import Container, Iterable, Iterator
-from contextlib import contextmanager, suppress
+from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 from types import TracebackType
 from typing import Self
@@ -66,6 +66,7 @@ class Staging:
         self._inside = False
         self._created: list[Path] = []
         self._published = False
+        self._in_use = ExitStack()
 
     @property
     def place(self) -> Path:
@@ -79,10 +80,11 @@ class Staging:
             self._make_parents()
             with self._locked():
                 self._make_folder()
-                outputs.IN_USE.add(self.place)
+                self._in_use.enter_context(outputs.in_use(self.place))
                 if self._replace_partitions:
                     self._replaceable = outputs.parts_in(self._out)
         except OSError as error:
+            self._in_use.close()
             self._remove_parents()
             where = self._display_name if self._inside else self._out.parent
             raise OutputError(f"cannot write to {where}: {error.strerror}") from error
@@ -99,7 +101,7 @@ class Staging:
         error: BaseException | None,
         traceback: TracebackType | None,
     ) -> None:
-        outputs.IN_USE.discard(self.place)
+        self._in_use.close()
         if self._published:
             return
         if isinstance(error, ColumnTypeError) or not (self.place / MANIFEST).exists():
@@ -131,7 +133,7 @@ class Staging:
         """Replace the output with the staged files; returns notes on leftovers of the old one."""
         try:
             with self._locked():
-                outputs.IN_USE.discard(self.place)
+                self._in_use.close()
                 self._check_output()
                 if missing := {file.name for file in files} - set(outputs.files_in(self.place)):
                     raise OutputError(
@@ -318,7 +320,7 @@ class Staging:
     def _make_folder(self) -> None:
         """Create the staging folder or take over a resumable one; remove other leftovers."""
         place = (self._out, None) if self._inside else (self._out.parent, self._out.name)
-        left = outputs.resumable(*place)
+        left = outputs.resumable(*place, resume=self._resume)
         self.resumed = left is not None and self._resume
         if left is not None and not (self._resume or self._overwrite):
             remedy = f"delete {left} to start over" if self._append else "--overwrite starts over"

@@ -12,11 +12,12 @@ import shutil
 import stat
 import sys
 from collections.abc import Container, Iterator
+from contextlib import contextmanager
 from pathlib import Path
 from typing import Final
 
 from laminar.errors import OutputError
-from laminar.io.commit.file_operations import rename
+from laminar.io.commit.file_operations import folder_lock, is_locked, rename
 from laminar.io.naming import (
     LOCK,
     MANIFEST,
@@ -31,8 +32,8 @@ from laminar.io.naming import (
 LOST_AND_FOUND: Final = "lost+found"
 """Belongs to the file system of a mount point; it is not user data."""
 
-IN_USE: Final[set[Path]] = set()
-"""The staging folders of this process's runs. Another one with its pid is a leftover."""
+_IN_USE: Final[set[Path]] = set()
+"""The staging folders of this process's runs, for file systems without locks."""
 
 UNFINISHED_TEXT: Final = b"""\
 laminar shuffle was killed while it published its files here: some are missing, and files of
@@ -158,25 +159,42 @@ def delete_begun(folder: Path, partitions: Container[int], finished: Container[s
         raise OutputError(f"cannot clean up {folder}: {error.strerror}") from error
 
 
-def resumable(folder: Path, out: str | None) -> Path | None:
+@contextmanager
+def in_use(staging: Path) -> Iterator[None]:
+    """Keep other runs from resuming or removing a staging folder."""
+    with folder_lock(staging):
+        _IN_USE.add(staging)
+        try:
+            yield
+        finally:
+            _IN_USE.discard(staging)
+
+
+def resumable(folder: Path, out: str | None, *, resume: bool) -> Path | None:
     """The newest staging folder of a killed run that has a manifest, if any."""
-    found = [
-        folder / name
-        for name in os.listdir(folder)
-        if (pid := hidden_pid(name, out, "staging")) is not None
-        and not _is_alive(pid)
-        and folder / name not in IN_USE
-        and (folder / name / MANIFEST).exists()
-    ]
+    found = [path for path in _abandoned(folder, out, resume) if (path / MANIFEST).exists()]
     return max(found, key=lambda path: (path / MANIFEST).stat().st_mtime_ns, default=None)
 
 
 def remove_leftovers(folder: Path, out: str | None, *, but: Path | None = None) -> None:
     """Remove the staging folders of killed runs. An old output is kept: it may be the only copy."""
+    for path in _abandoned(folder, out):
+        if path != but:
+            shutil.rmtree(path, ignore_errors=True)
+
+
+def _abandoned(folder: Path, out: str | None, resume: bool = False) -> Iterator[Path]:
+    """The staging folders whose runs have ended.
+
+    A pid alone cannot tell: it is reused after a reboot, and means nothing in another container.
+    Not every release locks its folder, so only a request to resume overrules a live pid.
+    """
     for name in os.listdir(folder):
-        pid = hidden_pid(name, out, "staging")
-        if pid is not None and not _is_alive(pid) and folder / name not in {but, *IN_USE}:
-            shutil.rmtree(folder / name, ignore_errors=True)
+        pid, path = hidden_pid(name, out, "staging"), folder / name
+        if pid is None or path in _IN_USE or (locked := is_locked(path)):
+            continue
+        if (resume and locked is not None) or not _is_alive(pid):
+            yield path
 
 
 def is_fixed(folder: Path) -> bool:

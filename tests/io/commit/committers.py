@@ -79,6 +79,9 @@ class Folder:
             function(*arguments, **options)
 
     def _lock(self, flock, descriptor, operation):
+        if operation & fcntl.LOCK_NB:
+            flock(descriptor, operation)
+            return
         try:
             flock(descriptor, operation | fcntl.LOCK_NB)
         except BlockingIOError:
