@@ -377,6 +377,8 @@ class OutboundSession:
             nothing_new = window.consumed, window.consumed
             window.rewind(*known.get(channel.name, nothing_new))
             self.scheduler.add(channel)
+        if known.keys() >= self.channels.keys():  # a flush also waits for announcements
+            self._confirm_consumed()
         self._flush_sent = self.flushed
         self.state = State.OPEN
 

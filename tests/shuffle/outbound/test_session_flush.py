@@ -104,6 +104,19 @@ class TestFlush:
             out.on_frame(Frame(Kind.CLOSE, 0, 0, 0, control.encode_close(Close("done"))))
         assert not out.outstanding  # so the driver does not call it a loss
 
+    @pytest.mark.parametrize("consumed", [0, 1])
+    @pytest.mark.parametrize("unannounced", [False, True])
+    def test_a_welcome_confirms_consumed_frames_like_credit(self, consumed, unannounced):
+        out = opened()
+        out.offer(Data(rows(), "a"))
+        taken(out)
+        if unannounced:
+            out.channel("b")
+        token = out.request_flush()
+        connect(out, {"a": 1}, {"a": consumed})
+        assert (out.flushed == token) == (consumed and not unannounced)
+        assert out.outstanding == (out.flushed < token)
+
 
 class TestClose:
     def test_is_sent_last_and_once(self):
