@@ -43,3 +43,23 @@ def test_last_of_three_nodes_wins_a_duplicate_id():
     world.run(80)
     assert [node.core.error is None for node in duplicates] == [False, False, True]
     assert other.core.members()["double"].addr == duplicates[-1].addr
+
+
+@pytest.mark.parametrize("seed", range(8))
+def test_later_nodes_win_when_they_take_over_the_dns_names_of_a_whole_cluster(seed):
+    """The earlier nodes keep reaching each other at their source addresses."""
+    world = GossipWorld(seed=seed, config=CONFIG)
+    names = {node: f"{node}.example:1" for node in ("a", "b")}
+
+    def start(subnet, *, advertise):
+        nodes = []
+        for number, (node, name) in enumerate(names.items()):
+            addr = world.names[name] = f"10.0.{subnet}.{number}:1"
+            own = name if advertise else None
+            nodes.append(world.start(node, seeds=list(names.values()), addr=addr, advertise=own))
+        world.run(60)
+        return nodes
+
+    earlier, later = start(1, advertise=True), start(2, advertise=False)
+    assert [type(node.core.error) for node in earlier] == [NodeIdTakenError] * 2
+    assert [node.core.error for node in later] == [None] * 2

@@ -78,6 +78,11 @@ class DnsCache:
         entry.turn += 1
         return addrs[entry.turn % len(addrs)]
 
+    def is_source(self, name: str, addr: str) -> bool:
+        """Whether the member at ``name`` last sent from ``addr``; true for a numeric ``name``."""
+        entry = self._entries.get(name)
+        return entry is None or entry.source == addr
+
     def answer(self, name: str, addrs: tuple[str, ...], now: float) -> None:
         """Record the result of a lookup; ``addrs`` is empty if it failed."""
         entry = self._entries.get(name)

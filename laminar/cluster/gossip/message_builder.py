@@ -90,8 +90,14 @@ class MessageBuilder:
         Includes digests if the peer's view is likely to ``differ``.
         """
         view = self._view
-        # Otherwise the peer may not know this node's incarnation or address.
-        settled = slot is not None and slot.agrees and view.own.node not in self._recent
+        # Otherwise the peer may not know this node's incarnation or address. Another address of a
+        # name may belong to another process.
+        settled = (
+            slot is not None
+            and slot.agrees
+            and view.own.node not in self._recent
+            and view.dns.is_source(slot.addr or addr, addr)
+        )
         writer = self._opening(Kind.SYN, known=settled)
         heartbeats = view.heartbeats.next_part(writer.free_bytes - HEARTBEATS_OVERHEAD_BYTES)
         writer.add(heartbeats)
