@@ -24,6 +24,7 @@ JOB_COMMANDS = ("shuffle", "map", "sql", "run")
 READ_AT_STARTUP = ("PYTHON", "LC_", "LANG", "TZ", "ARROW", "JE_", "POLARS", "OMP", "OPENBLAS")
 """Prefixes of environment variables. Processes that differ in them have different servers."""
 
+HOOK = "sitecustomize.py"
 SERVERS_MAX = 8
 PR_SET_CHILD_SUBREAPER = 36
 
@@ -68,7 +69,7 @@ class ForkServers:
 
     def __init__(self):
         self._fork_exec = subprocess._fork_exec
-        self._import_path = _import_path(os.environ) | {str(Path(laminar.__file__).parents[1])}
+        self._import_path = {*_import_path(os.environ), str(Path(laminar.__file__).parents[1])}
         self._servers = {}
         self._lock = threading.Lock()
 
@@ -82,17 +83,20 @@ class ForkServers:
         environment = dict(os.environ)
         if variables is not None:
             environment = dict(os.fsdecode(it).split("=", 1) for it in variables)
-        if not _import_path(environment) <= self._import_path:  # another release, or a hook
+        added = set(_import_path(environment)) - self._import_path
+        if not all(map(_is_hook, added)):  # such as another release
             return self._fork_exec(*given)
         request = {
+            "hooks": [f"{it}/{HOOK}" for it in added],
             "arguments": program[2],
             "environment": environment,
             "folder": os.path.abspath(folder or "."),
             "new_session": new_session,
         }
         streams = [own if it < 0 else it for own, it in enumerate((stdin, stdout, stderr))]
+        path = os.pathsep.join(it for it in _import_path(environment) if it not in added)
         with self._lock:
-            return self._server(*program, environment).fork(request, streams)
+            return self._server(*program, environment | {"PYTHONPATH": path}).fork(request, streams)
 
     def _server(self, flags, module, arguments, environment):
         variables = sorted(it for it in environment.items() if it[0].startswith(READ_AT_STARTUP))
@@ -111,7 +115,12 @@ class ForkServers:
 
 
 def _import_path(environment):
-    return set(filter(None, environment.get("PYTHONPATH", "").split(os.pathsep)))
+    return list(filter(None, environment.get("PYTHONPATH", "").split(os.pathsep)))
+
+
+def _is_hook(folder):
+    """Whether its only module is the one that Python runs at startup, which a fork can run too."""
+    return os.path.isdir(folder) and set(os.listdir(folder)) - {"__pycache__"} == {HOOK}
 
 
 def _program(command):

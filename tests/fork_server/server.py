@@ -10,6 +10,7 @@ import runpy
 import socket
 import sys
 from importlib import import_module
+from pathlib import Path
 
 MESSAGE_BYTES_MAX = 1 << 17
 
@@ -73,6 +74,8 @@ def become(request, streams):
     if not sys.flags.safe_path:
         sys.path.insert(0, request["folder"])
     sys.argv[1:] = request["arguments"]
+    for hook in request["hooks"]:
+        exec(Path(hook).read_text(), {})
 
 
 if __name__ == "__main__":

@@ -1,7 +1,6 @@
 """Runs that are stopped at their first checkpoint."""
 
 from pathlib import Path
-from tempfile import TemporaryDirectory
 
 import anyio
 import pytest
@@ -10,6 +9,7 @@ from laminar.io.naming import MANIFEST
 from laminar.repartition.coordinator import checkpoints
 from laminar.repartition.coordinator.job import run_job
 from laminar.repartition.manifest import Manifest
+from tests.repartition.worker_hooks import worker_hook
 from tests.wiring import TEST_LIMIT_S
 
 SLOW = """
@@ -26,13 +26,11 @@ Reader.batches = slowly
 async def stop_at_first_checkpoint(spec):
     """Slows the readers down: a small input would finish before the first checkpoint."""
     with (
-        TemporaryDirectory() as folder,
+        worker_hook(SLOW),
         pytest.MonkeyPatch.context() as patch,
         anyio.fail_after(TEST_LIMIT_S),
         anyio.CancelScope() as scope,
     ):
-        await anyio.Path(folder, "sitecustomize.py").write_text(SLOW)
-        patch.setenv("PYTHONPATH", folder)
         patch.setattr(checkpoints, "SHARE", 0)
         await run_job(spec, lambda snapshot: snapshot.rows_saved and scope.cancel())
     assert scope.cancelled_caught

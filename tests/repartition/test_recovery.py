@@ -15,6 +15,7 @@ from laminar.io.output_options import OutputOptions
 from laminar.repartition.coordinator import stragglers, worker_slots
 from laminar.repartition.coordinator.job import run_job
 from laminar.repartition.spec import JobSpec
+from tests.repartition.worker_hooks import worker_hook
 from tests.wiring import TEST_LIMIT_S
 
 
@@ -31,6 +32,17 @@ def source(orders, write, tmp_path):
 def spec(source, out, **changes):
     given = {"inputs": (str(source),), "by": ("id",), "out": out, "workers": 2, "partitions": 5}
     return JobSpec(**{**given, **changes})
+
+
+REPORTS_BEFORE_DELIVERING = """
+from laminar.repartition.worker.tasks import ShuffleWorker
+deliver = ShuffleWorker._deliver
+async def report_and_deliver(worker, step, receivers, fabric):
+    worker._send(worker._progress(fabric))
+    await deliver(worker, step, receivers, fabric)
+ShuffleWorker._deliver = report_and_deliver
+"""
+"""So a trigger fires before the run can finish, which may take less than one report interval."""
 
 
 class Killer:
@@ -72,7 +84,7 @@ def when_finished(number):
 
 
 async def check(killer, orders, source, out, multiset, **changes):
-    with anyio.fail_after(TEST_LIMIT_S):
+    with worker_hook(REPORTS_BEFORE_DELIVERING), anyio.fail_after(TEST_LIMIT_S):
         summary = await run_job(spec(source, out, **changes), killer)
     assert not killer.pending
     assert summary.rows == len(orders)
@@ -170,12 +182,14 @@ Reader.batches = crash
 """
 
 
-async def test_a_file_that_crashes_every_reader_is_named(orders, write, tmp_path, monkeypatch):
+async def test_a_file_that_crashes_every_reader_is_named(orders, write, tmp_path):
     for name in ("a", "poison", "z"):
         write(orders, tmp_path / "in" / f"{name}.parquet")
-    (tmp_path / "sitecustomize.py").write_text(CRASHING)  # which every worker process runs first
-    monkeypatch.setenv("PYTHONPATH", str(tmp_path))
-    with anyio.fail_after(TEST_LIMIT_S), pytest.raises(WorkerError) as refused:
+    with (
+        worker_hook(CRASHING),
+        anyio.fail_after(TEST_LIMIT_S),
+        pytest.raises(WorkerError) as refused,
+    ):
         await run_job(spec(tmp_path / "in", tmp_path / "out", threads=3))
     assert "was killed by SIGABRT" in str(refused.value)
     assert f"every worker fails while reading {tmp_path}/in/poison.parquet (" in str(refused.value)
@@ -204,11 +218,9 @@ async def test_the_splits_of_a_straggler_are_reassigned(
     orders, source, multiset, tmp_path, monkeypatch
 ):
     """Worker 1 sends a few rows, and then its storage hangs."""
-    (tmp_path / "sitecustomize.py").write_text(HANGING)
-    monkeypatch.setenv("PYTHONPATH", str(tmp_path))
     monkeypatch.setattr(stragglers, "OVERDUE_MIN_S", 0.5)
     snapshots = []
-    with anyio.fail_after(TEST_LIMIT_S):
+    with worker_hook(HANGING), anyio.fail_after(TEST_LIMIT_S):
         await run_job(spec(source, tmp_path / "out"), snapshots.append)
     assert multiset((tmp_path / "out").iterdir()) == multiset(orders)
     slow = f"worker 1 (pid {snapshots[-1].pids[1]})"
@@ -221,9 +233,7 @@ async def test_a_hung_read_of_the_only_worker_moves_to_another_thread(
     orders, source, multiset, tmp_path, monkeypatch
 ):
     hangs_once = HANGING.replace('sys.argv[1] == "1"', "once.acquire(blocking=False)")
-    (tmp_path / "sitecustomize.py").write_text(f"{hangs_once}once = threading.Lock()")
-    monkeypatch.setenv("PYTHONPATH", str(tmp_path))
     monkeypatch.setattr(stragglers, "OVERDUE_MIN_S", 0.5)
-    with anyio.fail_after(TEST_LIMIT_S):
+    with worker_hook(f"{hangs_once}once = threading.Lock()"), anyio.fail_after(TEST_LIMIT_S):
         await run_job(spec(source, tmp_path / "out", workers=1, threads=2))
     assert multiset((tmp_path / "out").iterdir()) == multiset(orders)
