@@ -17,7 +17,7 @@ from laminar.node.node import Node
 from laminar.storage.local.folder_store import FolderStore
 from tests.checkpoint.sums import Outcome, Sums, expected
 from tests.node.clusters import cluster, config_of
-from tests.wiring import eventually, limited
+from tests.wiring import TEST_LIMIT_S, eventually, limited
 
 QUICK = JobConfig(checkpoint_every_s=0.05)
 UNALIGNED = replace(QUICK, unaligned_after_s=0.01)
@@ -36,7 +36,7 @@ async def test_a_bounded_job_counts_every_row_and_finishes(tmp_path, voters):
         return {"voters": voters, "replica_folder": folder}
 
     async with cluster(*NAMES, settings_of=settings) as nodes:
-        with anyio.fail_after(20):
+        with anyio.fail_after(TEST_LIMIT_S):
             async with anyio.create_task_group() as tasks:
                 for node in nodes:
                     work = Sums(node.id, outcome, rows=200, pause_s=0.005)
@@ -102,7 +102,7 @@ async def test_a_job_survives_the_loss_and_restart_of_a_node(tmp_path):
         outcome = job_nodes.outcome
         for name in NAMES:
             job_nodes.start(name)
-        with anyio.fail_after(30):
+        with anyio.fail_after(TEST_LIMIT_S):
             for victim in ("c", "a"):  # a coordinates
                 await outcome.wait_saves(12)
                 job_nodes.scopes[victim].cancel()
@@ -120,7 +120,7 @@ async def test_an_unaligned_checkpoint_is_restored_on_fewer_nodes(tmp_path):
     store, outcome = FolderStore(tmp_path), Outcome()
     async with cluster(*NAMES, shuffle=NARROW) as nodes:
         jobs = [Job(node, "sums", NAMES, store=store, config=UNALIGNED) for node in nodes]
-        with anyio.fail_after(30):
+        with anyio.fail_after(TEST_LIMIT_S):
             async with anyio.create_task_group() as tasks:
                 for job, node in zip(jobs, nodes, strict=True):
                     tasks.start_soon(job.run, Sums(node.id, outcome, rows=3000, busy_s=0.05))
@@ -131,7 +131,7 @@ async def test_an_unaligned_checkpoint_is_restored_on_fewer_nodes(tmp_path):
     assert exchanges_in(checkpoint.state) == {"by key"}
     outcome.may_end.set()
     async with cluster(*NAMES[:2]) as nodes:
-        with anyio.fail_after(30):
+        with anyio.fail_after(TEST_LIMIT_S):
             async with anyio.create_task_group() as tasks:
                 for node in nodes:
                     job = Job(node, "sums", NAMES[:2], store=store, config=UNALIGNED)
