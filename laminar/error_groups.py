@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from typing import NoReturn
 
 import anyio
 
-from laminar.errors import LaminarError, RemoteError
+from laminar.errors import LaminarError, RemoteError, WorkerError
 
 
 def root_cause(error: BaseException) -> BaseException:
@@ -23,6 +24,18 @@ def root_cause(error: BaseException) -> BaseException:
         return 2 if isinstance(leaf, RemoteError) else 1
 
     return min(leaves_of(error), key=rank)
+
+
+def raise_most_relevant(group: BaseExceptionGroup[BaseException]) -> NoReturn:
+    """Raise the Laminar error that explains a failed job, or the group if it has any other error.
+
+    The error keeps its own cause. With the group as its cause, it would be printed twice.
+    """
+    leaves = list(leaves_of(group))
+    if not all(isinstance(leaf, LaminarError) for leaf in leaves):
+        raise group
+    error = min(leaves, key=lambda leaf: isinstance(leaf, WorkerError))
+    raise error from error.__cause__
 
 
 def leaves_of(error: BaseException) -> Iterator[BaseException]:

@@ -17,6 +17,7 @@ from typing import Final
 
 import anyio.to_thread
 
+from laminar.error_groups import raise_most_relevant
 from laminar.errors import ColumnTypeError, JobError, OutputError, WorkerError
 from laminar.hosting.host import Host
 from laminar.hosting.supervisor import (
@@ -38,7 +39,6 @@ from laminar.query.job import QueryPlan, SqlJob
 from laminar.query.plan.stages import Size, Stage, StagePlanner
 from laminar.query.planning import plan_query
 from laminar.query.protocol import Assignment, Failure, LinkFailure, Report, Rows, StageDone
-from laminar.repartition.coordinator.job import explanation
 from laminar.repartition.coordinator.worker_slots import TIMEOUTS
 from laminar.repartition.protocol import Ready
 from laminar.repartition.summary import OnProgress, Snapshot, StageProgress, Summary, with_removal
@@ -64,7 +64,7 @@ async def run_query(
         async with host:
             return await run.until_published(plan, host)
     except BaseExceptionGroup as group:
-        raise explanation(group) from group
+        raise_most_relevant(group)
     finally:
         delete_abandoned()  # the folders of killed workers
 
@@ -118,7 +118,7 @@ class _Run:
                     results = await self._run_stages(supervisor, plan)
                     await supervisor.stop(self._workers.values())
             except BaseExceptionGroup as group:
-                raise explanation(group) from group
+                raise_most_relevant(group)
             files = [file for result in results for file in result.files]
             await anyio.to_thread.run_sync(_check_inputs, plan)
             notes = (*plan.notes, *dict.fromkeys(n for result in results for n in result.notes))

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import logging
 import os
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import ExitStack
@@ -37,13 +36,17 @@ from laminar.repartition.map_partitions import (
     reading_inputs,
     with_staged,
 )
-from laminar.repartition.run_shuffle import Data, Name, column_names, input_names, open_cluster
+from laminar.repartition.run_shuffle import (
+    Data,
+    Name,
+    column_names,
+    input_names,
+    open_cluster,
+    run_blocking,
+)
 from laminar.repartition.sizing import Sizing
 from laminar.repartition.spec import NamedInput
 from laminar.repartition.summary import OnProgress, Summary
-from laminar.threads import run_in_thread
-
-_log = logging.getLogger(__name__)
 
 
 @overload
@@ -107,7 +110,7 @@ def sql(  # type: ignore[misc] # the overloads take these options and no others
     :func:`~laminar.map_partitions`. Requires the extra ``sql``.
 
     Returns a summary once ``out`` is published, or without ``out`` a reader of the result in the
-    query's order; notes are then logged. ``explain`` returns the stages as text, and runs nothing.
+    query's order. Notes are logged. ``explain`` returns the stages as text, and runs nothing.
     Raises :class:`~laminar.errors.QueryError` or another :class:`~laminar.errors.LaminarError`, and
     publishes nothing on failure.
     """
@@ -160,12 +163,8 @@ def sql(  # type: ignore[misc] # the overloads take these options and no others
         job, plan, host = plan_for_host(
             job, on, sizing, network, inputs_kept, scheduler=scheduler, advertise=advertise
         )
-        summary = run_in_thread(partial(run_query, job, plan, on_progress, host))
-        if out is not None:
-            return summary
-        for note in summary.notes:
-            _log.warning("%s", note)
-        return read_result(Path(spec.out), result_kept)
+        summary = run_blocking(partial(run_query, job, plan, on_progress, host))
+        return read_result(Path(spec.out), result_kept) if out is None else summary
 
 
 def job_of(

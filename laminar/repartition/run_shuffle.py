@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
+import logging
 import os
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from contextlib import AbstractContextManager, ExitStack
 from dataclasses import replace
 from functools import partial
@@ -20,7 +21,6 @@ from typing import (
 )
 
 from laminar.errors import ConfigError
-from laminar.hosting.host import Host
 from laminar.hosting.local import LocalHost
 from laminar.hosting.network import JobCompression, NetworkOptions
 from laminar.hosting.opening import cluster_host, serve_elsewhere
@@ -41,6 +41,8 @@ if TYPE_CHECKING:
 
 STREAM: Final = "the data"
 """The name of an in-memory stream in messages."""
+
+_log = logging.getLogger(__name__)
 
 
 @runtime_checkable
@@ -158,8 +160,8 @@ def run_shuffle(  # type: ignore[misc] # a dry run takes the same options, and n
     A Ray Dataset or Dask DataFrame is first written by its own tasks to a temporary folder in
     ``staging``, by default beside ``out``.
 
-    Raises a :class:`~laminar.errors.LaminarError` with a one-line message on failure. Nothing is
-    published after a failure or Ctrl-C.
+    The summary's notes are also logged as warnings. Raises a :class:`~laminar.errors.LaminarError`
+    with a one-line message on failure. Nothing is published after a failure or Ctrl-C.
     """
     if on is not None and isinstance(data, ArrowStream) and not engine_of(data):
         raise ConfigError("a cluster requires input files on shared storage, but this is a stream")
@@ -218,7 +220,9 @@ def run_shuffle(  # type: ignore[misc] # a dry run takes the same options, and n
             spec = replace(spec, inputs=(str(folder),))
         if dry_run:
             return _preview(spec)
-        return run_blocking(spec, on_progress, host or LocalHost(spec.workers, network))
+        return run_blocking(
+            partial(run_job, spec, on_progress, host or LocalHost(spec.workers, network))
+        )
 
 
 def open_cluster(
@@ -241,9 +245,15 @@ def open_cluster(
     )
 
 
-def run_blocking(spec: JobSpec, on_progress: OnProgress | None, host: Host) -> Summary:
-    """Run a job to its end; an interrupt cancels it."""
-    return run_in_thread(partial(run_job, spec, on_progress, host))
+def run_blocking(job: Callable[[], Awaitable[Summary]]) -> Summary:
+    """Run a job to its end; an interrupt cancels it.
+
+    Notes are logged, because they can be about skipped input and few callers read the summary.
+    """
+    summary = run_in_thread(job)
+    for note in summary.notes:
+        _log.warning("%s", note)
+    return summary
 
 
 def _preview(spec: JobSpec) -> Preview:

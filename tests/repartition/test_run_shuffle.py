@@ -42,6 +42,26 @@ def test_files_are_shuffled_with_select_and_where(orders, write, multiset, tmp_p
     assert multiset((tmp_path / "out").iterdir()) == multiset(expected)
 
 
+@pytest.mark.parametrize(
+    "run",
+    [
+        lambda folder, out: laminar.run_shuffle(folder, by="id", out=out, workers=1),
+        lambda folder, out: laminar.map_partitions(
+            lambda t: t, inputs={"t": folder}, by="id", out=out, workers=1
+        ),
+        lambda folder, out: laminar.sql("select * from t", {"t": folder}, out=out, workers=1),
+    ],
+    ids=["run_shuffle", "map_partitions", "sql"],
+)
+def test_every_note_is_logged(run, orders, write, tmp_path, caplog):
+    """A script that ignores the summary must still learn that a file was skipped."""
+    write(orders, tmp_path / "in" / "0.parquet")
+    pq.write_table(orders, tmp_path / "in" / "1.parquet.gzip", compression="gzip")
+    summary = run(tmp_path / "in", tmp_path / "out")
+    assert any("skipped files of unknown format" in note for note in summary.notes)
+    assert caplog.messages == list(summary.notes)
+
+
 def test_the_command_has_the_same_options():
     given = ["shuffle", "in", "--out", "out"]
     other_names = {

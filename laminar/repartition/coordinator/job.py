@@ -14,8 +14,8 @@ from functools import cache
 
 import anyio.to_thread
 
-from laminar.error_groups import leaves_of
-from laminar.errors import ColumnTypeError, LaminarError, PartitioningError, WorkerError
+from laminar.error_groups import raise_most_relevant
+from laminar.errors import ColumnTypeError, PartitioningError
 from laminar.hosting.host import Host
 from laminar.hosting.local import LocalHost
 from laminar.io.commit.output import Output, open_output
@@ -49,7 +49,7 @@ async def run_job(
                 summary = await _attempt(spec, on_progress, host, started, whole_csv=True)
                 return replace(summary, notes=(*summary.notes, f"read twice: {misled}"))
     except BaseExceptionGroup as group:
-        raise explanation(group) from group
+        raise_most_relevant(group)
 
 
 async def _attempt(
@@ -77,7 +77,7 @@ async def _attempt(
                     run.show()  # report the checkpointed rows even if the run fails
                 await slots.stop()
         except BaseExceptionGroup as group:
-            raise explanation(group) from group
+            raise_most_relevant(group)
         run.show("publishing")
         notes = await anyio.to_thread.run_sync(output.publish, run.files.values())
     removal = output.removal
@@ -103,11 +103,3 @@ def _request(
         spec = spec.resized(spec.sizing.resumed(spec.size, before.workers))
     before.check_options(spec)
     return before.request(spec, output.place), before
-
-
-def explanation(group: BaseExceptionGroup[BaseException]) -> BaseException:
-    """The most relevant Laminar error in a group, or the group if it has any other error."""
-    leaves = list(leaves_of(group))
-    if all(isinstance(leaf, LaminarError) for leaf in leaves):
-        return min(leaves, key=lambda leaf: isinstance(leaf, WorkerError))
-    return group
