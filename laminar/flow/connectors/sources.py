@@ -24,6 +24,9 @@ A batch without rows only advances the position.
 DEAD_LETTER: Final = "__dead_letter__"
 """A struct column in the batches of a source with a ``dead_letters`` sink; null in decoded rows."""
 
+START_OVER: Final = "start over with another job name or store, and an empty output"
+"""The remedy in every message about a job that cannot resume."""
+
 
 class Backlog(NamedTuple):
     """An :data:`Item` after which its split may have more rows waiting.

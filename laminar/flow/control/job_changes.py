@@ -41,7 +41,7 @@ def check_changes(before: Graph, now: Graph, matches: Matches, plan: Plan) -> li
     if added and removed and not all(node.name for node in (*added, *removed)):
         old = next((it for it in removed if it.key[0] == "stage"), removed[0])
         new = next((it for it in added if it.key[0] == old.key[0]), added[0])
-        other = " with other inputs or functions" if str(old) == str(new) else ""
+        other = _other_inputs(removed, added) if str(old) == str(new) else ""
         remedy = NEW_NAME if old.key[0] == new.key[0] == "stage" else TWO_RUNS
         raise Refusal(f"{old} was replaced by {new}{other}. {remedy}")
     for old, below in descendants(before) if not added else ():
@@ -60,6 +60,14 @@ def check_changes(before: Graph, now: Graph, matches: Matches, plan: Plan) -> li
         if node.key[0] == "sink" and old.target not in (None, node.target):
             notes.append(f"{node} continues {old}")
     return notes
+
+
+def _other_inputs(removed: Graph, added: Graph) -> str:
+    """Why a step does not match one with the same description."""
+    old, new = ([str(it) for it in nodes if it.key[0] == "source"] for nodes in (removed, added))
+    if old and new and old != new:
+        return f", which reads {' and '.join(new)} instead of {' and '.join(old)}"
+    return " with other inputs or functions"
 
 
 def check_checkpoint(checkpoint: Checkpoint, before: Graph, now: Graph, plan: Plan) -> None:

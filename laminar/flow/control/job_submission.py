@@ -15,9 +15,9 @@ from laminar.checkpoint.log import StoreLog
 from laminar.config import WORKERS_MAX, JobConfig
 from laminar.error_groups import root_cause
 from laminar.errors import ConfigError
+from laminar.flow.connectors.sources import START_OVER
 from laminar.flow.control.failover import LoadedHost, Outcome, run_in_turn
-from laminar.flow.control.plan_record import START_OVER
-from laminar.flow.control.preparation import prepared
+from laminar.flow.control.preparation import check_finished, prepared
 from laminar.flow.control.progress_display import LOG_INTERVAL_S, outcome, show
 from laminar.flow.control.supervisor import Progress, Supervisor
 from laminar.flow.control.worker_membership import SPARES
@@ -85,12 +85,15 @@ def run(
 
     def begin(host: Host) -> Callable[[], Supervisor] | None:
         history = read_history(log)
-        begun = history.finished or history.checkpoint is not None
-        note = None if history.finished else notify
-        plan = prepared(job, opened, name, resuming=begun, at=history.checkpoint, on_note=note)
+        at = history.checkpoint
         if history.finished:
-            notify(f"the job {name!r} has already finished: {START_OVER}")
+            check_finished(job, opened, name, at)
+            notify(
+                f"the job {name!r} has already finished, so nothing was written and changes to it "
+                f"have no effect: {START_OVER}"
+            )
             return None
+        plan = prepared(job, opened, name, resuming=at is not None, at=at, on_note=notify)
         # Commits are sequential, so queued checkpoints would only add latency.
         settings = JobConfig(checkpoint_every_s=checkpoint_every_s, checkpoints_in_flight_max=1)
         report = on_progress or partial(show, terminal)
@@ -124,6 +127,8 @@ def run(
         progress = _in_loop(work)
     except BaseExceptionGroup as group:  # the group means nothing to the job's author
         raise root_cause(group).with_traceback(None) from None
+    except KeyboardInterrupt as interrupt:  # nor does the traceback of the cancelled task
+        raise interrupt.with_traceback(None) from None
     finally:
         terminal.close()
     if progress is not None:
@@ -140,5 +145,7 @@ def _in_loop(work: Callable[[], Awaitable[_T]]) -> _T:
     try:
         anyio.current_time()
     except RuntimeError:
-        return anyio.run(work)
-    return run_in_thread(work)
+        pass  # running in this handler would chain its error to every failure of the job
+    else:
+        return run_in_thread(work)
+    return anyio.run(work)

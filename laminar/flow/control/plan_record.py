@@ -14,6 +14,7 @@ from typing import Final
 import msgspec
 
 from laminar.errors import ConfigError, CorruptObjectError, NotFoundError
+from laminar.flow.connectors.sources import START_OVER
 from laminar.flow.control.step_graph import (
     Edge,
     Entry,
@@ -31,8 +32,6 @@ from laminar.storage.store import Store
 FORMAT: Final = 4
 TEXT_FORMAT: Final = 2
 """Written by Laminar 0.1: each step is an English description."""
-
-START_OVER: Final = "use another job name or store to start over"
 
 
 class _Header(msgspec.Struct):

@@ -11,11 +11,10 @@ from dataclasses import replace
 from laminar.checkpoint.records import Checkpoint
 from laminar.errors import ConfigError, InputError
 from laminar.flow.connectors.file_sources import as_first_run
-from laminar.flow.connectors.sources import ResumableSource
+from laminar.flow.connectors.sources import START_OVER, ResumableSource
 from laminar.flow.control.job_changes import check_changes, check_checkpoint
 from laminar.flow.control.plan_record import (
     FORMAT,
-    START_OVER,
     PlanRecord,
     Superseded,
     read_record,
@@ -46,14 +45,48 @@ def prepared(
     :class:`~laminar.errors.InputError` when its inputs have changed.
     """
     record = read_record(store, name) if resuming else None
-    plan = make_plan(job, shared=record is None or record.shared)
-    plan.submitted_us = time.time_ns() // 1000
-    graph = graph_of(plan)
-    _check_names(graph)
+    plan = _plan_of(job, record)
     if record is None:
-        inputs = _inspect(plan, {}, resumed=())
+        graph, inputs = graph_of(plan), _inspect_sources(plan, {})
+        _inspect_sinks(plan, (), resuming=False)
         write_record(store, name, PlanRecord(FORMAT, inputs, plan.shared, graph))
         return plan
+    before, graph, first, notes = _match(plan, record, name, at)
+    inputs = _inspect_sources(plan, record.inputs)
+    _inspect_sinks(plan, _sinks(before), resuming=bool(record.inputs))
+    # An older release would misread the state that this one writes, so its format is replaced too.
+    if graph != record.graph:
+        superseded = None if at is None else Superseded(at.id, before)
+        write_record(store, name, PlanRecord(FORMAT, inputs, plan.shared, graph, superseded, first))
+    if on_note is not None:
+        for note in notes:
+            on_note(note)
+    return plan
+
+
+def check_finished(job: Job, store: Store, name: str, at: Checkpoint | None) -> None:
+    """Raise what :func:`prepared` would for other steps or inputs, but write nothing."""
+    record = read_record(store, name)
+    plan = _plan_of(job, record)
+    _match(plan, record, name, at)
+    _inspect_sources(plan, record.inputs)
+
+
+def _plan_of(job: Job, record: PlanRecord | None) -> Plan:
+    plan = make_plan(job, shared=record is None or record.shared)
+    plan.submitted_us = time.time_ns() // 1000
+    _check_names(graph_of(plan))
+    return plan
+
+
+def _match(
+    plan: Plan, record: PlanRecord, name: str, at: Checkpoint | None
+) -> tuple[Graph, Graph, int, list[str]]:
+    """Give the steps of ``plan`` their names in the checkpoint.
+
+    Returns the steps before and now, the first number for new steps, and notes on the changes.
+    """
+    graph = graph_of(plan)
     before = record.graph_at(None if at is None else at.id, plan, name)
     first = max(record.next_number, next_number(before), next_number(record.graph))
     try:
@@ -67,15 +100,7 @@ def prepared(
         raise ConfigError(
             f"the job {name!r} changed since its checkpoint: {refusal}, or {START_OVER}"
         ) from None
-    inputs = _inspect(plan, record.inputs, resumed=_sinks(before))
-    # An older release would misread the state that this one writes, so its format is replaced too.
-    if graph != record.graph:
-        superseded = None if at is None else Superseded(at.id, before)
-        write_record(store, name, PlanRecord(FORMAT, inputs, plan.shared, graph, superseded, first))
-    if on_note is not None:
-        for note in notes:
-            on_note(note)
-    return plan
+    return before, graph, first, notes
 
 
 def _check_names(graph: Graph) -> None:
@@ -90,8 +115,8 @@ def _sinks(graph: Graph) -> set[str]:
     return {name for role, name in (node.key for node in graph) if role == "sink"}
 
 
-def _inspect(plan: Plan, known: Mapping[str, Json], resumed: Collection[str]) -> dict[str, Json]:
-    """Plan the sources and sinks. Returns what each source planned on its first run."""
+def _inspect_sources(plan: Plan, known: Mapping[str, Json]) -> dict[str, Json]:
+    """Plan the sources. Returns what each source planned on its first run."""
     inputs = dict(known)
     for reading in plan.sources:
         # Only the plans of 0.1 are not shared.
@@ -105,13 +130,16 @@ def _inspect(plan: Plan, known: Mapping[str, Json], resumed: Collection[str]) ->
         else:
             inputs[reading.name] = _redacted(known[reading.name])  # earlier releases did not
             _compare_inputs(inputs[reading.name], _redacted(facts))
+    return inputs
+
+
+def _inspect_sinks(plan: Plan, resumed: Collection[str], *, resuming: bool) -> None:
     for stage in plan.stages:
         stage.outputs = [
-            _with_planned_sink(it, it.name in resumed or (bool(known) and stage.has_dead_letters))
+            _with_planned_sink(it, it.name in resumed or (resuming and stage.has_dead_letters))
             for it in stage.outputs
         ]
-        stage.late = {side: _with_planned_sink(it, bool(known)) for side, it in stage.late.items()}
-    return inputs
+        stage.late = {side: _with_planned_sink(it, resuming) for side, it in stage.late.items()}
 
 
 def _redacted(facts: Json) -> Json:

@@ -17,7 +17,7 @@ import pyarrow as pa
 from confluent_kafka import KafkaError, KafkaException, Message, TopicCollection, TopicPartition
 
 from laminar.errors import InputError
-from laminar.flow.connectors.sources import Backlog, Item
+from laminar.flow.connectors.sources import START_OVER, Backlog, Item
 from laminar.flow.kafka.clients import UNKNOWN_TOPIC, Outage, is_mock, is_transient
 from laminar.flow.kafka.subscription import Subscription
 from laminar.state.snapshot import Json
@@ -308,7 +308,7 @@ class TopicReader:
         if self._source.on_data_loss == "fail":
             raise InputError(
                 f"{self._source.cluster}: {what}. Pass on_data_loss='warn' to continue with the "
-                "messages that remain, or use another job name or store to start over"
+                f"messages that remain, or {START_OVER}"
             )
         _log.warning("%s: %s; continuing with the messages that remain", self._source.cluster, what)
 

@@ -17,7 +17,7 @@ from confluent_kafka import OFFSET_BEGINNING, OFFSET_END, KafkaException, TopicP
 
 from laminar.errors import ConfigError, InputError
 from laminar.flow.connectors.sinks import Sink
-from laminar.flow.connectors.sources import Item, Source
+from laminar.flow.connectors.sources import START_OVER, Item, Source
 from laminar.flow.kafka.clients import (
     REQUEST_TIMEOUT_S,
     UNKNOWN_TOPIC,
@@ -101,7 +101,7 @@ class Topic(Subscription):
         if topics != self.topics:
             raise InputError(
                 f"the checkpoint is for the topics {topics}, but the job reads {self.topics}: "
-                "change it back, or use another job name or store to start over"
+                f"change it back, or {START_OVER}"
             )
         return replace(self, starts=starts)
 

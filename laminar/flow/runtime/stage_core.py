@@ -157,8 +157,9 @@ class StageCore:
             self._next_late_warning = 10 * self._counts["late"]
             _log.warning(
                 "this worker has dropped %d late rows, without a timestamp or behind the watermark "
-                "(%s): raise event_time(lateness=), keep them with late=, or set max_future= if "
-                "the watermark is in the future%s",
+                "(%s): order the input by time (files are read by name), raise "
+                "event_time(lateness=), keep them with late=, or set max_future= if the watermark "
+                "is in the future%s",
                 self._counts["late"],
                 format_time(self.operator.watermark),
                 ". A late version still applies to later rows"

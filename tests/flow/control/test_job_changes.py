@@ -163,6 +163,13 @@ def test_a_branch_with_other_functions_and_another_sink_does_not_inherit_state(r
         run(total("refund").write(run.sink("refunds")))
 
 
+def test_a_refusal_names_a_replaced_source(run):
+    (run.folder / "in").mkdir()
+    run(KEYED.aggregate(n="count"))
+    with pytest.raises(ConfigError, match=r"reads the folder source .*in instead of the batches"):
+        run(flow.read(flow.folder(run.folder / "in")).key_by("k").aggregate(n="count"))
+
+
 def test_a_ttl_may_be_added_and_removed(run):
     before = lineages(run(KEYED.deduplicate()))
     assert lineages(run(KEYED.ttl(5).deduplicate())) == lineages(run(KEYED.deduplicate())) == before

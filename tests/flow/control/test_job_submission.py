@@ -1,9 +1,11 @@
 """What is checked before a job runs, and whole runs with real workers."""
 
 import re
+import signal
 import sqlite3
 import sys
 import threading
+import traceback
 from contextlib import closing
 from pathlib import Path
 
@@ -47,6 +49,14 @@ def test_a_finished_job_does_not_run_again(numbers):
     again = flow.run(counting(numbers), workers=2, store=numbers / "state", on_event=events.append)
     assert again is None
     assert "has already finished" in events[0]
+    stored = {path: path.read_bytes() for path in numbers.rglob("*") if path.is_file()}
+    totals = flow.read(flow.files(numbers / "in")).key_by("n").at_end()
+    moved = totals.aggregate(count="count").write(flow.parquet(numbers / "new"))
+    for changed in (moved, counting(numbers, count="count", sum=("n", "sum"))):
+        assert flow.run(changed, store=numbers / "state", on_event=events.append) is None
+        assert "changes to it have no effect" in events.pop()
+    assert not (numbers / "new").exists()
+    assert stored == {path: path.read_bytes() for path in numbers.rglob("*") if path.is_file()}
     with pytest.raises(ConfigError, match="changed since its checkpoint"):
         flow.run(counting(numbers, sum=("n", "sum")), workers=2, store=numbers / "state")
     pq.write_table(pa.table({"n": [1]}), numbers / "in" / "b.parquet")
@@ -128,6 +138,28 @@ async def test_a_job_can_be_run_inside_a_running_event_loop():
         return anyio.get_current_task().name
 
     assert _in_loop(name)
+
+
+def test_a_failure_outside_an_event_loop_has_no_unrelated_context():
+    async def fail():
+        raise JobError("no luck")
+
+    with pytest.raises(JobError) as caught:
+        _in_loop(fail)
+    assert caught.value.__context__ is None
+
+
+def test_an_interrupt_is_raised_without_the_traceback_of_the_job(numbers):
+    def interrupt(_):
+        if not interrupted:
+            interrupted.append(True)
+            signal.raise_signal(signal.SIGINT)
+
+    interrupted = []
+    job = flow.read(flow.folder(numbers / "in")).write(flow.parquet(numbers / "out"))
+    with pytest.raises(KeyboardInterrupt) as caught:
+        flow.run(job, workers=1, store=numbers / "state", on_progress=interrupt)
+    assert "".join(traceback.format_exception(caught.value)).count("File ") == 2
 
 
 class Table:
