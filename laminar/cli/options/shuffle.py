@@ -54,8 +54,8 @@ def register(add_parser: Adder) -> None:
         "inputs",
         nargs="+",
         metavar="INPUT",
-        help="Parquet, Arrow IPC, CSV or JSON files, Delta or Iceberg tables, folders, globs, or "
-        "URIs (file:, s3:, gs:, az:, hdfs:, iceberg:CATALOG.NAMESPACE.TABLE)",
+        help="Parquet, Arrow IPC, CSV or JSON lines files, Delta or Iceberg tables, folders, "
+        "globs, or URIs (file:, s3:, gs:, az:, hdfs:, iceberg:CATALOG.NAMESPACE.TABLE)",
     )
     add(
         "--by",
