@@ -41,6 +41,9 @@ os.environ.setdefault("OPENBLAS_NUM_THREADS", "1")
 
 os.environ.update(no_metadata.ENVIRONMENT)
 
+# With the default of 700, the collector takes a twentieth of the time of the tests.
+gc.set_threshold(50_000)
+
 
 # The programs under test would inherit signals ignored by nohup or a background shell.
 for number in (signal.SIGINT, signal.SIGHUP):

@@ -1,4 +1,4 @@
-"""Starts Laminar's workers and nodes as forks of a server that all tests share.
+"""Starts Laminar's workers and commands as forks of a server that all tests share.
 
 Imports take most of the time of the hundreds of processes that the tests start. A forked process
 is still a child of the test, with its own pid, streams, environment and exit code.
@@ -18,8 +18,8 @@ from laminar.query.__main__ import SMALL_LIMIT_BYTES
 
 SERVER = Path(__file__).with_name("server.py")
 WORKERS = ("laminar.repartition", "laminar.query", "laminar.flow")
-JOB_COMMANDS = ("shuffle", "map", "sql", "run")
-"""These configure their process before they import anything."""
+PREFORKING_COMMANDS = ("shuffle", "map")
+"""These configure the allocator, import the worker and fork it, so they have their own server."""
 
 READ_AT_STARTUP = ("PYTHON", "LC_", "LANG", "TZ", "ARROW", "JE_", "POLARS", "OMP", "OPENBLAS")
 """Prefixes of environment variables. Processes that differ in them have different servers."""
@@ -103,6 +103,8 @@ class ForkServers:
         key = repr((flags, module, variables))
         if module == "laminar.query":  # it configures its allocator and its imports by these
             key += f"{int(arguments[2]) < SMALL_LIMIT_BYTES} {arguments[-1]}"
+        elif module == "laminar.cli":
+            key += str(arguments[0] in PREFORKING_COMMANDS)
         server = self._servers.pop(key, None) or Server(flags, module, arguments, environment)
         self._servers[key] = server
         if len(self._servers) > SERVERS_MAX:
@@ -129,5 +131,5 @@ def _program(command):
         return None
     at = command.index("-m")
     module, *arguments = command[at + 1 :]
-    is_node_command = module == "laminar.cli" and arguments and arguments[0] not in JOB_COMMANDS
-    return (command[1:at], module, arguments) if module in WORKERS or is_node_command else None
+    is_command = module == "laminar.cli" and arguments
+    return (command[1:at], module, arguments) if module in WORKERS or is_command else None

@@ -8,6 +8,7 @@ import json
 import os
 import runpy
 import socket
+import subprocess
 import sys
 from importlib import import_module
 from pathlib import Path
@@ -19,6 +20,21 @@ PRELOADED = {
     "laminar.cli": ["laminar.cli.main", "laminar.cli.commands.node", "laminar.admin.client"],
 }
 """What the entry point of a program imports only later."""
+
+
+def client():
+    """The names of that module, which is not on the import path here."""
+    return runpy.run_path(str(Path(__file__).with_name("client.py")))
+
+
+def preload_forking_command():
+    """Do what the command does before it forks its workers, which it then need not check again."""
+    import_module("laminar.cli.main")
+    import_module("laminar.cli.commands.map")
+    prefork = import_module("laminar.hosting.prefork")
+    could_fork = prefork.can_fork(1)
+    prefork.PreforkHost(0, "laminar.repartition")
+    prefork.can_fork = lambda _: could_fork
 
 
 def preload(module):
@@ -33,7 +49,6 @@ def preload(module):
     del sys.modules[entry_point.__name__]
     gc.freeze()
     gc.enable()
-    assert os.listdir("/proc/self/task") == [str(os.getpid())], f"{module} has started a thread"
 
 
 def serve(connection):
@@ -74,6 +89,8 @@ def become(request, streams):
     if not sys.flags.safe_path:
         sys.path.insert(0, request["folder"])
     sys.argv[1:] = request["arguments"]
+    if sys.argv[1:2] == ["run"]:  # it starts workers, spares and replacements
+        subprocess._fork_exec = client()["ForkServers"]().fork_exec
     for hook in request["hooks"]:
         exec(Path(hook).read_text(), {})
 
@@ -83,7 +100,11 @@ if __name__ == "__main__":
     del sys.argv[1:3]
     if not sys.flags.safe_path:
         del sys.path[0]
-    preload(module)
+    if module == "laminar.cli" and sys.argv[1] in client()["PREFORKING_COMMANDS"]:
+        preload_forking_command()
+    else:
+        preload(module)
+    assert os.listdir("/proc/self/task") == [str(os.getpid())], f"{module} has started a thread"
     with socket.socket(fileno=int(descriptor)) as connection:
         become(*serve(connection))
     runpy.run_module(module, run_name="__main__", alter_sys=True)
