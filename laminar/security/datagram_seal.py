@@ -2,7 +2,7 @@
 
 ::
 
-    version u8 = 1 | cluster 4 | key id 8 | life 12 | number u64 | ciphertext | tag 16
+    version u8 = 1 | cluster 4 | key id 8 | salt 12 | number u64 | ciphertext | tag 16
                                                    plaintext:  length u8 | sender | payload
 
 Little-endian. The header and the full cluster name are the associated data.
@@ -120,7 +120,7 @@ class DatagramSealer:
         keyring: Keyring | None,
         config: DatagramConfig | None = None,
     ) -> None:
-        """Seal as ``node``; ``salt`` is ``secrets.token_bytes(LIFE_BYTES)``, never one used before.
+        """Seal as ``node``; ``salt`` is ``secrets.token_bytes(SALT_BYTES)``, never one used before.
 
         Changes to ``keyring`` apply from the next datagram.
         Raises :class:`~laminar.errors.ConfigError` when ``salt`` or ``node`` is not valid.

@@ -67,7 +67,7 @@ def find_sources(
                 repeated.append((file.name, first.name))
     if repeated:
         again, first_name = (display_name(it) if is_uri(it) else it for it in repeated[0])
-        kinds.remarks.add(
+        kinds.other_notes.add(
             f"files that are named twice, or are in a folder and in a link to it, are read once; "
             f"Spark reads them twice: {len(repeated):,}, such as {again}"
             + ("" if again == first_name else f", which is {first_name}")
@@ -261,7 +261,7 @@ class _Search:
         name = display_name(root) if is_uri(root) else root
         version, note = iceberg_versions.current(name, metadata, hint, inside=above)
         self._versions[root] = below(root, f"metadata/{version}")
-        self._kinds.remarks.update([note] if note else [])
+        self._kinds.other_notes.update([note] if note else [])
         return "Iceberg"
 
     def _live_files(self, place: _Place, path: str, kind: str, table: str) -> Iterator[SourceFile]:

@@ -174,7 +174,7 @@ class Kinds:
         """Names that are skipped only because release 0.1 started the job."""
         self.commit_logs: set[str] = set()
         """Names of the unsupported commit logs that were found."""
-        self.remarks: set[str] = set()
+        self.other_notes: set[str] = set()
         """Notes on files that are named twice, and on the versions of tables."""
 
     def of(self, name: str) -> SourceFormat | None:
@@ -200,7 +200,7 @@ class Kinds:
                 f"names like {min(self.formerly_hidden)!r} are skipped, as in the job's first run "
                 "with Laminar 0.1: restart the job to read them"
             )
-        return (*self._unknown_notes(), *notes, *sorted(self.remarks))
+        return (*self._unknown_notes(), *notes, *sorted(self.other_notes))
 
     def _unknown_notes(self) -> tuple[str, ...]:
         if not self._unknown:
