@@ -17,6 +17,7 @@ from laminar.partition.keyless_partitioners import SinglePartitioner
 from laminar.shuffle.receiver import ShuffleReceiver
 from laminar.shuffle.sender import ShuffleSender
 from laminar.wire.messages import Barrier, Data, End, Watermark
+from tests.arrow_memory import reachable_bytes
 from tests.shuffle.endpoints import BARRIER, NODES, SMALL, Node, by_row, cluster
 from tests.wiring import KIB, QUICK, NetworkSpy, eventually, limited, numbered, rows_of
 
@@ -140,7 +141,7 @@ async def test_local_rows_do_not_pin_their_parent_batch(kind):
     else:
         ballast = ballast.cast(kind)
     batch = pa.record_batch({"row": range(4096), "ballast": ballast})
-    before = pa.total_allocated_bytes()
+    before = reachable_bytes()
     async with AsyncExitStack() as stack:
         node = (await cluster(stack, ("a",)))["a"]
         exchange = node.exchange(("a",), partitioner=SinglePartitioner("a"))

@@ -6,13 +6,13 @@
 from contextlib import suppress
 
 import anyio
-import pyarrow as pa
 import pytest
 
 from laminar.errors import PeerLostError, ProtocolError, StreamError
 from laminar.wire.frames import SCRATCH_BYTES, Kind, encode_frame, encode_preface
 from laminar.wire.handshake import ServerHandshake
 from laminar.wire.messages import End
+from tests.arrow_memory import allocated_bytes
 from tests.shuffle.hostile import CONFIG, barrier, data_header, receiver_with_healthy_peer
 from tests.wiring import KIB, MIB, Raw, eventually, hello, limited, numbered, opening, rows_of
 
@@ -97,13 +97,13 @@ async def test_complete_frames_before_a_bad_frame_are_delivered():
 async def test_no_memory_is_allocated_for_a_body_without_credit():
     """Sixty megabytes are announced again and again; a window is 64 KiB."""
     async with receiver_with_healthy_peer() as receiver:
-        before = pa.total_allocated_bytes()
+        before = allocated_bytes()
         for number in range(20):
             evil = await Raw.connect(receiver.local_addr, f"evil-{number}")
             filler = evil.data(numbered(0, 1000, 40))
             await evil.send(filler, data_header(60 * MIB, sequence=2), bytes(SCRATCH_BYTES))
             await evil.wait_closed()
-            assert pa.total_allocated_bytes() - before < 8 * MIB
+            assert allocated_bytes() - before < 8 * MIB
         assert receiver.statistics().drops == {"credit": 20}
 
 

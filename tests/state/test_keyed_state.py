@@ -18,6 +18,7 @@ from laminar.state import chunks as state_chunks
 from laminar.state import keyed_state
 from laminar.state.keyed_state import KeyedState, kept_type
 from laminar.testing.faulty_store import FaultyStore, StoreFaults
+from tests.arrow_memory import reachable_bytes
 from tests.partition.test_equality import is_key
 from tests.strategies import SEEDS, TYPES, array_of, schemas
 
@@ -301,7 +302,7 @@ def test_rows_are_found_by_any_predicate():
 def test_memory_of_replaced_and_deleted_values_is_freed():
     """While checkpoints are taken."""
     state = KeyedState(["k"])
-    before = pa.total_allocated_bytes()
+    before = reachable_bytes()
     large = pa.array([b"x" * 100_000] * 100)
     for number in range(60):
         keys = pa.array([f"a key of {k % 150} or so" for k in range(number, number + 100)])

@@ -29,6 +29,7 @@ from laminar.wire.frames import (
     encode_preface,
     negotiate,
 )
+from tests.arrow_memory import allocated_bytes
 
 DATA_BYTES_MAX = 1 << 20
 KINDS = sorted(KIND_NAMES)
@@ -223,12 +224,12 @@ class TestLargeBodies:
     def test_take_memory_once(self, size):
         decoder = opened()
         wire = encode_frame(Kind.DATA, NOISE[:size])
-        before = pa.total_allocated_bytes()
+        before = allocated_bytes()
         deliver(decoder, wire[:-1], [20])
-        taken = pa.total_allocated_bytes() - before
+        taken = allocated_bytes() - before
         assert size <= taken <= size + HEADER_BYTES + 64
         (frame,) = deliver(decoder, wire[-1:], [1])
-        assert pa.total_allocated_bytes() - before == taken
+        assert allocated_bytes() - before == taken
         assert frame.body.size == size
 
 
@@ -262,13 +263,13 @@ class TestAdmission:
             raise ProtocolError("credit", "no room")
 
         decoder = opened(refuse)
-        before = pa.total_allocated_bytes()
+        before = allocated_bytes()
         buffer = decoder.buffer()
         buffer[:HEADER_BYTES] = self.header()
         assert decoder.received(HEADER_BYTES) == []
         with pytest.raises(ProtocolError, match="no room"):
             decoder.buffer()
-        assert pa.total_allocated_bytes() == before
+        assert allocated_bytes() == before
 
 
 def refusal(decoder, wire, chunks):
@@ -292,9 +293,9 @@ class TestLimits:
         calls = []
         decoder = opened(lambda *what: calls.append(what))
         wire = encode_frame(Kind.PING) * before + HEADER.pack(length, Kind.DATA, 0, 1, 1)
-        allocated = pa.total_allocated_bytes()
+        allocated = allocated_bytes()
         assert refusal(decoder, wire, chunks) == "size"
-        assert pa.total_allocated_bytes() == allocated
+        assert allocated_bytes() == allocated
         assert calls == []
 
     def test_largest_body_is_accepted(self):
@@ -339,10 +340,10 @@ class TestLimits:
         st.sampled_from([[1], [1 << 30]]),
     )
     def test_unknown_kind(self, kind, length, chunks):
-        allocated = pa.total_allocated_bytes()
+        allocated = allocated_bytes()
         wire = HEADER.pack(length, kind, 0, 0, 0) + NOISE[: min(length, 100)]
         assert refusal(opened(), wire, chunks) == "kind"
-        assert pa.total_allocated_bytes() == allocated
+        assert allocated_bytes() == allocated
 
     @settings(max_examples=100)
     @given(st.binary(min_size=1, max_size=200))

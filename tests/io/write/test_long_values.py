@@ -8,6 +8,7 @@ from laminar.io.memory_budget import MIB
 from laminar.io.write.long_values import exceeds
 from laminar.io.write.part_files import part_files
 from laminar.io.write.writers import Encoding, WriterBudget, open_partition
+from tests.arrow_memory import reachable_bytes
 
 
 @pytest.mark.parametrize("seed", range(6))
@@ -24,7 +25,7 @@ def test_open_files_retain_no_more_than_their_budget(tmp_path, seed, nested):
         open_partition(part_files(tmp_path).create(name), encoding, writer_budget)
         for name in "abcd"
     ]
-    before, written = pa.total_allocated_bytes(), {file: [] for file in files}
+    before, written = reachable_bytes(), {file: [] for file in files}
     for file in rng.choices(files, k=6):
         count, size = rng.choice([(1, 7 * MIB), (1, 5 * MIB), (300, 30_000), (5000, 100)])
         values = [rng.randbytes(size) for _ in range(count)] + [b""] * rng.choice([0, 2000])

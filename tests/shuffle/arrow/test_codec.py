@@ -17,6 +17,7 @@ from laminar.shuffle.arrow.codec import (
     has_dictionaries,
     size_of,
 )
+from tests.arrow_memory import allocated_bytes
 from tests.shuffle.arrow.round_trip import LIMIT, TYPES, Wire, body_of, check_same, column, cut
 
 
@@ -236,21 +237,21 @@ class TestZeroCopy:
 
     def test_encoder_does_not_copy_a_slice(self):
         batch = self.batch().slice(1000, 50_000)
-        before = pa.total_allocated_bytes()
+        before = allocated_bytes()
         _, buffers, size = BatchEncoder(LIMIT).encode(batch)
         addresses = {b.address for b in buffers if isinstance(b, pa.Buffer)}
         assert batch["i"].buffers()[1].address + 8 * 1000 in addresses
         # The offsets of a sliced string column are rebased, and only they are new.
-        assert pa.total_allocated_bytes() - before <= 4 * 50_001 + 10_000
+        assert allocated_bytes() - before <= 4 * 50_001 + 10_000
         assert size < 1.1 * size_of(batch)
 
     def test_decoder_does_not_copy(self):
         batch = self.batch()
         starts, buffers, _ = BatchEncoder(LIMIT).encode(batch)
         body = pa.py_buffer(body_of(buffers))
-        before = pa.total_allocated_bytes()
+        before = allocated_bytes()
         out = BatchDecoder(LIMIT).decode(body, starts)
-        assert pa.total_allocated_bytes() - before < 10_000
+        assert allocated_bytes() - before < 10_000
         for array in out.columns:
             for buffer in array.buffers():
                 if buffer is not None:

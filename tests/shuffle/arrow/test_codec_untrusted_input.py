@@ -9,6 +9,7 @@ from hypothesis import strategies as st
 
 from laminar.errors import ProtocolError
 from laminar.shuffle.arrow.codec import BatchDecoder, BatchEncoder
+from tests.arrow_memory import allocated_bytes
 from tests.shuffle.arrow.round_trip import LIMIT, body_of
 
 
@@ -59,10 +60,10 @@ class TestUntrustedInput:
         self.refused(b"\xff\xff\xff\xff\0\0\0\0", starts=False, decoder=decoder)
 
     def test_huge_metadata_length_is_rejected_without_allocating(self):
-        before = pa.total_allocated_bytes()
+        before = allocated_bytes()
         self.refused(b"\xff\xff\xff\xff" + struct.pack("<i", 2**31 - 1) + bytes(100))
         self.refused(struct.pack("<i", 2**31 - 1) + bytes(100))
-        assert pa.total_allocated_bytes() - before < 1 << 20
+        assert allocated_bytes() - before < 1 << 20
 
     @settings(max_examples=200)
     @given(st.binary(max_size=300), st.booleans())

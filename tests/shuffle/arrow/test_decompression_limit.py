@@ -11,6 +11,7 @@ from hypothesis import strategies as st
 from laminar.errors import BatchTooLargeError, ProtocolError
 from laminar.shuffle.arrow.codec import BatchDecoder, BatchEncoder
 from laminar.shuffle.arrow.decompression_limit import inflated_bytes
+from tests.arrow_memory import allocated_bytes
 
 MIB = 1 << 20
 ZEROS = pa.RecordBatch.from_arrays([pa.array(np.zeros(MIB, np.int8))], ["x"])
@@ -60,10 +61,10 @@ def test_body_starts_at_the_given_offset():
 @pytest.mark.parametrize("compression", CODECS)
 def test_decompression_bomb_is_rejected_before_allocating(compression):
     body = body_of(ZEROS, compression)
-    before = pa.total_allocated_bytes()
+    before = allocated_bytes()
     with pytest.raises(ProtocolError, match=r"decompresses to 1,048,576, more than .* 1,048,575"):
         BatchDecoder(MIB - 1, validate_full=True).decode(body, starts_stream=True)
-    assert pa.total_allocated_bytes() == before
+    assert allocated_bytes() == before
     assert BatchDecoder(MIB, validate_full=True).decode(body, starts_stream=True).num_rows == MIB
 
 
