@@ -7,6 +7,7 @@ import time
 from collections import Counter
 from collections.abc import Callable, Collection, Mapping
 from dataclasses import replace
+from typing import NamedTuple
 
 from laminar.checkpoint.records import Checkpoint
 from laminar.errors import ConfigError, InputError
@@ -30,6 +31,13 @@ from laminar.state.snapshot import Json
 from laminar.storage.store import Store
 
 
+class _Match(NamedTuple):
+    before: Graph
+    now: Graph
+    first_new_number: int
+    notes: list[str]
+
+
 def prepared(
     job: Job,
     store: Store,
@@ -45,13 +53,13 @@ def prepared(
     :class:`~laminar.errors.InputError` when its inputs have changed.
     """
     record = read_record(store, name) if resuming else None
-    plan = _plan_of(job, record)
+    plan, graph = _plan_of(job, record)
     if record is None:
-        graph, inputs = graph_of(plan), _inspect_sources(plan, {})
+        inputs = _inspect_sources(plan, {})
         _inspect_sinks(plan, (), resuming=False)
         write_record(store, name, PlanRecord(FORMAT, inputs, plan.shared, graph))
         return plan
-    before, graph, first, notes = _match(plan, record, name, at)
+    before, graph, first, notes = _match(plan, graph, record, name, at)
     inputs = _inspect_sources(plan, record.inputs)
     _inspect_sinks(plan, _sinks(before), resuming=bool(record.inputs))
     # An older release would misread the state that this one writes, so its format is replaced too.
@@ -67,26 +75,23 @@ def prepared(
 def check_finished(job: Job, store: Store, name: str, at: Checkpoint | None) -> None:
     """Raise what :func:`prepared` would for other steps or inputs, but write nothing."""
     record = read_record(store, name)
-    plan = _plan_of(job, record)
-    _match(plan, record, name, at)
+    plan, graph = _plan_of(job, record)
+    _match(plan, graph, record, name, at)
     _inspect_sources(plan, record.inputs)
 
 
-def _plan_of(job: Job, record: PlanRecord | None) -> Plan:
+def _plan_of(job: Job, record: PlanRecord | None) -> tuple[Plan, Graph]:
     plan = make_plan(job, shared=record is None or record.shared)
     plan.submitted_us = time.time_ns() // 1000
-    _check_names(graph_of(plan))
-    return plan
+    graph = graph_of(plan)
+    _check_names(graph)
+    return plan, graph
 
 
 def _match(
-    plan: Plan, record: PlanRecord, name: str, at: Checkpoint | None
-) -> tuple[Graph, Graph, int, list[str]]:
-    """Give the steps of ``plan`` their names in the checkpoint.
-
-    Returns the steps before and now, the first number for new steps, and notes on the changes.
-    """
-    graph = graph_of(plan)
+    plan: Plan, graph: Graph, record: PlanRecord, name: str, at: Checkpoint | None
+) -> _Match:
+    """Give the steps of ``plan``, which ``graph`` describes, their names in the checkpoint."""
     before = record.graph_at(None if at is None else at.id, plan, name)
     first = max(record.next_number, next_number(before), next_number(record.graph))
     try:
@@ -100,7 +105,7 @@ def _match(
         raise ConfigError(
             f"the job {name!r} changed since its checkpoint: {refusal}, or {START_OVER}"
         ) from None
-    return before, graph, first, notes
+    return _Match(before, graph, first, notes)
 
 
 def _check_names(graph: Graph) -> None:
