@@ -7,19 +7,16 @@ import os
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import ExitStack
 from dataclasses import replace
-from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, TypeAlias, TypeVar, overload
 
 from laminar.errors import ConfigError
 from laminar.hosting.cores import WorkerSize
-from laminar.hosting.local import LocalHost
 from laminar.hosting.network import JobCompression, NetworkOptions
 from laminar.hosting.opening import serve_elsewhere
 from laminar.io.input_options import CsvOptions, InputOptions
 from laminar.io.output_options import OutputFormat, OutputOptions
 from laminar.io.read.plan import SourceFormat
-from laminar.repartition.coordinator.job import run_job
 from laminar.repartition.distributed_input import engine_of, staged_blocks
 from laminar.repartition.function import PackedFunction
 from laminar.repartition.run_shuffle import (
@@ -29,7 +26,7 @@ from laminar.repartition.run_shuffle import (
     column_names,
     input_names,
     open_cluster,
-    run_blocking,
+    run_spec,
     staged,
 )
 from laminar.repartition.sizing import Sizing
@@ -166,9 +163,7 @@ def map_partitions(  # type: ignore[misc] # the overloads take these options and
         if host is not None:
             inputs_kept.callback(host.close)
             spec = spec.resized(host.size)
-        summary = run_blocking(
-            partial(run_job, spec, on_progress, host or LocalHost(spec.workers, network))
-        )
+        summary = run_spec(spec, on_progress, host, network)
         return _result(Path(spec.out), result_kept) if out is None else summary
 
 

@@ -220,9 +220,7 @@ def run_shuffle(  # type: ignore[misc] # a dry run takes the same options, and n
             spec = replace(spec, inputs=(str(folder),))
         if dry_run:
             return _preview(spec)
-        return run_blocking(
-            partial(run_job, spec, on_progress, host or LocalHost(spec.workers, network))
-        )
+        return run_spec(spec, on_progress, host, network)
 
 
 def open_cluster(
@@ -243,6 +241,17 @@ def open_cluster(
     return cluster_host(
         on, sizing.on_cluster, scheduler=scheduler, advertise=advertise, options=options
     )
+
+
+def run_spec(
+    spec: JobSpec,
+    on_progress: OnProgress | None,
+    cluster: RemoteHost | None,
+    network: NetworkOptions,
+) -> Summary:
+    """Run a job to its end on ``cluster``, or else on this machine."""
+    host = cluster or LocalHost(spec.workers, network)
+    return run_blocking(partial(run_job, spec, on_progress, host))
 
 
 def run_blocking(job: Callable[[], Awaitable[Summary]]) -> Summary:
