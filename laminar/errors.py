@@ -21,6 +21,7 @@
     │   ├── PeerLostError          a connection broke and was not restored in time
     │   ├── PeerRestartedError     the peer restarted and lost its in-memory data
     │   ├── ChannelClosedError     the peer closed the channel or its epoch
+    │   ├── OutputLostError        retained outputs must be written again; it names each
     │   ├── HandshakeRefusedError  the peer rejected the handshake
     │   ├── ProtocolError          the peer violated the protocol
     │   ├── NotLeaderError         this node is not the Raft leader
@@ -61,7 +62,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 from types import MappingProxyType
-from typing import TYPE_CHECKING, TypeVar
+from typing import TYPE_CHECKING, Any, TypeVar
 
 from laminar.redaction import without_secrets
 
@@ -178,6 +179,15 @@ class ChannelClosedError(RemoteError):
     It left the exchange, moved to a later epoch or could not decode a frame. Retrying does not
     help: reopen the exchange in the peers' epoch.
     """
+
+
+class OutputLostError(RemoteError):
+    """Retained outputs cannot be read: their holder is gone, or they were dropped or damaged."""
+
+    def __init__(self, *args: object, outputs: Sequence[Any] = (), peer: str = "") -> None:
+        super().__init__(*args, peer=peer)
+        self.outputs = list(outputs)
+        """The :class:`~laminar.ShuffleOutput` handles to recompute, in the order of the read."""
 
 
 class HandshakeRefusedError(RemoteError):

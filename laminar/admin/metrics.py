@@ -171,6 +171,30 @@ METRICS: Final[tuple[Metric, ...]] = (
         ("laminar_shuffle_receive_connections_total", "connections", "Connections from the peer."),
     ),
     *_each(
+        (),
+        _one(lambda node: node),
+        ("laminar_shuffle_send_memory_bytes", "sender.memory_bytes", "Memory of queued data."),
+        (
+            "laminar_shuffle_receive_memory_bytes",
+            "receiver.memory_bytes",
+            "Memory granted to senders and not yet consumed.",
+        ),
+    ),
+    *_each(
+        (),
+        _one(lambda node: node.retained),
+        ("laminar_retained_outputs", "outputs", "Retained outputs that the node holds."),
+        (
+            "laminar_retained_held_bytes",
+            "held_bytes",
+            "Size of the outputs, in memory and on disk.",
+        ),
+        ("laminar_retained_spilled_bytes", "spilled_bytes", "Size of the outputs on disk."),
+        ("laminar_retained_served_bytes_total", "served_bytes", "Bytes sent to readers."),
+        ("laminar_retained_fetched_bytes_total", "fetched_bytes", "Bytes fetched from holders."),
+        ("laminar_retained_failed_reads_total", "failed_reads", "Reads that lost an output."),
+    ),
+    *_each(
         ("reason",),
         _by_name(lambda node: node.receiver.drops),
         ("laminar_shuffle_drops_total", "", "Connections rejected or dropped."),

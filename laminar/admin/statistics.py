@@ -13,7 +13,7 @@ from laminar.consensus.statistics import ConsensusStatistics
 from laminar.model import NodeId
 from laminar.reloading import ReloadStatistics
 from laminar.security.datagram_seal import SealStatistics
-from laminar.shuffle.statistics import ReceiverStatistics, SenderStatistics
+from laminar.shuffle.statistics import ReceiverStatistics, RetainedStatistics, SenderStatistics
 
 if TYPE_CHECKING:  # an extra
     from laminar.cluster.etcd.statistics import EtcdStatistics
@@ -82,3 +82,4 @@ class NodeStatistics:
     """``None`` on a node without a Raft replica."""
     jobs: Mapping[str, JobStatistics] = field(default_factory=dict)
     """By name."""
+    retained: RetainedStatistics = field(default_factory=RetainedStatistics)

@@ -69,6 +69,8 @@ def check_positive(config: DataclassInstance) -> None:
     """Raise :class:`~laminar.errors.ConfigError` unless all limits are greater than 0."""
     for limit in fields(config):
         value = getattr(config, limit.name)
+        if value is None and limit.default is None:
+            continue
         if limit.name.endswith(_LIMITS) and not value > 0:  # also rejects NaN
             raise ConfigError(f"{limit.name} must be greater than 0, got {value!r}")
 

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 from dataclasses import dataclass, field
-from typing import Literal
+from enum import IntEnum
+from typing import Final, Literal
 
 from laminar.config.checks import (
     CHANNELS_MAX,
@@ -19,6 +20,16 @@ from laminar.config.checks import (
 )
 from laminar.deprecation import deprecated
 from laminar.errors import ConfigError
+
+NETWORK_MEMORY_BYTES: Final = 192 * MIB
+
+
+class _Default(IntEnum):
+    """A default that can be told from an equal explicit setting."""
+
+    WINDOW_BYTES = 8 * MIB
+
+    __repr__ = int.__repr__
 
 
 @dataclass(frozen=True, slots=True)
@@ -61,11 +72,12 @@ class ShuffleConfig:
     allow_unauthenticated: bool = False
     """Allow listening beyond loopback without ``keys`` or ``tls``. Anyone can then connect."""
 
-    window_bytes: int = 8 * MIB
+    window_bytes: int = _Default.WINDOW_BYTES
     """Flow-control window: maximum data per channel that is sent but not yet consumed.
 
     A receiver enforces its own value, and a sender uses the smaller of the two. A single frame
-    larger than the window is sent alone.
+    larger than the window is sent alone. If you set it, every channel gets this window, however
+    many there are, unless you also set ``network_memory_bytes``.
     """
 
     control_frames_max: int = 16384
@@ -152,6 +164,12 @@ class ShuffleConfig:
     """Deprecated. When the schema of a channel changes, ``"announce"`` delivers ``SchemaChanged``
     before the batch, and ``"refuse"`` raises ``SchemaError`` at the sender."""
 
+    network_memory_bytes: int | None = None
+    """Memory for all rows that a node has queued, received or prefetched, with any number of peers.
+
+    The default is 192 MiB, or no limit on channels if ``window_bytes`` is set.
+    """
+
     def __post_init__(self) -> None:
         if self.schema_change not in (None, "announce", "refuse"):
             raise ConfigError(
@@ -183,6 +201,13 @@ class ShuffleConfig:
     def authenticated(self) -> bool:
         """Whether these settings require authentication, even without a keyring."""
         return bool(self.keys) or self.tls is not None
+
+    @property
+    def network_budget_bytes(self) -> int | None:
+        """The limit on the memory of all channels together, if there is one."""
+        if self.network_memory_bytes is None and self.window_bytes is _Default.WINDOW_BYTES:
+            return NETWORK_MEMORY_BYTES
+        return self.network_memory_bytes
 
     @property
     def validates_values(self) -> bool:

@@ -2,13 +2,12 @@
 
 from __future__ import annotations
 
-import os
 import secrets
 import time
-from collections.abc import AsyncIterator, Callable, Iterable, Sequence
+from collections.abc import AsyncIterator, Callable
 from contextlib import AbstractAsyncContextManager, AsyncExitStack
 from functools import partial
-from typing import TYPE_CHECKING, Any, Self, TypeVar
+from typing import TYPE_CHECKING, Any, Self
 
 import anyio
 
@@ -28,6 +27,7 @@ from laminar.metadata.store import MetadataStore
 from laminar.metadata.voters import Voters
 from laminar.model import Incarnation, NodeId, node_id
 from laminar.net.datagram import DatagramNetwork
+from laminar.net.descriptors import DescriptorForecast
 from laminar.net.handover import HandedNetwork
 from laminar.net.stream import Network
 from laminar.net.tasks import leave, leave_with
@@ -35,6 +35,7 @@ from laminar.net.tcp import TcpNetwork
 from laminar.node.callback import serve_callbacks
 from laminar.node.config import NodeConfig
 from laminar.node.control_plane import ControlPlane
+from laminar.node.data_plane import DataPlane
 from laminar.node.dead_members import DeadMembers
 from laminar.node.discovery import check_exposure, fixed_kv, join_gossip
 from laminar.node.event_logger import EventLogger, log
@@ -47,29 +48,19 @@ from laminar.node.membership import Membership
 from laminar.node.peer_tracker import PeerTracker
 from laminar.node.readiness import wait_ready
 from laminar.node.status import Status, encode
-from laminar.partition.hash_names import HashName
-from laminar.partition.partitioner import Partitioner
-from laminar.partition.range_partitioner import Nulls
-from laminar.shuffle.buffer.partition_buffer import BufferPool
-from laminar.shuffle.exchange import Exchange
-from laminar.shuffle.partitioned import PartitionedShuffle
 from laminar.shuffle.receiver import ShuffleReceiver
-from laminar.shuffle.routing import Key
+from laminar.shuffle.retained.service import RetainedOutputs
 from laminar.shuffle.sender import ShuffleSender
 from laminar.wire.acceptor import Acceptor
 from laminar.wire.dialler import Dialler
 from laminar.wire.messages import Purpose
 
 if TYPE_CHECKING:
-    import pyarrow as pa
-
     from laminar.admin.server import Admin
     from laminar.cluster.etcd import EtcdKv
 
-_T = TypeVar("_T")
 
-
-class Node:
+class Node(DataPlane):
     """A cluster member: discovery, data plane and control plane.
 
     ::
@@ -100,7 +91,7 @@ class Node:
         Raises :class:`~laminar.errors.ConfigError` if a file named in ``config`` is invalid.
         """
         self.config = config
-        self.id: NodeId = node_id(config.node)
+        super().__init__(node_id(config.node))
         self._given_kv = kv
         self._network = network
         self._datagram_network = datagram_network
@@ -117,8 +108,6 @@ class Node:
         self._bus: Bus | None = None
         self._links: LinkMonitor | None = None
         self._control_plane: ControlPlane | None = None
-        self._sender: ShuffleSender | None = None
-        self._receiver: ShuffleReceiver | None = None
         self._dead_members = DeadMembers(config.dead_kept_s)
         self._stack = AsyncExitStack()
         self._tasks_stack = AsyncExitStack()
@@ -252,6 +241,7 @@ class Node:
                 incarnation=incarnation,
             )
         )
+        self._retained = await enter(RetainedOutputs(self._sender, self._receiver, rng))
         self._control_plane = await enter(ControlPlane(self.id, config, self._bus, rng, self._stop))
         acceptor.start()
 
@@ -269,16 +259,6 @@ class Node:
         if self._agent is None:
             raise ConfigError(f"{self.id} does not gossip; replace keys in each node's key file")
         return self._agent
-
-    @property
-    def sender(self) -> ShuffleSender:
-        """The data plane's sender, which addresses peers by node id."""
-        return self._require(self._sender)
-
-    @property
-    def receiver(self) -> ShuffleReceiver:
-        """The data plane's receiver."""
-        return self._require(self._receiver)
 
     @property
     def bus(self) -> Bus:
@@ -353,69 +333,6 @@ class Node:
         """Describe the gossip and control links that fail now, each with a remedy."""
         return self._require(self._links).failures()
 
-    def exchange(
-        self,
-        name: str,
-        partitioner: Partitioner,
-        *,
-        inputs: Iterable[str] | None = None,
-        epoch: int = 0,
-    ) -> Exchange:
-        """Open an :class:`~laminar.Exchange` over ``partitioner.nodes``, in ``epoch``."""
-        return Exchange(
-            name,
-            sender=self.sender,
-            receiver=self.receiver,
-            partitioner=partitioner,
-            inputs=inputs,
-            epoch=epoch,
-        )
-
-    def shuffle(
-        self,
-        name: str,
-        *,
-        by: Key | None = None,
-        nodes: Sequence[str],
-        partitions: int | None = None,
-        boundaries: pa.RecordBatch | pa.Table | None = None,
-        nulls: Nulls = "at_end",
-        broadcast: bool = False,
-        gather: str | None = None,
-        schema: pa.Schema | None = None,
-        memory_limit: int | str | BufferPool = "1GiB",
-        spill_dir: str | os.PathLike[str] | None = None,
-        hash: HashName = "laminar",  # noqa: A002
-        epoch: int = 0,
-    ) -> PartitionedShuffle:
-        """Distribute a bounded input into ``partitions``, which are spread evenly over ``nodes``.
-
-        Rows are hashed ``by`` key, into 64 partitions by default, or with ``boundaries`` divided
-        into ranges of the key. Without ``by``, ``insert`` names the partitions. With ``broadcast``,
-        every node has all rows in partition 0. With ``gather``, that node has all partitions: by
-        default one for each sender. A partition keeps the order of each sender's rows.
-
-        Every node calls this with the same ``name``; reuse a name with a higher ``epoch``. Rows
-        beyond this node's ``memory_limit`` spill to ``spill_dir``, by default the temporary one.
-        ``schema`` is required only if no node may insert anything.
-        """
-        return PartitionedShuffle(
-            self.id,
-            partial(self.exchange, name, epoch=epoch),
-            self.sender.config.stall_warning_s,
-            by=by,
-            nodes=nodes,
-            partitions=partitions,
-            boundaries=boundaries,
-            nulls=nulls,
-            broadcast=broadcast,
-            gather=gather,
-            schema=schema,
-            memory_limit=memory_limit,
-            spill_dir=spill_dir,
-            hash=hash,
-        )
-
     def lead(self, name: str) -> AbstractAsyncContextManager[int]:
         """Run a block on one node at a time.
 
@@ -457,6 +374,7 @@ class Node:
             etcd=self._etcd.statistics() if self._etcd is not None else None,
             consensus=self._require(self._control_plane).statistics(),
             jobs={name: statistics() for name, statistics in self.jobs.items()},
+            retained=self._require(self._retained).statistics(),
         )
 
     # -- tasks ------------------------------------------------------------------------------------
@@ -471,8 +389,12 @@ class Node:
 
     async def _follow_members(self) -> None:
         """Record gone members, and pass this node's incarnation to the sender and state file."""
+        fetcher = self._require(self._retained).fetcher
+        descriptors = DescriptorForecast(self.id)
         async with self.watch_members() as members:
             async for member in members:
+                fetcher.member_changed(member.node, member.incarnation, gone=member.state.gone)
+                descriptors.member_changed(member.node, gone=member.state.gone)
                 # The gossip does not list a guest that is gone, so it raises no alert.
                 if not (member.state.gone and self._agent) or member.node in self._agent.members():
                     self._dead_members.note(member, time.time())
@@ -490,8 +412,3 @@ class Node:
         voters, calls_back = self.config.voters, self._agent is not None
         refused, links = logger.refusals(), self.link_failures()
         return encode(Status(tuple(members), refused, voters, consensus, calls_back, links))
-
-    def _require(self, part: _T | None) -> _T:
-        if part is None:
-            raise ClosedError("a Node must be used inside its `async with` block")
-        return part

@@ -134,6 +134,12 @@ def is_loose_view(array: pa.Array[Any]) -> bool:
     return held * 10 > _value_bytes(array) * 11  # a smaller saving is not worth a copy
 
 
+def unused_view_bytes(array: pa.Array[Any]) -> int:
+    """By how much a view array's data buffers are larger than the sum of its values."""
+    held = sum(buffer.size for buffer in array.buffers()[2:] if buffer is not None)
+    return held and held - _value_bytes(array)
+
+
 def used_items(array: Any) -> npt.NDArray[np.bool_]:
     """Which items of a list view array any of its rows refers to: ``bool[len(values)]``."""
     starts, lengths = _list_view_ranges(array)

@@ -133,6 +133,29 @@ class BarrierAligner(Generic[Item]):
         """Whether all inputs are finished and nothing more will be emitted."""
         return not self._live
 
+    @property
+    def idle(self) -> bool:
+        """Whether :meth:`take` has nothing to return."""
+        return not any(source.held and not source.blocked for source in self._runnable.values())
+
+    def holds_back(self, peer: NodeId) -> bool:
+        """Whether an item of ``peer`` would wait for a barrier, or for its readmission."""
+        source = self._live.get(peer)
+        if source is None:
+            return peer in self._returned
+        return source.blocked or source.leaving
+
+    def queued(self) -> list[Item]:
+        """All items that wait."""
+        sources = *self._live.values(), *self._returned.values()
+        return [item for source in sources for item, _ in source.held]
+
+    def discard(self) -> None:
+        """Drop all items that wait."""
+        for source in (*self._live.values(), *self._returned.values()):
+            source.held.clear()
+            source.held_bytes = 0
+
     # -- queueing ------------------------------------------------------------------------
 
     def put(self, peer: NodeId, item: Item, size: int = 0, *, last: bool = False) -> bool:

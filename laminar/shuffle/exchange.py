@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import logging
 from collections import defaultdict, deque
 from collections.abc import Iterable
 from contextlib import suppress
@@ -25,13 +24,16 @@ from laminar.errors import (
 )
 from laminar.model import CheckpointBarrier, CheckpointId, NodeId, node_id
 from laminar.partition.fingerprint import Agreement, Fingerprint
-from laminar.partition.partitioner import Partitioner
+from laminar.partition.partitioner import Partitioner, Parts
 from laminar.shuffle.aligner import Aligned, BarrierAligner
+from laminar.shuffle.alignment_stall import AlignmentStall
 from laminar.shuffle.arrow.codec import ArrowData, batches_to_send
 from laminar.shuffle.arrow.known_schema import SchemaWatch
+from laminar.shuffle.completeness import Completeness
 from laminar.shuffle.exchange_output import ExchangeOutput
-from laminar.shuffle.inbound.inbox import Item, fingerprint_of, label
+from laminar.shuffle.inbound.items import Item, label, origin_of
 from laminar.shuffle.loopback import LocalLane
+from laminar.shuffle.network_memory import UNLIMITED
 from laminar.shuffle.outbound.unsent_parts import UnsentParts
 from laminar.shuffle.outbound_losses import OutboundLosses
 from laminar.shuffle.overtaking import overtake
@@ -47,8 +49,6 @@ from laminar.wire.messages import (
     SchemaChanged,
     Watermark,
 )
-
-_log = logging.getLogger(__name__)
 
 
 class Exchange:
@@ -91,6 +91,7 @@ class Exchange:
         self._receiver = receiver
         remote = self._aligner.inputs - {sender.local_id}
         self._inbox = receiver.open_exchange(name, epoch, remote)
+        self._inbox.aligner = self._aligner
         sender.closed_by_peer[channel] = self._closed_by_peer
         sender._loss_callbacks[channel] = self._on_loss
         sender._report_loss = receiver._report_loss
@@ -104,12 +105,17 @@ class Exchange:
         self._events: deque[Aligned] = deque()
         """Events that the aligner has emitted and that are not yet delivered."""
         self._unknown_peer_logged = False
-        self._stall_logged: float | None = None
-        """The start of the last alignment that was logged as stalled."""
+        self._stall = AlignmentStall(self._aligner, channel, local, sender.config.stall_warning_s)
+        self._completeness = Completeness(channel, local, sender._first_incarnation)
         self._announces = receiver.config.schema_change == "announce"
         self._schemas: dict[NodeId, SchemaWatch] = defaultdict(
             partial(SchemaWatch, channel, "announce")
         )
+        try:
+            self._output.reserve_descriptors(remote.difference(receiver._connections))
+        except ConfigError as error:
+            self.fail(error)  # the other nodes would wait for this one
+            raise
 
     async def __aenter__(self) -> Self:
         try:
@@ -158,14 +164,20 @@ class Exchange:
             del self._sender._reverse_loss_callbacks[self.channel]
             self._output.close(failure, drop=failure is not None or not self._aligner.done)
             self._receiver.close_exchange(self.channel, self._output.reason)
+            self._aligner.discard()
 
     def _closed_by_peer(self, error: ChannelClosedError) -> None:
         self._receiver.closed_by_peer(self.channel, error)
         self._output.closed_by_peer(error)
+        if self._output.bound:
+            self.fail(error)
 
     def _on_loss(self, error: RemoteError, consumed: int) -> None:
         self._losses.add(error, consumed, anyio.current_time())
+        self._completeness.reported.add(NodeId(error.peer))
         self._inbox.wake()
+        if self._output.bound:
+            self.fail(error)
 
     def _check_losses(self, now: float) -> None:
         """Raise a loss of sent data that is due at ``now``."""
@@ -216,10 +228,12 @@ class Exchange:
         self._check_open()
         return UnsentParts(partial(self._sender.progress, channel=self.channel))
 
-    async def _send_batch(self, batch: pa.RecordBatch, unsent: UnsentParts) -> None:
+    async def _send_batch(
+        self, batch: pa.RecordBatch, unsent: UnsentParts, parts: Parts | None = None
+    ) -> None:
         self._check_open()
         try:
-            await self._output.send(batch, unsent)
+            await self._output.send(batch, unsent, parts)
         except PartitionerMismatchError as error:
             self.fail(error)
             raise
@@ -237,12 +251,17 @@ class Exchange:
 
     async def end(self) -> None:
         """Send end-of-stream to every node."""
-        await self._output.broadcast(End(self.channel))
+        await self._output.end(partial(self._completeness.summary_for, self._input_incarnation))
 
     async def _wait_consumed(self) -> None:
         """Wait until the other nodes have consumed everything sent so far; raises a loss."""
         for node in self._partitioner.nodes:
             await self._sender._wait_consumed(node, self.channel)
+
+    def _input_incarnation(self, peer: NodeId) -> int:
+        """The incarnation of ``peer`` that has this channel open to this node; 0 for none."""
+        session = self._receiver._peers.sessions.get(peer)
+        return session.incarnation if session and self.channel in session.channels else 0
 
     # -- receiving -----------------------------------------------------------------------
 
@@ -263,14 +282,14 @@ class Exchange:
         """
         number = CheckpointId(checkpoint_id)
         config = self._sender.config
+        share = (config.network_budget_bytes or UNLIMITED) // max(1, len(self._aligner.inputs))
+        early_bytes = min(config.window_bytes, share)
         with suppress(ClosedError):  # a closed exchange needs no barrier
             while not self.closed:
                 while not self._inbox.empty:
                     self._fetch()
                 now = anyio.current_time()
-                overtaken = overtake(
-                    self._aligner, number, config.piece_bytes, config.window_bytes, now
-                )
+                overtaken = overtake(self._aligner, number, config.piece_bytes, early_bytes, now)
                 if overtaken is not None:
                     events, batches = overtaken
                     self._events += events
@@ -294,6 +313,7 @@ class Exchange:
         node = self._check_remote(peer)
         self._sender.peer_restarted(node, incarnation)
         self._output.readmit(node)
+        self._completeness.waived.add(node)
         self._losses.readmit(node, self._sender.progress(node, self.channel)[0])
         if self._only_receives(node):
             return
@@ -311,6 +331,7 @@ class Exchange:
         """
         node = self._check_remote(peer)
         self._output.dismiss(node)
+        self._completeness.waived.add(node)
         if self._only_receives(node):
             return
         events, refused = self._aligner.dismiss(node, anyio.current_time())
@@ -354,10 +375,13 @@ class Exchange:
         If data that this node sent is lost and no send raises that error, it is raised here, once.
         That peer remains an input. An input that cannot connect to this node, but is reachable from
         it, raises :class:`~laminar.errors.PeerUnreachableError`.
+
+        A node that restarts loses the rows that it had consumed. Unless it was readmitted, that
+        raises :class:`~laminar.errors.PeerRestartedError` at the end, there or on its peers.
         """
         if self._inbox.slice.over():
             await self._inbox.slice.renew()
-            self._watch_alignment()
+            self._stall.check()
         while True:
             while self._inbox.needs_prefetch():
                 await self._inbox.prefetch()
@@ -367,32 +391,14 @@ class Exchange:
             if self._losses.deadline < inf:
                 self._check_losses(inf if self._aligner.done else anyio.current_time())
             if self._aligner.done:
+                nodes, lost = self._partitioner.nodes, self._output.has_lost_rows
+                self._completeness.check_destinations(nodes, lost, self._input_incarnation)
                 raise StopAsyncIteration
-            if (deadline := min(self._watch_alignment(), self._losses.deadline)) == inf:
+            if (deadline := min(self._stall.check(), self._losses.deadline)) == inf:
                 await self._inbox.wait()
             else:
                 with anyio.CancelScope(deadline=deadline):
                     await self._inbox.wait()
-
-    def _watch_alignment(self) -> float:
-        """Log a stalled alignment once; return the time of the next check."""
-        since, after_s = self._aligner.aligning_since, self._sender.config.stall_warning_s
-        if since is None or since == self._stall_logged:
-            return inf
-        if anyio.current_time() < since + after_s:
-            return since + after_s
-        self._stall_logged, state = since, self.statistics()
-        _log.warning(
-            "exchange %r on %s has waited %g s for barrier %s from %s: that input has not sent "
-            "it, or it is queued behind rows for a slow consumer. Every input must send every "
-            "barrier; abort() abandons the checkpoint",
-            self.channel,
-            self._sender.local_id,
-            after_s,
-            state.aligning,
-            ", ".join(sorted(state.missing)),
-        )
-        return inf
 
     def next_here(self) -> Aligned | None:
         """Like :meth:`__anext__`, but return ``None`` instead of waiting."""
@@ -433,8 +439,9 @@ class Exchange:
 
     def _consume(self, peer: NodeId, item: Item) -> Aligned | None:
         """Consume ``item`` and return its event, if any; more may be queued in ``_events``."""
-        if fingerprint := fingerprint_of(item):  # even if the peer left before this opened
-            self._check_fingerprint(peer, fingerprint)
+        origin = origin_of(item)
+        if origin and origin.fingerprint:  # even if the peer left before this opened
+            self._check_fingerprint(peer, origin.fingerprint)
         try:
             envelope = self._inbox.open(item)
             if envelope is None:
@@ -445,7 +452,10 @@ class Exchange:
                     f"peer {peer} left before the end of {self.channel!r}: {message.reason}",
                     peer=peer,
                 )
+            if origin and type(message) is End:
+                self._completeness.check_end(origin)
         except RemoteError:
+            self._completeness.reported.add(peer)
             self._losses.input_failed(peer)
             self._inbox.expected.pop(peer, None)
             self._events += self._aligner.leave(peer, anyio.current_time())

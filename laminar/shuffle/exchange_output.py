@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Collection, Sequence
 from functools import partial
 
 import anyio
@@ -17,9 +17,11 @@ from laminar.errors import (
     UnknownPeerError,
 )
 from laminar.model import NodeId
+from laminar.net.descriptors import reserve_descriptors
 from laminar.partition.fingerprint import Agreement
 from laminar.partition.partitioner import Partitioner
-from laminar.shuffle.arrow.compaction import unpin
+from laminar.shuffle.arrow.compaction import PINNED_TIMES_MAX, unpin
+from laminar.shuffle.arrow.concatenation import Concatenator
 from laminar.shuffle.arrow.ipc_limits import check_carried
 from laminar.shuffle.arrow.known_schema import KnownSchema, SchemaWatch
 from laminar.shuffle.fan_out import collect, raise_failures
@@ -31,6 +33,7 @@ from laminar.time_slice import TimeSlice
 from laminar.wire.messages import (
     ChannelMessage,
     Data,
+    End,
 )
 
 
@@ -49,7 +52,10 @@ class ExchangeOutput:
         self.closed = False
         self.failure: BaseException | None = None
         """The error that failed the exchange."""
+        self.bound = False
+        """Whether the loss or restart of any node fails the exchange; set before it opens."""
         self._drop = False
+        self._copier: Concatenator | None = None
         self._sender = sender
         self._local = local
         self._partitioner = partitioner
@@ -66,6 +72,16 @@ class ExchangeOutput:
         """Nodes to which the channel is not yet open, in a fixed order."""
         self._without_schema = set(self._nodes)
         """Nodes that were sent no batch yet."""
+
+    def reserve_descriptors(self, unconnected_inputs: Collection[NodeId]) -> None:
+        """Raise :class:`~laminar.errors.ConfigError` if the connections cannot all be opened."""
+        sender = self._sender
+        count = sum(node not in sender._links for node in self._unopened)
+        count += len(unconnected_inputs) * (sender.local_id in self._nodes)
+        purpose = (
+            f"exchange {self.channel!r} on {sender.local_id}, with {len(self._nodes):,} nodes,"
+        )
+        reserve_descriptors(count * sender._uses_sockets, purpose)
 
     def close(self, failure: BaseException | None, *, drop: bool) -> None:
         """Close all channels; with ``drop``, also those that have ended and are still queued."""
@@ -107,9 +123,20 @@ class ExchangeOutput:
             self._unopened.pop(node, None)
             self._sender.close_channel(node, self.channel)
 
-    async def send(self, batch: pa.RecordBatch, unsent: UnsentParts) -> None:
-        """Send one batch of a call, whose failures are collected in ``unsent``."""
-        parts = [(self._nodes[index], part) for index, part in self._partitioner.split(batch)]
+    async def send(
+        self,
+        batch: pa.RecordBatch,
+        unsent: UnsentParts,
+        split: Sequence[tuple[int, pa.RecordBatch]] | None = None,
+    ) -> None:
+        """Send one batch of a call, whose failures are collected in ``unsent``.
+
+        ``split`` is the partitioner's result, if the caller has it already.
+        """
+        split = self._partitioner.split(batch) if split is None else split
+        parts = [(self._nodes[index], part) for index, part in split]
+        if unsent.lagging:
+            parts = self._detached(batch, parts, unsent.lagging)
         self._schemas.changed(batch.schema)
         if self._without_schema and not parts and not batch.num_rows and batch.num_columns:
             parts = [(node, batch) for node in self._nodes if node in self._without_schema]
@@ -122,6 +149,16 @@ class ExchangeOutput:
         unsent.advance(parts)
         remaining = [to for to in messages if to[0] not in unsent.failures]
         unsent.failures |= await self._send_all(remaining)
+
+    def _detached(self, batch: pa.RecordBatch, parts: Parts, nodes: Collection[NodeId]) -> Parts:
+        """Copy the small parts of ``nodes``: a call keeps them until they are consumed."""
+        if self._copier is None or not self._copier.schema.equals(batch.schema):
+            self._copier = Concatenator(batch.schema)
+        copy, rows_min = self._copier.copy, batch.num_rows / PINNED_TIMES_MAX
+        return [
+            (node, copy(part) if node in nodes and part.num_rows < rows_min else part)
+            for node, part in parts
+        ]
 
     def _messages(self, schema: pa.Schema, parts: Parts) -> list[tuple[NodeId, Sendable]]:
         """The parts of a batch, each as a message for its node."""
@@ -146,6 +183,21 @@ class ExchangeOutput:
     async def broadcast(self, message: ChannelMessage) -> None:
         failures = await self._send_all([(node, message) for node in self._nodes])
         raise_failures(f"exchange {self.channel!r}", failures)
+
+    async def end(self, input_incarnation: Callable[[NodeId], int | None]) -> None:
+        """Send the end, with a summary to each node that has an ``input_incarnation``."""
+        failures = await self._send_all([])  # opens the channels
+        nodes = [node for node in self._nodes if node not in failures]
+        for node in nodes:
+            if (channel := self._sender._channel(node, self.channel)) is not None:
+                channel.input_incarnation = input_incarnation(node)
+        failures = await self._send_all([(node, End(self.channel)) for node in nodes]) | failures
+        raise_failures(f"exchange {self.channel!r}", failures)
+
+    def has_lost_rows(self, node: NodeId) -> bool:
+        """Whether an earlier incarnation of ``node`` has consumed rows of the open channel."""
+        channel = self._sender._channel(node, self.channel)
+        return channel is not None and channel.has_lost_rows
 
     async def _send_all(
         self, messages: Sequence[tuple[NodeId, Sendable]]
@@ -226,6 +278,8 @@ class ExchangeOutput:
 
     async def _open_channel(self, node: NodeId) -> None:
         await self._sender.open_channel(node, self.channel)
+        if (channel := self._sender._channel(node, self.channel)) is not None:
+            channel.bound = self.bound
         self._sender._set_fingerprint(node, self.channel, self._agreement.own)
 
     def _open_again(self, node: NodeId) -> None:

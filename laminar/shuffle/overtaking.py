@@ -17,7 +17,7 @@ import pyarrow as pa
 from laminar.errors import ProtocolError
 from laminar.model import CheckpointId
 from laminar.shuffle.aligner import Aligned, BarrierAligner, Held
-from laminar.shuffle.inbound.inbox import Item, barrier_in, free, is_free, is_short, read
+from laminar.shuffle.inbound.items import Item, barrier_in, free, is_free, is_short, read
 from laminar.wire.messages import Barrier, Data, End
 
 Overtaken: TypeAlias = tuple[list[Aligned], list[pa.RecordBatch]]

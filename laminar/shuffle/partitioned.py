@@ -1,53 +1,49 @@
 """A bounded shuffle into partitions that stay in memory while they fit, and spill beyond that.
 
-Invariant: a partition can be read only when it is complete. Any failure frees what was buffered.
+Invariant: a partition can be read only when it is complete. The shuffle is bound to the first
+incarnation of each peer that it reaches. Any failure frees what was buffered.
 """
 
 from __future__ import annotations
 
 import logging
-import os
-import sys
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import AsyncExitStack, contextmanager
+from functools import partial
 from types import TracebackType
-from typing import Final, Self, TypeAlias, cast
+from typing import Final, Self
 
 import anyio
 import pyarrow as pa
+from anyio.lowlevel import checkpoint
 
 from laminar.config.sizes import parse_size
-from laminar.errors import ClosedError, ConfigError, SchemaError, SpillError
+from laminar.errors import ClosedError, ConfigError, LaminarError, SchemaError, SpillError
 from laminar.model import NodeId
 from laminar.net.tasks import leave
 from laminar.partition.fingerprint import Agreement
 from laminar.partition.hash_names import HashName
-from laminar.partition.numbered_partitioner import PartitionNumbers, checked_numbers
-from laminar.partition.partitioner import Partitioner
+from laminar.partition.numbered_partitioner import PartitionNumbers
+from laminar.partition.partitioner import Partitioner, Parts
 from laminar.partition.range_partitioner import Nulls
 from laminar.shuffle.aligner import Aligned
 from laminar.shuffle.arrow.codec import (
-    ArrowData,
-    SupportsArrowArray,
-    SupportsArrowStream,
-    batches_of,
-    copied,
     empty_batch,
-    is_pyarrow,
     size_of,
-    split_rows,
 )
-from laminar.shuffle.buffer.partition_buffer import BufferPool, PartitionBuffer, schema_error
+from laminar.shuffle.arrow.concatenation import Concatenator
+from laminar.shuffle.buffer.collector import Collector, Rows
+from laminar.shuffle.buffer.partition_buffer import BufferPool, PartitionBuffer, SpillFolders
 from laminar.shuffle.exchange import Exchange
+from laminar.shuffle.failure_class import classified
+from laminar.shuffle.offload import in_thread, offload
 from laminar.shuffle.routing import Key, Routing
 from laminar.wire.messages import Data, End
 
 _log = logging.getLogger(__name__)
 
 STEP_BYTES: Final = 4 << 20
-"""Rows are partitioned, and handed to the buffer's thread, in steps of about this size."""
-
-Rows: TypeAlias = ArrowData | Iterable[ArrowData]
+"""Received rows are handed to the buffer's thread in steps of about this size."""
 
 
 class PartitionedShuffle:
@@ -68,7 +64,7 @@ class PartitionedShuffle:
         nodes: Sequence[str],
         partitions: int | None,
         memory_limit: int | str | BufferPool,
-        spill_dir: str | os.PathLike[str] | None,
+        spill_dir: SpillFolders,
         hash: HashName,  # noqa: A002
         boundaries: pa.RecordBatch | pa.Table | None = None,
         nulls: Nulls = "at_end",
@@ -103,12 +99,18 @@ class PartitionedShuffle:
         self.partitions = routing.local
         """The partitions of this node."""
         self._exchange = exchange(routing.partitioner)
+        self._exchange._output.bound = True
         self.name = self._exchange.name
+        dictionary_bytes_max = self._exchange._sender.config.max_frame_bytes // 4
+        self._collector = Collector(
+            self.name, routing, schema, self.pool.memory_limit_bytes, dictionary_bytes_max
+        )
+        self._sending = anyio.Lock(fast_acquire=True)
         self._stall_s = stall_warning_s
         self._unfinished = set(routing.nodes)
         self._buffer: PartitionBuffer | None = None
-        self._failure: Exception | None = None
-        self._open = self._schema_sent = self._finished = False
+        self._failure: BaseException | None = None
+        self._open = self._schema_sent = self._ended = self._finished = False
         self._received = anyio.Event()
         self._thread = anyio.CapacityLimiter(1)  # the user's threads must not starve the receiver
         self._stack = AsyncExitStack()
@@ -141,46 +143,38 @@ class PartitionedShuffle:
         In a shuffle without a key, ``partition`` is that of all these rows, or has one per row.
         All nodes insert the same schema. Raises as :meth:`finish` does, and what ``data`` raises.
         """
-        steps = self._steps(data, partition)
+        collect = partial(any, self._collect(data, partition))
+        in_memory = isinstance(data, pa.RecordBatch | pa.Table)
         with self._failing():
-            if isinstance(data, pa.RecordBatch | pa.Table):
-                for step in steps:
-                    await self._send(step)
-            else:
-                while (batch := await anyio.to_thread.run_sync(next, steps, None)) is not None:
-                    await self._send(batch)
+            await checkpoint()
+            while collect() if in_memory else await in_thread(collect, None):
+                await self._send_steps()
 
-    def _steps(self, data: Rows, partition: PartitionNumbers | None) -> Iterator[pa.RecordBatch]:
-        """The rows of ``data`` as :meth:`_send` takes them. Runs in any thread."""
-        numbers = None
-        if partition is not None:
-            if not self._routing.takes_numbers:
-                raise ConfigError(f"shuffle {self.name!r} places rows itself: omit partition")
-            numbers = checked_numbers(partition, self._routing.count)
-        rows = 0
-        for batch in steps_of(data):
-            if self._schema is not None and not batch.schema.equals(self._schema):
-                raise schema_error(self._schema, batch.schema)
-            start, rows = rows, rows + len(batch)
-            if numbers is None or not numbers.ndim:
-                yield self._routing.outgoing(batch, numbers)
-            elif rows <= len(numbers):
-                yield self._routing.outgoing(batch, numbers[start:rows])
-            else:
-                break
-        if numbers is not None and numbers.ndim and rows != len(numbers):
-            found = "more" if rows > len(numbers) else f"{rows:,}"
-            raise ConfigError(f"partition has {len(numbers):,} values, but there are {found} rows")
+    def _collect(self, data: Rows, partition: PartitionNumbers | None) -> Iterator[bool]:
+        """Read ``data``, yielding whether :meth:`_send_steps` is due. Runs in any thread."""
+        self._check_inserting()
+        for due in self._collector.add(data, partition):
+            self._check_inserting()
+            yield due
 
-    async def _insert_step(self, batch: pa.RecordBatch) -> None:
+    async def _send_steps(self) -> None:
         with self._failing():
-            await self._send(batch)
+            async with self._sending:  # steps leave in order, whichever caller made them
+                while self._collector.steps:
+                    await self._send_step()
 
-    async def _send(self, batch: pa.RecordBatch) -> None:
-        if not self._schema_sent:  # a node that gets no rows needs it too
-            self._schema_sent = True
-            await self._exchange.send(batch.slice(0, 0))
-        await self._exchange.send(batch)
+    async def _send_step(self) -> None:
+        def split() -> list[tuple[pa.RecordBatch, Parts]]:
+            return [(it, self._routing.partitioner.split(it)) for it in self._collector.take()]
+
+        exchange = self._exchange
+        for batch, parts in await offload(split, sum(map(size_of, self._collector.steps[0]))):
+            unsent = exchange._begin_send()
+            await exchange._send_batch(batch, unsent, parts)
+            exchange._finish_send(unsent)
+            if not self._schema_sent:  # a node that gets no rows needs it too
+                self._schema_sent = True
+                await exchange.send(empty_batch(batch.schema))
 
     async def finish(self) -> None:
         """End this node's input, and wait until all nodes have ended theirs and got its rows.
@@ -193,7 +187,10 @@ class PartitionedShuffle:
             return
         with self._failing():
             if self._schema is not None and not self._schema_sent:
-                await self._send(self._routing.outgoing(empty_batch(self._schema), None))
+                await self.insert(empty_batch(self._schema))
+            self._ended = True
+            self._collector.flush()
+            await self._send_steps()
             await self._exchange.end()
             with anyio.move_on_after(self._stall_s):
                 await self._received.wait()
@@ -210,6 +207,7 @@ class PartitionedShuffle:
             await self._received.wait()
             self._check_open()
             await self._exchange._wait_consumed()  # a link may work in one direction only
+            self._exchange._output.check_open()
         await self._exchange.aclose()
         self._finished = True
 
@@ -272,7 +270,7 @@ class PartitionedShuffle:
         try:
             async for event in self._exchange:
                 if batches := self._available(event):
-                    await anyio.to_thread.run_sync(self._store, batches, limiter=self._thread)
+                    await in_thread(partial(self._store, batches), self._thread)
         except Exception as error:  # noqa: BLE001 - raised by insert() and finish()
             self._fail(error)
             await self._free()
@@ -295,12 +293,18 @@ class PartitionedShuffle:
         return batches
 
     def _store(self, batches: list[pa.RecordBatch]) -> None:
+        if self._buffer is None:
+            self._frames = Concatenator(batches[0].schema)
+            self._buffer = self.pool.buffer(self._routing.row_schema(batches[0].schema))
+        # With many senders the frames are small, and hashing each would cost more than its rows.
+        if sum(map(size_of, batches)) < 8 * self._frames.grain_bytes * len(batches):
+            for batch in batches:
+                self._buffer._fixed.check(self._routing.row_schema(batch.schema))
+            batches = self._frames.join(list(filter(len, batches)))
         for batch in batches:
             # A local part is a slice, which would keep the other nodes' rows in memory.
-            pins = batch.num_rows and batch.get_total_buffer_size() > size_of(batch)
-            rows, runs = self._routing.incoming(copied(batch) if pins else batch)
-            self._buffer = self._buffer or self.pool.buffer(rows.schema)
-            self._buffer.add(rows, runs)
+            pins = batch.get_total_buffer_size() > size_of(batch)
+            self._buffer._add_rows(*self._routing.incoming(batch), borrowed=pins)
 
     # -- failure ---------------------------------------------------------------------------
 
@@ -310,36 +314,30 @@ class PartitionedShuffle:
         if self._failure is not None:
             raise self._failure
 
+    def _check_inserting(self) -> None:
+        self._check_open()
+        if self._ended:
+            raise ClosedError(f"shuffle {self.name!r} is finished: insert before finish()")
+
     @contextmanager
     def _failing(self) -> Iterator[None]:
         """An interrupted call has sent an unknown part of its rows, so it cannot be repeated."""
         self._check_open()
-        if self._finished:
-            raise ClosedError(f"shuffle {self.name!r} is finished: insert before finish()")
         try:
             yield
         except BaseException as error:
             self._fail(error)
+            if isinstance(error, LaminarError) and self._failure not in (None, error):
+                self._check_open()
             raise
 
     def _fail(self, error: BaseException) -> None:
-        if not self._finished:
+        if not self._finished and self._failure is None:
             self._exchange.fail(error)
-            if self._failure is None and isinstance(error, Exception):
-                self._failure = error
+            self._failure = classified(self._exchange._output.failure or error)
 
     async def _free(self) -> None:
+        self._collector.discard()
         if self._buffer is not None:
             with anyio.CancelScope(shield=True):  # in a thread: the pool may be busy spilling
-                await anyio.to_thread.run_sync(self._buffer.close, limiter=self._thread)
-
-
-def steps_of(data: Rows) -> Iterator[pa.RecordBatch]:
-    """The batches of ``data``, sliced so that partitioning one copies little at a time."""
-    many = isinstance(data, Iterable) and not isinstance(
-        data, SupportsArrowStream | SupportsArrowArray
-    )
-    for each in cast("Iterable[ArrowData]", data if many else [data]):
-        for batch in batches_of(each):
-            for piece in split_rows(batch, STEP_BYTES, sys.maxsize):
-                yield piece.rows if is_pyarrow(each) else copied(piece.rows)
+                await in_thread(self._buffer.close, self._thread)

@@ -32,8 +32,9 @@ from laminar.net.stream import Network, remote_host
 from laminar.net.tasks import leave
 from laminar.security.keyring import Keyring
 from laminar.shuffle.inbound.connection import InboundConnection
-from laminar.shuffle.inbound.inbox import Envelope, Inbox
+from laminar.shuffle.inbound.inbox import Inbox
 from laminar.shuffle.inbound.inbox_registry import Inboxes
+from laminar.shuffle.inbound.items import Envelope
 from laminar.shuffle.inbound.session import InboundSession
 from laminar.shuffle.inbound.session_table import Peers
 from laminar.shuffle.peer_events import PeerEvent, PeerState, PeerStates
@@ -45,6 +46,9 @@ from laminar.wire.close_frame import LAST_FRAME_TIMEOUT_S
 from laminar.wire.messages import Close, Hello, Purpose
 
 _log = logging.getLogger(__name__)
+
+LARGE_READS_MAX = 32
+"""So many connections get a full scratch buffer."""
 
 _NOT_OPEN = "this ShuffleReceiver is not open; use it inside its `async with` block"
 
@@ -84,8 +88,8 @@ class ShuffleReceiver:
         self._advertise = advertise
         self._kv = kv
         self._incarnation = Incarnation(time.time_ns() if incarnation is None else incarnation)
-        self._inboxes = Inboxes(_NOT_OPEN)
         self._peers = Peers(self.config, self._mailbox_of)
+        self._inboxes = Inboxes(_NOT_OPEN, self._peers.budget)
         self._connections: dict[NodeId, InboundConnection] = {}
         self._returns: dict[NodeId, anyio.CancelScope] = {}
         """The reconnect timer of each disconnected peer; cancelled when it reconnects."""
@@ -139,6 +143,8 @@ class ShuffleReceiver:
             raise ClosedError("a ShuffleReceiver can be entered only once")
         self._tasks = await self._stack.enter_async_context(anyio.create_task_group())
         self._inboxes.close("")
+        if self.config.network_budget_bytes:
+            self._tasks.start_soon(self._watch_budget)
         try:
             if self._own_acceptor:
                 await self._stack.enter_async_context(self.acceptor)
@@ -170,6 +176,11 @@ class ShuffleReceiver:
             finally:
                 if self._kv is not None:
                     await self._withdraw(self._kv)
+
+    async def _watch_budget(self) -> None:
+        while True:
+            await anyio.sleep(self.config.keepalive_interval_s / 4)
+            self._peers.budget.tick(self._inboxes.queued_channels)
 
     async def _withdraw(self, kv: ClusterKv) -> None:
         """Delete the published address, unless it is that of a later process with this id."""
@@ -358,6 +369,7 @@ class ShuffleReceiver:
             drops=self.drops,
             accept_failures=self.acceptor.accept_failures,
             certificates=self.acceptor.certificates,
+            memory_bytes=self._peers.budget.used_bytes,
         )
 
     def consumed(self, session: InboundSession) -> None:
@@ -408,6 +420,8 @@ class ShuffleReceiver:
         if ended is not None and ended.begun:
             self._notify_superseded(ended, hello)
         accepted.decoder.open_for_data(session.admit, self.config.max_frame_bytes)
+        if len(self._connections) >= LARGE_READS_MAX:
+            accepted.decoder.use_little_memory()
         connection = InboundConnection(accepted.stream, session, welcome)
         self._connections[hello.node] = connection
         self._tasks.start_soon(self._serve, accepted, connection)
@@ -421,6 +435,7 @@ class ShuffleReceiver:
             if self._connections.get(session.peer) is not connection:
                 return  # a newer connection has taken over
             del self._connections[session.peer]
+            session.detach()
         if isinstance(outcome, Close):
             self._end(session, PeerState.LEFT, outcome.reason, outcome)
         elif isinstance(outcome, ProtocolError):

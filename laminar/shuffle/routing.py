@@ -13,7 +13,7 @@ from laminar.errors import ConfigError
 from laminar.model import NodeId
 from laminar.partition.fingerprint import Fingerprint, fingerprint, key_classes
 from laminar.partition.hash_names import HashName
-from laminar.partition.hash_partitioner import HashPartitioner, runs
+from laminar.partition.hash_partitioner import HashPartitioner
 from laminar.partition.hashing import VNODES_MAX
 from laminar.partition.numbered_partitioner import NumberedPartitioner, numbers_of
 from laminar.partition.partitioner import Column, checked_nodes, column_index
@@ -75,29 +75,43 @@ class Routing:
                 ids, None if broadcast else placement, description
             )
 
-    def outgoing(self, batch: pa.RecordBatch, numbers: npt.NDArray[Any] | None) -> pa.RecordBatch:
-        """``batch`` as the partitioner takes it; ``numbers`` are the caller's partitions."""
-        if isinstance(self.partitioner, HashPartitioner):
+    def tagged(self, batch: pa.RecordBatch, numbers: npt.NDArray[Any] | None) -> pa.RecordBatch:
+        """``batch`` with the caller's partition ``numbers``, unless its key places it."""
+        if isinstance(self.partitioner, HashPartitioner) or self._ranges is not None:
             return batch
-        if self._ranges is not None:
-            keys = [batch.column(column_index(batch.schema, one)) for one in self._columns]
-            numbers = self._ranges.indices(pa.record_batch(keys, names=list(self._ranges.by)))
         if numbers is not None or not batch.num_rows:
             return self.partitioner.numbered(batch, 0 if numbers is None else numbers)
         if self._default is None or self._default >= self.count:
-            raise ConfigError("these rows have no partition: pass partition= to insert()")
+            raise ConfigError("these rows have no partition: pass partition= with them")
         return self.partitioner.numbered(batch, self._default)
 
-    def incoming(self, batch: pa.RecordBatch) -> tuple[pa.RecordBatch, list[tuple[int, int, int]]]:
-        """The rows of a received batch, and their runs of equal partitions."""
+    def outgoing(self, batch: pa.RecordBatch) -> pa.RecordBatch:
+        """A :meth:`tagged` batch as the partitioner takes it."""
+        if isinstance(self.partitioner, HashPartitioner) or self._ranges is None:
+            return batch
+        keys = [batch.column(index) for index in self.key_positions(batch.schema)]
+        numbers = self._ranges.indices(pa.record_batch(keys, names=list(self._ranges.by)))
+        return self.partitioner.numbered(batch, numbers)
+
+    def incoming(self, batch: pa.RecordBatch) -> tuple[pa.RecordBatch, npt.NDArray[Any]]:
+        """The rows of an :meth:`outgoing` batch, and the partition of each."""
         if isinstance(self.partitioner, HashPartitioner):
-            return batch, runs(self.partitioner.vnodes(batch))
-        return batch.remove_column(batch.num_columns - 1), runs(numbers_of(batch))
+            return batch, self.partitioner.vnodes(batch)
+        return batch.remove_column(batch.num_columns - 1), numbers_of(batch)
+
+    def row_schema(self, schema: pa.Schema) -> pa.Schema:
+        """The schema of the rows of an :meth:`outgoing` batch."""
+        is_hashed = isinstance(self.partitioner, HashPartitioner)
+        return schema if is_hashed else schema.remove(len(schema) - 1)
+
+    def key_positions(self, schema: pa.Schema) -> list[int]:
+        """The key columns of ``schema``. Raises ``UnsupportedKeyError``."""
+        return [column_index(schema, one) for one in self._columns]
 
     def fingerprints(self, schema: pa.Schema) -> list[Fingerprint]:
         """What must be equal for partitions of two shuffles to hold the same keys."""
         function = getattr(self.partitioner, "hash", "laminar")
-        kinds = [schema.field(column_index(schema, one)).type for one in self._columns]
+        kinds = [schema.field(index).type for index in self.key_positions(schema)]
         classes = [key_classes(number, kind, function) for number, kind in enumerate(kinds, 1)]
         return [fingerprint(self.partitioner), *classes]
 

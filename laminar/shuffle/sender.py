@@ -26,7 +26,6 @@ from laminar.errors import (
     ConfigError,
     FanOutError,
     LaminarError,
-    PeerLostError,
     RemoteError,
     StreamBrokenError,
     UnknownPeerError,
@@ -41,6 +40,9 @@ from laminar.security.keyring import Keyring
 from laminar.shuffle.arrow.codec import copied, single_batch
 from laminar.shuffle.fan_out import collect, raise_failures
 from laminar.shuffle.outbound.broadcast import Sendable, check_message
+from laminar.shuffle.outbound.budget import SendBudget
+from laminar.shuffle.outbound.channel import OutboundChannel
+from laminar.shuffle.outbound.closing import close_link
 from laminar.shuffle.outbound.connection import Link
 from laminar.shuffle.outbound.link_statistics import statistics_of
 from laminar.shuffle.outbound.session import OutboundSession
@@ -96,6 +98,9 @@ class ShuffleSender:
         self.incarnation = Incarnation(time.time_ns() if incarnation is None else incarnation)
         """This process's incarnation, which new sessions use. It may be increased: a receiver
         that has a session of a higher one, as after a backward clock step, rejects it."""
+        self._first_incarnation = self.incarnation
+        self._uses_sockets = network is None
+        self._budget = SendBudget(self.config)
         self._addresses: dict[NodeId, str] = {}
         self._links: dict[str, Link] = {}
         self.closed_by_peer: dict[str, Callable[[ChannelClosedError], None]] = {}
@@ -222,9 +227,12 @@ class ShuffleSender:
 
     def progress(self, peer: str, channel: str) -> tuple[int, int]:
         """Return the last queued and last consumed frame numbers for ``peer`` on ``channel``."""
-        link = self._links.get(peer)
-        found = None if link is None else link.session.channels.get(channel)
+        found = self._channel(peer, channel)
         return (0, 0) if found is None else (found.last_queued, found.window.consumed)
+
+    def _channel(self, peer: str, channel: str) -> OutboundChannel | None:
+        link = self._links.get(peer)
+        return None if link is None else link.session.channels.get(channel)
 
     async def open_channel(self, peer: str, channel: str) -> None:
         """Open ``channel`` to ``peer`` before anything is sent on it.
@@ -281,7 +289,8 @@ class ShuffleSender:
     async def _send_barrier(self, peer: NodeId, barrier: CheckpointBarrier) -> None:
         link = await self._open(peer)
         link.session.losses.check_all()
-        open_channels = [c.name for c in link.session.channels.values() if not c.ended]
+        channels = link.session.channels.values()
+        open_channels = [c.name for c in channels if not (c.ended or c.internal)]
         failures: dict[str, LaminarError] = {}
         async with anyio.create_task_group() as tasks:
             for name in open_channels or [DEFAULT_CHANNEL]:
@@ -340,6 +349,7 @@ class ShuffleSender:
         return SenderStatistics(
             peers={link.session.peer: statistics_of(link, now) for link in self._links.values()},
             certificates=self._tls.statistics() if self._tls else None,
+            memory_bytes=self._budget.used_bytes + self._budget.parent_bytes,
         )
 
     # -- links ---------------------------------------------------------------------------
@@ -357,7 +367,9 @@ class ShuffleSender:
 
     def _start_link(self, peer: NodeId) -> Link:
         tasks = self._check_open()
-        session = OutboundSession(self.local_id, peer, self.incarnation, self.config, self._keyring)
+        session = OutboundSession(
+            self.local_id, peer, self.incarnation, self.config, self._keyring, self._budget
+        )
         link = Link(
             self.local_id,
             session,
@@ -433,41 +445,8 @@ class ShuffleSender:
             link.take_no_more()
         async with anyio.create_task_group() as tasks:
             for link in links.values():
-                tasks.start_soon(self._close_link, link, failures)
+                tasks.start_soon(close_link, link, self.config.close_timeout_s, failures)
         return failures
-
-    async def _close_link(self, link: Link, failures: dict[str, LaminarError]) -> None:
-        """Flush and close one link within ``close_timeout_s``, extended while the peer is busy."""
-        peer, limit_s = link.session.peer, self.config.close_timeout_s
-        flushed = close_sent = False
-        while True:
-            with anyio.move_on_after(limit_s):
-                if not flushed:
-                    await collect(failures, peer, link.final_flush)
-                    flushed = True
-                await link.close("the sender is done")
-                return
-            if flushed:
-                return
-            if not link.session.outstanding:
-                continue  # the peer was just lost; the next flush reports it
-            if link.stalled:
-                continue  # the link recovers or fails within its own timeouts
-            if not link.busy:
-                why = f": {link.last_error}" if link.last_error and not link.alive else ""
-                failures[peer] = error = PeerLostError(
-                    f"peer {peer} did not acknowledge all messages within close_timeout_s "
-                    f"({limit_s:g} s){why}. It may be missing {link.session.unconsumed}",
-                    peer=peer,
-                )
-                link.report_undelivered(error)
-                return
-            if not close_sent:
-                close_sent = True
-                lacks = link.session.unconsumed
-                _log.warning(
-                    "%s is busy, and may be missing %s: this sender is waiting for it", peer, lacks
-                )
 
 
 def _is_foreign(message: Sendable) -> bool:

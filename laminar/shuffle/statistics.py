@@ -68,6 +68,8 @@ class SenderStatistics:
     peers: Mapping[NodeId, LinkStatistics]
     certificates: ReloadStatistics | None = None
     """Reload counters of this node's certificate files; ``None`` without TLS."""
+    memory_bytes: int = 0
+    """Network memory in use: queued data, and the batches of which it is a slice."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -127,3 +129,23 @@ class ReceiverStatistics:
     accept_failures: int
     certificates: ReloadStatistics | None = None
     """Reload counters of this node's certificate files; ``None`` without TLS."""
+    memory_bytes: int = 0
+    """Network memory in use: granted to senders, and not yet consumed."""
+
+
+@dataclass(frozen=True, slots=True)
+class RetainedStatistics:
+    """A snapshot of a node's retained output, and of its fetches."""
+
+    outputs: int = 0
+    """Outputs that the node holds."""
+    held_bytes: int = 0
+    """Their size, in memory and on disk."""
+    spilled_bytes: int = 0
+    """The part of it that is on disk."""
+    served_bytes: int = 0
+    """Bytes sent to readers on other nodes, before compression."""
+    fetched_bytes: int = 0
+    """Bytes fetched from other nodes, before compression."""
+    failed_reads: int = 0
+    """Reads that raised ``OutputLostError``."""

@@ -16,6 +16,8 @@ import pyarrow as pa
 
 from laminar.errors import ProtocolError
 from laminar.shuffle.compression.bodies import CompressibleBody
+from laminar.shuffle.network_memory import UNLIMITED
+from laminar.wire.frames import HEADER, Kind
 
 SendBuffer: TypeAlias = bytes | pa.Buffer
 
@@ -49,7 +51,7 @@ class SendWindow:
 
     def __init__(self, window_bytes: int, control_frames: int, consumed: int = 0) -> None:
         """``consumed`` is the sequence number before the first frame."""
-        self.window_bytes = window_bytes
+        self.window_bytes = int(window_bytes)
         self.control_frames = control_frames
         self.next_sequence = consumed + 1
         self.consumed = consumed
@@ -61,6 +63,10 @@ class SendWindow:
         """Bytes of DATA bodies handed to the connection and not yet consumed."""
         self.inflight_control = 0
         """Control frames handed to the connection and not yet consumed."""
+        self.exclusive_bytes = UNLIMITED
+        """What may be in flight without a grant."""
+        # Positions in the DATA bodies that the current connection carries.
+        self.granted = self._requested = self._sent = 0
 
     def has_capacity(self, charge: int, ahead: int = 0) -> bool:
         """Whether a DATA body of ``charge`` bytes may be queued after ``ahead`` pending bytes.
@@ -101,12 +107,37 @@ class SendWindow:
         if charge:
             if self.inflight_bytes and self.inflight_bytes + charge > self.window_bytes:
                 return None
+            sent = self._sent + charge
+            if sent > self.granted and self.inflight_bytes + charge > self.exclusive_bytes:
+                return None
+            self._sent = sent
             self.inflight_bytes += charge
         else:
             if self.inflight_control >= self.control_frames:
                 return None
             self.inflight_control += 1
         return self.unsent.popleft()
+
+    def request(self, bytes_max: int) -> int:
+        """After :meth:`take` returned nothing: the position to request a grant for, or 0.
+
+        It covers only frames that can then be sent at once, and none behind a barrier.
+        """
+        size = 0
+        for frame in self.unsent if self._requested <= self._sent else ():
+            if not frame.charge:
+                if not size or HEADER.unpack_from(frame.buffers[0])[1] == Kind.BARRIER:
+                    break
+                continue
+            ahead = self.inflight_bytes + size
+            if ahead and ahead + frame.charge > self.window_bytes:
+                break
+            if size and size + frame.charge > bytes_max:
+                break
+            size += frame.charge
+        if size:
+            self._requested = self._sent + size
+        return size and self._requested
 
     @property
     def first_unsent(self) -> int:
@@ -144,6 +175,7 @@ class SendWindow:
                 f"received {received}, consumed {consumed} of a channel that has "
                 f"{self.next_sequence - 1} frames, {self.consumed} of them consumed",
             )
+        self.granted = self._requested = self._sent = 0
         self.unsent = deque(frame for frame in self.retained if frame.sequence > received)
         self.inflight_bytes = self.retained_bytes - sum(frame.charge for frame in self.unsent)
         unsent_control = sum(not frame.charge for frame in self.unsent)
@@ -156,12 +188,14 @@ class ReceiveWindow:
 
     def __init__(self, window_bytes: int, control_frames: int, consumed: int = 0) -> None:
         """``consumed`` is the sequence number before the first expected frame."""
-        self.window_bytes = window_bytes
+        self.window_bytes = int(window_bytes)
         self.control_frames = control_frames
         self.received = consumed
         self.consumed = consumed
         self.held_bytes = 0
         self.held_control = 0
+        self.report_bytes = window_bytes / 4
+        """Credit is due when so much has been consumed."""
         self._reported = consumed
         self._unreported_bytes = 0
 
@@ -205,7 +239,7 @@ class ReceiveWindow:
         else:
             self.held_control -= 1
         return (
-            self._unreported_bytes * 4 >= self.window_bytes
+            self._unreported_bytes >= self.report_bytes
             or (self.consumed - self._reported) * 4 >= self.control_frames
         )
 

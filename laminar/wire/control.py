@@ -18,7 +18,7 @@ from msgspec import Meta
 from laminar.errors import ConfigError, ProtocolError
 from laminar.model import BarrierFlags, CheckpointBarrier, CheckpointId, Epoch
 from laminar.wire.frames import HEADER, Kind
-from laminar.wire.messages import Challenge, Close, Hello, Proof, Unsigned, Welcome
+from laminar.wire.messages import Challenge, Close, EndSummary, Hello, Proof, Unsigned, Welcome
 
 CHANNEL_NAME_BYTES_MAX = 128
 CLOSE_REASON_LENGTH_MAX = 512
@@ -81,7 +81,7 @@ class _Close(msgspec.Struct):
     reason: Annotated[str, Meta(max_length=CLOSE_REASON_LENGTH_MAX)]
 
 
-def _decoder(kind: type[T]) -> Callable[[bytes], T]:
+def decoder(kind: type[T]) -> Callable[[bytes], T]:
     """Return a function that decodes and validates a ``kind`` produced by :func:`encode`."""
 
     def decode(body: bytes) -> T:
@@ -100,15 +100,16 @@ def encode(message: object) -> bytes:
     return packed
 
 
-decode_hello: Final = _decoder(Hello)
-decode_challenge: Final = _decoder(Challenge)
-decode_proof: Final = _decoder(Proof)
-_decode_welcome: Final = _decoder(Welcome)
-_decode_welcome_layout: Final = _decoder(_Welcome)
-_decode_fingerprint: Final = _decoder(_Fingerprint)
-_decode_channel: Final = _decoder(_Channel)
-_decode_barrier: Final = _decoder(_Barrier)
-_decode_close: Final = _decoder(_Close)
+decode_hello: Final = decoder(Hello)
+decode_challenge: Final = decoder(Challenge)
+decode_end: Final = decoder(EndSummary)
+decode_proof: Final = decoder(Proof)
+_decode_welcome: Final = decoder(Welcome)
+_decode_welcome_layout: Final = decoder(_Welcome)
+_decode_fingerprint: Final = decoder(_Fingerprint)
+_decode_channel: Final = decoder(_Channel)
+_decode_barrier: Final = decoder(_Barrier)
+_decode_close: Final = decoder(_Close)
 
 
 def encode_welcome(welcome: Welcome, version: int) -> bytes:

@@ -25,11 +25,13 @@ MAGIC = b"LMNR"
 _TLS = (b"\x15\x03", b"\x16\x03")
 """The first bytes of a TLS alert record and of a TLS handshake record."""
 VERSION_MIN = 1
-VERSION_MAX = 3
+VERSION_MAX = 4
 """Version 2 adds the FINGERPRINT frame and the VNODE flag; version 3 RATE, COMPRESSED, and RESET
-from a receiver."""
+from a receiver; version 4 REQUEST, GRANT and the internal channels."""
 VERSION_COMPRESSED = 3
 VERSION_REVERSE_RESET = 3
+VERSION_GRANTS = 4
+VERSION_INTERNAL = 4
 
 HEADER = struct.Struct("<IBBHQ")
 HEADER_BYTES = HEADER.size
@@ -46,6 +48,9 @@ connection touches few pages; there may be thousands of connections."""
 
 DIRECT_BYTES_MIN = SCRATCH_BYTES // 4
 """A larger frame that is not yet complete gets memory of its own."""
+
+SMALL_READ_BYTES = 8 * 1024
+"""The size of reads into the scratch, and of frames kept there, for one of many connections."""
 
 READ_AHEAD_BYTES = 4 * 1024
 """How much is read past a large body: enough for the next header, too little to copy twice."""
@@ -76,6 +81,8 @@ class Kind:
     STOP: Final = 28
     FINGERPRINT: Final = 29
     RATE: Final = 30
+    REQUEST: Final = 31
+    GRANT: Final = 32
 
 
 KIND_NAMES: Final = {value: name for name, value in vars(Kind).items() if isinstance(value, int)}
@@ -167,7 +174,8 @@ class FrameDecoder:
         self._scratch = memoryview(mmap(-1, SCRATCH_BYTES))
         self._start = 0
         self._end = 0
-        self._read_bytes = SCRATCH_BYTES
+        self._read_bytes = self._read_bytes_max = SCRATCH_BYTES
+        self._direct_bytes_min = DIRECT_BYTES_MIN
         self._announced: tuple[tuple[int, int, int, int], int] | None = None
         """Header and length of a large body that begins in the scratch."""
         self._body: tuple[tuple[int, int, int, int], pa.Buffer, memoryview] | None = None
@@ -181,6 +189,10 @@ class FrameDecoder:
         self._admit = admit
         self.data_bytes_max = data_bytes_max
         self.control_bytes_max = CONTROL_BODY_BYTES_MAX
+
+    def use_little_memory(self) -> None:
+        """Touch only the first pages of the scratch, at the cost of more system calls."""
+        self._read_bytes = self._read_bytes_max = self._direct_bytes_min = SMALL_READ_BYTES
 
     def buffer(self) -> memoryview:
         """Where the next received bytes belong; never empty.
@@ -222,7 +234,7 @@ class FrameDecoder:
             return self._end_body(*self._body) if len(self._rest) <= HEADER_BYTES else []
         self._end += count
         if count == self._read_bytes:
-            self._read_bytes = min(self._read_bytes * 4, SCRATCH_BYTES)
+            self._read_bytes = min(self._read_bytes * 4, self._read_bytes_max)
         return self._parse([])
 
     def _end_body(
@@ -255,7 +267,7 @@ class FrameDecoder:
                     raise self._error
                 break
             if stop > end:
-                if stop - start > DIRECT_BYTES_MIN:
+                if stop - start > self._direct_bytes_min:
                     self._announced = (kind, flags, channel, sequence), length
                 break
             append(new(Frame, (kind, flags, channel, sequence, bytes(scratch[body:stop]))))

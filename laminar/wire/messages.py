@@ -152,7 +152,12 @@ class Proof(Struct, frozen=True):
     proof: KeyProof
 
 
-class Welcome(Struct, frozen=True, rename={"window_bytes": "window", "control_frames": "control"}):
+class Welcome(
+    Struct,
+    frozen=True,
+    omit_defaults=True,
+    rename={"window_bytes": "window", "control_frames": "control", "exclusive_bytes": "exclusive"},
+):
     """The answer to ``Hello``, or to ``Proof``: the connection is open."""
 
     node: Name
@@ -166,6 +171,17 @@ class Welcome(Struct, frozen=True, rename={"window_bytes": "window", "control_fr
     the sender whether the receiver still has the frames that it received earlier."""
     channels: Mapping[str, tuple[Unsigned, Unsigned]]
     """The last received and last consumed sequence numbers of each channel of this session."""
+    exclusive_bytes: Unsigned = 0
+    """What a channel may have in flight without a grant; 0 if it needs no grants."""
+
+
+class EndSummary(Struct, frozen=True, rename={"input_incarnation": "input"}):
+    """The body of an exchange's END frame."""
+
+    rows: Unsigned
+    """The rows that were sent on the channel."""
+    input_incarnation: Unsigned
+    """The incarnation of the receiving node from which the sending one has input; 0 for none."""
 
 
 ChannelMessage: TypeAlias = Data | Barrier | Watermark | End

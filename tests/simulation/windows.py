@@ -4,7 +4,7 @@ from collections import Counter
 from collections.abc import Callable, Mapping
 
 from laminar.shuffle.exchange import Exchange
-from laminar.shuffle.inbound.inbox import _Arrived
+from laminar.shuffle.inbound.items import Arrived
 from laminar.shuffle.inbound.session import InboundSession
 from laminar.shuffle.outbound.session import OutboundSession, State
 from laminar.shuffle.receiver import ShuffleReceiver
@@ -119,7 +119,7 @@ class WindowMonitor:
             for source in self.exchanges[name]._aligner._live.values():
                 items += [item for item, _ in source.held]
         for item in items:
-            if isinstance(item, _Arrived):
+            if isinstance(item, Arrived):
                 channel, frame = item
                 tally = waiting.setdefault(channel, [0, 0])
                 tally[0] += 1

@@ -9,7 +9,7 @@ from typing import Final
 
 import pyarrow as pa
 
-from laminar.errors import InputError, LaminarError, PartitioningError
+from laminar.errors import FunctionError, InputError, LaminarError, PartitioningError
 from laminar.io.memory_budget import MIB
 from laminar.io.naming import partition_of
 from laminar.io.read.plan import Split
@@ -21,9 +21,9 @@ from laminar.repartition.planner.compute_plan import with_select
 from laminar.repartition.planner.split_reader import SplitReader
 from laminar.repartition.protocol import InputPlan
 from laminar.repartition.spec import JobSpec
-from laminar.repartition.worker.function_reader import InputReader
 from laminar.repartition.worker.heavy_hitters import HeavyHitters
 from laminar.shuffle.arrow.codec import size_of
+from laminar.shuffle.arrow.readers import RepeatableReader
 from laminar.shuffle.buffer.partition_buffer import BufferPool
 
 SAMPLED_ROWS: Final = 50_000
@@ -104,7 +104,9 @@ class FunctionInput:
                 self.error = error
                 raise
 
-        return InputReader(self.name, self._schema, batches)
+        return RepeatableReader(
+            self._schema, batches, lambda why: FunctionError(f"input {self.name!r} {why}")
+        )
 
     def _decoded_bytes(self, batch: pa.RecordBatch) -> int:
         """The size that the function sees; the buffer keeps repeated text dictionary-encoded."""

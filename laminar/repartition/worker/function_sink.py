@@ -21,9 +21,9 @@ from laminar.repartition.function import PackedFunction, Query, user_code
 from laminar.repartition.placement import owned
 from laminar.repartition.protocol import Assignment, Computed, ComputePlan, Computing, FromWorker
 from laminar.repartition.worker.function_input import FunctionInput
-from laminar.repartition.worker.function_reader import InputReader
 from laminar.repartition.worker.result_writer import ResultWriter
 from laminar.shuffle.arrow.codec import empty_batch
+from laminar.shuffle.arrow.readers import RepeatableReader
 from laminar.shuffle.buffer.partition_buffer import BufferPool
 
 T = TypeVar("T")
@@ -161,7 +161,7 @@ def result_batches(
 
 
 def _as_reader(data: Any, partition: int) -> pa.RecordBatchReader:
-    if isinstance(data, pa.RecordBatchReader) and not isinstance(data, InputReader):
+    if isinstance(data, pa.RecordBatchReader) and not isinstance(data, RepeatableReader):
         return data
     library = type(data).__module__.partition(".")[0]
     if library == "duckdb" and hasattr(data, "to_arrow_reader"):

@@ -242,6 +242,10 @@ class BatchDecoder:
         self._schema: pa.Schema | None = None
         """The stream's schema, if its batches can be decoded without dictionaries."""
 
+    def expect(self, schema: pa.Schema) -> None:
+        """Decode bodies that have no dictionaries and do not start a stream with ``schema``."""
+        self._schema = schema
+
     def decode(self, body: bytes | pa.Buffer, starts_stream: bool) -> pa.RecordBatch:
         """The batch in ``body``; it points into the body's memory.
 

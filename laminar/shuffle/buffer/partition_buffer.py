@@ -1,57 +1,94 @@
-"""Rows by partition: in memory while they fit, spilled as Arrow IPC beyond that.
+"""Rows by partition: in memory while they fit, spilled as blocks beyond that.
 
 Invariant: between calls, the buffers of a pool together hold at most its memory limit, and a
-partition is its spilled rows followed by its resident ones, in order of arrival.
+partition has its rows in order of arrival. A spill that fails loses no rows: only the buffer that
+needed the room fails.
 
-Spill files have no directory entry, so the kernel frees them however the process ends. All methods
-are thread-safe and may block on the disk: call them in a worker thread, not on an event loop.
+Rows arrive as segments, which are merged and encoded into runs of blocks when they are spilled or
+sealed. Spill files have no directory entry, so the kernel frees them however the process ends. All
+methods are thread-safe and may block on the disk: call them in a worker thread.
 """
 
 from __future__ import annotations
 
 import os
+import sys
 import tempfile
 from collections import Counter
-from collections.abc import Iterable, Iterator
-from contextlib import closing, contextmanager
-from itertools import zip_longest
+from collections.abc import Iterable, Iterator, Sequence
+from operator import attrgetter
 from pathlib import Path
 from threading import RLock
-from typing import Any, Final, Self
+from typing import Final, Self, TypeAlias
 
+import numpy as np
 import pyarrow as pa
 
-from laminar.errors import ClosedError, ConfigError, SchemaError, SpillError
-from laminar.shuffle.arrow.codec import any_type, concat, empty_batch, has_dictionaries, size_of
-from laminar.shuffle.arrow.compaction import trim
+from laminar.errors import ClosedError, ConfigError, ProtocolError, SpillError
+from laminar.partition.gather import gather_rows, ranges
+from laminar.shuffle.arrow.codec import size_of
+from laminar.shuffle.arrow.concatenation import Concatenator
 from laminar.shuffle.arrow.ipc_limits import check_carried
-from laminar.shuffle.buffer.row_buffer import Holding, Run, pieces
-from laminar.shuffle.buffer.spill import DiskCompression, IndexedSpill, Spill
+from laminar.shuffle.arrow.known_schema import FixedSchema
+from laminar.shuffle.arrow.readers import reader_of
+from laminar.shuffle.buffer import blocks
+from laminar.shuffle.buffer.blocks import Block, BlockDecoder, Run, select, with_schema
+from laminar.shuffle.buffer.row_buffer import COLUMN_OVERHEAD_BYTES
+from laminar.shuffle.buffer.segments import (
+    Numbers,
+    PartitionIndex,
+    Segment,
+    joined,
+    merge_blocks,
+    merged,
+    segment_of,
+    slices,
+    totals,
+)
+from laminar.shuffle.buffer.spill_area import Extent, SpillArea
+
+Folder: TypeAlias = str | os.PathLike[str]
+SpillFolders: TypeAlias = Folder | Sequence[Folder] | None
 
 BATCH_BYTES: Final = 2 << 20
-"""Runs are concatenated up to this size when they are spilled or read."""
+"""The rows of a partition are concatenated up to this size when they are read."""
+
+MERGE_BYTES: Final = 32 << 20
+MERGED_SEGMENTS_MIN: Final = 4
+"""So many bytes of new segments are merged into one, if each has few rows per partition."""
+
+SEGMENT_OVERHEAD_BYTES: Final = 1024
+
+_memory_of: Final = attrgetter("memory_bytes")
+
+
+def folders_of(spill_dir: SpillFolders) -> tuple[Path, ...]:
+    """The folders that ``spill_dir`` names."""
+    if spill_dir is None:
+        spill_dir = tempfile.gettempdir()
+    return tuple(map(Path, [spill_dir] if isinstance(spill_dir, str | os.PathLike) else spill_dir))
 
 
 class BufferPool:
-    """A memory budget and a spill directory, shared by any number of partition buffers.
+    """A memory budget and spill folders, shared by any number of partition buffers.
 
-    Above the limit, the buffer that holds the most is spilled. ``spill_dir`` defaults to the
-    system's temporary directory; :class:`~laminar.errors.SpillError` is raised at once if no file
-    can be created there. Leaving the ``with`` block closes all buffers.
+    Above the limit, the buffer that holds the most is spilled. ``spill_dir`` is one folder or a
+    list of them, by default the system's temporary directory. They take turns, and a full or
+    failing one is skipped. :class:`~laminar.errors.SpillError` is raised at once if no file can be
+    created in any. Leaving the ``with`` block closes all buffers.
     """
 
-    def __init__(
-        self, memory_limit_bytes: int, spill_dir: str | os.PathLike[str] | None = None
-    ) -> None:
+    def __init__(self, memory_limit_bytes: int, spill_dir: SpillFolders = None) -> None:
         if memory_limit_bytes < 0:
             raise ConfigError(f"the memory limit must not be negative, got {memory_limit_bytes}")
         self.memory_limit_bytes = memory_limit_bytes
-        self.spill_dir = Path(tempfile.gettempdir() if spill_dir is None else spill_dir)
+        folders = folders_of(spill_dir)
+        self._area = SpillArea(folders)
+        self.spill_dir = folders[0]
+        """The first spill folder."""
         self._lock = RLock()
-        self._compression = DiskCompression()
-        self._buffers: list[PartitionBuffer] = []
-        with _spill_errors(self.spill_dir), closing(Spill(self.spill_dir)):
-            pass
+        """Serialises the use of the disks. It is acquired before the lock of a buffer."""
+        self._buffers: dict[PartitionBuffer, None] = {}
 
     def __enter__(self) -> Self:
         return self
@@ -62,20 +99,24 @@ class BufferPool:
     def buffer(self, schema: pa.Schema) -> PartitionBuffer:
         """Create an empty buffer; raises ``SchemaError`` if Arrow IPC cannot store ``schema``."""
         check_carried(schema)
-        with self._lock:
-            self._buffers.append(PartitionBuffer(self, schema))
-            return self._buffers[-1]
+        buffer = PartitionBuffer(self, schema)
+        self._buffers[buffer] = None
+        return buffer
 
     @property
     def memory_bytes(self) -> int:
         """Bytes that all buffers hold in memory."""
-        return sum(buffer.memory_bytes for buffer in self._buffers.copy())
+        return sum(map(_memory_of, self._buffers.copy()))
 
     def shrink(self, memory_bytes: int) -> None:
-        """Spill until at most ``memory_bytes`` remain in memory."""
-        with self._lock:
-            while self.memory_bytes > max(0, memory_bytes):
-                max(self._buffers, key=lambda buffer: buffer.memory_bytes).spill()
+        """Spill until at most ``memory_bytes`` remain in memory.
+
+        Raises ``SpillError`` if the disks are full; all buffers then still have their rows.
+        """
+        while self.memory_bytes > max(0, memory_bytes):
+            with self._lock:
+                if self.memory_bytes > max(0, memory_bytes):
+                    max(self._buffers.copy(), key=_memory_of)._spill_run()
 
     def close(self) -> None:
         """Close all buffers."""
@@ -86,196 +127,231 @@ class BufferPool:
 class PartitionBuffer:
     """The rows of one input, by partition. Created by :meth:`BufferPool.buffer`.
 
-    After a failed spill the buffer is incomplete: it frees its rows and every later call raises.
+    If there is no room for added rows, the buffer frees all its rows and every later call raises.
     """
 
     def __init__(self, pool: BufferPool, schema: pa.Schema) -> None:
         self.schema = schema
-        self.rows: Counter[int] = Counter()
-        """Rows added, by partition."""
-        self.size_bytes: Counter[int] = Counter()
-        """Estimated Arrow size by partition, spilled or not."""
+        self.memory_bytes = 0
+        """Bytes held in memory."""
         self.spilled_bytes = 0
-        """Bytes written to the spill file."""
+        """Bytes written to spill files."""
         self._pool = pool
-        self._holding = Holding(pool.memory_limit_bytes)
-        self._has_dictionaries = has_dictionaries(schema)
-        self._dictionary_addresses: set[int] = set()
-        self._dictionary_bytes = 0
-        self._spill: IndexedSpill | None = None
-        self._spilled: dict[int, list[int]] = {}
+        self._fixed = FixedSchema(schema)
+        self._concatenator = Concatenator(schema)
+        self._lock = RLock()
+        self._runs: list[Run] = []
+        """The older rows. A run may be replaced by its spilled form at any time."""
+        self._spilled_runs = 0
+        self._extents: list[Extent] = []
+        self._segments: list[Segment] = []
+        self._segment_bytes = 0
+        self._settled = self._settled_bytes = 0
+        """The segments that are no longer considered for a merge."""
+        self._dictionaries: set[int] = set()
+        self._totals: list[Sequence[Numbers]] = []
+        """Partitions, with their rows and bytes, yet to be summed."""
+        self._counters: list[Counter[int]] | None = None
         self._error: ClosedError | SpillError | None = None
 
     @property
-    def memory_bytes(self) -> int:
-        """Bytes held in memory."""
-        return self._holding.size_bytes + self._dictionary_bytes
+    def rows(self) -> Counter[int]:
+        """Rows added, by partition."""
+        return self._counted()[0]
+
+    @property
+    def size_bytes(self) -> Counter[int]:
+        """Estimated Arrow size by partition, spilled or not."""
+        return self._counted()[1]
+
+    def _counted(self) -> list[Counter[int]]:
+        with self._lock:
+            if self._counters is None and self._totals:
+                partitions, *sums = (each.tolist() for each in self._sum())
+                self._counters = [Counter(dict(zip(partitions, it, strict=True))) for it in sums]
+            return self._counters or [Counter(), Counter()]
+
+    def _sum(self) -> Sequence[Numbers]:
+        self._totals = [totals(*zip(*self._totals, strict=True))]
+        return self._totals[0]
+
+    # -- adding ----------------------------------------------------------------------------
 
     def add(self, batch: pa.RecordBatch, runs: Iterable[tuple[int, int, int]]) -> None:
         """Add ``batch``, whose rows are covered by ``runs`` of ``(partition, start, stop)``.
 
-        The batch is not copied, so it should not be a small slice of a large one. Raises
-        ``SchemaError`` for another schema and ``SpillError`` if the disk is full.
+        The batch may be kept, so it should not be a small slice of a large one. Raises
+        ``SchemaError`` for another schema and ``SpillError`` if the disks are full.
         """
-        if not batch.schema.equals(self.schema):
-            raise schema_error(self.schema, batch.schema)
-        runs = [run for run in runs if run[2] > run[1]]
-        row_bytes = size_of(batch) / max(1, batch.num_rows)
-        with self._pool._lock:
-            self._check_open()
-            self._holding.add(batch, runs)
-            if runs and self._has_dictionaries:
-                self._count_dictionaries(batch)
-            for partition, start, stop in runs:
-                self.rows[partition] += stop - start
-                self.size_bytes[partition] += round(row_bytes * (stop - start))
-            self._pool.shrink(self._pool.memory_limit_bytes)
+        self._fixed.check(batch.schema)
+        self._check_open()
+        if not (filled := [run for run in runs if run[2] > run[1]]):
+            return
+        partitions, starts, stops = np.array(filled, np.int64).T
+        if starts[0] or stops[-1] != batch.num_rows or (starts[1:] != stops[:-1]).any():
+            batch = gather_rows(batch, ranges(starts, stops - starts))
+        if (partitions[1:] > partitions[:-1]).all():
+            self._add(Segment(batch, PartitionIndex(partitions, stops - starts), size_of(batch)))
+        else:
+            self._add(segment_of(batch, np.repeat(partitions, stops - starts)))
 
-    def _count_dictionaries(self, batch: pa.RecordBatch) -> None:
-        """Charge a dictionary once, however many batches share it."""
-        for column in batch.columns:
-            for buffer in _dictionary_buffers(column):
-                if buffer.address not in self._dictionary_addresses:
-                    self._dictionary_addresses.add(buffer.address)
-                    self._dictionary_bytes += buffer.size
+    def _add_rows(self, batch: pa.RecordBatch, numbers: Numbers, *, borrowed: bool) -> None:
+        """For shuffles: add rows by their partition ``numbers``; ``borrowed`` ones are copied."""
+        self._fixed.check(batch.schema)
+        if batch.num_rows:
+            segment = segment_of(batch, numbers)
+            if borrowed and segment.batch is batch:
+                own = self._concatenator.copy(batch)
+                segment = Segment(own, segment.by_partition, size_of(own))
+            self._add(segment)
+
+    def _add(self, segment: Segment) -> None:
+        with self._lock:
+            self._check_open()
+            self._hold(segment)
+            index = segment.by_partition
+            self._totals.append((index.partitions, index.rows, segment.partition_bytes))
+            self._counters = None
+            if len(self._totals) > 16:
+                self._sum()
+            fresh_bytes = self._segment_bytes - self._settled_bytes
+            if fresh_bytes >= min(MERGE_BYTES, self._pool.memory_limit_bytes // 4):
+                self._settle()
+        self._make_room()
+
+    def _hold(self, segment: Segment) -> None:
+        size = segment.size_bytes + segment.by_partition.size_bytes + SEGMENT_OVERHEAD_BYTES
+        size += COLUMN_OVERHEAD_BYTES * len(self.schema)
+        # A dictionary is charged once, however many batches share it.
+        found = self._concatenator.dictionary_buffers(segment.batch)
+        size += sum(each for address, each in found.items() if address not in self._dictionaries)
+        self._dictionaries.update(found)
+        self._segments.append(segment)
+        self._segment_bytes += size
+        self.memory_bytes += size
+
+    def _settle(self) -> None:
+        """Merge the new segments if reading them by partition would cost more than that."""
+        fresh = self._segments[self._settled :]
+        pieces = sum(len(segment.by_partition.partitions) + 4 for segment in fresh)
+        small = sum(it.size_bytes for it in fresh) < pieces * self._concatenator.grain_bytes
+        worthwhile = small and len(fresh) >= MERGED_SEGMENTS_MIN
+        if worthwhile and (one := merged(fresh, -sys.maxsize, sys.maxsize, self._concatenator)):
+            kept = self._segments[: self._settled]
+            self._drop_segments()
+            for segment in (*kept, one):
+                self._hold(segment)
+        self._settled, self._settled_bytes = len(self._segments), self._segment_bytes
+
+    def _drop_segments(self) -> None:
+        self.memory_bytes -= self._segment_bytes
+        self._segments, self._dictionaries = [], set()
+        self._segment_bytes = self._settled = self._settled_bytes = 0
+
+    def _make_room(self) -> None:
+        try:
+            try:
+                self._pool.shrink(self._pool.memory_limit_bytes)
+            except SpillError:
+                if max(self._pool._buffers.copy(), key=_memory_of, default=self) is self:
+                    raise
+                self.spill()  # the disks may have room for this smaller buffer
+        except SpillError as error:
+            self._close(SpillError(str(error)))
+            raise
+
+    # -- encoding --------------------------------------------------------------------------
 
     def spill(self) -> None:
-        """Move all resident rows to disk."""
-        with self._pool._lock, self._disk():
-            for partition, runs in self._take_resident().items():
-                self._spill = self._spill or IndexedSpill(
-                    self._pool.spill_dir, self._pool._compression
-                )
-                for piece in pieces(runs, BATCH_BYTES):
-                    index = self._spill.append(list(map(trim, _concatenated(piece))))
-                    self._spilled.setdefault(partition, []).append(index)
-                self.spilled_bytes = self._spill.size_bytes
+        """Move all resident rows to disk. Raises ``SpillError``, which loses none of them."""
+        with self._pool._lock, self._lock:
+            self._check_open()
+            while self.memory_bytes:
+                self._spill_run()
+
+    def _spill_run(self) -> None:
+        """Write the oldest resident run, or else the segments."""
+        write = self._pool._area.write
+        with self._lock:
+            if self._spilled_runs < len(self._runs):
+                resident = self._runs[self._spilled_runs]
+                run = write(resident.index, resident, self.schema, self._extents)
+                self._runs[self._spilled_runs] = run
+                self.memory_bytes -= resident.memory_bytes
+            elif self._segments:
+                run = write(*self._encoded(), self.schema, self._extents)
+                self._runs.append(run)
+                self._drop_segments()
+            else:
+                return
+            self._spilled_runs += 1
+            self.spilled_bytes += run.stored_bytes
+
+    def _seal(self, bytes_min: int = 1) -> None:
+        """For retained output: encode the segments in memory, if they have ``bytes_min``."""
+        with self._lock:
+            self._check_open()
+            self._totals.clear()  # the handle has the sizes
+            if self._segment_bytes < bytes_min:
+                return
+            self._runs.append(Run(*self._encoded()))
+            self._drop_segments()
+            self.memory_bytes += self._runs[-1].memory_bytes
+        self._make_room()
+
+    def _encoded(self) -> tuple[PartitionIndex, Iterator[Block]]:
+        index, batches = merge_blocks(self._segments, self._concatenator, blocks.BLOCK_BYTES)
+        return index, blocks.encode(batches, self._concatenator, blocks.BLOCK_BYTES)
+
+    # -- reading ---------------------------------------------------------------------------
 
     def reader(self, partition: int) -> pa.RecordBatchReader:
         """Stream the rows added to ``partition`` so far; valid until the buffer is closed.
 
         A partition can be read any number of times. An empty one has one batch without rows.
         """
-        with self._pool._lock:
+        number = int(partition)
+        with self._lock:
             self._check_open()
-            spilled = list(self._spilled.get(partition, ()))
-            batches = self._batches(spilled, self._holding.runs(partition))
-        return reader_of(self.schema, batches)
+            self._settle()
+            resident = list(slices(self._segments, number, number + 1))
+            rows = self._rows(self._runs.copy(), resident, number)
+        return reader_of(self.schema, rows)
 
-    def _batches(self, spilled: list[int], resident: list[Run]) -> Iterator[pa.RecordBatch]:
-        if (spill := self._spill) is not None:
-            for index in spilled:
-                with self._pool._lock, self._disk():
-                    batches = spill.load(index)
-                yield from map(self._with_schema, batches)
-        for piece in pieces(resident, BATCH_BYTES):
-            self._check_open()  # misuse must fail on small inputs too
-            yield from map(self._with_schema, _concatenated(piece))
+    def _rows(
+        self, runs: list[Run], resident: list[pa.RecordBatch], partition: int
+    ) -> Iterator[pa.RecordBatch]:
+        spilled = joined(self._spilled(runs, partition), self._concatenator, BATCH_BYTES // 8)
+        for batches in (spilled, joined(resident, self._concatenator, BATCH_BYTES)):
+            for batch in batches:
+                self._check_open()  # misuse must fail on small inputs too
+                yield with_schema(batch, self.schema)
 
-    def _with_schema(self, batch: pa.RecordBatch) -> pa.RecordBatch:
-        """Restore the metadata, and unregistered extension types, which IPC reads as storage."""
-        if batch.schema.equals(self.schema, check_metadata=True):
-            return batch
-        return pa.RecordBatch.from_arrays(batch.columns, schema=self.schema)
+    def _spilled(self, runs: list[Run], partition: int) -> Iterator[pa.RecordBatch]:
+        decoder = BlockDecoder(self.schema)
+        for _, found in select(runs, [(partition, partition + 1)]):
+            self._check_open()
+            try:
+                yield decoder.decode(found)
+            except ProtocolError as error:
+                raise SpillError(
+                    f"{found.block.place} is corrupt: {error.detail}; check that disk, and run "
+                    "the shuffle again"
+                ) from error
 
     def close(self) -> None:
-        """Free the memory and the spill file. Idempotent."""
-        with self._pool._lock:
-            if self._error is None:
-                self._error = ClosedError("the partition buffer is closed; read before closing it")
-                self._pool._buffers.remove(self)
-                self._take_resident()
-                if self._spill is not None:
-                    self._spill.close()
+        """Free the memory and the disk space. Idempotent."""
+        self._close(ClosedError("the partition buffer is closed; read before closing it"))
 
-    def _take_resident(self) -> dict[int, list[Run]]:
-        self._dictionary_addresses.clear()
-        self._dictionary_bytes = 0
-        return self._holding.rest()
+    def _close(self, error: ClosedError | SpillError) -> None:
+        with self._pool._lock, self._lock:
+            if self._error is None:
+                self._error = error
+                del self._pool._buffers[self]
+                self._drop_segments()
+                self._runs, self.memory_bytes = [], 0
+                self._pool._area.release(self._extents)
 
     def _check_open(self) -> None:
         if self._error is not None:
             raise self._error
-
-    @contextmanager
-    def _disk(self) -> Iterator[None]:
-        self._check_open()
-        try:
-            with _spill_errors(self._pool.spill_dir):
-                yield
-        except BaseException as error:
-            self.close()
-            self._error = SpillError(str(error) or repr(error))
-            raise
-
-
-def reader_of(schema: pa.Schema, batches: Iterator[pa.RecordBatch]) -> pa.RecordBatchReader:
-    """A reader with at least one batch: ``polars.from_arrow`` takes the schema from the first."""
-
-    def padded() -> Iterator[pa.RecordBatch]:
-        if (first := next(batches, None)) is None:
-            first = empty_batch(schema)
-        yield first
-        del first
-        yield from batches
-
-    return pa.RecordBatchReader.from_batches(schema, padded())
-
-
-@contextmanager
-def _spill_errors(folder: Path) -> Iterator[None]:
-    try:
-        yield
-    except OSError as error:
-        raise SpillError(
-            f"cannot spill to {folder}: {error.strerror or error}; "
-            "use a writable spill directory with enough free space, or raise the memory limit"
-        ) from error
-
-
-def _concatenated(runs: list[Run]) -> list[pa.RecordBatch]:
-    batches = [run.rows for run in runs]
-    if len(batches) == 1 or any(map(_keeps_dictionaries, batches[0].schema.types)):
-        return batches
-    try:
-        return [concat(batches)]
-    except (pa.ArrowInvalid, pa.ArrowNotImplementedError):
-        return batches  # e.g. dictionaries that together overflow their index type
-
-
-def _keeps_dictionaries(kind: pa.DataType) -> bool:
-    """Concatenation unifies dictionaries, which may reorder them."""
-    if pa.types.is_dictionary(kind):
-        return bool(kind.ordered) or kind.value_type.num_fields > 0
-    return any_type(kind, pa.types.is_dictionary)
-
-
-def _dictionary_buffers(array: Any) -> Iterator[pa.Buffer]:
-    kind = array.type
-    if isinstance(kind, pa.BaseExtensionType):
-        yield from _dictionary_buffers(array.storage)
-    elif pa.types.is_dictionary(kind):
-        yield from filter(None, array.dictionary.buffers())
-    elif pa.types.is_struct(kind) or pa.types.is_union(kind):
-        for index in range(kind.num_fields):
-            yield from _dictionary_buffers(array.field(index))
-    elif kind.num_fields:
-        yield from _dictionary_buffers(array.values)
-
-
-def schema_error(expected: pa.Schema, found: pa.Schema) -> SchemaError:
-    """Name only the first difference: peers receive a truncated message."""
-    pairs = enumerate(zip_longest(expected, found), 1)
-    number, old, new = next(
-        (n, old, new) for n, (old, new) in pairs if old is None or new is None or old != new
-    )
-    return SchemaError(
-        f"column {number} differs between batches: expected {_column(old)}, got {_column(new)}; "
-        "cast all batches of an input to one schema"
-    )
-
-
-def _column(field: pa.Field[Any] | None) -> str:
-    if field is None:
-        return "no column"
-    return f"({field.name}: {field.type}{'' if field.nullable else ' not null'})"

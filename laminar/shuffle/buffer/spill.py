@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import logging
+import mmap
 import os
 import sys
 import time
@@ -10,28 +12,30 @@ from contextlib import contextmanager, suppress
 from itertools import pairwise
 from pathlib import Path
 from tempfile import TemporaryFile
+from threading import Lock
 from typing import Final
 
 import pyarrow as pa
 
-from laminar.errors import ProtocolError
-from laminar.shuffle.arrow.codec import stream_buffers
+from laminar.errors import SpillError
 from laminar.shuffle.buffer.mapped import MappedFile
-from laminar.shuffle.compression.codec import Compressed, compress, decompress
+from laminar.shuffle.compression.codec import Compressed, compress
 from laminar.shuffle.compression.layout import buffer_widths
 from laminar.shuffle.compression.rule import CompressionRule
+
+_log = logging.getLogger(__name__)
 
 MEASUREMENT_S: Final = 0.25
 """Write time per measurement. The kernel throttles a writer with pauses of up to 0.2 s."""
 
 COMPRESSED_BYTES_MAX: Final = 64 << 20
-"""A larger table is not compressed, because that copies it."""
+"""A larger block is not compressed, because that copies it."""
 
 PREFETCH_BYTES: Final = 32 << 20
 
 
-class _AnonymousFile:
-    """Tables in a file that the kernel deletes when its last reference is closed."""
+class Spill:
+    """Tables in a file without a name, which are read in order through a memory mapping."""
 
     def __init__(self, folder: Path | None) -> None:
         self._file = TemporaryFile(dir=folder)  # noqa: SIM115 - closed by close()
@@ -42,19 +46,10 @@ class _AnonymousFile:
         """Bytes written so far."""
         return self._ends[-1]
 
-    def _end_table(self) -> int:
-        self._file.flush()
-        self._ends.append(self._file.tell())
-        return len(self._ends) - 2
-
     def close(self) -> None:
         """Close the file; tables that were read stay readable."""
         with suppress(OSError):  # closing retries the write of an append that has already raised
             self._file.close()
-
-
-class Spill(_AnonymousFile):
-    """Uncompressed tables, which are read in order through a memory mapping."""
 
     def append(self, batches: Iterator[pa.RecordBatch]) -> int:
         """Write one table, of at least one batch, and return its index."""
@@ -63,7 +58,9 @@ class Spill(_AnonymousFile):
             writer.write_batch(first)
             for batch in batches:
                 writer.write_batch(batch)
-        return self._end_table()
+        self._file.flush()
+        self._ends.append(self._file.tell())
+        return len(self._ends) - 2
 
     def prefetch(self) -> None:
         """Ask the system to load the start of the file into its cache, without waiting for it."""
@@ -113,35 +110,67 @@ class DiskCompression:
             self._written_bytes, self._writing_s = 0, 0.0
 
 
-class IndexedSpill(_AnonymousFile):
-    """Tables that are loaded one by one, and compressed while the disk is the bottleneck."""
+class BlockFile:
+    """A file without a name, in extents that are freed singly. Writing raises ``OSError``."""
 
-    def __init__(self, folder: Path | None, disk: DiskCompression) -> None:
-        super().__init__(folder)
-        self._disk = disk
-        self._compressed: set[int] = set()
+    def __init__(self, folder: Path) -> None:
+        self.folder = folder
+        self.extents: dict[int, int] = {}
+        """The end of each extent, by its start; the last one grows."""
+        self._file = TemporaryFile(dir=folder)  # noqa: SIM115 - closed by close()
+        self._lock = Lock()  # a descriptor that is closed during a read may be reused
 
-    def append(self, batches: list[pa.RecordBatch]) -> int:
-        """Write one table, of at least one batch, and return its index."""
-        buffers, size = stream_buffers(batches)
-        compressed = self._disk.compress(buffers, size, batches[0].schema)
-        with self._disk.writing(compressed.size if compressed else size):
-            self._file.writelines(compressed.buffers if compressed else buffers)
-            index = self._end_table()
-        if compressed:
-            self._compressed.add(index)
-        return index
+    def __str__(self) -> str:
+        return f"a spill file in {self.folder}"
 
-    def load(self, index: int) -> list[pa.RecordBatch]:
-        """Read one table into memory."""
-        start, end = self._ends[index : index + 2]
-        data = pa.allocate_buffer(end - start)
-        self._file.seek(start)
-        size = self._file.readinto(memoryview(data))
-        self._file.seek(self.size_bytes)
-        if size != data.size:
-            raise OSError("the spill file is truncated")
+    def begin(self) -> int:
+        """Start an extent on a page of its own, and return its start."""
+        start = _next_page(next(reversed(self.extents.values()))) if self.extents else 0
+        self.extents[start] = start
+        return start
+
+    def append(self, data: bytes | pa.Buffer) -> int:
+        """Add ``data`` to the last extent, and return its offset."""
+        start, offset = next(reversed(self.extents.items()))
+        rest = memoryview(data)
+        while rest:
+            written = os.pwrite(self._file.fileno(), rest, self.extents[start])
+            self.extents[start] += written
+            rest = rest[written:]
+        return offset
+
+    def read(self, offset: int, size: int) -> pa.Buffer:
+        """Exactly these bytes. Raises :class:`~laminar.errors.SpillError`."""
+        data = pa.allocate_buffer(size)
+        rest = memoryview(data)
         try:
-            return list(pa.ipc.open_stream(decompress(data) if index in self._compressed else data))
-        except ProtocolError as error:
-            raise OSError(f"the spill file is corrupt: {error.detail}") from error
+            with self._lock:
+                while rest and (count := os.preadv(self._file.fileno(), [rest], offset)):
+                    rest, offset = rest[count:], offset + count
+        except (OSError, ValueError) as error:  # ValueError: it is closed
+            raise SpillError(f"cannot read {self}: {error}; check that disk") from error
+        if rest:
+            raise SpillError(f"{self} is truncated; check that disk")
+        return data
+
+    def release(self, start: int) -> None:
+        """Free an extent. Without holes in files, all but the last are freed by :meth:`close`."""
+        is_last = start == next(reversed(self.extents))
+        size = self.extents.pop(start) - start
+        try:
+            if is_last and self.extents:
+                os.ftruncate(self._file.fileno(), start)
+            elif not is_last and size and sys.platform == "linux":
+                with mmap.mmap(self._file.fileno(), size, offset=start) as mapped:
+                    mapped.madvise(mmap.MADV_REMOVE)
+        except (OSError, ValueError) as error:
+            _log.info("%s keeps %d unused bytes until it is closed: %s", self, size, error)
+
+    def close(self) -> None:
+        """Close the file, which deletes it."""
+        with self._lock:
+            self._file.close()
+
+
+def _next_page(offset: int) -> int:
+    return (offset // mmap.ALLOCATIONGRANULARITY + 1) * mmap.ALLOCATIONGRANULARITY

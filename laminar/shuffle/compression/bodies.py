@@ -22,12 +22,17 @@ class CompressibleBody:
     """The IPC messages of a DATA frame, which a connection may compress when it writes them.
 
     A ``shared`` body belongs to the frames of several peers, and is compressed once per level.
+    Without a ``schema``, the body is any bytes.
     """
 
     __slots__ = ("_buffers", "_results", "_schema", "lock", "shared")
 
     def __init__(
-        self, buffers: Sequence[bytes | pa.Buffer], schema: pa.Schema, *, shared: bool = False
+        self,
+        buffers: Sequence[bytes | pa.Buffer],
+        schema: pa.Schema | None,
+        *,
+        shared: bool = False,
     ) -> None:
         self.shared = shared
         self.lock: AbstractContextManager[object] | None = None
@@ -41,7 +46,8 @@ class CompressibleBody:
         with self.lock or nullcontext():
             result = self._results.get(level)
             if result is None:
-                result = compress(self._buffers, buffer_widths(self._schema), level)
+                widths = () if self._schema is None else buffer_widths(self._schema)
+                result = compress(self._buffers, widths, level)
                 if self.shared:
                     self._results[level] = result
             return result

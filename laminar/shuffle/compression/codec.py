@@ -70,6 +70,7 @@ def compress(
     """Compress ``buffers``: whole IPC messages, of less than 4 GiB in all.
 
     ``widths`` are the :func:`~laminar.shuffle.compression.layout.buffer_widths` of their schema.
+    Without any, the buffers need not be messages.
     """
     stream = Chunks(buffers)
     zstd = pa.Codec("zstd", 1) if level is Level.ZSTD else None
@@ -92,7 +93,7 @@ def compress(
 def _segments(stream: Chunks, widths: Sequence[int]) -> Iterator[tuple[bytes, memoryview, int]]:
     """Cut ``stream`` around its large buffers: the padding before each part, it, and its width."""
     position = 0
-    for start, length, width in batch_buffers(stream, widths):
+    for start, length, width in batch_buffers(stream, widths) if widths else ():
         if length < BUFFER_BYTES_MIN:
             continue
         literal = b""

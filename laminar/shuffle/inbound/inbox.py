@@ -6,95 +6,38 @@ import logging
 from collections import Counter, deque
 from collections.abc import Callable, Iterable, Mapping
 from itertools import islice
-from typing import NamedTuple, Self, TypeAlias, cast
+from typing import Self
 
 import anyio
 
 from laminar.config import CHANNELS_MAX
 from laminar.errors import ChannelClosedError, ClosedError, ProtocolError, RemoteError
 from laminar.model import NodeId
-from laminar.shuffle.compression.threads import THREAD_BYTES_MIN, offload
-from laminar.shuffle.inbound.session import InboundChannel, compressed_body
+from laminar.shuffle.aligner import BarrierAligner
+from laminar.shuffle.inbound.budget import ReceiveBudget
+from laminar.shuffle.inbound.channel import InboundChannel, compressed_body
+from laminar.shuffle.inbound.items import (
+    Arrived,
+    Envelope,
+    Gone,
+    Item,
+    Local,
+    Queued,
+    is_earlier,
+    label,
+    take_other,
+)
 from laminar.shuffle.loopback import LocalLane
+from laminar.shuffle.offload import THREAD_BYTES_MIN, offload
 from laminar.time_slice import TimeSlice
-from laminar.wire.frames import Flag, Frame, Kind
-from laminar.wire.messages import Barrier, ChannelMessage, Close, End, Message, SchemaChanged
+from laminar.wire.frames import Flag, Frame
+from laminar.wire.messages import ChannelMessage, Close, SchemaChanged
 
 logger = logging.getLogger(__name__)
 
 PREFETCH_BYTES = 2 << 20
 PREFETCH_ITEMS_MAX = 16
 """How far one thread switch decompresses ahead of the consumer."""
-
-Envelope: TypeAlias = tuple[NodeId, Message]
-"""The peer a message came from, and the message."""
-
-
-class _Local(NamedTuple):
-    """A message from the local node."""
-
-    lane: LocalLane
-    message: ChannelMessage
-    size: int
-
-
-class _Gone(NamedTuple):
-    """A peer left, was lost or restarted before the end of some channels."""
-
-    channels: frozenset[str]
-    peer: NodeId
-    news: RemoteError | Close
-    incarnation: int
-    """The incarnation that ended; 0 if unknown."""
-
-
-class _Arrived(NamedTuple):
-    """A frame that came over the wire, undecoded."""
-
-    channel: InboundChannel
-    frame: Frame
-
-
-class _Read(NamedTuple):
-    """An item that was read ahead."""
-
-    item: _Arrived | _Local
-    message: ChannelMessage
-    consumed: bool
-    """Whether it already counts as consumed, so that its credit has been returned."""
-
-
-_Queued: TypeAlias = _Arrived | _Local | _Gone
-Item: TypeAlias = _Queued | _Read
-"""A queued item. It counts as consumed only when it is opened."""
-
-
-class Label(NamedTuple):
-    """Metadata that is available before an item is opened."""
-
-    peer: NodeId
-    size: int
-    """Bytes that count against the window."""
-    last: bool
-    """Whether it is the last item from this incarnation of the peer."""
-
-
-def label(item: Item) -> Label:
-    """Return the metadata of ``item`` without opening it."""
-    if isinstance(item, _Arrived):
-        frame = item.frame
-        return Label(item.channel.session.peer, len(frame.body), last=frame.kind == Kind.END)
-    if isinstance(item, _Local):
-        return Label(item.lane.node, item.size, last=isinstance(item.message, End))
-    if isinstance(item, _Read):
-        return label(item.item)
-    return Label(item.peer, 0, last=True)
-
-
-def fingerprint_of(item: Item) -> Mapping[str, str] | None:
-    """The fingerprint of the channel on which ``item`` arrived, if it has one."""
-    return item.channel.fingerprint if isinstance(item, _Arrived) else None
-
 
 _new_arrival = tuple.__new__
 """Constructs a named tuple in half the time of calling its class."""
@@ -107,10 +50,13 @@ class Inbox:
     before a peer was lost or restarted are delivered before the error is raised, once.
     """
 
-    def __init__(self, closed: str = "") -> None:
-        self._queue: deque[_Queued] = deque()
+    def __init__(self, closed: str = "", budget: ReceiveBudget | None = None) -> None:
+        self.aligner: BarrierAligner[Item] | None = None
+        """Holds the items that an exchange has fetched."""
+        self._budget = budget
+        self._queue: deque[Queued] = deque()
         self._arrival: anyio.Event | None = None
-        self._touched: set[InboundChannel] = set()
+        self._touched: dict[InboundChannel, None] = {}
         self._last_touched: InboundChannel | None = None
         self.slice = TimeSlice()
         """The time slice shared by this inbox's consumers."""
@@ -128,7 +74,7 @@ class Inbox:
 
     def put(self, channel: InboundChannel, frame: Frame) -> None:
         """Queue a frame, undecoded."""
-        self._queue.append(_new_arrival(_Arrived, (channel, frame)))
+        self._queue.append(_new_arrival(Arrived, (channel, frame)))
         if self._arrival is not None:
             self.wake()
 
@@ -146,7 +92,7 @@ class Inbox:
         peer, before = channel.session.peer, len(self._queue)
         self._queue = deque(item for item in self._queue if item[0] is not channel)
         # A failure is kept for an exchange that is opened later. No window bounds those.
-        keep = channel.failure and sum(type(item) is _Gone for item in self._queue) < CHANNELS_MAX
+        keep = channel.failure and sum(type(item) is Gone for item in self._queue) < CHANNELS_MAX
         if keep or channel.frames > before - len(self._queue) or peer in self.expected:
             why = f"peer {peer} closed {channel.name!r} before its end"
             why += f": {channel.failure}" if channel.failure else ""
@@ -155,7 +101,7 @@ class Inbox:
 
     def put_local(self, lane: LocalLane, message: ChannelMessage, size: int) -> None:
         """Queue a message of ``size`` bytes from the local node."""
-        self._queue.append(_Local(lane, message, size))
+        self._queue.append(Local(lane, message, size))
         self.wake()
 
     def put_gone(
@@ -166,12 +112,12 @@ class Inbox:
         The notice is delivered once, after earlier messages. ``life`` is the ended incarnation.
         """
         self.expected.pop(peer, None)
-        self._queue.append(_Gone(frozenset(channels), peer, news, life))
+        self._queue.append(Gone(frozenset(channels), peer, news, life))
         self.wake()
 
     def drop_earlier(self, peer: NodeId, incarnation: int) -> None:
         """Drop queued frames and loss notices of ``peer`` from before ``incarnation``."""
-        kept = (item for item in self._queue if not _is_earlier(item, peer, incarnation))
+        kept = (item for item in self._queue if not is_earlier(item, peer, incarnation))
         self._queue = deque(kept)
 
     def close(self, why: str) -> None:
@@ -184,11 +130,11 @@ class Inbox:
 
     def split_off(self, name: str, other: Inbox) -> None:
         """Move the queued items of channels called ``name`` to ``other``."""
-        kept: deque[_Queued] = deque()
+        kept: deque[Queued] = deque()
         for item in self._queue:
-            if isinstance(item, _Arrived):
+            if isinstance(item, Arrived):
                 (other._queue if item.channel.name == name else kept).append(item)
-            elif isinstance(item, _Local):
+            elif isinstance(item, Local):
                 kept.append(item)
             else:
                 if name in item.channels:
@@ -207,13 +153,13 @@ class Inbox:
 
     def discard(self, unwanted: Callable[[str], bool]) -> None:
         """Drop the queued items of channels whose names are ``unwanted``."""
-        kept: deque[_Queued] = deque()
+        kept: deque[Queued] = deque()
         for item in self._queue:
-            if isinstance(item, _Gone):
+            if isinstance(item, Gone):
                 names = frozenset(name for name in item.channels if not unwanted(name))
                 if names or not item.channels:
                     kept.append(item._replace(channels=names))
-            elif not isinstance(item, _Arrived) or not unwanted(item.channel.name):
+            elif not isinstance(item, Arrived) or not unwanted(item.channel.name):
                 kept.append(item)
         self._queue = kept
 
@@ -221,6 +167,18 @@ class Inbox:
     def empty(self) -> bool:
         """Whether the queue is empty."""
         return not self._queue
+
+    @property
+    def idle(self) -> bool:
+        """Whether the consumer has nothing to take."""
+        return not self._queue and (self.aligner is None or self.aligner.idle)
+
+    def wants(self, peer: NodeId) -> bool:
+        """Whether the consumer would take the next frame of ``peer`` now."""
+        return self.aligner is None or not self.aligner.holds_back(peer)
+
+    def _items(self) -> list[Item]:
+        return [*self._queue, *(self.aligner.queued() if self.aligner else ())]
 
     # -- the consumer's side -------------------------------------------------------------
 
@@ -259,7 +217,7 @@ class Inbox:
             except RemoteError as error:
                 if not envelopes:
                     raise
-                marker = _Gone(frozenset(), label(item).peer, error, incarnation=0)
+                marker = Gone(frozenset(), label(item).peer, error, incarnation=0)
                 self._queue.appendleft(marker)
                 break
             if envelope is not None:
@@ -284,14 +242,14 @@ class Inbox:
         """
         while self._queue:
             item = self._queue.popleft()
-            if not isinstance(item, _Arrived) or item.channel.mailbox is not None:
+            if not isinstance(item, Arrived) or item.channel.mailbox is not None:
                 return item
         return None
 
     def needs_prefetch(self) -> bool:
         """Whether the oldest item is too large to be decompressed on the event loop."""
         item = self._queue[0] if self._queue else None
-        if type(item) is not _Arrived or not item.frame.flags & Flag.COMPRESSED:
+        if type(item) is not Arrived or not item.frame.flags & Flag.COMPRESSED:
             return False
         body = compressed_body(item.frame)
         return body is not None and not body.prefetched and len(body) >= THREAD_BYTES_MIN
@@ -300,7 +258,7 @@ class Inbox:
         """Decompress the oldest items in a thread. They stay queued, so it can be cancelled."""
         bodies, size = [], 0
         for item in islice(self._queue, PREFETCH_ITEMS_MAX):
-            body = compressed_body(item.frame) if isinstance(item, _Arrived) else None
+            body = compressed_body(item.frame) if isinstance(item, Arrived) else None
             if body is not None and size < PREFETCH_BYTES:
                 body.prefetched = True  # a caller that is always cancelled must still progress
                 bodies.append(body)
@@ -334,10 +292,10 @@ class Inbox:
 
         Raises what :meth:`recv` raises.
         """
-        if not isinstance(item, _Arrived):
+        if not isinstance(item, Arrived):
             if not self._queue:
                 self._report_all()
-            return _take_other(item)
+            return take_other(item)
         channel, frame = item
         if channel.mailbox is None:
             return None  # frames after a lost one would hide the gap
@@ -352,7 +310,7 @@ class Inbox:
             self._queue.appendleft(item)
         if channel is not self._last_touched:
             self._last_touched = channel
-            self._touched.add(channel)
+            self._touched[channel] = None
         if not self._queue:
             self._report_all()
         elif channel.session.credit_due:
@@ -374,96 +332,5 @@ class Inbox:
                 channel.session.schedule_credit(channel)
         self._touched.clear()
         self._last_touched = None
-
-
-def _is_earlier(item: _Queued, peer: NodeId, incarnation: int) -> bool:
-    """Whether ``item`` is from an incarnation of ``peer`` before ``incarnation``."""
-    if isinstance(item, _Arrived):
-        session = item.channel.session
-        return session.peer == peer and session.incarnation < incarnation
-    return isinstance(item, _Gone) and item.peer == peer and item.incarnation < incarnation
-
-
-def _take_other(item: _Local | _Gone | _Read) -> Envelope | None:
-    """Open a local message, a read-ahead item or a loss notice; raise if it holds an error."""
-    if isinstance(item, _Local):
-        item.lane.take(item.size)
-        return item.lane.node, item.message
-    if isinstance(item, _Read):
-        return _take_read(item)
-    if isinstance(item.news, RemoteError):
-        raise item.news
-    return item.peer, item.news
-
-
-# -- read-ahead of the items that a barrier overtakes ----------------------------------------------
-
-
-def barrier_in(item: Item) -> Barrier | None:
-    """The barrier in ``item``, if it is one."""
-    if isinstance(item, _Arrived):
-        is_barrier = item.frame.kind == Kind.BARRIER
-        return cast(Barrier, item.channel.read(item.frame, ahead=True)) if is_barrier else None
-    message = None if isinstance(item, _Gone) else item.message
-    return message if isinstance(message, Barrier) else None
-
-
-def read(item: Item) -> tuple[Item, ChannelMessage | None]:
-    """Read ``item`` ahead; return its replacement in the queue, and its message if it has one.
-
-    Items of one peer and channel must be read in order. Raises
-    :class:`~laminar.errors.ProtocolError`.
-    """
-    if isinstance(item, _Arrived):
-        item = _Read(item, item.channel.read(item.frame, ahead=True), consumed=False)
-    elif isinstance(item, _Local):
-        item = _Read(item, item.message, consumed=False)
-    return item, None if isinstance(item, _Gone) else item.message
-
-
-def free(item: Item) -> Item:
-    """Return the credit of ``item``, which was :func:`read` but is not yet delivered."""
-    if not isinstance(item, _Read) or item.consumed:
-        return item
-    origin = item.item
-    if isinstance(origin, _Local):
-        origin.lane.take(origin.size)
-    else:
-        _consume(origin)
-        origin.channel.session.schedule_credit(origin.channel)
-    return item._replace(consumed=True)
-
-
-def is_free(item: Item) -> bool:
-    """Whether the credit of ``item`` has already been returned."""
-    return isinstance(item, _Read) and item.consumed
-
-
-def is_short(item: Item, frame_bytes: int) -> bool:
-    """Whether the sender of ``item`` may be waiting for credit for a frame of ``frame_bytes``."""
-    if isinstance(item, _Read):
-        item = item.item
-    if isinstance(item, _Arrived):
-        return item.channel.window.is_short(frame_bytes)
-    return isinstance(item, _Local) and item.lane.is_short
-
-
-def _consume(item: _Arrived) -> bool:
-    channel, frame = item
-    return channel.window.consume(len(frame.body) if frame.kind == Kind.DATA else 0)
-
-
-def _take_read(item: _Read) -> Envelope | None:
-    """Deliver an item that was read ahead."""
-    origin = item.item
-    if isinstance(origin, _Local):
-        if not item.consumed:
-            origin.lane.take(origin.size)
-        return origin.lane.node, item.message
-    channel = origin.channel
-    if channel.mailbox is None:
-        return None  # it was closed meanwhile
-    if not item.consumed:
-        _consume(origin)
-        channel.session.schedule_credit(channel)
-    return channel.session.peer, item.message
+        if self._budget is not None:
+            self._budget.serve(self)

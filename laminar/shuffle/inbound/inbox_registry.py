@@ -11,19 +11,23 @@ from collections.abc import Collection, Iterator
 
 from laminar.errors import ChannelClosedError, RemoteError
 from laminar.model import NodeId
+from laminar.shuffle.inbound.budget import ReceiveBudget
+from laminar.shuffle.inbound.channel import InboundChannel
 from laminar.shuffle.inbound.epoch_table import EpochTable
 from laminar.shuffle.inbound.inbox import Inbox
+from laminar.shuffle.inbound.items import origin_of
 from laminar.shuffle.inbound.session import InboundSession
-from laminar.wire.channel_name import channel_of, split_epoch
+from laminar.wire.channel_name import INTERNAL_CHANNELS, channel_of, split_epoch
 from laminar.wire.messages import Close
 
 
 class Inboxes:
     """The inboxes of a receiver: one for each channel that was claimed, and one for all others."""
 
-    def __init__(self, closed: str) -> None:
+    def __init__(self, closed: str, budget: ReceiveBudget | None = None) -> None:
         """``closed`` is the reason why the inboxes are initially closed."""
-        self.unclaimed = Inbox(closed)
+        self.unclaimed = Inbox(closed, budget)
+        self._budget = budget
         self._claimed: dict[str, Inbox] = {}
         self._epochs = EpochTable()
         self._drops: Counter[str] = Counter()
@@ -42,13 +46,17 @@ class Inboxes:
         """Return a dedicated inbox for ``channel``, with its queued and future frames."""
         inbox = self._claimed.get(channel)
         if inbox is None:
-            inbox = self._claimed[channel] = Inbox(self._closed)
+            inbox = self._claimed[channel] = Inbox(self._closed, self._budget)
             self.unclaimed.split_off(channel, inbox)
             for session in sessions:
                 opened = session.channels.get(channel)
                 if opened is not None and opened.mailbox is not None:
                     opened.mailbox = inbox
         return inbox
+
+    def queued_channels(self) -> set[InboundChannel]:
+        """The channels that have a frame in any inbox."""
+        return set(filter(None, (origin_of(item) for inbox in self for item in inbox._items())))
 
     def close(self, why: str) -> None:
         """See :meth:`Inbox.close`."""
@@ -138,6 +146,8 @@ class Inboxes:
         """
         if reason := self._epochs.over(channel):
             raise ChannelClosedError(reason)
+        if channel in INTERNAL_CHANNELS and channel not in self._claimed:
+            raise ChannelClosedError("it has no retained output")
         inbox = self.of(channel)
         if session.incarnation < inbox.expected.get(session.peer, 0):
             raise ChannelClosedError(_too_late(session.peer))

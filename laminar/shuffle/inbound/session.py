@@ -6,24 +6,23 @@ Pure: takes frames, and returns messages and replies. The I/O driver is
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable
 from math import inf
-from typing import Protocol, cast
+from typing import cast
 
 from laminar.config import ShuffleConfig
-from laminar.errors import ChannelClosedError, ProtocolError, SchemaError
+from laminar.errors import ChannelClosedError, ProtocolError
 from laminar.model import Incarnation, NodeId
-from laminar.shuffle.arrow.codec import BatchDecoder
-from laminar.shuffle.arrow.known_schema import SchemaWatch
 from laminar.shuffle.compression.bodies import CompressedBody
 from laminar.shuffle.compression.link_meter import LinkMeter
-from laminar.shuffle.statistics import ChannelStatistics
-from laminar.shuffle.window import ReceiveWindow
+from laminar.shuffle.inbound.budget import ReceiveBudget
+from laminar.shuffle.inbound.channel import InboundChannel, Mailbox
 from laminar.wire import control
 from laminar.wire.frames import (
     KIND_NAMES,
     SEQUENCED_MAX,
     VERSION_COMPRESSED,
+    VERSION_GRANTS,
     VERSION_MAX,
     VERSION_REVERSE_RESET,
     Body,
@@ -33,156 +32,13 @@ from laminar.wire.frames import (
     encode_frame,
 )
 from laminar.wire.messages import (
-    Barrier,
-    ChannelMessage,
     Close,
-    Data,
-    End,
     Hello,
-    SchemaChanged,
-    Watermark,
     Welcome,
 )
 
 CONTROL_MESSAGE_BYTES_MAX = 256
 """Largest body of a barrier, watermark or end, of which many may be held."""
-
-
-class Mailbox(Protocol):
-    """Where a channel puts its frames, in order; the driver's inbox."""
-
-    def put(self, channel: InboundChannel, frame: Frame) -> None:
-        """Keep ``frame`` until the user takes it."""
-
-    def reset(self, channel: InboundChannel) -> None:
-        """Drop the queued frames of ``channel``, which the peer closed before its end."""
-
-    def put_fingerprint(self, channel: InboundChannel) -> None:
-        """``channel`` has a new fingerprint."""
-
-
-def compressed_body(frame: Frame) -> CompressedBody | None:
-    """The body of a frame in a mailbox, if it arrived compressed."""
-    body: object = frame.body
-    return body if isinstance(body, CompressedBody) else None
-
-
-class InboundChannel:
-    """One named channel from the peer: decodes frames as they are consumed, and counts them."""
-
-    def __init__(
-        self, session: InboundSession, name: str, mailbox: Mailbox | None, consumed: int = 0
-    ) -> None:
-        self.session = session
-        self.name = name
-        self.mailbox = mailbox
-        """Where its frames go; ``None`` when it is closed."""
-        self.ended = False
-        self.closed = ""
-        """Why it was closed locally; later frames are dropped and the peer is sent STOP."""
-        self.fingerprint: Mapping[str, str] | None = None
-        """The fingerprint of the sending partitioner, if the peer has sent one."""
-        self.failure = ""
-        """Why the peer's exchange failed."""
-        self.stop_sent = False
-        """Whether STOP was sent on the current connection."""
-        config = session.config
-        self.window = ReceiveWindow(config.window_bytes, config.control_frames_max, consumed)
-        self.batches = 0
-        self.bytes = 0
-        self._skipped = consumed
-        self._schemas = SchemaWatch(name, config.schema_change)
-        self._schema_changed = False
-        self._announced: Data | None = None
-        self._decoder = BatchDecoder(
-            session.config.max_frame_bytes, validate_full=session.config.validates_values
-        )
-
-    def take(self, frame: Frame, *, announce: bool = False) -> ChannelMessage | SchemaChanged:
-        """The message in the oldest frame of this channel, which is thereby consumed.
-
-        With ``announce``, a frame may yield ``SchemaChanged`` first, and is then taken again.
-        Raises :class:`~laminar.errors.ProtocolError` when it cannot be decoded; the channel
-        is then closed, and no other.
-        """
-        try:
-            if frame.flags & Flag.STREAM_START and announce and frame.kind == Kind.DATA:
-                self._announced = data = self._decode(frame)
-                if self._schema_changed:
-                    self._schema_changed = False
-                    return SchemaChanged(data.batch.schema, self.name)
-            return self.read(frame)
-        except Exception as error:
-            self.close(f"it could not decode a frame: {error}")
-            raise
-
-    def close(self, reason: str) -> None:
-        """Discard buffered and future frames, and notify the peer."""
-        if self.window.held or not self.ended:
-            self.closed = self.closed or reason
-            self.mailbox = None
-            self.window.consume_all()
-        self.session.schedule_credit(self)
-
-    @property
-    def frames(self) -> int:
-        """Number of frames received."""
-        return self.window.received - self._skipped
-
-    def read(self, frame: Frame, *, ahead: bool = False) -> ChannelMessage:
-        """The message in ``frame``, the oldest one of this channel that was not read.
-
-        It is thereby consumed, unless it is read ``ahead`` of its turn. Raises
-        :class:`~laminar.errors.ProtocolError`.
-        """
-        kind, flags, _, sequence, body = frame
-        if not ahead and self.window.consume(len(body) if kind == Kind.DATA else 0):
-            self.session.schedule_credit(self)
-        if kind == Kind.DATA:
-            self.batches += 1
-            if flags:
-                return self._decode(frame)
-            return Data(self._decoder.decode(body, False), self.name)
-        if kind == Kind.WATERMARK:
-            return Watermark(control.decode_timestamp(frame.body_bytes()), self.name)
-        if kind == Kind.BARRIER:
-            barrier, last = control.decode_barrier(frame.body_bytes())
-            if last != sequence - 1:
-                raise ProtocolError(
-                    "gap", f"barrier {sequence} claims to follow frame {last} on {self.name!r}"
-                )
-            return Barrier(barrier, self.name)
-        if kind == Kind.END:
-            return End(self.name)
-        raise ProtocolError("kind", f"unexpected frame kind {kind} on {self.name!r}")
-
-    def _decode(self, frame: Frame) -> Data:
-        """Decode a DATA frame that has flags, unless :meth:`take` already has."""
-        data, self._announced = self._announced, None
-        if data is not None:
-            return data
-        start = control.VNODE.size if frame.flags & Flag.VNODE else 0
-        starts_stream = frame.flags & Flag.STREAM_START != 0
-        compressed = compressed_body(frame)
-        body = frame.body if compressed is None else compressed.original()
-        data = Data(self._decoder.decode(body[start:], starts_stream), self.name)
-        if start:
-            data.vnode = control.decode_vnode(bytes(body[:start]))
-        try:
-            self._schema_changed = self._schemas.changed(data.batch.schema)
-        except SchemaError as error:
-            raise ProtocolError("schema", str(error)) from error
-        return data
-
-    def statistics(self) -> ChannelStatistics:
-        return ChannelStatistics(
-            frames=self.frames,
-            batches=self.batches,
-            bytes=self.bytes,
-            window_used_bytes=self.window.held_bytes,
-            window_used_frames=self.window.held,
-            credit_bytes=max(0, self.window.window_bytes - self.window.held_bytes),
-        )
 
 
 class InboundSession:
@@ -193,7 +49,11 @@ class InboundSession:
     """
 
     def __init__(
-        self, hello: Hello, config: ShuffleConfig, mailbox_of: Callable[[str], Mailbox]
+        self,
+        hello: Hello,
+        config: ShuffleConfig,
+        mailbox_of: Callable[[str], Mailbox],
+        budget: ReceiveBudget | None = None,
     ) -> None:
         self.peer: NodeId = hello.node
         self.incarnation = hello.incarnation
@@ -216,10 +76,13 @@ class InboundSession:
         """Duplicate frames dropped after a reconnection."""
         self.wake: Callable[[], None] = _no_op
         """Tells the driver of the current connection that :meth:`take` has something."""
+        self.ended = False
+        """Whether the peer is gone; its frames may still be queued."""
+        self._budget = budget or ReceiveBudget(config)
         self._mailbox_of = mailbox_of
         self._by_number: dict[int, InboundChannel] = {}
         self.credit_due: dict[str, InboundChannel] = {}
-        """Channels for which a CREDIT or STOP frame is due."""
+        """Channels for which a CREDIT, GRANT or STOP frame is due."""
         self._losses: list[bytes] = []
         """RESET frames to send, for channels in the opposite direction."""
         self._resets: list[int] = []
@@ -249,6 +112,7 @@ class InboundSession:
         self.round = hello.round
         self.since = self.since or hello.round
         self.connections += 1
+        self.detach()
         self._by_number.clear()
         for channel in self.channels.values():
             channel.stop_sent = False
@@ -269,8 +133,20 @@ class InboundSession:
                 name: (channel.window.received, channel.window.report())
                 for name, channel in self.channels.items()
             },
+            exclusive_bytes=self._budget.exclusive_bytes * (version >= VERSION_GRANTS),
         )
         return encode_frame(Kind.WELCOME, control.encode_welcome(welcome, version))
+
+    def detach(self) -> None:
+        """The connection is gone, and its unused grants with it."""
+        for channel in self.channels.values():
+            channel.connected_at, channel.grant_due = None, False
+            self._budget.update(channel)
+
+    def end(self) -> None:
+        """The peer is gone."""
+        self.ended = True
+        self.detach()
 
     def admit(self, number: int, length: int) -> None:
         """Check the credit for a large DATA body before memory is allocated for it.
@@ -309,7 +185,9 @@ class InboundSession:
             if not channel.window.receive(sequence, charge):
                 self.duplicates += 1
                 continue
-            channel.ended = kind == Kind.END
+            if kind == Kind.END:
+                channel.ended = True
+                self._budget.update(channel)
             channel.bytes += charge
             if channel.mailbox is None:
                 channel.window.consume_all()
@@ -337,6 +215,8 @@ class InboundSession:
             channel.fingerprint = control.decode_fingerprint(body)
             if channel.mailbox is not None:
                 channel.mailbox.put_fingerprint(channel)
+        elif frame.kind == Kind.REQUEST and self._version >= VERSION_GRANTS:
+            self._request(self._channel(frame.channel), frame.sequence)
         elif frame.kind == Kind.PING:
             self._pong = max(frame.sequence, self._pong or 0)
         elif frame.kind == Kind.RATE and self._version >= VERSION_COMPRESSED:
@@ -346,6 +226,16 @@ class InboundSession:
         elif frame.kind != Kind.PONG:
             raise ProtocolError("order", f"unexpected {KIND_NAMES[frame.kind]} frame from a sender")
         return None
+
+    def _request(self, channel: InboundChannel, position: int) -> None:
+        position += channel.connected_at or 0
+        size = position - channel.bytes
+        if not 0 < size <= max(self.config.window_bytes, self.config.max_frame_bytes):
+            raise ProtocolError(
+                "size",
+                f"a request for {size} bytes exceeds the limit of {self.config.max_frame_bytes}",
+            )
+        self._budget.request(channel, position)
 
     def _open(self, number: int, name: str, consumed: int) -> None:
         """Open a channel; a new one skips frames up to ``consumed``, which predate the session."""
@@ -359,6 +249,7 @@ class InboundSession:
         elif channel in self._by_number.values():
             raise ProtocolError("channel", f"channel {name!r} was opened twice")
         self._by_number[number] = channel
+        channel.connected_at = channel.bytes
         if channel.closed or channel.window.unreported:  # consumed between the welcome and now
             self.schedule_credit(channel)
 
@@ -388,6 +279,7 @@ class InboundSession:
             if not channel.stop_sent:
                 self._resets.append(number)
         mailbox, channel.mailbox = channel.mailbox, None
+        self._budget.update(channel)
         if mailbox is not None and (channel.window.held or not channel.ended):
             mailbox.reset(channel)
 
@@ -421,7 +313,12 @@ class InboundSession:
                 self.schedule_credit(channel)
 
     def schedule_credit(self, channel: InboundChannel) -> None:
-        """Schedule a report of the consumer's position on ``channel``."""
+        """Return what ``channel`` has consumed to the budget and to the peer."""
+        self._budget.update(channel)
+        self.schedule_reply(channel)
+
+    def schedule_reply(self, channel: InboundChannel) -> None:
+        """Schedule the frames that are due for ``channel``."""
         self.credit_due[channel.name] = channel
         self.wake()
 
@@ -443,12 +340,18 @@ class InboundSession:
         if self._rate is not None:
             replies.append(encode_frame(Kind.RATE, sequence=self._rate))
             self._rate = None
+        for channel in list(self.credit_due.values()):
+            self._budget.update(channel)  # it may have consumed more since it was scheduled
         for number, channel in self._by_number.items():
             if channel.name not in self.credit_due:
                 continue
             if not channel.closed:
                 sequence = channel.window.report()
                 replies.append(encode_frame(Kind.CREDIT, channel=number, sequence=sequence))
+                granted = channel.granted - (channel.connected_at or 0)
+                if channel.grant_due and granted > 0:
+                    replies.append(encode_frame(Kind.GRANT, channel=number, sequence=granted))
+                channel.grant_due = False
             elif not channel.stop_sent:
                 channel.stop_sent = True
                 replies.append(_stop(number, channel.closed))

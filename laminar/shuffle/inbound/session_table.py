@@ -11,7 +11,9 @@ from functools import partial
 from laminar.config import ShuffleConfig
 from laminar.errors import ProtocolError
 from laminar.model import NodeId
-from laminar.shuffle.inbound.session import InboundSession, Mailbox
+from laminar.shuffle.inbound.budget import ReceiveBudget
+from laminar.shuffle.inbound.channel import Mailbox
+from laminar.shuffle.inbound.session import InboundSession
 from laminar.wire.messages import Hello
 
 
@@ -21,6 +23,7 @@ class Peers:
     def __init__(self, config: ShuffleConfig, mailbox_of: Callable[[NodeId, str], Mailbox]) -> None:
         """``mailbox_of`` is that of :class:`InboundSession`, for any peer."""
         self.sessions: dict[NodeId, InboundSession] = {}
+        self.budget = ReceiveBudget(config)
         self._config = config
         self._mailbox_of = mailbox_of
 
@@ -45,7 +48,10 @@ class Peers:
             raise ProtocolError(
                 "peers", f"this node has reached its limit of {self._config.peers_max} peers"
             )
-        session = InboundSession(hello, self._config, partial(self._mailbox_of, hello.node))
+        if current is not None:
+            current.end()
+        mailbox_of = partial(self._mailbox_of, hello.node)
+        session = InboundSession(hello, self._config, mailbox_of, self.budget)
         self.sessions[hello.node] = session
         return session, current
 
@@ -54,4 +60,5 @@ class Peers:
         if self.sessions.get(session.peer) is not session:
             return False
         del self.sessions[session.peer]
+        session.end()
         return True

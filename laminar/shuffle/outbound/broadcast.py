@@ -14,8 +14,9 @@ from typing import NamedTuple, TypeAlias
 import pyarrow as pa
 
 from laminar.config import ShuffleConfig
-from laminar.shuffle.arrow.codec import BatchEncoder, EncodedBatch, split_rows
+from laminar.shuffle.arrow.codec import BatchEncoder, EncodedBatch, size_of, split_rows
 from laminar.shuffle.compression.bodies import CompressibleBody
+from laminar.shuffle.outbound.budget import detached
 from laminar.wire.messages import ChannelMessage
 
 Position: TypeAlias = tuple[object, int]
@@ -35,7 +36,7 @@ class SharedPiece:
     ) -> None:
         self.saved_bytes = saved_bytes
         self.schema = batch.schema
-        self.size = body.size
+        self.rows, self.size = batch.num_rows, body.size
         self.position = position
         self._batch = batch
         self._body = body
@@ -53,7 +54,7 @@ class SharedPiece:
             return self._body
         if self._self_contained is None:
             encoder = BatchEncoder(self._config.max_frame_bytes, self._config.ipc_compression)
-            self._self_contained = encoder.encode(self._batch)
+            self._self_contained = _encoded(encoder, self._batch)
         return self._self_contained
 
     def compressible(self, body: EncodedBatch) -> CompressibleBody:
@@ -101,8 +102,14 @@ class SharedStream:
         config = self._config
         pieces = []
         for rows, _ in split_rows(batch, config.piece_bytes, config.max_frame_bytes):
-            body = self._encoder.encode(rows)
+            body = _encoded(self._encoder, rows)
             self._pieces += 1
             saved = self._encoder.saved_bytes
             pieces.append(SharedPiece(rows, (self, self._pieces), body, saved, config))
         return SharedData(tuple(pieces), self._channel)
+
+
+def _encoded(encoder: BatchEncoder, batch: pa.RecordBatch) -> EncodedBatch:
+    """A slice is copied, once for all peers, so that a stalled one does not keep its parent."""
+    body = encoder.encode(batch)
+    return body._replace(buffers=detached(body.buffers, size_of(batch)))

@@ -5,7 +5,8 @@ Pure; see :mod:`laminar.shuffle.outbound.session`.
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
+from math import inf
 from typing import assert_never
 
 import pyarrow as pa
@@ -15,25 +16,34 @@ from laminar.errors import ChannelEndedError, LaminarError
 from laminar.shuffle.arrow.codec import (
     BatchEncoder,
     EncodedBatch,
+    Piece,
     concat,
+    copied,
     fixed_row_bits,
     has_dictionaries,
     overhead_bytes,
     size_of,
+    split_rows,
 )
+from laminar.shuffle.arrow.compaction import SLACK_BYTES
 from laminar.shuffle.arrow.ipc_limits import check_carried
 from laminar.shuffle.arrow.known_schema import KnownSchema, SchemaWatch
 from laminar.shuffle.compression.bodies import CompressibleBody
 from laminar.shuffle.outbound.broadcast import Position, SharedPiece
+from laminar.shuffle.outbound.budget import ChannelAccount, SendBudget
 from laminar.shuffle.outbound.wait_time import Blocked
 from laminar.shuffle.statistics import OutboundChannelStatistics
-from laminar.shuffle.window import SendWindow
+from laminar.shuffle.window import SendBuffer, SendWindow
 from laminar.wire import control
+from laminar.wire.channel_name import INTERNAL_CHANNELS
 from laminar.wire.frames import HEADER, HEADER_BYTES, Flag, Kind, encode_frame
-from laminar.wire.messages import Barrier, End, Watermark
+from laminar.wire.messages import Barrier, End, EndSummary, Watermark
 
 BATCH_OVERHEAD_BYTES = 128
 """Overhead charged per pending batch, so that empty batches are bounded too."""
+
+COLUMN_BYTES_MIN = 512
+"""However short the budget is, a frame may have this much for each column."""
 
 _NO_SCHEMA = pa.schema([])
 _RecordBatch = pa.RecordBatch
@@ -42,7 +52,9 @@ _RecordBatch = pa.RecordBatch
 class OutboundChannel:
     """One channel's coalescing buffer and send window."""
 
-    def __init__(self, name: str, number: int, config: ShuffleConfig, window: SendWindow) -> None:
+    def __init__(
+        self, name: str, number: int, config: ShuffleConfig, window: SendWindow, budget: SendBudget
+    ) -> None:
         control.check_channel_name(name)
         self.name = name
         self.number = number
@@ -70,6 +82,19 @@ class OutboundChannel:
         """Their total wait time, also maintained by the driver."""
         self.begins_behind = window.consumed
         """All frames of this channel have higher sequence numbers than this."""
+        self.internal = name in INTERNAL_CHANNELS
+        self.bound = False
+        """Whether it fails with the peer's session, even if everything was consumed."""
+        self.exposed_rows = self._rows = 0
+        """The rows that were queued before the last disconnect."""
+        self.has_lost_rows = False
+        """Whether some of its rows went to a session of the peer that has ended."""
+        self.input_incarnation: int | None = None
+        """If set, the end carries a summary with it."""
+        self.request_bytes_max = 2 * config.piece_bytes
+        self._account = ChannelAccount(budget)
+        self._piece_bytes = config.piece_bytes
+        self._has_dictionaries = False
         self._config = config
         self._encoder = BatchEncoder(config.max_frame_bytes, config.ipc_compression)
         self._adaptive = config.compression == "auto"
@@ -79,7 +104,10 @@ class OutboundChannel:
         self._flush_mark = 1
         self._exposed = 1
         """Frames before this one may have reached a previous incarnation of the peer."""
-        # Batches of one schema that are being coalesced, their size, and its limit.
+        self._begin_coalescing()
+
+    def _begin_coalescing(self) -> None:
+        # Batches of one schema that are being coalesced, their size, and the room reserved.
         self._pending: list[pa.RecordBatch] = []
         self._pending_bytes = 0
         self._pending_bytes_max = 0
@@ -104,16 +132,48 @@ class OutboundChannel:
             return False
         if not batch.schema.equals(self._schema, True):
             return False
-        row_bits = self._row_bits
-        size: int = batch.num_rows * row_bits >> 3 if row_bits else batch.get_total_buffer_size()
-        if size > self._join_bytes_max and not row_bits:
+        size = held = batch.get_total_buffer_size()
+        if self._row_bits:
+            size = batch.num_rows * self._row_bits >> 3
+        elif size > self._join_bytes_max:
             size = size_of(batch)  # slower, but excludes the rest of a slice's parent
         waiting = self._pending_bytes + size + BATCH_OVERHEAD_BYTES
-        if size > self._join_bytes_max or waiting > self._pending_bytes_max:
+        if size > self._join_bytes_max:
             return False
+        if waiting > self._pending_bytes_max and not self._reserve(waiting):
+            return False
+        if held > size + SLACK_BYTES and not self._account.pin_pending(batch, held):
+            batch = copied(batch)
         self._pending.append(batch)
         self._pending_bytes = waiting
         return True
+
+    def _reserve(self, pending_bytes: int) -> bool:
+        """Reserve room for pending batches, in steps, so that most need no accounting."""
+        limit = min(self._coalesced_bytes_max, self.limit_bytes - self.window.retained_bytes)
+        if pending_bytes > limit:
+            return False
+        self._pending_bytes_max = min(limit, 2 * pending_bytes)
+        self.settle()
+        return True
+
+    def settle(self) -> None:
+        """Update the budget after frames were queued or consumed."""
+        window = self.window
+        self._account.settle(window.retained_bytes + self._pending_bytes_max, window.consumed)
+
+    def free(self) -> None:
+        """Drop the frames of a removed channel; an error's traceback may keep the channel alive."""
+        self._pending = []
+        self.window.retained.clear()
+        self.window.unsent.clear()
+        self._account.unpin_pending()
+        self._account.settle(0, inf)
+
+    @property
+    def limit_bytes(self) -> int:
+        """How much data may be queued here now, by the window and by the sender's budget."""
+        return min(self.window.window_bytes, self._account.allowance)
 
     @property
     def used_bytes(self) -> int:
@@ -122,7 +182,49 @@ class OutboundChannel:
 
     def has_capacity(self, size: int) -> bool:
         """Whether a batch of ``size`` bytes may be queued now; always true if no data is queued."""
+        used = self.used_bytes
+        return used == 0 or used + size <= self.limit_bytes
+
+    def has_window(self, size: int) -> bool:
+        """Like :meth:`has_capacity`, for a shared piece, which the budget does not count."""
         return self.window.has_capacity(size, self._pending_bytes)
+
+    def offer_batch(self, batch: pa.RecordBatch, vnode: int | None) -> bool:
+        """Queue all of ``batch`` if there is room for it now."""
+        if type(batch) is not _RecordBatch:
+            return False  # from another library: the driver converts it to record batches
+        size, used = size_of(batch), self.used_bytes
+        alone = not used and size <= self._piece_bytes
+        if used + size > self.limit_bytes and not (alone and size <= self._frame_bytes_max(batch)):
+            return False
+        if size <= self._piece_bytes:
+            self.push_batch(batch, size, vnode)
+        else:
+            for piece in list(split_rows(batch, self._piece_bytes, self._config.max_frame_bytes)):
+                self.push_batch(*piece, vnode)
+        return True
+
+    def offer_shared(self, pieces: Sequence[SharedPiece]) -> bool:
+        """Queue all ``pieces`` of a shared batch if there is room for them now."""
+        first, *rest = pieces
+        size = self.shared_size(first) + sum(piece.size for piece in rest)
+        if rest and self.used_bytes + size > self.window.window_bytes:
+            return False
+        if not self.has_window(size):
+            return False
+        for piece in pieces:
+            self.push_shared(piece)
+        return True
+
+    def within_budget(self, piece: Piece) -> list[Piece]:
+        """``piece``, cut finer if the budget has no room for it even in an empty channel."""
+        bytes_max = self._frame_bytes_max(piece.rows)
+        if piece.size <= bytes_max:
+            return [piece]
+        return list(split_rows(piece.rows, bytes_max * 3 // 4, self._config.max_frame_bytes))
+
+    def _frame_bytes_max(self, batch: pa.RecordBatch) -> int:
+        return max(self._account.allowance, COLUMN_BYTES_MIN * (1 + batch.num_columns))
 
     def check_schema(self, schema: pa.Schema) -> bool:
         """Whether ``schema`` is that of the last batch.
@@ -148,18 +250,20 @@ class OutboundChannel:
         if not known:
             self._known = KnownSchema(schema)
             self._schema = schema
+            self._has_dictionaries = has_dictionaries(schema)
             self._row_bits = fixed_row_bits(schema)
             self._coalesced_bytes_max = self._coalescing_limit(batch)
             self._join_bytes_max = min(self._config.coalesce_bytes, self._coalesced_bytes_max)
         if size > self._join_bytes_max or prefix:
             self._push_batch(batch, 1, prefix)
             return
-        window = self.window
+        held = batch.get_total_buffer_size()
+        if held > size + SLACK_BYTES and not self._account.pin_pending(batch, held):
+            self._push_batch(batch, 1)  # encoding is the cheapest copy
+            return
         self._pending.append(batch)
-        self._pending_bytes = size + BATCH_OVERHEAD_BYTES
-        self._pending_bytes_max = min(
-            self._coalesced_bytes_max, window.window_bytes - window.retained_bytes
-        )
+        self._pending_bytes = self._pending_bytes_max = size + BATCH_OVERHEAD_BYTES
+        self.settle()
 
     def _coalescing_limit(self, batch: pa.RecordBatch) -> int:
         """The coalescing limit: the result must fit a frame, as no caller would see an error.
@@ -167,7 +271,7 @@ class OutboundChannel:
         The size of dictionaries is known only after encoding, so a batch with any is never
         coalesced, and an error reaches its sender.
         """
-        if self._known.subtle or has_dictionaries(batch.schema):
+        if self._known.subtle or self._has_dictionaries:
             return -1
         # Concatenation can add bytes: a validity bitmap for all rows, if only some parts have one.
         available = (self._config.max_frame_bytes - overhead_bytes(batch)) // 2
@@ -186,9 +290,23 @@ class OutboundChannel:
         self.seal()
         body = piece.body_after(self._in_step_with)
         compressible = piece.compressible(body) if self._adaptive else None
+        self._account.share(self.window.next_sequence, body.size)
+        self._rows += piece.rows
         self._push_body(body, 1, compressible, piece.saved_bytes)
         self._in_step_with = piece.position
         self._encoder.restart()
+
+    def push_bytes(
+        self, buffers: Sequence[SendBuffer], size: int, compressible: CompressibleBody | None
+    ) -> None:
+        """Queue a body of an internal channel; ``buffers`` of less than ``size`` are compressed."""
+        length = sum(map(len, buffers))
+        flags = Flag.COMPRESSED if length < size else 0
+        header = HEADER.pack(length, Kind.DATA, flags, self.number, self.window.next_sequence)
+        frame = header, *buffers
+        self.window.push(size, HEADER_BYTES + length, frame, compressible, size - length)
+        self._data_bytes += size
+        self.settle()
 
     def push_message(self, message: Barrier | Watermark | End) -> None:
         """Queue a control message, behind everything queued so far."""
@@ -203,7 +321,9 @@ class OutboundChannel:
             body = control.encode_barrier(message.barrier, sequence - 1)
             frame = encode_frame(Kind.BARRIER, body, channel=self.number, sequence=sequence)
         elif isinstance(message, End):
-            frame = encode_frame(Kind.END, channel=self.number, sequence=sequence)
+            known = self.input_incarnation
+            body = b"" if known is None else control.encode(EndSummary(self._rows, known))
+            frame = encode_frame(Kind.END, body, channel=self.number, sequence=sequence)
             self.ended = True
         else:
             assert_never(message)
@@ -214,7 +334,8 @@ class OutboundChannel:
         pending = self._pending
         if not pending:
             return
-        self._pending, self._pending_bytes = [], 0
+        self._pending, self._pending_bytes, self._pending_bytes_max = [], 0, 0
+        self._account.unpin_pending()
         batch = pending[0] if len(pending) == 1 else concat(pending)
         self._push_batch(batch, len(pending))
 
@@ -226,6 +347,9 @@ class OutboundChannel:
 
     def _push_batch(self, batch: pa.RecordBatch, batches: int, prefix: bytes = b"") -> None:
         body, compressible = self._encoder.encode(batch), None
+        size = size_of(batch) if self._has_dictionaries else body.size
+        body.buffers[:] = self._account.retain(self.window.next_sequence, body.buffers, size)
+        self._rows += batch.num_rows
         if self._adaptive and not prefix:
             compressible = CompressibleBody(body.buffers, self._schema)
         self._push_body(body, batches, compressible, self._encoder.saved_bytes, prefix)
@@ -247,13 +371,14 @@ class OutboundChannel:
         self.window.push(size, HEADER_BYTES + size, (header, *buffers), compressible, saved)
         self._sealed_batches += batches
         self._data_bytes += size
+        self.settle()
 
     def disconnected(self) -> None:
         """Restart the IPC stream after a disconnect, so later frames are independent of it.
 
         They can then be delivered even if a new incarnation of the peer answers.
         """
-        self._exposed = self.window.next_sequence
+        self._exposed, self.exposed_rows = self.window.next_sequence, self._rows
         self._encoder.restart()
         self._in_step_with = None
 
@@ -312,6 +437,6 @@ class OutboundChannel:
             bytes=self._data_bytes,
             window_used_bytes=used_bytes,
             window_used_frames=len(self.window.retained) + self.pending,
-            credit_bytes=max(0, self.window.window_bytes - used_bytes),
+            credit_bytes=max(0, self.limit_bytes - used_bytes),
             blocked_s=self.blocked.seconds(now),
         )

@@ -6,9 +6,10 @@ Invariant: a channel that may have something to send is in the ready queue exact
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
+from itertools import groupby
 from math import inf
-from typing import NamedTuple, TypeAlias
+from typing import NamedTuple, TypeAlias, cast
 
 from laminar.errors import ProtocolError
 from laminar.shuffle.compression.bodies import CompressibleBody
@@ -109,6 +110,9 @@ class ChannelScheduler:
         while taken < bytes_max:
             frame = window.take()
             if frame is None:
+                if window.unsent and (position := window.request(channel.request_bytes_max)):
+                    number = channel.number
+                    buffers.append(encode_frame(Kind.REQUEST, channel=number, sequence=position))
                 if window.unsent or not channel.pending:
                     break
                 channel.seal()
@@ -147,3 +151,14 @@ def _announce(channel: OutboundChannel) -> bytes:
     body = control.encode_channel_name(channel.name)
     # A new incarnation of the peer must not wait for frames that an older one consumed.
     return encode_frame(Kind.OPEN, body, channel=channel.number, sequence=channel.window.consumed)
+
+
+def join_small(buffers: Iterable[Outgoing]) -> list[Outgoing]:
+    """Join neighbouring byte strings: frame headers, metadata, control frames."""
+    joined: list[Outgoing] = []
+    for kind, run in groupby(buffers, type):
+        if kind is bytes:
+            joined.append(b"".join(cast("Iterable[bytes]", run)))
+        else:
+            joined += run
+    return joined

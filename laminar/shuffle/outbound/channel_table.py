@@ -5,7 +5,7 @@ Pure; see :mod:`laminar.shuffle.outbound.session`.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterator, Mapping
 
 from laminar.config import CHANNELS_MAX, ShuffleConfig
 from laminar.errors import (
@@ -16,6 +16,8 @@ from laminar.errors import (
     RemoteError,
 )
 from laminar.model import NodeId
+from laminar.shuffle.network_memory import UNLIMITED
+from laminar.shuffle.outbound.budget import SendBudget
 from laminar.shuffle.outbound.channel import OutboundChannel
 from laminar.shuffle.outbound.loss_reports import LossReports
 from laminar.shuffle.window import SendWindow
@@ -34,7 +36,7 @@ class ChannelTable:
     then its number is not reused, because credit for it may still be in flight.
     """
 
-    def __init__(self, peer: NodeId, config: ShuffleConfig) -> None:
+    def __init__(self, peer: NodeId, config: ShuffleConfig, budget: SendBudget) -> None:
         self.by_name: dict[str, OutboundChannel] = {}
         self.by_number: dict[int, OutboundChannel] = {}
         self.losses = LossReports()
@@ -50,6 +52,8 @@ class ChannelTable:
         """Channels that the peer has closed, for the driver to pass on."""
         self.window_bytes = config.window_bytes
         self.control_frames = config.control_frames_max
+        self.exclusive_bytes = UNLIMITED
+        self._budget = budget
         self._peer = peer
         self._config = config
         self._over: dict[str, str] = {}
@@ -83,7 +87,8 @@ class ChannelTable:
             if count not in self.by_number and count not in self.resetting
         )
         window = SendWindow(self.window_bytes, self.control_frames, self._sequence)
-        channel = OutboundChannel(name, number, self._config, window)
+        window.exclusive_bytes = self.exclusive_bytes
+        channel = OutboundChannel(name, number, self._config, window, self._budget)
         channel.fingerprint = self.fingerprints.get(name, {})
         self.by_name[name] = self.by_number[number] = channel
         return channel
@@ -133,10 +138,11 @@ class ChannelTable:
         self._remove(channel)
         self.to_reset.append(channel.name)
         if not channel.released:
-            self._note_over(channel.name, reason)
             channel.over = error = self._closed_error(channel.name, reason)
-            self.losses.add(channel.name, error)
             self.stopped.append((channel.name, error))
+            if not channel.internal:
+                self._note_over(channel.name, reason)
+                self.losses.add(channel.name, error)
         return True
 
     def _closed_error(self, name: str, reason: str) -> ChannelClosedError:
@@ -151,12 +157,13 @@ class ChannelTable:
     def reset(self, error: RemoteError, lost: Callable[[OutboundChannel], bool]) -> None:
         """Handle the loss of the peer's session state: fail the ``lost`` channels with ``error``.
 
-        The others stay open. Names of closed channels may be reused.
+        Bound ones fail too; the others stay open. Names of closed channels may be reused.
         """
         for channel in list(self.by_name.values()):
-            if lost(channel):
+            channel.has_lost_rows = channel.exposed_rows > 0
+            if lost(channel) or (channel.bound and channel.known and not channel.finished):
                 channel.over = error
-                if not channel.released:
+                if not (channel.released or channel.internal):
                     self.losses.add(channel.name, error)
             if channel.over or channel.finished:
                 self._remove(channel)
@@ -198,15 +205,21 @@ class ChannelTable:
 
     def _remove(self, channel: OutboundChannel) -> None:
         del self.by_name[channel.name], self.by_number[channel.number]
-        self._removed_queued += channel.queued
+        self._removed_queued += 0 if channel.internal else channel.queued
+        channel.free()
         self._sequence = max(self._sequence, channel.window.next_sequence)
+
+    @property
+    def public(self) -> Iterator[OutboundChannel]:
+        """The channels of users, which flushes wait for."""
+        return (channel for channel in self.by_name.values() if not channel.internal)
 
     @property
     def used(self) -> bool:
         """Whether anything was queued that is not yet consumed."""
-        return any(channel.used for channel in self.by_name.values())
+        return any(channel.used for channel in self.public)
 
     @property
     def queued(self) -> int:
         """A counter that increases with everything queued on any channel."""
-        return self._removed_queued + sum(channel.queued for channel in self.by_name.values())
+        return self._removed_queued + sum(channel.queued for channel in self.public)

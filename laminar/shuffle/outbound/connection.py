@@ -186,8 +186,17 @@ class Link:
         for batch in batches_to_send(message.batch):
             channel.check_schema(batch.schema)  # fail before waiting for credit
             for piece in list(self.session.pieces(batch)):  # an oversized row fails before any send
-                offer = partial(self.session.offer_piece, channel, piece, message.vnode)
-                await self._queue(channel, offer)
+                await self._queue(channel, partial(channel.has_capacity, piece.size))
+                for part in channel.within_budget(piece):
+                    offer = partial(self.session.offer_piece, channel, part, message.vnode)
+                    await self._queue(channel, offer)
+
+    async def wait_capacity(self, channel: OutboundChannel, size: int) -> None:
+        """Wait until ``channel`` is empty or has room for ``size`` bytes; raises its loss."""
+        self._check_open(channel)
+        while not channel.has_capacity(size):
+            await self._progress.wait()
+            self._check_open(channel)
 
     def release(self, channel: str, *, drop: bool, failure: str = "") -> None:
         """Release ``channel``, which has no users left; senders waiting on it get an error."""
@@ -319,7 +328,7 @@ class Link:
     def _report_losses(self, channels: Iterable[OutboundChannel], error: RemoteError) -> None:
         """Report those of ``channels`` that ``error`` has failed, as no send may follow."""
         lost = [channel for channel in channels if channel.over is error]
-        unawaited = [repr(channel.name) for channel in lost if not channel.waiting]
+        unawaited = [repr(it.name) for it in lost if not (it.waiting or it.internal)]
         if unawaited and not self._draining:
             _log.warning("data on %s may not have arrived: %s", ", ".join(unawaited), error)
         for channel in lost:

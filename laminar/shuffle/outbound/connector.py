@@ -98,7 +98,7 @@ class Connector:
             if self._attempt.cancel_called:
                 failures, self.budget = 0, DialBudget(self._config)
         error = self.give_up(exceeded_s)
-        if self._session.outstanding:
+        if self._session.undelivered:
             raise error
         if self._session.waits_for_peer and not self._session.is_established:
             _log.warning("%s", error)  # a channel is open, but no send has failed yet

@@ -16,10 +16,8 @@ are notified (:mod:`laminar.shuffle.outbound.loss_reports`).
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Iterator, Mapping
+from collections.abc import Collection, Iterator, Mapping
 from enum import Enum
-from itertools import groupby
-from typing import cast
 
 import pyarrow as pa
 
@@ -33,13 +31,15 @@ from laminar.errors import (
 )
 from laminar.model import Incarnation, NodeId, node_uri
 from laminar.security.keyring import Keyring
-from laminar.shuffle.arrow.codec import Piece, size_of, split_rows
+from laminar.shuffle.arrow.codec import Piece, split_rows
+from laminar.shuffle.network_memory import UNLIMITED
 from laminar.shuffle.outbound.broadcast import Sendable, SharedData, SharedPiece, check_message
+from laminar.shuffle.outbound.budget import SendBudget
 from laminar.shuffle.outbound.channel import OutboundChannel
-from laminar.shuffle.outbound.channel_scheduler import ChannelScheduler, Outgoing
+from laminar.shuffle.outbound.channel_scheduler import ChannelScheduler, Outgoing, join_small
 from laminar.shuffle.outbound.channel_table import ChannelTable
 from laminar.wire import control
-from laminar.wire.frames import KIND_NAMES, Frame, Kind, encode_frame, negotiate
+from laminar.wire.frames import KIND_NAMES, VERSION_INTERNAL, Frame, Kind, encode_frame, negotiate
 from laminar.wire.handshake import ClientHandshake
 from laminar.wire.messages import Close, Data, Hello, Welcome
 
@@ -62,6 +62,7 @@ class OutboundSession:
         incarnation: Incarnation,
         config: ShuffleConfig,
         keyring: Keyring | None,
+        budget: SendBudget | None = None,
     ) -> None:
         self.peer = peer
         self.incarnation = incarnation
@@ -69,7 +70,7 @@ class OutboundSession:
         self.round = 0
         self._number = 0
         """The round that began this session."""
-        self._table = ChannelTable(peer, config)
+        self._table = ChannelTable(peer, config, budget or SendBudget(config))
         self.channels = self._table.by_name
         self.losses = self._table.losses
         self.stopped = self._table.stopped
@@ -86,7 +87,6 @@ class OutboundSession:
         self._local = local
         self._config = config
         self._keyring = keyring
-        self._piece_bytes = config.piece_bytes
         self._by_number = self._table.by_number
         self._pong: int | None = None
         self._ping = False
@@ -145,9 +145,9 @@ class OutboundSession:
             return False
         if isinstance(message, Data):
             joined = message.vnode is None and channel.join(message.batch)
-            queued = joined or self._offer_batch(channel, message)
+            queued = joined or channel.offer_batch(message.batch, message.vnode)
         elif isinstance(message, SharedData):
-            queued = self._offer_shared(channel, message)
+            queued = channel.offer_shared(message.pieces)
         else:
             queued = channel.window.has_control_capacity()
             if queued:
@@ -156,35 +156,9 @@ class OutboundSession:
             self.scheduler.add(channel)
         return queued
 
-    def _offer_batch(self, channel: OutboundChannel, message: Data) -> bool:
-        if type(message.batch) is not pa.RecordBatch:
-            return False  # from another library: the driver converts it to record batches
-        size = size_of(message.batch)
-        if size <= self._piece_bytes:
-            if not channel.has_capacity(size):
-                return False
-            channel.push_batch(message.batch, size, message.vnode)
-            return True
-        if channel.used_bytes + size > channel.window.window_bytes:
-            return False
-        for piece in list(self.pieces(message.batch)):
-            channel.push_batch(*piece, message.vnode)
-        return True
-
-    def _offer_shared(self, channel: OutboundChannel, message: SharedData) -> bool:
-        first, *rest = message.pieces
-        size = channel.shared_size(first) + sum(piece.size for piece in rest)
-        if rest and channel.used_bytes + size > channel.window.window_bytes:
-            return False
-        if not channel.has_capacity(size):
-            return False
-        for piece in message.pieces:
-            channel.push_shared(piece)
-        return True
-
     def pieces(self, batch: pa.RecordBatch) -> Iterator[Piece]:
         """``batch`` cut by rows into slices that fit a frame each."""
-        return split_rows(batch, self._piece_bytes, self._config.max_frame_bytes)
+        return split_rows(batch, self._config.piece_bytes, self._config.max_frame_bytes)
 
     def offer_piece(self, channel: OutboundChannel, piece: Piece, vnode: int | None = None) -> bool:
         """Queue one of the :meth:`pieces` of a batch, if there is room."""
@@ -196,7 +170,7 @@ class OutboundSession:
 
     def offer_shared_piece(self, channel: OutboundChannel, piece: SharedPiece) -> bool:
         """Queue one piece of a shared batch, if there is room."""
-        if not channel.has_capacity(channel.shared_size(piece)):
+        if not channel.has_window(channel.shared_size(piece)):
             return False
         channel.push_shared(piece)
         self.scheduler.add(channel)
@@ -210,7 +184,7 @@ class OutboundSession:
     def request_flush(self) -> int:
         """Ask the peer to confirm all that was queued until now; the token to wait for."""
         queued = self._table.queued
-        if not any(channel.used or not channel.announced for channel in self._by_number.values()):
+        if not any(channel.used or not channel.announced for channel in self._table.public):
             self._flush_covers = queued  # all of it was consumed, hence received
         elif queued > self._flush_covers:
             self._flush_covers = queued
@@ -234,6 +208,11 @@ class OutboundSession:
         return self.flushed < self._flush_wanted or self._table.used
 
     @property
+    def undelivered(self) -> bool:
+        """Like :attr:`outstanding`, but including the internal channels."""
+        return self.outstanding or any(channel.used for channel in self.channels.values())
+
+    @property
     def unconsumed(self) -> str:
         """A human-readable summary of the data that the peer has not consumed."""
         used = {name: c.used_bytes for name, c in self.channels.items() if c.used}
@@ -242,7 +221,7 @@ class OutboundSession:
     @property
     def waits_for_peer(self) -> bool:
         """Whether anything is outstanding, including an unannounced channel."""
-        return self.outstanding or any(not c.announced for c in self.channels.values())
+        return self.undelivered or any(not c.announced for c in self.channels.values())
 
     @property
     def unused(self) -> bool:
@@ -331,7 +310,7 @@ class OutboundSession:
                 self._on_welcome(control.decode_welcome(body))
             else:
                 raise ProtocolError("order", f"{KIND_NAMES[frame.kind]} instead of Welcome")
-        elif frame.kind == Kind.CREDIT:
+        elif frame.kind in (Kind.CREDIT, Kind.GRANT):
             self._on_credit(frame)
         elif frame.kind == Kind.STOP:
             if not self._table.stop(frame.channel, control.decode_close(body).reason):
@@ -368,16 +347,22 @@ class OutboundSession:
         window_bytes = min(self._config.window_bytes, welcome.window_bytes)
         control_frames = min(self._config.control_frames_max, welcome.control_frames)
         self._table.window_bytes, self._table.control_frames = window_bytes, control_frames
+        self._table.exclusive_bytes = welcome.exclusive_bytes or UNLIMITED
         self.scheduler.clear()
+        if self.scheduler.version < VERSION_INTERNAL:
+            for channel in [each for each in self.channels.values() if each.internal]:
+                self._table.release(channel.name)
         known = self._table.connected(welcome.channels)
         for channel in self._by_number.values():
             channel.announced = channel.scheduled = False
             window = channel.window
             window.window_bytes, window.control_frames = window_bytes, control_frames
+            window.exclusive_bytes = self._table.exclusive_bytes
             nothing_new = window.consumed, window.consumed
             window.rewind(*known.get(channel.name, nothing_new))
+            channel.settle()
             self.scheduler.add(channel)
-        if known.keys() >= self.channels.keys():  # a flush also waits for announcements
+        if all(it.name in known for it in self._table.public):  # a flush waits for announcements
             self._confirm_consumed()
         self._flush_sent = self.flushed
         self.state = State.OPEN
@@ -397,7 +382,7 @@ class OutboundSession:
             self.over = PeerRestartedError(
                 f"peer {self.peer} restarted: unconsumed data is lost", peer=self.peer
             )
-        if any(channel.exposed for channel in self.channels.values()):
+        if any(channel.exposed for channel in self._table.public):
             self.lost = self.over
         self._table.reset(self.over, lambda channel: channel.exposed)
 
@@ -423,7 +408,12 @@ class OutboundSession:
     def _on_credit(self, frame: Frame) -> None:
         channel = self._by_number.get(frame.channel)
         if channel is not None:
+            if frame.kind == Kind.GRANT:
+                channel.window.granted = frame.sequence
+                self.scheduler.add(channel)
+                return
             channel.window.consume(frame.sequence)
+            channel.settle()
             self.scheduler.add(channel)
             self._table.consumed(channel)
             self._confirm_consumed()
@@ -472,7 +462,7 @@ class OutboundSession:
     def _take_requests(self, buffers: list[Outgoing]) -> None:
         """Append a flush PING after the frames that it covers, and CLOSE after all frames."""
         if self._flush_sent < self._flush_wanted and all(
-            channel.past_flush_mark for channel in self._by_number.values()
+            channel.past_flush_mark for channel in self._table.public
         ):
             self._flush_sent = self._flush_wanted
             buffers.append(encode_frame(Kind.PING, sequence=self._flush_sent))
@@ -481,15 +471,4 @@ class OutboundSession:
             buffers.append(self._goodbye)
 
     def _all_sent(self) -> bool:
-        return all(channel.idle for channel in self._by_number.values())
-
-
-def join_small(buffers: Iterable[Outgoing]) -> list[Outgoing]:
-    """Join neighbouring byte strings: frame headers, metadata, control frames."""
-    joined: list[Outgoing] = []
-    for kind, run in groupby(buffers, type):
-        if kind is bytes:
-            joined.append(b"".join(cast("Iterable[bytes]", run)))
-        else:
-            joined += run
-    return joined
+        return all(channel.idle for channel in self._table.public)

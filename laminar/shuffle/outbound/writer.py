@@ -12,7 +12,7 @@ from laminar.config import ShuffleConfig
 from laminar.errors import StreamError
 from laminar.net.stream import ByteStream, SendBuffer
 from laminar.net.tls import RECORD_BYTES
-from laminar.shuffle.compression.threads import offload
+from laminar.shuffle.offload import offload
 from laminar.shuffle.outbound.channel_scheduler import ToCompress
 from laminar.shuffle.outbound.session import OutboundSession
 

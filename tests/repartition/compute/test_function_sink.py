@@ -23,7 +23,7 @@ from laminar.repartition.function import Query
 from laminar.repartition.map_partitions import compute_spec, named_inputs
 from laminar.repartition.planner.compute_plan import default_partitions, plan_compute
 from laminar.repartition.planner.key_types import aligned
-from laminar.repartition.worker.function_reader import InputReader
+from laminar.shuffle.arrow.readers import RepeatableReader
 from tests.repartition.compute.queries import ALL, KEYS, expected, found, write_inputs
 
 
@@ -294,7 +294,9 @@ READS = WHOLE | {
 
 def reader():
     rows = pa.table({"k": range(5), "text": pa.array(list("abcab")).dictionary_encode()})
-    return InputReader("rows", rows.schema, lambda: iter(rows.to_batches(2))), rows.to_pylist()
+    return RepeatableReader(
+        rows.schema, lambda: iter(rows.to_batches(2)), FunctionError
+    ), rows.to_pylist()
 
 
 @pytest.mark.parametrize("first", READS)

@@ -1,13 +1,13 @@
 """Spill files are compressed only while the disk is the bottleneck."""
 
-from contextlib import closing, contextmanager
+from contextlib import contextmanager
 
 import numpy as np
 import pyarrow as pa
 import pytest
 
 from laminar.shuffle.buffer.partition_buffer import BufferPool
-from laminar.shuffle.buffer.spill import DiskCompression, IndexedSpill
+from laminar.shuffle.buffer.spill import DiskCompression
 
 BATCH = pa.record_batch({"n": np.arange(50_000) % 100, "text": ["a", None] * 25_000})
 TABLES = 40
@@ -32,7 +32,7 @@ class Disk(DiskCompression):
 )
 def test_a_buffer_reads_back_what_it_spilled(tmp_path, bytes_per_s, compute_s, compressed):
     with BufferPool(0, tmp_path) as pool:
-        disk = pool._compression = Disk(bytes_per_s)
+        disk = pool._area.compression = Disk(bytes_per_s)
         buffer = pool.buffer(BATCH.schema)
         for number in range(TABLES):
             disk.now += compute_s
@@ -41,12 +41,3 @@ def test_a_buffer_reads_back_what_it_spilled(tmp_path, bytes_per_s, compute_s, c
             assert list(buffer.reader(number)) == [BATCH.slice(number)]
         share = buffer.spilled_bytes / (TABLES * BATCH.nbytes)
         assert share < 0.25 if compressed else share > 0.99
-
-
-def test_a_corrupt_table_is_a_disk_error(tmp_path):
-    with closing(IndexedSpill(tmp_path, Disk(1e6))) as spill:
-        *_, last = (spill.append([BATCH]) for _ in range(4))
-        spill._file.seek(spill._ends[last])
-        spill._file.write(bytes(4))
-        with pytest.raises(OSError, match="the spill file is corrupt"):
-            spill.load(last)

@@ -1,4 +1,4 @@
-"""Runs compression and decompression off the event loop."""
+"""Runs compression, partitioning and disk access off the event loop."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from collections.abc import Callable
 from typing import Final, TypeVar
 
 import anyio
-from anyio.lowlevel import RunVar
+from anyio.lowlevel import RunVar, checkpoint
 
 Result = TypeVar("Result")
 
@@ -16,6 +16,14 @@ THREAD_BYTES_MIN: Final = 64 << 10
 """Less data is processed on the event loop, in about the time that a thread switch takes."""
 
 _limiter: RunVar[anyio.CapacityLimiter] = RunVar("laminar_compression_limiter")
+
+
+async def in_thread(work: Callable[[], Result], limiter: anyio.CapacityLimiter | None) -> Result:
+    """Run ``work``, which may block, in a worker thread; in a simulation, on the event loop."""
+    if _time_is_virtual():
+        await checkpoint()
+        return work()
+    return await anyio.to_thread.run_sync(work, limiter=limiter)
 
 
 async def offload(work: Callable[[], Result], size: int) -> Result:

@@ -1,4 +1,4 @@
-"""The argument of a function: a ``RecordBatchReader`` that is never silently empty."""
+"""``RecordBatchReader`` objects that never end short in silence."""
 
 from __future__ import annotations
 
@@ -9,21 +9,51 @@ from typing import Any
 
 import pyarrow as pa
 
-from laminar.errors import FunctionError
-from laminar.shuffle.buffer.partition_buffer import reader_of
+from laminar.shuffle.arrow.codec import empty_batch
 
 
-class InputReader(pa.ipc.RecordBatchStreamReader):
+def reader_of(schema: pa.Schema, batches: Iterator[pa.RecordBatch]) -> pa.RecordBatchReader:
+    """A reader with at least one batch: ``polars.from_arrow`` takes the schema from the first."""
+    return pa.RecordBatchReader.from_batches(schema, _Batches(schema, batches))
+
+
+class _Batches(Iterator[pa.RecordBatch]):
+    """Raises a failure again at each call; a generator would end, as if it were complete."""
+
+    def __init__(self, schema: pa.Schema, batches: Iterator[pa.RecordBatch]) -> None:
+        self._schema, self._batches = schema, batches
+        self._begun = False
+        self._failure: BaseException | None = None
+
+    def __next__(self) -> pa.RecordBatch:
+        if self._failure is not None:
+            raise self._failure
+        try:
+            batch = next(self._batches, None)
+        except BaseException as error:
+            self._failure = error
+            raise
+        begun, self._begun = self._begun, True
+        if batch is None and begun:
+            raise StopIteration
+        return empty_batch(self._schema) if batch is None else batch
+
+
+class RepeatableReader(pa.ipc.RecordBatchStreamReader):
     """After its end, it gives its rows again as a whole, and refuses to be iterated again.
 
     A reader from ``from_batches`` cannot tell that it is read twice, and Python can subclass only
     the IPC reader. Its stream serves just the native code that bypasses these methods.
+    ``refusal`` makes the error from its reason.
     """
 
     def __init__(
-        self, name: str, schema: pa.Schema, batches: Callable[[], Iterator[pa.RecordBatch]]
+        self,
+        schema: pa.Schema,
+        batches: Callable[[], Iterator[pa.RecordBatch]],
+        refusal: Callable[[str], Exception],
     ) -> None:
-        self._cursor = _Cursor(name, schema, batches)
+        self._cursor = _Cursor(schema, batches, refusal)
         stream: Any = _IpcStream(self._cursor)
         super().__init__(stream)
 
@@ -57,11 +87,14 @@ class _Cursor:
     """The position in an input, which ``batches`` can read any number of times."""
 
     def __init__(
-        self, name: str, schema: pa.Schema, batches: Callable[[], Iterator[pa.RecordBatch]]
+        self,
+        schema: pa.Schema,
+        batches: Callable[[], Iterator[pa.RecordBatch]],
+        refusal: Callable[[str], Exception],
     ) -> None:
         self.schema = schema
         self.ended = False
-        self._name = name
+        self._refusal = refusal
         self._batches = batches
         self._position = 0
         self._reader = self.rest()
@@ -69,8 +102,8 @@ class _Cursor:
     def advance(self) -> pa.RecordBatch:
         # Starting over would never end a loop that takes a few batches until it gets none.
         if self.ended:
-            raise FunctionError(
-                f"input {self._name!r} was already read to its end, and can be iterated only "
+            raise self._refusal(
+                "was already read to its end, and can be iterated only "
                 "once: call read_all(), which returns its rows again"
             )
         try:

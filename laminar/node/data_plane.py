@@ -1,0 +1,186 @@
+"""The three ways in which a node moves rows: exchanges, shuffles and retained output."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterable, Iterable, Sequence
+from functools import partial
+from typing import TypeVar
+
+import pyarrow as pa
+
+from laminar.errors import (
+    ClosedError,
+)
+from laminar.model import NodeId
+from laminar.partition.hash_names import HashName
+from laminar.partition.numbered_partitioner import PartitionNumbers
+from laminar.partition.partitioner import Partitioner
+from laminar.partition.range_partitioner import Nulls
+from laminar.shuffle.arrow.codec import ArrowData
+from laminar.shuffle.buffer.collector import Rows
+from laminar.shuffle.buffer.partition_buffer import BufferPool, SpillFolders
+from laminar.shuffle.exchange import Exchange
+from laminar.shuffle.partitioned import PartitionedShuffle
+from laminar.shuffle.receiver import ShuffleReceiver
+from laminar.shuffle.retained.handle import Partitions, ShuffleOutput
+from laminar.shuffle.retained.reader import ShuffleReader
+from laminar.shuffle.retained.service import ReadOptions, RetainedOutputs, WriteOptions
+from laminar.shuffle.routing import Key
+from laminar.shuffle.sender import ShuffleSender
+
+_T = TypeVar("_T")
+
+
+class DataPlane:
+    """The base of :class:`~laminar.Node` that moves rows; the node opens its parts."""
+
+    def __init__(self, node: NodeId) -> None:
+        self.id = node
+        self._sender: ShuffleSender | None = None
+        self._receiver: ShuffleReceiver | None = None
+        self._retained: RetainedOutputs | None = None
+
+    @property
+    def sender(self) -> ShuffleSender:
+        """The data plane's sender, which addresses peers by node id."""
+        return self._require(self._sender)
+
+    @property
+    def receiver(self) -> ShuffleReceiver:
+        """The data plane's receiver."""
+        return self._require(self._receiver)
+
+    def exchange(
+        self,
+        name: str,
+        partitioner: Partitioner,
+        *,
+        inputs: Iterable[str] | None = None,
+        epoch: int = 0,
+    ) -> Exchange:
+        """Open an :class:`~laminar.Exchange` over ``partitioner.nodes``, in ``epoch``."""
+        return Exchange(
+            name,
+            sender=self.sender,
+            receiver=self.receiver,
+            partitioner=partitioner,
+            inputs=inputs,
+            epoch=epoch,
+        )
+
+    def shuffle(
+        self,
+        name: str,
+        *,
+        by: Key | None = None,
+        nodes: Sequence[str],
+        partitions: int | None = None,
+        boundaries: pa.RecordBatch | pa.Table | None = None,
+        nulls: Nulls = "at_end",
+        broadcast: bool = False,
+        gather: str | None = None,
+        schema: pa.Schema | None = None,
+        memory_limit: int | str | BufferPool = "1GiB",
+        spill_dir: SpillFolders = None,
+        hash: HashName = "laminar",  # noqa: A002
+        epoch: int = 0,
+    ) -> PartitionedShuffle:
+        """Distribute a bounded input into ``partitions``, which are spread evenly over ``nodes``.
+
+        Rows are hashed ``by`` key, into 64 partitions by default, or with ``boundaries`` divided
+        into ranges of the key. Without ``by``, ``insert`` names the partitions. With ``broadcast``,
+        every node has all rows in partition 0. With ``gather``, that node has all partitions: by
+        default one for each sender. A partition keeps the order of each sender's rows.
+
+        Every node calls this with the same ``name``; reuse a name with a higher ``epoch``. Rows
+        beyond this node's ``memory_limit`` spill to ``spill_dir``: one folder or several, by
+        default the temporary one. ``schema`` is required only if no node may insert anything.
+        """
+        return PartitionedShuffle(
+            self.id,
+            partial(self.exchange, name, epoch=epoch),
+            self.sender.config.stall_warning_s,
+            by=by,
+            nodes=nodes,
+            partitions=partitions,
+            boundaries=boundaries,
+            nulls=nulls,
+            broadcast=broadcast,
+            gather=gather,
+            schema=schema,
+            memory_limit=memory_limit,
+            spill_dir=spill_dir,
+            hash=hash,
+        )
+
+    async def write_shuffle(
+        self,
+        name: str,
+        rows: Rows | AsyncIterable[ArrowData],
+        *,
+        by: Key | None = None,
+        partitions: int | None = None,
+        partition: PartitionNumbers | None = None,
+        boundaries: pa.RecordBatch | pa.Table | None = None,
+        nulls: Nulls = "at_end",
+        hash: HashName = "laminar",  # noqa: A002
+        schema: pa.Schema | None = None,
+        memory_limit: int | str | BufferPool = "1GiB",
+        spill_dir: SpillFolders = None,
+    ) -> ShuffleOutput:
+        """Partition one task's ``rows``, keep them on this node, and return their handle.
+
+        Rows are placed as by :meth:`shuffle`: ``by`` key, by ranges, or in the given ``partition``,
+        which is one integer or one per row. With none of these there is a single partition.
+        Each call makes a new output; ``name`` groups them for :meth:`drop_shuffle`.
+
+        All outputs with the same ``memory_limit`` and ``spill_dir`` share that limit. Streams are
+        read in a worker thread. A write that fails or is cancelled leaves nothing; it raises
+        :class:`~laminar.errors.SpillError` if all spill folders are full.
+        """
+        options = WriteOptions(
+            by, partitions, partition, boundaries, nulls, hash, schema, memory_limit, spill_dir
+        )
+        return await self._require(self._retained).write(name, rows, options)
+
+    def read_shuffle(
+        self,
+        outputs: ShuffleOutput | Iterable[ShuffleOutput],
+        partitions: Partitions | None = None,
+        *,
+        schema: pa.Schema | None = None,
+    ) -> ShuffleReader:
+        """Read ``partitions``, by default all, of ``outputs`` on any nodes.
+
+        Rows come in the order of the handles, then of ``partitions``, then of writing. ``schema``
+        is required only if there may be no outputs. Raises
+        :class:`~laminar.errors.PartitionerMismatchError` or :class:`~laminar.errors.SchemaError`
+        if the outputs disagree. The reader raises :class:`~laminar.errors.OutputLostError`.
+        """
+        return self._require(self._retained).read(ReadOptions.of(outputs, partitions, schema))
+
+    async def copy_output(
+        self,
+        output: ShuffleOutput,
+        *,
+        memory_limit: int | str | BufferPool = "1GiB",
+        spill_dir: SpillFolders = None,
+    ) -> ShuffleOutput:
+        """Fetch ``output``, keep it on this node too, and return the handle of the copy.
+
+        It has the same name and rows, in the same order. Raises as a read and a write do.
+        """
+        return await self._require(self._retained).copy(output, memory_limit, spill_dir)
+
+    async def drop_shuffle(self, name: str) -> None:
+        """Free this node's outputs of that ``name``, and fail those being written. Idempotent."""
+        await self._require(self._retained).drop_shuffle(name)
+
+    async def drop_output(self, output: ShuffleOutput) -> None:
+        """Free one of this node's outputs. Idempotent."""
+        await self._require(self._retained).drop_output(output)
+
+    def _require(self, part: _T | None) -> _T:
+        if part is None:
+            raise ClosedError("a Node must be used inside its `async with` block")
+        return part

@@ -1,0 +1,126 @@
+"""Spill area: the folders and files to which the buffers of a pool write their blocks.
+
+Invariant: a write either stores all of its blocks or leaves nothing on disk. It fails only if every
+folder has failed. The pool serialises writes and releases; any thread may read.
+"""
+
+from __future__ import annotations
+
+import logging
+import time
+from collections.abc import Iterable, Iterator, Sequence
+from contextlib import closing
+from pathlib import Path
+from typing import Final, NamedTuple
+
+import pyarrow as pa
+
+from laminar.errors import ConfigError, SpillError
+from laminar.shuffle.buffer.blocks import Block, Run
+from laminar.shuffle.buffer.segments import PartitionIndex
+from laminar.shuffle.buffer.spill import BlockFile, DiskCompression
+
+_log = logging.getLogger(__name__)
+
+FILES_MAX: Final = 64
+"""Open files of an area. Beyond that, buffers share files instead of using up descriptors."""
+
+RETRY_S: Final = 30.0
+"""For this long after a failure, a folder is tried only if the others fail too."""
+
+
+class Extent(NamedTuple):
+    """What one write has stored in one file."""
+
+    file: BlockFile
+    start: int
+
+
+class SpillArea:
+    """Spreads runs over ``folders``. Raises ``SpillError`` if no folder can hold a file."""
+
+    def __init__(self, folders: Sequence[Path]) -> None:
+        if not folders:
+            raise ConfigError("spill_dir is an empty list: name a folder, or omit it")
+        self.compression = DiskCompression()
+        self._folders = list(dict.fromkeys(folders))
+        self._failed_at: dict[Path, float] = {}
+        self._files: list[BlockFile] = []
+        failures: dict[Path, OSError] = {}
+        for folder in self._folders:
+            try:
+                with closing(BlockFile(folder)):
+                    pass
+            except OSError as error:
+                self._note_failure(folder, error, failures)
+
+    def write(
+        self,
+        index: PartitionIndex,
+        blocks: Iterable[Block],
+        schema: pa.Schema,
+        extents: list[Extent],
+    ) -> Run:
+        """Store ``blocks``, and add their space to the ``extents`` of their buffer."""
+        before = len(extents)
+        try:
+            return Run(index, self._written(blocks, schema, extents))
+        except BaseException:
+            self.release(extents, before)
+            raise
+
+    def release(self, extents: list[Extent], keep: int = 0) -> None:
+        """Free and remove all but the first ``keep`` of ``extents``."""
+        while len(extents) > keep:
+            file, start = extents.pop()
+            file.release(start)
+            if not file.extents:
+                file.close()
+                self._files.remove(file)
+
+    def _written(
+        self, blocks: Iterable[Block], schema: pa.Schema, extents: list[Extent]
+    ) -> Iterator[Block]:
+        recently = time.monotonic() - RETRY_S
+        folders = sorted(self._folders, key=lambda it: self._failed_at.get(it, recently) > recently)
+        self._folders.append(self._folders.pop(0))
+        failures: dict[Path, OSError] = {}
+        file: BlockFile | None = None
+        for block in blocks:
+            data = block.stored(0, block.stored_bytes)
+            compressed = self.compression.compress([data], data.size, schema)
+            content = b"".join(compressed.buffers) if compressed else data
+            while True:
+                try:
+                    file = file or self._begin(folders[len(failures)], extents)
+                    with self.compression.writing(len(content)):
+                        offset = file.append(content)
+                    break
+                except OSError as error:
+                    file = None
+                    self._note_failure(folders[len(failures)], error, failures)
+            yield Block(file, offset, len(content), *block[3:])
+
+    def _begin(self, folder: Path, extents: list[Extent]) -> BlockFile:
+        """Start an extent in the buffer's own file, in a new one, or else in the least used."""
+        file = next((it.file for it in reversed(extents) if it.file.folder == folder), None)
+        if file is None and len(self._files) >= FILES_MAX:
+            there = (it for it in self._files if it.folder == folder)
+            file = min(there, key=lambda it: len(it.extents), default=None)
+        if file is None:
+            self._files.append(file := BlockFile(folder))
+        extents.append(Extent(file, file.begin()))
+        return file
+
+    def _note_failure(self, folder: Path, error: OSError, failures: dict[Path, OSError]) -> None:
+        """Skip ``folder``; raise if it was the last."""
+        failures[folder] = error
+        self._failed_at[folder] = time.monotonic()
+        if len(failures) < len(self._folders):
+            _log.warning("skipping the spill folder %s: %s", folder, error.strerror or error)
+            return
+        named = "; nor to ".join(f"{at}: {why.strerror or why}" for at, why in failures.items())
+        raise SpillError(
+            f"cannot spill to {named}; use a writable spill directory with enough free space, or "
+            "raise the memory limit"
+        ) from error

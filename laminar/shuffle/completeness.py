@@ -1,0 +1,74 @@
+"""Completeness: finds the rows that a restart took from an exchange. Pure.
+
+Invariant: if the exchange ends on all nodes without an error, each node has every row that was sent
+to it, and all nodes have their rows from the same incarnation of each input. A caller that readmits
+or dismisses a peer takes that responsibility for it.
+
+A channel resumes with the next incarnation of its receiver if nothing was unconsumed, so the
+transport reports no loss. But what the old incarnation had consumed is gone with it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+
+from laminar.errors import PeerRestartedError
+from laminar.model import NodeId
+from laminar.shuffle.inbound.channel import InboundChannel
+
+_REMEDY = "open it again on all nodes, in a higher epoch"
+
+
+class Completeness:
+    """The check of the exchange ``channel`` on ``local``, which began in ``incarnation``."""
+
+    def __init__(self, channel: str, local: NodeId, incarnation: int) -> None:
+        self.waived: set[NodeId] = set()
+        """Peers that the caller has readmitted or dismissed."""
+        self.reported: set[NodeId] = set()
+        """Peers for which the caller has had an error."""
+        self.ended: dict[NodeId, int] = {}
+        """The incarnation in which each input has ended."""
+        self._channel, self._local, self._incarnation = channel, local, incarnation
+
+    def summary_for(self, input_incarnation: Callable[[NodeId], int], node: NodeId) -> int | None:
+        """The input incarnation to name in the end that ``node`` gets; ``None`` for no summary."""
+        if node in self.waived:
+            return None
+        return 0 if node in self.reported else self.ended.get(node) or input_incarnation(node)
+
+    def check_end(self, inbound: InboundChannel) -> None:
+        """Compare the end of an input with what was received; raises ``PeerRestartedError``."""
+        peer, summary = inbound.session.peer, inbound.summary
+        self.ended[peer] = inbound.session.incarnation
+        if summary is None or peer in self.waived:
+            return
+        if summary.rows != inbound.rows:
+            found = f"peer {peer} sent {summary.rows:,} rows, of which {inbound.rows:,} are here"
+        elif 0 < summary.input_incarnation < self._incarnation:
+            found = f"peer {peer} has rows of an earlier incarnation of this node"
+        else:
+            return
+        raise PeerRestartedError(
+            f"{found}: {self._local} restarted during exchange {self._channel!r}; {_REMEDY}",
+            peer=peer,
+        )
+
+    def check_destinations(
+        self,
+        nodes: Iterable[NodeId],
+        has_lost_rows: Callable[[NodeId], bool],
+        input_incarnation: Callable[[NodeId], int],
+    ) -> None:
+        """When all inputs have ended: raise, once each, for ``nodes`` that restarted unnoticed."""
+        for node in nodes:
+            if node in self.waived or node in self.reported:
+                continue
+            again = node in self.ended and input_incarnation(node) > self.ended[node]
+            if again or has_lost_rows(node):
+                self.reported.add(node)
+                raise PeerRestartedError(
+                    f"peer {node} restarted during exchange {self._channel!r}, and lost the rows "
+                    f"that it had; {_REMEDY}",
+                    peer=node,
+                )

@@ -1,0 +1,218 @@
+"""An inbound channel: decodes its frames as they are consumed, and counts them. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Protocol
+
+from laminar.config import ShuffleConfig
+from laminar.errors import ProtocolError, SchemaError
+from laminar.model import Incarnation, NodeId
+from laminar.shuffle.arrow.codec import BatchDecoder
+from laminar.shuffle.arrow.known_schema import SchemaWatch
+from laminar.shuffle.compression.bodies import CompressedBody
+from laminar.shuffle.statistics import ChannelStatistics
+from laminar.shuffle.window import ReceiveWindow
+from laminar.wire import control
+from laminar.wire.frames import (
+    Body,
+    Flag,
+    Frame,
+    Kind,
+)
+from laminar.wire.messages import (
+    Barrier,
+    ChannelMessage,
+    Data,
+    End,
+    EndSummary,
+    SchemaChanged,
+    Watermark,
+)
+
+
+class Session(Protocol):
+    """What a channel and its users need of its session."""
+
+    peer: NodeId
+    incarnation: Incarnation
+    config: ShuffleConfig
+    ended: bool
+    credit_due: dict[str, InboundChannel]
+
+    def schedule_credit(self, channel: InboundChannel) -> None:
+        """Return what ``channel`` has consumed to the budget and to the peer."""
+
+    def schedule_reply(self, channel: InboundChannel) -> None:
+        """Schedule the frames that are due for ``channel``."""
+
+
+class Mailbox(Protocol):
+    """Where a channel puts its frames, in order; the driver's inbox."""
+
+    def put(self, channel: InboundChannel, frame: Frame) -> None:
+        """Keep ``frame`` until the user takes it."""
+
+    def reset(self, channel: InboundChannel) -> None:
+        """Drop the queued frames of ``channel``, which the peer closed before its end."""
+
+    def put_fingerprint(self, channel: InboundChannel) -> None:
+        """``channel`` has a new fingerprint."""
+
+    def wants(self, peer: NodeId) -> bool:
+        """Whether the consumer would take the next frame of ``peer`` now."""
+
+    @property
+    def idle(self) -> bool:
+        """Whether the consumer has nothing to take."""
+
+
+def compressed_body(frame: Frame) -> CompressedBody | None:
+    """The body of a frame in a mailbox, if it arrived compressed."""
+    body: object = frame.body
+    return body if isinstance(body, CompressedBody) else None
+
+
+class InboundChannel:
+    """One named channel from the peer: decodes frames as they are consumed, and counts them."""
+
+    def __init__(
+        self, session: Session, name: str, mailbox: Mailbox | None, consumed: int = 0
+    ) -> None:
+        self.session = session
+        self.name = name
+        self.mailbox = mailbox
+        """Where its frames go; ``None`` when it is closed."""
+        self.ended = False
+        self.closed = ""
+        """Why it was closed locally; later frames are dropped and the peer is sent STOP."""
+        self.fingerprint: Mapping[str, str] | None = None
+        """The fingerprint of the sending partitioner, if the peer has sent one."""
+        self.failure = ""
+        """Why the peer's exchange failed."""
+        self.stop_sent = False
+        """Whether STOP was sent on the current connection."""
+        config = session.config
+        self.window = ReceiveWindow(config.window_bytes, config.control_frames_max, consumed)
+        self.batches = 0
+        self.bytes = 0
+        self.rows = 0
+        """Rows decoded."""
+        self.summary: EndSummary | None = None
+        """What its end says, once that is read."""
+        self.connected_at: int | None = None
+        """The value of :attr:`bytes` when the current connection opened it, if one has."""
+        self.requested = self.granted = 0
+        """The values of :attr:`bytes` up to which the peer wants to send, and may."""
+        self.grant_due = False
+        self._skipped = consumed
+        self._schemas = SchemaWatch(name, config.schema_change)
+        self._schema_changed = False
+        self._announced: Data | None = None
+        self._decoder = BatchDecoder(
+            session.config.max_frame_bytes, validate_full=session.config.validates_values
+        )
+
+    def take(self, frame: Frame, *, announce: bool = False) -> ChannelMessage | SchemaChanged:
+        """The message in the oldest frame of this channel, which is thereby consumed.
+
+        With ``announce``, a frame may yield ``SchemaChanged`` first, and is then taken again.
+        Raises :class:`~laminar.errors.ProtocolError` when it cannot be decoded; the channel
+        is then closed, and no other.
+        """
+        try:
+            if frame.flags & Flag.STREAM_START and announce and frame.kind == Kind.DATA:
+                self._announced = data = self._decode(frame)
+                if self._schema_changed:
+                    self._schema_changed = False
+                    return SchemaChanged(data.batch.schema, self.name)
+            return self.read(frame)
+        except Exception as error:
+            self.close(f"it could not decode a frame: {error}")
+            raise
+
+    def take_bytes(self, frame: Frame) -> Body:
+        """Like :meth:`take`, for an internal channel, whose bodies are not batches."""
+        self.window.consume(len(frame.body) if frame.kind == Kind.DATA else 0)
+        self.session.schedule_credit(self)
+        if frame.kind != Kind.DATA:
+            raise ProtocolError("kind", f"unexpected frame kind {frame.kind} on {self.name!r}")
+        compressed = compressed_body(frame)
+        return frame.body if compressed is None else compressed.original()
+
+    @property
+    def expects_data(self) -> bool:
+        """Whether the current connection may bring more frames to keep."""
+        return self.connected_at is not None and self.mailbox is not None and not self.ended
+
+    def close(self, reason: str) -> None:
+        """Discard buffered and future frames, and notify the peer."""
+        if self.window.held or not self.ended:
+            self.closed = self.closed or reason
+            self.mailbox = None
+            self.window.consume_all()
+        self.session.schedule_credit(self)
+
+    @property
+    def frames(self) -> int:
+        """Number of frames received."""
+        return self.window.received - self._skipped
+
+    def read(self, frame: Frame, *, ahead: bool = False) -> ChannelMessage:
+        """The message in ``frame``, the oldest one of this channel that was not read.
+
+        It is thereby consumed, unless it is read ``ahead`` of its turn. Raises
+        :class:`~laminar.errors.ProtocolError`.
+        """
+        kind, flags, _, sequence, body = frame
+        if not ahead and self.window.consume(len(body) if kind == Kind.DATA else 0):
+            self.session.schedule_credit(self)
+        if kind == Kind.DATA:
+            self.batches += 1
+            if flags:
+                data = self._decode(frame)
+            else:
+                data = Data(self._decoder.decode(body, False), self.name)
+            self.rows += data.batch.num_rows
+            return data
+        if kind == Kind.WATERMARK:
+            return Watermark(control.decode_timestamp(frame.body_bytes()), self.name)
+        if kind == Kind.BARRIER:
+            barrier, last = control.decode_barrier(frame.body_bytes())
+            if last != sequence - 1:
+                raise ProtocolError(
+                    "gap", f"barrier {sequence} claims to follow frame {last} on {self.name!r}"
+                )
+            return Barrier(barrier, self.name)
+        if kind == Kind.END:
+            self.summary = control.decode_end(frame.body_bytes()) if body else None
+            return End(self.name)
+        raise ProtocolError("kind", f"unexpected frame kind {kind} on {self.name!r}")
+
+    def _decode(self, frame: Frame) -> Data:
+        """Decode a DATA frame that has flags, unless :meth:`take` already has."""
+        data, self._announced = self._announced, None
+        if data is not None:
+            return data
+        start = control.VNODE.size if frame.flags & Flag.VNODE else 0
+        starts_stream = frame.flags & Flag.STREAM_START != 0
+        compressed = compressed_body(frame)
+        body = frame.body if compressed is None else compressed.original()
+        data = Data(self._decoder.decode(body[start:], starts_stream), self.name)
+        if start:
+            data.vnode = control.decode_vnode(bytes(body[:start]))
+        try:
+            self._schema_changed = self._schemas.changed(data.batch.schema)
+        except SchemaError as error:
+            raise ProtocolError("schema", str(error)) from error
+        return data
+
+    def statistics(self) -> ChannelStatistics:
+        return ChannelStatistics(
+            frames=self.frames,
+            batches=self.batches,
+            bytes=self.bytes,
+            window_used_bytes=self.window.held_bytes,
+            window_used_frames=self.window.held,
+            credit_bytes=max(0, self.window.window_bytes - self.window.held_bytes),
+        )

@@ -1,0 +1,30 @@
+"""How a node divides its network memory; see ``docs/design/network-memory.md``. Pure."""
+
+from __future__ import annotations
+
+from typing import Final, NamedTuple
+
+from laminar.config import ShuffleConfig
+from laminar.config.shuffle import NETWORK_MEMORY_BYTES
+
+UNLIMITED: Final = 1 << 60
+
+
+class NetworkMemory(NamedTuple):
+    """The shares of the budget, in bytes. Those of channels are unlimited without a budget."""
+
+    send_bytes: int
+    receive_bytes: int
+    exclusive_bytes: int
+    """What every channel may have, in each direction, whatever the others hold."""
+    parent_bytes: int
+    """The part of ``send_bytes`` for the batches of which queued frames are slices."""
+    prefetch_bytes: int
+    """Retained output that is fetched ahead of its readers."""
+
+    @classmethod
+    def of(cls, config: ShuffleConfig) -> NetworkMemory:
+        """The division for ``config``."""
+        total = config.network_budget_bytes or NETWORK_MEMORY_BYTES
+        direction = total * 5 // 12 if config.network_budget_bytes else UNLIMITED
+        return cls(direction, direction, max(1, direction // 5120), total // 16, total // 6)

@@ -1,0 +1,151 @@
+"""Send budget: the memory that all channels of a sender retain. Pure.
+
+Invariant: queued frames stay within the budget, and an empty channel always has a small allowance,
+so that channels which wait behind a barrier cannot stop the others. Sliced buffers keep their
+parents alive: those are counted once each, and beyond their limit a frame is copied instead.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Sequence
+from typing import Final, TypeAlias
+
+import pyarrow as pa
+
+from laminar.config import ShuffleConfig
+from laminar.shuffle.network_memory import NetworkMemory
+from laminar.shuffle.window import SendBuffer
+
+Parents: TypeAlias = dict[int, int]
+"""The sizes of buffers that slices keep alive, by address."""
+
+COPIED_BYTES_MAX: Final = 64 << 10
+"""Copying a smaller body is cheaper than counting its parents."""
+
+
+class SendBudget:
+    """Shared by the channels to all peers."""
+
+    def __init__(self, config: ShuffleConfig) -> None:
+        memory = NetworkMemory.of(config)
+        self.used_bytes = self.parent_bytes = 0
+        self._bytes_max = memory.send_bytes
+        self._floor_bytes = memory.exclusive_bytes
+        self._parent_bytes_max = memory.parent_bytes
+        self._parents: dict[int, list[int]] = {}
+        """By address: the size, and the number of users."""
+
+    def allowance(self, own_bytes: int) -> int:
+        """How much a channel that has ``own_bytes`` may have in all.
+
+        Any channel may take what is free of the first half. Each gets only a small part of the next
+        quarter, so that many stalled peers leave something for the healthy ones.
+        """
+        free = self._bytes_max // 2 - self.used_bytes
+        return max(own_bytes + free, (free + self._bytes_max // 4) // 64, self._floor_bytes)
+
+    def pin(self, parents: Parents) -> bool:
+        """Count ``parents`` if they fit. Those of one batch always do, which may be a large one."""
+        known = self._parents
+        added = sum(size for address, size in parents.items() if address not in known)
+        if added and known and self.parent_bytes + added > self._parent_bytes_max:
+            return False
+        self.parent_bytes += added
+        for address, size in parents.items():
+            known.setdefault(address, [size, 0])[1] += 1
+        return True
+
+    def unpin(self, parents: Parents) -> None:
+        """Undo :meth:`pin`."""
+        for address in parents:
+            entry = self._parents[address]
+            entry[1] -= 1
+            if not entry[1]:
+                self.parent_bytes -= self._parents.pop(address)[0]
+
+
+class ChannelAccount:
+    """One channel's part of the budget."""
+
+    def __init__(self, budget: SendBudget) -> None:
+        self._budget = budget
+        self._charged_bytes = self._shared_bytes = 0
+        self._frames: deque[tuple[int, Parents, int]] = deque()
+        """Sequence number, parents and shared bytes of the frames that have either."""
+        self._pending: Parents = {}
+
+    @property
+    def allowance(self) -> int:
+        """How many bytes the channel may have queued in all."""
+        return self._budget.allowance(self._charged_bytes) + self._shared_bytes
+
+    def settle(self, queued_bytes: int, consumed: float) -> None:
+        """The channel now has ``queued_bytes``, in the frames after ``consumed``."""
+        frames = self._frames
+        while frames and frames[0][0] <= consumed:
+            _, parents, shared = frames.popleft()
+            self._budget.unpin(parents)
+            self._shared_bytes -= shared
+        charged = queued_bytes - self._shared_bytes
+        self._budget.used_bytes += charged - self._charged_bytes
+        self._charged_bytes = charged
+
+    def share(self, sequence: int, size: int) -> None:
+        """Exempt a frame of a broadcast: all of its channels together hold one window."""
+        self._frames.append((sequence, {}, size))
+        self._shared_bytes += size
+
+    def retain(self, sequence: int, buffers: list[SendBuffer], size: int) -> list[SendBuffer]:
+        """The buffers to keep for a frame, whose last ``size`` bytes are its rows."""
+        if size <= COPIED_BYTES_MAX:
+            return detached(buffers, size)
+        parents = _parents_of(buffers)
+        if not parents:
+            return buffers
+        if not self._budget.pin(parents):
+            return detached(buffers, size)
+        self._frames.append((sequence, parents, 0))
+        return buffers
+
+    def pin_pending(self, batch: pa.RecordBatch, parent_bytes: int) -> bool:
+        """Count the parent of a slice that waits to be coalesced, if it fits."""
+        last = batch.column(batch.num_columns - 1).buffers()[-1]
+        if not last:
+            return False
+        key = -last.address  # stands for the whole batch, unlike the address of a frame's buffer
+        if key not in self._pending:
+            if not self._budget.pin({key: parent_bytes}):
+                return False
+            self._pending[key] = parent_bytes
+        return True
+
+    def unpin_pending(self) -> None:
+        """No slice waits any more."""
+        if self._pending:
+            self._budget.unpin(self._pending)
+            self._pending = {}
+
+
+def detached(buffers: list[SendBuffer], size: int) -> list[SendBuffer]:
+    """``buffers`` with a copy of their last ``size`` bytes, if any buffer is a slice.
+
+    What precedes the rows is a dictionary, which the frames of all peers share.
+    """
+    if all(isinstance(each, bytes) or each.parent is None for each in buffers):
+        return buffers
+    first, before = 0, sum(map(len, buffers)) - size
+    while before >= len(buffers[first]):
+        before -= len(buffers[first])
+        first += 1
+    return [*buffers[:first], pa.py_buffer(b"".join(buffers[first:]))]
+
+
+def _parents_of(buffers: Sequence[SendBuffer]) -> Parents:
+    parents = {}
+    for each in buffers:
+        if not isinstance(each, bytes) and (root := each.parent) is not None:
+            while (above := root.parent) is not None:
+                root = above
+            parents[root.address] = root.size
+    return parents

@@ -1,0 +1,247 @@
+"""``ShuffleOutput``: the handle of a retained output, and the checks that handles agree. Pure."""
+
+from __future__ import annotations
+
+import operator
+from collections import Counter
+from collections.abc import Iterable, Sequence
+from functools import lru_cache
+from typing import Any, Final, NamedTuple, TypeAlias
+
+import numpy as np
+import pyarrow as pa
+
+from laminar.errors import ConfigError, NewerFormatError, PartitionerMismatchError, SchemaError
+from laminar.model import NodeId
+from laminar.shuffle.arrow.known_schema import FixedSchema
+from laminar.shuffle.buffer.segments import Numbers, narrowed
+
+HANDLE_VERSION: Final = 1
+
+Partitions: TypeAlias = int | Iterable[int]
+
+
+class Layout(NamedTuple):
+    """What the outputs of one shuffle have in common."""
+
+    name: str
+    partitions: int
+    schema: bytes
+    key_positions: tuple[int, ...]
+    fingerprint: tuple[tuple[str, str], ...]
+
+
+class Location(NamedTuple):
+    """Where an output is, and how it is stored."""
+
+    node: NodeId
+    incarnation: int
+    id: bytes
+    stored_bytes: int
+    largest_bytes: int
+    """The size of its largest block."""
+    header_bytes: int
+    shared_bytes: int
+    """The most that a range of partitions brings along of its neighbours' rows."""
+
+
+class ShuffleOutput:
+    """The handle of one task's output; created by :meth:`laminar.Node.write_shuffle`.
+
+    It is immutable, hashable and picklable, and has at most 8 bytes per partition below 4 GiB.
+    Handles are equal if they name the same output on the same node, whatever they :meth:`select`.
+    """
+
+    __slots__ = ("_layout", "_location", "_origin", "_rows", "_selected", "_sizes")
+
+    def __init__(
+        self,
+        layout: Layout,
+        location: Location,
+        origin: bytes,
+        selected: Numbers | None,
+        rows: Numbers,
+        sizes: Numbers,
+    ) -> None:
+        self._layout, self._location = _interned(layout), location
+        self._origin = origin
+        """The id of the output of which this is a copy, or else its own."""
+        self._selected = selected
+        """The partitions that the arrays describe, ascending; ``None`` for all."""
+        self._rows, self._sizes = rows, sizes
+
+    @property
+    def name(self) -> str:
+        """The name of the shuffle."""
+        return self._layout.name
+
+    @property
+    def node(self) -> NodeId:
+        """The node that holds the output."""
+        return self._location.node
+
+    @property
+    def partitions(self) -> int:
+        """The number of partitions of the shuffle."""
+        return self._layout.partitions
+
+    @property
+    def schema(self) -> pa.Schema:
+        """The schema of the rows."""
+        return pa.ipc.read_schema(pa.py_buffer(self._layout.schema))
+
+    @property
+    def rows(self) -> int:
+        """The rows of all partitions."""
+        return int(self._rows.sum())
+
+    @property
+    def size_bytes(self) -> int:
+        """The size of all partitions."""
+        return int(self._sizes.sum())
+
+    @property
+    def partition_rows(self) -> Counter[int]:
+        """The rows of each partition that has any."""
+        return self._by_partition(self._rows)
+
+    @property
+    def partition_bytes(self) -> Counter[int]:
+        """Their size as Arrow data, without dictionaries, whether or not they are spilled."""
+        return self._by_partition(self._sizes)
+
+    def select(self, partitions: Partitions) -> ShuffleOutput:
+        """A handle for just these partitions: all that the task which reads them needs."""
+        selected, rows, sizes = self._of(np.sort(checked_partitions(partitions, self.partitions)))
+        arrays = narrowed(selected), rows, sizes
+        return ShuffleOutput(self._layout, self._location, self._origin, *arrays)
+
+    def check_copartitioned(self, other: ShuffleOutput) -> None:
+        """Raise ``PartitionerMismatchError`` unless equal keys are in the same partition of both.
+
+        A join by partition needs that of its two sides.
+        """
+        theirs = dict(other._layout.fingerprint)
+        for what, value in self._layout.fingerprint:
+            if theirs.get(what, value) != value:
+                raise _mismatch(what, self, value, other, theirs[what])
+
+    def _by_partition(self, values: Numbers) -> Counter[int]:
+        filled = np.flatnonzero(self._rows)
+        numbers = filled if self._selected is None else self._selected[filled]
+        return Counter(dict(zip(numbers.tolist(), values[filled].tolist(), strict=True)))
+
+    def _of(self, wanted: Numbers | None) -> tuple[Numbers, Numbers, Numbers]:
+        """The ``wanted`` partitions, by default all that it describes, their rows and sizes."""
+        selected = self._selected
+        if wanted is None:
+            numbers = np.arange(self.partitions) if selected is None else selected
+            return numbers, self._rows, self._sizes
+        places = wanted
+        if selected is not None:
+            places = selected.searchsorted(wanted)
+            if (missing := selected.searchsorted(wanted, "right") == places).any():
+                raise ConfigError(
+                    f"{self} was selected without partition {wanted[missing][0]}: select it too, "
+                    "or pass the handle that write_shuffle returned"
+                )
+        return wanted, self._rows[places], self._sizes[places]
+
+    def __eq__(self, other: object) -> bool:
+        return isinstance(other, ShuffleOutput) and self._location.id == other._location.id
+
+    def __hash__(self) -> int:
+        return hash(self._location.id)
+
+    def __repr__(self) -> str:
+        return f"<output {int.from_bytes(self._location.id[8:])} of {self.name!r} on {self.node}>"
+
+    def __reduce__(self) -> tuple[object, ...]:
+        arrays = self._selected, self._rows, self._sizes
+        packed = [None if it is None else (it.dtype.str, it.tobytes()) for it in arrays]
+        plain = tuple(self._layout), tuple(self._location), self._origin
+        return _unpickled, (HANDLE_VERSION, *plain, *packed)
+
+
+def _unpickled(version: int, *state: Any) -> ShuffleOutput:
+    if version > HANDLE_VERSION:
+        raise NewerFormatError(
+            f"this output handle has version {version}, from a newer release of Laminar: upgrade"
+        )
+    layout, location, origin, *packed = state
+    arrays: list[Any] = [each and np.frombuffer(each[1], each[0]) for each in packed]
+    return ShuffleOutput(Layout(*layout), Location(*location), origin, *arrays)
+
+
+@lru_cache(256)
+def _interned(layout: Layout) -> Layout:
+    """One object for equal layouts, so that a list of handles has, and pickles, one schema."""
+    return layout
+
+
+def checked_partitions(given: Partitions, count: int) -> Numbers:
+    """Distinct partitions, in the given order; a set is sorted. Raises ``ConfigError``."""
+    listed = list(given) if isinstance(given, Iterable) else [given]
+    try:
+        numbers = list(map(operator.index, listed))
+    except TypeError as error:
+        raise ConfigError(f"partitions must be integers: {error}") from error
+    if any(isinstance(each, bool) for each in listed):
+        raise ConfigError("partitions must be partition numbers, not booleans")
+    if wrong := [number for number in numbers if not 0 <= number < count]:
+        raise ConfigError(f"partitions must be 0 to {count - 1}, got {wrong[0]}")
+    if len(set(numbers)) < len(numbers):
+        ((repeated, _),) = Counter(numbers).most_common(1)
+        raise ConfigError(f"partition {repeated} is listed twice: its rows would be duplicated")
+    return np.array(sorted(numbers) if isinstance(given, set | frozenset) else numbers, np.int64)
+
+
+def checked_handle(given: object) -> ShuffleOutput:
+    """``given``, if it is a handle. Raises ``ConfigError``."""
+    if not isinstance(given, ShuffleOutput):
+        raise ConfigError(
+            f"expected a handle that write_shuffle returned, got {type(given).__name__}"
+        )
+    return given
+
+
+def check_agreement(outputs: Sequence[ShuffleOutput], schema: pa.Schema) -> None:
+    """Raise unless all have ``schema`` and place keys alike, as the nodes of a shuffle must."""
+    expected, keys = FixedSchema(schema), dict[str, ShuffleOutput]()
+    for output in {each._layout: each for each in outputs}.values():
+        outputs[0].check_copartitioned(output)
+        try:
+            expected.check(output.schema)
+        except SchemaError as error:
+            raise SchemaError(f"{output} has another schema than the read: {error}") from None
+        first = keys.setdefault(output.name, output)
+        if first._layout.key_positions != output._layout.key_positions:
+            one, other = (
+                [schema.names[n] for n in it._layout.key_positions] for it in (first, output)
+            )
+            raise _mismatch("the key columns", first, one, output, other)
+
+
+def check_distinct(outputs: Sequence[ShuffleOutput], wanted: Numbers | None) -> None:
+    """Raise ``ConfigError`` if a partition would be read twice, or is not in a handle."""
+    seen: dict[bytes, list[ShuffleOutput]] = {}
+    for output in outputs:
+        seen.setdefault(output._origin, []).append(output)
+        if output._selected is not None:
+            output._of(wanted)
+    for same in (each for each in seen.values() if len(each) > 1):
+        numbers = np.concatenate([each._of(wanted)[0] for each in same])
+        if len(np.unique(numbers)) < len(numbers):
+            raise ConfigError(
+                f"{same[0]} and {same[1]} have the same rows, which would be duplicated: pass one "
+                "handle per task"
+            )
+
+
+def _mismatch(
+    what: str, first: ShuffleOutput, one: object, second: ShuffleOutput, other: object
+) -> PartitionerMismatchError:
+    return PartitionerMismatchError(
+        f"the outputs differ in {what}: {one} in {first}, {other} in {second}; write them with the "
+        "same options and key types"
+    )

@@ -1,0 +1,190 @@
+"""The plan of one read: which parts to request, and which to deliver. Pure.
+
+Invariant: parts are delivered in the order of the handles, then of the partitions, then of writing.
+Each begins at the row where the last one ended, and together they have the rows that the handles
+state. Otherwise the output counts as lost.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Iterable, Iterator, Sequence
+from typing import Final, TypeAlias
+
+from msgspec.structs import replace
+
+from laminar.errors import NAMED_MAX, OutputLostError
+from laminar.shuffle.buffer.blocks import BlockSlice
+from laminar.shuffle.buffer.segments import Numbers
+from laminar.shuffle.retained.handle import ShuffleOutput
+from laminar.shuffle.retained.messages import PARTITIONS_MAX, PARTS_MAX, PartRequest, Selection
+
+Delivery: TypeAlias = tuple[ShuffleOutput, list[BlockSlice]]
+
+PARTS_AHEAD: Final = 8
+"""A read that has the budget for it prefetches this many parts of full size."""
+
+PART_PARTITIONS_MAX: Final = 1024
+
+
+class Part:
+    """A share of one output that is requested at once."""
+
+    __slots__ = ("output", "request", "rows", "selection")
+
+    def __init__(self, output: ShuffleOutput, request: PartRequest, rows: int) -> None:
+        self.output, self.request = output, request
+        self.rows = rows
+        """The rows of its partitions; a large partition has several parts."""
+        self.selection: Selection | None = None
+
+
+class ReadPlan:
+    """A read of the ``wanted`` partitions of ``outputs``, in parts of about ``part_bytes``."""
+
+    def __init__(
+        self, outputs: Sequence[ShuffleOutput], wanted: Numbers | None, part_bytes: int
+    ) -> None:
+        self.outputs = outputs
+        self.reserved_bytes = 0
+        """The size of the parts that are requested and not yet delivered."""
+        self.lost: dict[ShuffleOutput, str] = {}
+        self._part_bytes = part_bytes
+        self._later = (part for it in outputs for part in _parts_of(it, wanted, part_bytes))
+        self._next = next(self._later, None)
+        self._requested: deque[Part] = deque()
+        self._again: list[Part] = []
+        self._position = 0
+
+    @property
+    def done(self) -> bool:
+        """Whether every row was delivered."""
+        return self._next is None and not self._requested and not self.lost
+
+    def to_request(self, free_bytes: int) -> list[Part]:
+        """The next parts, within ``free_bytes``; always the one that the consumer needs next."""
+        parts, self._again = self._again, []
+        free_bytes = min(free_bytes, PARTS_AHEAD * self._part_bytes - self.reserved_bytes)
+        if self.lost or 2 * free_bytes < self.reserved_bytes > 0:
+            return parts  # wait for more room, so that a request has many small parts
+        while (part := self._next) and (
+            part.request.bytes_max <= free_bytes or not self._requested
+        ):
+            free_bytes -= part.request.bytes_max
+            self.reserved_bytes += part.request.bytes_max
+            self._requested.append(part)
+            parts.append(part)
+            self._next = next(self._later, None)
+        return parts
+
+    def checks(self) -> list[Part]:
+        """Parts that ask whether the outputs exist that are not known to be lost."""
+        others = (output for output in self.outputs if output not in self.lost)
+        return [Part(it, PartRequest(it._location.id, [], 0, 0, 0), 0) for it in others]
+
+    def resolve(self, part: Part, selection: Selection) -> None:
+        """Record the holder's answer."""
+        part.selection = selection
+        if selection.lost:
+            self.lost.setdefault(part.output, selection.lost)
+
+    def take(self) -> list[Delivery]:
+        """The next rows, if they have arrived: about one part of full size."""
+        taken: list[Delivery] = []
+        size = 0
+        while self._requested and not self.lost and size < self._part_bytes:
+            part = self._requested[0]
+            if (selection := part.selection) is None or not self._advance(part, selection):
+                break
+            size += part.request.bytes_max
+            taken.append((part.output, selection.slices))
+            if selection.complete:
+                self.reserved_bytes -= self._requested.popleft().request.bytes_max
+            else:
+                part.request, part.selection = replace(part.request, start=self._position), None
+                self._again.append(part)
+        return taken
+
+    def _advance(self, part: Part, selection: Selection) -> bool:
+        """Count the rows of ``selection``; return whether they are the expected ones."""
+        position = self._position if part.request.start else 0
+        self._position = position + sum(each.stop - each.start for each in selection.slices)
+        follows = selection.position == position if selection.slices else selection.complete
+        least = part.request.stop if selection.complete else 0
+        if not follows or not least <= self._position <= part.rows:
+            self.lost[part.output] = "its holder has other rows than its handle states"
+        return not self.lost
+
+    def release(self) -> None:
+        """Drop what was prefetched; the plan must not be used again."""
+        self._requested.clear()
+        self._again.clear()
+        self.reserved_bytes = 0
+
+    def error(self) -> OutputLostError:
+        """The error that names the lost outputs."""
+        outputs = [output for output in dict.fromkeys(self.outputs) if output in self.lost]
+        by_cause: dict[tuple[str, str], list[ShuffleOutput]] = {}
+        for output in outputs:
+            by_cause.setdefault((output.node, self.lost[output]), []).append(output)
+        named = [
+            f"{first}{f' and {len(more):,} more there' * bool(more)}: {why}"
+            for (_, why), (first, *more) in list(by_cause.items())[:NAMED_MAX]
+        ]
+        holders = {output.node for output in outputs}
+        return OutputLostError(
+            f"lost {len(outputs):,} of {len(self.outputs):,} outputs ({'; '.join(named)}). Write "
+            "this error's `outputs` again, and repeat the read with their new handles",
+            outputs=outputs,
+            peer=holders.pop() if len(holders) == 1 else "",
+        )
+
+
+def _parts_of(output: ShuffleOutput, wanted: Numbers | None, part_bytes: int) -> Iterator[Part]:
+    """Small partitions share a part, and a large one is cut by rows."""
+    location = output._location
+    # Every part brings its dictionaries along.
+    part_bytes = max(part_bytes, location.largest_bytes)
+    header_bytes = min(location.header_bytes, part_bytes)
+    for ranges, rows, size in _groups(output, wanted, part_bytes):
+        count = min(rows, max(1, round(size / part_bytes)))
+        shared = min(len(ranges) * location.shared_bytes, part_bytes)
+        bytes_max = min(size // count + shared + header_bytes, location.stored_bytes)
+        for number in range(count):
+            start, stop = rows * number // count, rows * (number + 1) // count
+            yield Part(output, PartRequest(location.id, ranges, start, stop, bytes_max), rows)
+
+
+def _groups(
+    output: ShuffleOutput, wanted: Numbers | None, part_bytes: int
+) -> Iterator[tuple[list[tuple[int, int]], int, int]]:
+    """Ranges of the partitions that have rows, with the rows and bytes of each group of them."""
+    ranges: list[tuple[int, int]] = []
+    total_rows = total_bytes = count = 0
+    columns = output._of(wanted)
+    (filled,) = columns[1].nonzero()
+    for number, rows, size in zip(*(column[filled].tolist() for column in columns), strict=True):
+        if ranges and (total_bytes + size > part_bytes or count == PART_PARTITIONS_MAX):
+            yield ranges, total_rows, total_bytes
+            ranges, total_rows, total_bytes, count = [], 0, 0, 0
+        first = ranges.pop()[0] if ranges and ranges[-1][1] == number else number
+        ranges.append((first, number + 1))
+        total_rows, total_bytes, count = total_rows + rows, total_bytes + size, count + 1
+    if ranges:
+        yield ranges, total_rows, total_bytes
+
+
+def requests_of(parts: Iterable[Part], request_bytes: int) -> list[list[Part]]:
+    """``parts`` in groups that have one holder and fit one request."""
+    groups: list[list[Part]] = []
+    open_groups: dict[str, tuple[list[Part], int, int]] = {}
+    for part in parts:
+        group, size, partitions = open_groups.get(part.output.node, ([], 0, 0))
+        added = part.request.partitions
+        if size >= request_bytes or len(group) == PARTS_MAX or partitions + added > PARTITIONS_MAX:
+            group, size, partitions = [], 0, 0
+        if not group:
+            groups.append(group)
+        group.append(part)
+        open_groups[part.output.node] = group, size + part.request.bytes_max, partitions + added
+    return groups

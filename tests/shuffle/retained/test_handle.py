@@ -1,0 +1,102 @@
+"""Handles: their sizes, and the checks that producers agree."""
+
+import pickle
+
+import numpy as np
+import pyarrow as pa
+import pytest
+
+import laminar
+from laminar.shuffle.retained import handle
+from tests.shuffle.retained.nodes import member, table
+
+
+@pytest.fixture(scope="module")
+def node():
+    with member("a") as started:
+        yield started
+
+
+def test_a_handle_is_small_and_a_selected_one_has_only_its_share(node):
+    output = node.write_shuffle("s", table(100_000), by="id", partitions=10_000)
+    assert len(pickle.dumps(output)) < 8 * 10_000
+    selected = pickle.loads(pickle.dumps(output.select([9999, 3])))
+    assert len(pickle.dumps(selected)) < 1000
+    assert {selected} == {output}
+    assert selected.partition_bytes == {n: output.partition_bytes[n] for n in (3, 9999)}
+    assert node.read_shuffle([selected]).read_all().num_rows == selected.rows
+    with pytest.raises(laminar.ConfigError, match="selected without partition 4"):
+        node.read_shuffle([selected], [3, 4])
+    node.drop_output(selected)
+
+
+def test_the_bytes_of_a_partition_follow_its_values(node):
+    rows = pa.table({"text": ["x" * 1000, "x" * 10] * 2000})
+    output = node.write_shuffle("s", rows, partition=[0, 2] * 2000, partitions=4)
+    assert output.partition_bytes == pytest.approx({0: 2000 * 1004, 2: 2000 * 14}, rel=0.02)
+    assert (output.name, output.node, output.partitions, output.rows) == ("s", "a", 4, 4000)
+    assert output.size_bytes == output.partition_bytes.total()
+
+
+ROWS = pa.table({"k": [1], "v": [2]})
+
+
+@pytest.mark.parametrize(
+    ("rows", "options", "error", "message"),
+    [
+        (ROWS, {"partitions": 5}, laminar.PartitionerMismatchError, "partitions: 2 in .* 5 in"),
+        (ROWS, {"hash": "spark"}, laminar.PartitionerMismatchError, "hash function"),
+        (ROWS, {"by": "v"}, laminar.PartitionerMismatchError, r"key columns: \['k'\] .* \['v'\]"),
+        (ROWS, {"boundaries": ROWS}, laminar.PartitionerMismatchError, "kind"),
+        (ROWS, {"by": None, "partition": 0}, laminar.PartitionerMismatchError, "kind"),
+        (pa.table({"k": [1.0], "v": [2]}), {}, laminar.PartitionerMismatchError, "type of key 1"),
+        (pa.table({"k": [1], "v": ["2"]}), {}, laminar.SchemaError, r"got \(v: string\)"),
+    ],
+)
+def test_producers_that_disagree_are_refused(node, rows, options, error, message):
+    how = {"by": "k", "partitions": 2}
+    outputs = node.write_shuffle("s", ROWS, **how), node.write_shuffle("s", rows, **how | options)
+    with pytest.raises(error, match=message):
+        node.read_shuffle(outputs, [0])
+
+
+def test_the_sides_of_a_join_need_only_keys_that_hash_alike(node):
+    left = node.write_shuffle("l", ROWS, by="k")
+    left.check_copartitioned(node.write_shuffle("r", pa.table({"id": np.int32([1])}), by="id"))
+    with pytest.raises(laminar.PartitionerMismatchError, match=r"integer in .* bytes in"):
+        left.check_copartitioned(node.write_shuffle("r", pa.table({"id": ["1"]}), by="id"))
+
+
+def test_misuse_is_refused(node):
+    output = node.write_shuffle("s", ROWS, by="k", partitions=4)
+    for outputs, partitions, message in [
+        ([output], [4], "0 to 3, got 4"),
+        ([output], [-1], "0 to 3, got -1"),
+        ([output], [1, 1], "listed twice"),
+        ([output], "1", "must be integers"),
+        ([output], [True, False], "not booleans"),
+        ([output, node.copy_output(output)], None, "one handle per task"),
+        ("s", None, "expected a handle"),
+    ]:
+        with pytest.raises(laminar.ConfigError, match=message):
+            node.read_shuffle(outputs, partitions)
+    halves = [output.select([0, 1]), output.select([2, 3])]
+    assert node.read_shuffle(halves).read_all() == ROWS
+    for call, message in [
+        (lambda: node.drop_shuffle(output), "call drop_output"),
+        (lambda: node.write_shuffle("s", ROWS, partitions=4), "pass partition="),
+        (lambda: node.write_shuffle("s", ROWS, by="k", partition=0), "omit partition"),
+        (lambda: node.write_shuffle("", ROWS), "non-empty"),
+    ]:
+        with pytest.raises(laminar.ConfigError, match=message):
+            call()
+    with pytest.raises(laminar.UnsupportedKeyError, match="'key': not found"):
+        node.write_shuffle("s", ROWS.slice(0, 0), by="key")
+
+
+def test_a_handle_of_a_newer_release_is_refused(node, monkeypatch):
+    with monkeypatch.context() as patch:
+        patch.setattr(handle, "HANDLE_VERSION", 2)
+        pickled = pickle.dumps(node.write_shuffle("s", ROWS))
+    with pytest.raises(laminar.NewerFormatError, match="version 2"):
+        pickle.loads(pickled)

@@ -1,0 +1,195 @@
+"""Outputs that are dropped, damaged or gone with their holder, and what they leave behind."""
+
+import os
+import pickle
+import random
+import subprocess
+import sys
+from contextlib import closing
+
+import anyio
+import duckdb
+import polars as pl
+import pyarrow as pa
+import pytest
+
+import laminar
+from laminar import OutputLostError
+from tests.arrow_memory import reachable_bytes
+from tests.node.clusters import cluster
+from tests.shuffle.disks import disk_bytes, flip_byte, limit_disks, needs_proc, open_files
+from tests.shuffle.retained.nodes import GOSSIP, member, members, table
+from tests.wiring import limited
+
+PATIENT = {"reconnect_timeout_s": 1000}
+"""A read that waits for a timeout fails its test."""
+
+
+def lost(node, outputs, message):
+    reader = node.read_shuffle(outputs)
+    for _ in range(2):  # it does not end short at the second call
+        with pytest.raises(OutputLostError, match=message) as failure:
+            reader.read_all()
+    return pickle.loads(pickle.dumps(failure.value)).outputs
+
+
+def test_the_error_names_all_dropped_outputs_even_beyond_the_prefetch():
+    with members("abc", network_memory_bytes=100_000) as (a, b, c):
+        outputs = [(a, b, c)[n % 3].write_shuffle("s", table(2000), by="id") for n in range(12)]
+        other = a.write_shuffle("t", table(10))
+        a.drop_shuffle("s")
+        b.drop_output(outputs[10])
+        c.drop_output(outputs[8])
+        assert lost(c, outputs, "it was dropped") == [outputs[n] for n in (0, 3, 6, 8, 9, 10)]
+        assert c.read_shuffle(other).read_all() == table(10)
+        assert c.statistics().retained.failed_reads == 1
+        with pytest.raises(laminar.ConfigError, match="drop it on a"):
+            c.drop_output(other)
+
+
+def test_a_copy_outlives_its_holder_and_a_restarted_one_has_only_new_outputs():
+    with member("a", **PATIENT) as a:
+        with member("b", a.local_addr) as b:
+            old = b.write_shuffle("s", table(5000), by="id")
+            rows, copy = a.read_shuffle(old).read_all(), a.copy_output(old)
+        assert lost(a, [old], "b has died or left") == [old]
+        assert (copy.node, a.read_shuffle(copy).read_all()) == ("a", rows)
+        with member("b", a.local_addr) as b:
+            new = b.write_shuffle("s", table(5000, 1), by="id")
+            assert a.read_shuffle(new).read_all().sort_by("id") == table(5000, 1)
+            assert lost(a, [new, old], "restarted|died") == [old]
+        a.flush()  # the losses of fetches are no concern of other channels
+
+
+HOLDER = """
+import pickle, sys, laminar, numpy as np, pyarrow as pa
+gossip = laminar.GossipConfig(interval_s=0.05)
+with laminar.connect(laminar.NodeConfig("b", seeds=(sys.argv[1],), gossip=gossip)) as node:
+    rows = pa.table({"id": np.arange(2_000_000)})
+    output = node.write_shuffle("s", rows, by="id", memory_limit=0, spill_dir=sys.argv[2])
+    pickle.dump(output, sys.stdout.buffer)
+    sys.stdout.flush()
+    sys.stdin.read()
+"""
+
+
+def test_a_holder_that_is_killed_during_a_read_fails_it_and_leaves_no_file(tmp_path):
+    shuffle = laminar.ShuffleConfig(network_memory_bytes=8 << 20, **PATIENT)
+    gossip = laminar.GossipConfig(interval_s=0.05, suspicion_intervals_max=60)
+    with laminar.connect(laminar.NodeConfig("a", shuffle=shuffle, gossip=gossip)) as a:
+        command = [sys.executable, "-c", HOLDER, a.local_addr, tmp_path]
+        with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as holder:
+            output = pickle.load(holder.stdout)
+            reader = a.read_shuffle([output])
+            assert reader.read_next_batch().num_rows
+            holder.kill()
+        with pytest.raises(OutputLostError) as failure:
+            reader.read_all()
+        assert (failure.value.outputs, failure.value.peer) == ([output], "b")
+        assert isinstance(failure.value, laminar.RemoteError)
+    assert not list(tmp_path.iterdir())
+
+
+@needs_proc
+@pytest.mark.parametrize("settings", [{}, {"network_memory_bytes": 20_000}, {"compression": "lz4"}])
+def test_any_damaged_byte_loses_just_its_output(tmp_path, settings):
+    rows = table(3000).append_column("tag", pa.array(["x", "y"] * 1500).dictionary_encode())
+    with members("ab", **settings) as (a, b):
+        intact = a.write_shuffle("s", rows, by="id", partitions=4)
+        output = a.write_shuffle(
+            "s", rows, by="id", partitions=4, memory_limit=0, spill_dir=tmp_path
+        )
+        (fd,) = open_files(tmp_path)
+        for offset in [0, 5, *random.Random(0).sample(range(os.fstat(fd).st_size), 8)]:
+            flip_byte(fd, offset)
+            for node in (a, b):
+                assert lost(node, [intact, output], "damaged") == [output]
+            flip_byte(fd, offset)
+        assert b.read_shuffle(output).read_all() == b.read_shuffle(intact).read_all()
+        os.ftruncate(fd, 1000)
+        with pytest.raises(OutputLostError, match="truncated"):
+            b.copy_output(output)
+        assert b.statistics().retained.outputs == 0
+
+
+def in_duckdb(rows):
+    with closing(duckdb.connect()) as db:
+        db.register("r", rows).sql("select sum(id) from r").fetchall()
+
+
+@pytest.mark.parametrize("engine", [in_duckdb, pl.DataFrame, pa.table])
+def test_a_with_block_raises_the_loss_that_an_engine_has_replaced(engine):
+    with member("a") as a:
+        output = a.write_shuffle("s", table(10))
+        a.drop_output(output)
+        with pytest.raises(OutputLostError) as failure, a.read_shuffle(output) as rows:
+            engine(rows)
+        assert failure.value.outputs == [output]
+
+
+@needs_proc
+def test_statistics_follow_the_bytes_and_nothing_remains(tmp_path):
+    rows, how = table(200_000), {"by": "id", "memory_limit": "4MiB", "spill_dir": tmp_path}
+    before = reachable_bytes()
+    with members("ab") as (a, b):
+        outputs = [a.write_shuffle("s", rows, **how)]
+        assert not open_files(tmp_path)
+        outputs += [a.write_shuffle(name, rows, **how) for name in "st"]
+        assert b.read_shuffle(outputs, range(16)).read_all().num_rows
+        held = a.statistics().retained
+        assert held.outputs == 3
+        assert held.held_bytes == pytest.approx(3 * rows.nbytes, rel=0.1)
+        assert held.spilled_bytes == pytest.approx(disk_bytes(tmp_path), rel=0.1)
+        assert held.served_bytes == b.statistics().retained.fetched_bytes
+        assert held.served_bytes == pytest.approx(3 * rows.nbytes / 4, rel=0.1)
+        a.drop_shuffle("s")
+        assert a.statistics().retained.held_bytes == pytest.approx(rows.nbytes, rel=0.1)
+        assert disk_bytes(tmp_path) < 1.1 * rows.nbytes
+    assert not open_files(tmp_path)
+    assert reachable_bytes() - before < 100_000
+
+
+@needs_proc
+def test_a_failed_write_leaves_nothing_and_harms_no_other(tmp_path, monkeypatch):
+    limit_disks(monkeypatch, {tmp_path: 1 << 20})
+    how = {"by": "id", "memory_limit": "4MiB", "spill_dir": tmp_path}
+
+    def interrupted(action):
+        yield table(10)
+        action()
+        yield table(10)
+
+    with member("a") as a:
+        kept = a.write_shuffle("kept", table(200_000), **how)
+        before = a.statistics().retained
+        for rows, error in [
+            (table(150_000), laminar.SpillError),
+            (interrupted(lambda: 1 / 0), ZeroDivisionError),
+            (interrupted(lambda: a.drop_shuffle("s")), laminar.ClosedError),
+            ([table(1), table(1).select([0])], laminar.SchemaError),
+        ]:
+            with pytest.raises(error):
+                a.write_shuffle("s", rows, **how)
+            assert (a.statistics().retained, open_files(tmp_path)) == (before, [])
+        assert a.read_shuffle(kept).read_all().sort_by("id") == table(200_000)
+
+
+@pytest.mark.every_loop
+@limited
+async def test_a_cancelled_write_leaves_nothing_and_a_closed_node_fails_its_reads():
+    scope = anyio.CancelScope()
+
+    async def rows():
+        yield table(10)
+        scope.cancel()
+        await anyio.sleep_forever()
+
+    async with cluster("a", "b", gossip=GOSSIP) as (a, b):
+        with scope:
+            await a.write_shuffle("s", rows())
+        assert a.statistics().retained.outputs == 0
+        reader = b.read_shuffle(await a.write_shuffle("s", table(10)))
+    with pytest.raises(laminar.ClosedError):
+        await reader.read_all()
+    with pytest.raises(laminar.ClosedError):
+        await a.write_shuffle("s", table(10))
