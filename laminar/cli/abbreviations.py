@@ -80,6 +80,26 @@ ADDED_FLAGS: Final = {
         "laminar voters add": "--token-file",
         "laminar voters remove": "--token-file",
     },
+    "88005f8": {
+        "laminar map": (
+            "--interface --no-encryption --per-partition --ports --replace-partitions --threads "
+            "--wire-compression"
+        ),
+        "laminar run": "--interface --no-encryption --ports --wire-compression",
+        "laminar shuffle": (
+            "--interface --no-encryption --ports --replace-partitions --threads --wire-compression"
+        ),
+        "laminar sql": (
+            "--advertise --append --bad-rows --compression --csv-all-text --csv-date-order "
+            "--csv-decimal-comma --csv-delimiter --csv-encoding --csv-escape --csv-names "
+            "--csv-null --csv-quote --csv-skip --csv-strict-nulls --csv-thousands --csv-trim "
+            "--csv-types --dashboard --dashboard-listen --explain --file-size --folder-types "
+            "--format --input --input-format --interface --json --memory-limit --no-csv-trim "
+            "--no-encryption --on --out --overwrite --partition-by --partitions --ports --quiet "
+            "--replace-partitions --replace-rows --row-group-rows --scheduler --select --sort-by "
+            "--table --threads --union-by-name --where --wire-compression --workers"
+        ),
+    },
 }
 """The flags that each release added to each command, oldest release first."""
 

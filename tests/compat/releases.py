@@ -19,7 +19,7 @@ from pathlib import Path
 
 import pytest
 
-RELEASES = ("5d7eed5", "964ac68", "d677ae3")
+RELEASES = ("5d7eed5", "964ac68", "d677ae3", "88005f8")
 PEER_RELEASES = RELEASES[1:]
 """The releases that stored data, and whose nodes can join a cluster of the current code."""
 PROJECT = Path(__file__).parents[2]

@@ -1,4 +1,4 @@
-"""Compression against real processes of the releases that lack the adaptive encoding."""
+"""Compression against real processes of each release."""
 
 from contextlib import AsyncExitStack
 from dataclasses import replace
@@ -19,6 +19,7 @@ async def play(sender, receiver):
             await sender.send_to("new", message)
 """
 BATCH = numbered(0, 900)
+WITHOUT_ADAPTIVE_ENCODING = ("964ac68", "d677ae3")
 
 
 @pytest.fixture(autouse=True)
@@ -38,7 +39,8 @@ async def test_a_release_is_a_peer_with_every_setting(commit):
                 assert await node.receiver.recv() == ("old", Data(BATCH))
                 link = sender.statistics().peers["old"]
                 assert link.bytes_unencoded == pytest.approx(BATCH.nbytes, rel=0.1)
-                assert (link.bytes_sent < BATCH.nbytes) == (compression != "auto")
+                is_plain = compression == "auto" and commit in WITHOUT_ADAPTIVE_ENCODING
+                assert (link.bytes_sent >= BATCH.nbytes) == is_plain
         assert node.receiver.drops == {}
 
 

@@ -74,8 +74,9 @@ def test_a_watched_folder_a_fold_and_a_pending_parquet_commit_resume(tmp_path, u
     assert output(tmp_path) == expected(numbered)
 
 
-def test_pending_segments_of_partitioned_files_are_published(tmp_path):
-    job = programs.rolling_job(archives.unpack("d677ae3", "rolling", tmp_path))
+@pytest.mark.parametrize("commit", PEER_RELEASES[1:])
+def test_pending_segments_of_partitioned_files_are_published(tmp_path, commit):
+    job = programs.rolling_job(archives.unpack(commit, "rolling", tmp_path))
     assert not list(tmp_path.glob("out/*/*.parquet"))
     done = flow.run(job, workers=1, store=tmp_path / "state")
     assert done.rows_read == ROWS - programs.CHECKPOINTED_ROWS
@@ -125,8 +126,9 @@ async def test_a_node_restarts_from_its_toml_keys_incarnation_and_raft_snapshot(
         assert (await node.metadata.get("key/0")).value == b"new"
 
 
-async def test_a_metadata_backup_is_restored(tmp_path):
-    config = read_config(archives.unpack("d677ae3", "backup", tmp_path) / "node.toml")
+@pytest.mark.parametrize("commit", PEER_RELEASES[1:])
+async def test_a_metadata_backup_is_restored(tmp_path, commit):
+    config = read_config(archives.unpack(commit, "backup", tmp_path) / "node.toml")
     shutil.rmtree(tmp_path / "replica")
     state = decode_backup((tmp_path / "backup").read_bytes(), "backup")
     restore(state, tmp_path / "replica", "a", ["a"])

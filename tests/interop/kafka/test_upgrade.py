@@ -37,12 +37,13 @@ def test_the_job_continues_exactly_once_and_in_order(broker, commit, tmp_path):
     assert not list(waiting.glob("*.arrow"))
 
 
-def test_a_commit_of_d677ae3_is_not_repeated(broker, tmp_path):
-    waiting = unpack("d677ae3", "kafka", tmp_path, ["unused"]) / "waiting"
+@pytest.mark.parametrize("commit", PEER_RELEASES[1:])
+def test_a_commit_of_a_release_is_not_repeated(broker, commit, tmp_path):
+    waiting = unpack(commit, "kafka", tmp_path, ["unused"]) / "waiting"
     record = json.loads(max(tmp_path.glob("state/job/log/*")).read_bytes().partition(b"\n")[2])
     (prepared,) = record["transactions"].values()
     output, files = broker.create(), {file: file.read_bytes() for file in waiting.glob("*.arrow")}
-    release("d677ae3").run("-c", COMMIT, broker.servers, output, waiting, json.dumps(prepared))
+    release(commit).run("-c", COMMIT, broker.servers, output, waiting, json.dumps(prepared))
     for file, rows in files.items():  # as after a crash between the commit and the cleanup
         file.write_bytes(rows)
     kafka.sink(broker.servers, output, waiting=waiting).planned(resuming=True).commit(prepared)
