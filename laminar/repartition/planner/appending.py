@@ -64,9 +64,27 @@ def existing_schema(spec: JobSpec) -> pa.Schema | None:
 def with_existing_order(spec: JobSpec) -> JobSpec:
     """An append to a Spark table, sorted like its files: ``SORTED BY`` may have promised that.
 
-    Raises :class:`~laminar.errors.OutputError` if ``--sort-by`` asks for another order.
+    An explicit ``--sort-by`` is kept; see :func:`order_notes`.
     """
-    out = Path(spec.out)
+    if spec.writing.sort_by:
+        return spec
+    sort_by = tuple(map(str, _existing_order(Path(spec.out))))
+    return replace(spec, writing=replace(spec.writing, sort_by=sort_by))
+
+
+def order_notes(spec: JobSpec) -> tuple[str, ...]:
+    """A warning if an append to a Spark table is not sorted like its files."""
+    common = _existing_order(Path(spec.out)) if spec.writing.append else []
+    given = [key for key in spec.writing.order if key.column not in spec.writing.partition_by]
+    note = (
+        f"warning: the existing buckets are sorted by {', '.join(key.column for key in common)}, "
+        "and the new files are not: if the table was registered with SORTED BY, register it again "
+        "without, or Spark may skip a sort that it needs"
+    )
+    return () if given[: len(common)] == common else (note,)
+
+
+def _existing_order(out: Path) -> list[SortKey]:
     try:
         names = sorted(name for name in parts_in(out) if hash_of(name) == "spark")
         sampled = names[:: max(1, -(-len(names) // SAMPLED_FILES))]
@@ -74,17 +92,7 @@ def with_existing_order(spec: JobSpec) -> JobSpec:
     except READ_ERRORS as error:
         raise OutputError(f"cannot append to {out}: {reason(error)}") from error
     columns = zip(*(order for order in orders if order is not None), strict=False)
-    common = [same[0] for same in takewhile(lambda keys: len(set(keys)) == 1, columns)]
-    if not spec.writing.sort_by:
-        return replace(spec, writing=replace(spec.writing, sort_by=tuple(map(str, common))))
-    given = [key for key in spec.writing.order if key.column not in spec.writing.partition_by]
-    if given[: len(common)] != common:
-        raise OutputError(
-            f"cannot append to {out}: its buckets are sorted by "
-            f"{', '.join(key.column for key in common)}, which Spark may rely on: start --sort-by "
-            "with these columns, or omit it"
-        )
-    return spec
+    return [same[0] for same in takewhile(lambda keys: len(set(keys)) == 1, columns)]
 
 
 def _declared_order(path: Path) -> list[SortKey] | None:

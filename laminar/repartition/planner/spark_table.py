@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import re
+from collections.abc import Iterator
 from dataclasses import replace
 from itertools import takewhile
 from pathlib import Path
@@ -21,6 +22,7 @@ from laminar.io.read.plan import Plan
 from laminar.io.schema import selected, unpack_schema
 from laminar.io.write.column_names import collisions
 from laminar.partition.buckets import DECIMAL_DIGITS_MAX
+from laminar.repartition.planner.appending import order_notes
 from laminar.repartition.spec import JobSpec
 from laminar.storage.cloud.azure_account import DOMAIN, azure_place
 
@@ -63,19 +65,22 @@ def with_create_table(spec: JobSpec, plan: Plan) -> Plan:
     """
     schema = selected(unpack_schema(plan.layout.schema), spec.reading.select)
     folders = spec.writing.partition_by
-    types, notes = {}, []
+    types, notes = {}, list(order_notes(spec))
     alike: dict[str, list[pa.Field[Any]]] = {}
     for field in schema:
         alike.setdefault(field.name.lower(), []).append(field)
+    required = {name.lower() for name in (*spec.by, *folders)}
     for field in schema:
+        faults = dict(_name_faults(alike[field.name.lower()]))
+        if faults and field.name.lower() not in required:
+            notes.append(f"CREATE TABLE omits column {field.name!r}: {'; '.join(faults.values())}")
+            continue
+        notes += (f"warning: {fault}: rename it, or set {it}" for it, fault in faults.items())
         try:
-            _check_names(alike[field.name.lower()])
             types[field.name] = _sql_type(field.type)
         except UnsupportedKeyError as error:
             if field.name in (*spec.by, *folders):
-                raise UnsupportedKeyError(
-                    f"column {field.name!r}: {error}: cast or rename it"
-                ) from None
+                raise UnsupportedKeyError(f"column {field.name!r}: {error}: cast it") from None
             notes.append(f"CREATE TABLE omits column {field.name!r}: {error}")
     # SORTED BY means ascending by value, nulls first, and in the files of earlier runs too.
     order = takewhile(
@@ -103,16 +108,23 @@ def with_create_table(spec: JobSpec, plan: Plan) -> Plan:
     ]
     if folders:
         notes.append(f"after CREATE TABLE, run MSCK REPAIR TABLE {name} to register the folders")
-    return replace(plan, create_table="\n".join(filter(None, lines)), notes=(*plan.notes, *notes))
+    return replace(
+        plan,
+        create_table="\n".join(filter(None, lines)),
+        notes=(*plan.notes, *dict.fromkeys(notes)),
+    )
 
 
-def _check_names(alike: list[pa.Field[Any]]) -> None:
-    """Check the columns that have one name, in any case."""
+def _name_faults(alike: list[pa.Field[Any]]) -> Iterator[tuple[str, str]]:
+    """The Spark settings that columns of one name, in any case, require, each with the reason."""
     for path, _ in walk(alike):
         if re.search(r"\$\{.*\}", path[-1], re.DOTALL):  # even in backticks, which have no escape
-            raise UnsupportedKeyError(f"Spark would substitute a variable in {path[-1]!r}")
+            yield (
+                "spark.sql.variable.substitute=false",
+                f"Spark would substitute a variable in {path[-1]!r}",
+            )
     for first, second in collisions(alike):
-        raise UnsupportedKeyError(f"Spark cannot tell {first!r} from {second!r}")
+        yield "spark.sql.caseSensitive=true", f"Spark cannot tell {first!r} from {second!r}"
 
 
 def _location(out: Path | str) -> str:
