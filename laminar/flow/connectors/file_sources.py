@@ -29,7 +29,7 @@ from laminar.io.dialects.variant import unshredded
 from laminar.io.hive import Keys, columns_of, keys_of, outer_keys, recorded_types
 from laminar.io.input_options import CsvOptions, InputOptions
 from laminar.io.location import below, is_uri
-from laminar.io.memory_budget import divide
+from laminar.io.memory_budget import STREAM_LIMIT_BYTES, divide
 from laminar.io.read.dataset import split_of, unify
 from laminar.io.read.discovery import find_sources
 from laminar.io.read.file_facts import FileFacts
@@ -51,7 +51,7 @@ _log = logging.getLogger(__name__)
 LANES: Final = 64
 """Pieces are distributed over this many splits, which bounds the number of positions."""
 
-BUDGET: Final = divide(1 << 30, 1)
+BUDGET: Final = divide(STREAM_LIMIT_BYTES, 1)
 
 _RULES_KEY: Final = "input rules"
 _FIRST_RUN: Final[ContextVar[tuple[Json, Rules]]] = ContextVar(
@@ -103,7 +103,7 @@ class Files:
         facts = inspect_all(sources, partial(_inspect, options), options.bad_rows)
         facts = unify(facts, None, options.folder_types, self.columns or ())
         check_columns(self.columns, facts[0].schema, facts[0].source.name)
-        schema, notes = reconcile(facts, options.select)
+        schema, notes = reconcile(facts, options.select, memory_limit_bytes=STREAM_LIMIT_BYTES)
         for note in (*kinds.notes, *notes, *_notes(facts, schema)):
             _log.warning("%s", without_secrets(note))
         pieces = tuple(split_of(fact, [piece]) for fact in facts for piece in fact.pieces)

@@ -37,7 +37,7 @@ from laminar.io.write.derived import derive, with_derived
 from laminar.io.write.segments import RollingPolicy, Segment, SegmentStore, SegmentWriter
 from laminar.io.write.staged_folder import COPY_BYTES_MAX, StagedFolder
 from laminar.state.snapshot import Json
-from laminar.storage.collapsed_uri import check_new_folder
+from laminar.storage.collapsed_uri import check_not_collapsed
 
 _log = logging.getLogger(__name__)
 
@@ -174,11 +174,14 @@ class ParquetFolder:
     def stored_schema(self, schema: pa.Schema) -> pa.Schema:
         """The schema in which rows of ``schema`` are stored, with the derived columns."""
         schema = self._partitioned(schema)
-        for note in name_notes(schema, self.writing.partition_by):
+        self._warn_once(name_notes(schema, self.writing.partition_by))
+        return for_file(schema)
+
+    def _warn_once(self, notes: Sequence[str]) -> None:
+        for note in notes:
             if note not in self._noted:
                 self._noted.add(note)
                 _log.warning("%s: %s", self, note.removeprefix("warning: "))
-        return for_file(schema)
 
     @contextmanager
     def errors(self) -> Iterator[None]:
@@ -346,7 +349,7 @@ def epoch_of(name: str) -> int:
 
 def absolute(path: str) -> str:
     """A path or URI that means the same in every working directory."""
-    check_new_folder(path, "the output of a stream")
+    check_not_collapsed(path, "the output of a stream")
     return path if is_uri(path) else os.path.abspath(path)
 
 

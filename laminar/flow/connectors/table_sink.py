@@ -27,6 +27,7 @@ from laminar.flow.connectors.parquet_sink import (
 )
 from laminar.flow.connectors.sink_context import SinkContext
 from laminar.flow.connectors.sinks import Sink
+from laminar.io.commit.table_schema import untyped_notes
 from laminar.io.commit.tables import (
     COMMIT_ATTEMPTS_MAX,
     Table,
@@ -105,6 +106,7 @@ class TableSink(ParquetFolder):
                 own.table.create(columns)
                 target = Target(out=self.path, writing=self.writing)
                 own.fitted = schema, as_stored(columns, own.table, target)
+            self._warn_once(untyped_notes(own.fitted[1]))
         return own.fitted[1]
 
     def _publish(self, store: SegmentStore, transaction: Prepared) -> None:

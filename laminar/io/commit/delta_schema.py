@@ -63,11 +63,6 @@ def _storable(field: Field, path: str) -> Field:
     kind, types = storage(field.type), pa.types
     if logical_types.is_variant(kind):
         return field
-    if types.is_null(kind):  # the table would refuse every later value
-        raise OutputError(
-            f"column {path!r} has only nulls and no type, which a new Delta table needs: cast or "
-            "omit it, or create the table first"
-        )
     if types.is_struct(kind):
         _check_case(f"{path}.{name}" for name in kind.names)
     if types.is_timestamp(kind):

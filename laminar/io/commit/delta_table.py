@@ -31,14 +31,14 @@ from laminar.storage.cloud.aws_settings import ENDPOINT, aws_settings
 from laminar.storage.cloud.azure_account import SCHEMES as AZURE_SCHEMES
 from laminar.storage.cloud.azure_account import azure_place
 from laminar.storage.cloud.clients import delta_options
-from laminar.storage.collapsed_uri import check_new_folder
+from laminar.storage.collapsed_uri import check_not_collapsed
 
 
 class DeltaTable:
     """A table in a folder or at a URI, which need not exist yet; see :class:`.tables.Table`."""
 
     def __init__(self, place: str, writing: OutputOptions) -> None:
-        check_new_folder(place, "the location of a Delta table")
+        check_not_collapsed(place, "the location of a Delta table")
         self.folder = place
         self.writing = writing
         self.removal: Removal | None = None

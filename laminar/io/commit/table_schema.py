@@ -20,6 +20,7 @@ from laminar.io.nested import (
     map_children,
     storage,
     tag,
+    walk,
 )
 from laminar.io.schema import as_decimal128
 from laminar.io.schema_union import wider
@@ -42,6 +43,17 @@ def fit(schema: pa.Schema, written: Collection[str], wanted: pa.Schema, table: s
     # Readers of a table take the schema from its log, and most know only one calendar.
     metadata: Any = {key: it for key, it in (schema.metadata or {}).items() if key != spark.SCHEMA}
     return spark.with_calendar(pa.schema(fields, metadata), julian=False)
+
+
+def untyped_notes(stored: pa.Schema) -> tuple[str, ...]:
+    """A warning if a result of :func:`fit` has fields of type null, which Delta calls void."""
+    paths = [".".join(path) for path, field in walk(stored) if pa.types.is_null(field.type)]
+    note = (
+        "warning: columns with only nulls have no type in the table, so it will refuse other "
+        f"values for them: {', '.join(map(repr, paths[:8]))}; cast or omit them, or create the "
+        "table first"
+    )
+    return (note,) if paths else ()
 
 
 def _check_names(names: list[str], wanted: Mapping[str, Field], prefix: str, table: str) -> None:

@@ -10,7 +10,7 @@ import pyarrow as pa
 from laminar.io.nested import Field, FieldPath, map_fields, walk
 from laminar.io.read.file_facts import FileFacts, Piece
 from laminar.io.read.folder_columns import shadowing_keys, with_folders
-from laminar.io.read.letter_case import with_common_names
+from laminar.io.read.letter_case import incompatible_columns, with_common_names
 from laminar.io.read.plan import Split
 from laminar.io.read.text import json_numbers
 from laminar.io.read.text.csv_types import (
@@ -37,9 +37,36 @@ def unify(
     """
     stored = stored or pa.schema([])
     if facts[0].source.rules.current:
-        facts = with_common_names(facts, shadowing_keys(facts), {*named, *stored.names})
-        facts = _settle_json(facts, stored)
-    return with_folders(_settle_csv(facts, stored), stored, folder_types or {}, named)
+        facts = _settle_names_and_types(facts, stored, {*named, *stored.names})
+    else:
+        facts = _settle_csv(facts, stored)
+    return with_folders(facts, stored, folder_types or {}, named)
+
+
+def _settle_names_and_types(
+    facts: Sequence[FileFacts], stored: pa.Schema, named: Collection[str]
+) -> list[FileFacts]:
+    """Match names in any letter case, except in columns that would then have no common type."""
+    folders = shadowing_keys(facts)
+    matched = with_common_names(facts, folders, named)
+    respelled = {
+        new.name
+        for before, after in zip(facts, matched, strict=True)
+        if after is not before
+        for old, new in zip(before.schema, after.schema, strict=True)
+        if old != new
+    }
+    settled = _settle_csv(_settle_json(matched, stored), stored)
+    # A folder's value replaces the stored one, whatever its type.
+    replaced = {name.lower() for name in folders}
+    compared = sorted(name for name in respelled if name.lower() not in replaced)
+    if separate := incompatible_columns(settled, compared):
+        listed = ", ".join(map(repr, separate[:8]))
+        note = f"names that differ in letter case and have no common type stay separate: {listed}"
+        matched = with_common_names(facts, folders, named, separate)
+        matched[0] = dataclasses.replace(matched[0], notes=(*matched[0].notes, note))
+        return _settle_csv(_settle_json(matched, stored), stored)
+    return settled
 
 
 def split_of(fact: FileFacts, pieces: Sequence[Piece]) -> Split:

@@ -73,6 +73,8 @@ class FileFacts:
     date_orders: tuple[tuple[str, str], ...] = ()
     undecided: tuple[str, ...] = ()
     """The CSV columns that are text only because no sampled value decides their type."""
+    inspected_rows: int = 0
+    """The rows from which the schema of a JSON file was inferred."""
     is_sample: bool = False
     """Whether the types are inferred from the first rows only."""
     precision: Precision = field(default_factory=Precision)

@@ -16,7 +16,7 @@ from laminar.io.dialects import categories
 from laminar.io.dialects.pandas import range_index
 from laminar.io.hive import keys_of
 from laminar.io.input_options import CsvOptions
-from laminar.io.memory_budget import PAGES_BYTES_MIN, RECORD_BYTES_MIN
+from laminar.io.memory_budget import PAGES_BYTES_MIN, RECORD_BYTES_MIN, STREAM_LIMIT_BYTES
 from laminar.io.nested import storage
 from laminar.io.read.decoding import short_decimals
 from laminar.io.read.file_facts import (
@@ -77,6 +77,7 @@ def inspect(
     compared: Collection[str] = (),
     sample_int96: bool = False,
     record_bytes_max: int = RECORD_BYTES_MIN,
+    memory_limit_bytes: int = STREAM_LIMIT_BYTES,
     bad_rows: BadRows | None = None,
     before_growing: Callable[[int], None] | None = None,
     measure: bool = False,
@@ -94,7 +95,13 @@ def inspect(
     """
     on_bad_row = None if bad_rows is None else bad_rows.add
     text = TextFile(
-        source.name, SAMPLE_BYTES, record_bytes_max, on_bad_row, source.rules, before_growing
+        source.name,
+        SAMPLE_BYTES,
+        record_bytes_max,
+        on_bad_row,
+        source.rules,
+        before_growing,
+        memory_limit_bytes,
     )
     inspectors: dict[str, Callable[[SourceFile], FileFacts]] = {
         "parquet": partial(

@@ -1,7 +1,7 @@
 """Matches columns and struct fields whose names differ between files only in letter case.
 
-Spark and DuckDB treat them as one. Names stay apart if one file has both or the job names both.
-The keys of JSON objects are data, and always stay apart.
+Spark and DuckDB treat them as one. Names stay apart if one file has both, if the job names both, or
+if they have no common type. The keys of JSON objects are data, and always stay apart.
 """
 
 from __future__ import annotations
@@ -11,16 +11,24 @@ from dataclasses import replace
 
 import pyarrow as pa
 
+from laminar.errors import InputError
 from laminar.io.nested import FieldPath
 from laminar.io.read.file_facts import FileFacts
 from laminar.io.read.plan import TableScan
+from laminar.io.read.reconcile import reconcile
 from laminar.io.read.tables.scan import renamed_field, respellings, spellings_of
 
 
 def with_common_names(
-    facts: Sequence[FileFacts], folders: Collection[str], named: Collection[str]
+    facts: Sequence[FileFacts],
+    folders: Collection[str],
+    named: Collection[str],
+    separate: Collection[str] = (),
 ) -> list[FileFacts]:
-    """Give each name one spelling: as the job names it, else as ``folders`` do, else lower case."""
+    """Give each name one spelling: as the job names it, else as ``folders`` do, else lower case.
+
+    The columns ``separate`` keep their spellings, at every depth.
+    """
     keys = [
         fact.schema.remove_metadata().serialize().to_pybytes()
         if fact.source.schema is None and fact.source.format != "json"
@@ -31,7 +39,7 @@ def with_common_names(
     if len(distinct) < 2 and not folders:
         return list(facts)
     found: dict[FieldPath, set[str]] = {}
-    apart: set[FieldPath] = set()
+    apart: set[FieldPath] = {(name.lower(),) for name in separate}
     for schema in (*distinct.values(), pa.schema((name, pa.null()) for name in folders)):
         for path, names in spellings_of(schema).items():
             found.setdefault(path, set()).update(names)
@@ -50,6 +58,19 @@ def with_common_names(
         _respelled(fact, spellings, note) if key else fact
         for key, fact in zip(keys, facts, strict=True)
     ]
+
+
+def incompatible_columns(facts: Sequence[FileFacts], columns: Sequence[str]) -> list[str]:
+    """Those of ``columns`` that have no common type in all files, found by bisection."""
+    try:
+        if columns:
+            reconcile(facts, columns, union_by_name=True)
+    except InputError:
+        if half := len(columns) // 2:
+            parts = columns[:half], columns[half:]
+            return [name for part in parts for name in incompatible_columns(facts, part)]
+        return list(columns)
+    return []
 
 
 def _respelled(fact: FileFacts, spellings: Mapping[FieldPath, str], note: str) -> FileFacts:

@@ -24,26 +24,29 @@ def reconcile(
     *,
     union_by_name: bool = False,
     sort_by: Collection[str] = (),
+    memory_limit_bytes: int | None = None,
 ) -> tuple[pa.Schema, tuple[str, ...]]:
     """The schema that holds ``columns`` (None for all) of all files, and notes on what changes.
 
-    Raises :class:`~laminar.errors.InputError` if files contradict each other.
+    Raises :class:`~laminar.errors.InputError` if files contradict each other, or if their JSON
+    fields exceed ``memory_limit_bytes``.
     """
     keys = [fact.schema.remove_metadata().serialize().to_pybytes() for fact in facts]
     distinct = {key: fact.schema for key, fact in zip(keys, facts, strict=True)}
     if columns is not None:
         distinct = {key: without(it, {*it.names} - {*columns}) for key, it in distinct.items()}
-    check_files(
-        (fact.source.name, distinct[key])
+    json_files = (
+        (fact.source.name, distinct[key], fact.inspected_rows)
         for key, fact in zip(keys, facts, strict=True)
         if fact.source.format == "json" and fact.source.rules.current
     )
+    sparse = check_files(json_files, memory_limit_bytes) if memory_limit_bytes else ()
     by_path: dict[FieldPath, list[Field]] = defaultdict(list)
     for schema in distinct.values():
         for path, field in walk(schema):
             if not pa.types.is_null(field.type):
                 by_path[path].append(field)
-    notes: list[str] = []
+    notes = [note for note in sparse if not any(note in fact.notes for fact in facts)]
     kinds = {path: _agree(path, fields, facts, notes) for path, fields in by_path.items()}
     _check_sortable(sort_by, by_path, kinds)
 

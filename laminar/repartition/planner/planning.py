@@ -13,6 +13,7 @@ import pyarrow as pa
 
 from laminar.errors import ColumnTypeError, ConfigError, InputError, LaminarError, OutputError
 from laminar.io import memory_budget
+from laminar.io.commit.table_schema import untyped_notes
 from laminar.io.commit.tables import Table, as_stored, open_table
 from laminar.io.dialects.spark import with_calendar
 from laminar.io.hive import check_folders
@@ -117,6 +118,7 @@ def _plan(request: PlanRequest, dry_run: bool) -> Plan:
         wanted=columns_read(spec),
         compared=columns_in(reading.where),
         record_bytes_max=memory_budget.divide(spec.memory_limit_bytes, 1).record_bytes,
+        memory_limit_bytes=spec.memory_limit_bytes,
     )
     facts = inspect_all(sources, inspect_one, reading.bad_rows, write=not dry_run)
     try:
@@ -204,6 +206,8 @@ def divide(
     notes = check_writable(kept, dictionaries, spec.output_format, spec.codec)
     if table is None and spec.compute is None:
         notes += name_notes(kept, by_value)
+    elif table is not None:
+        notes += untyped_notes(kept)
     known = [split.rows for split in splits if split.rows is not None]
     unit_bytes, needs = max(fact.unit.size_bytes for fact in facts), _reader_needs(facts, schema)
     readers = min(spec.threads, readers_max(spec.memory_limit_bytes, unit_bytes, needs))
@@ -247,7 +251,13 @@ def read_schema(spec: JobSpec, facts: Sequence[FileFacts]) -> tuple[pa.Schema, t
     reading, first = spec.reading, facts[0]
     columns = columns_read(spec)
     sort_by = [key.column for key in spec.writing.order]
-    schema, notes = reconcile(facts, columns, union_by_name=reading.union_by_name, sort_by=sort_by)
+    schema, notes = reconcile(
+        facts,
+        columns,
+        union_by_name=reading.union_by_name,
+        sort_by=sort_by,
+        memory_limit_bytes=spec.memory_limit_bytes,
+    )
     if columns is not None:
         missing = [column for column in columns if column not in schema.names]
         check_columns(first.schema, missing, first.source.name)

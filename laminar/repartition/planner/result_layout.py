@@ -8,6 +8,7 @@ from typing import Any, Final
 import pyarrow as pa
 
 from laminar.errors import FunctionError, OutputError
+from laminar.io.commit.table_schema import untyped_notes
 from laminar.io.commit.tables import as_stored, open_table
 from laminar.io.hive import check_folders
 from laminar.io.nested import leaves
@@ -50,6 +51,8 @@ def result_layout(spec: JobSpec, first: pa.RecordBatch) -> tuple[Layout, tuple[s
     notes = check_result_types(spec, schema)
     if table is None:
         notes += name_notes(schema, writing.partition_by)
+    else:
+        notes += untyped_notes(schema)
     return Layout(pack_schema(schema), (), 0.0, categories=categories), notes
 
 

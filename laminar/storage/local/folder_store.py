@@ -20,7 +20,7 @@ import pyarrow as pa
 
 from laminar.durable import sync_folder
 from laminar.errors import CorruptObjectError, NotDurableError, NotFoundError, StoreError
-from laminar.storage.collapsed_uri import check_new_folder
+from laminar.storage.collapsed_uri import check_not_collapsed
 from laminar.storage.store import Data, check_name, check_same, is_name, parts_of
 
 _UNFINISHED: Final = ".unfinished"  # no part of a name starts with a dot
@@ -36,7 +36,7 @@ class FolderStore:
     """
 
     def __init__(self, path: str | Path) -> None:
-        check_new_folder(str(path), "the store")
+        check_not_collapsed(str(path), "the store")
         self._path = Path(path).absolute()
         self._unfinished = self._path / _UNFINISHED
         self._made: set[Path] = set()

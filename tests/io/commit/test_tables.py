@@ -6,9 +6,7 @@ import pytest
 from deltalake import DeltaTable, write_deltalake
 
 import laminar
-from laminar import flow
 from laminar.errors import ConfigError, InputError, OutputError
-from laminar.flow.connectors.sink_context import SinkContext
 from laminar.io.commit.tables import add_output, as_stored, open_table
 from laminar.io.output_options import OutputOptions
 from laminar.io.read.discovery import find_sources
@@ -16,7 +14,6 @@ from laminar.io.schema import pack_schema, unpack_schema
 from laminar.io.target import File
 from laminar.repartition.planner.planning import make_plan
 from laminar.repartition.spec import JobSpec
-from laminar.storage.opening import open_store
 from tests.iceberg_catalog import catalog
 
 __all__ = ["catalog"]
@@ -170,12 +167,7 @@ def test_an_iceberg_table_is_rewritten_and_conflicts_are_refused(orders, lake, m
 
 
 @pytest.mark.parametrize("value", [None, [None], {"a": None}, [{"a": []}]])
-def test_no_delta_table_is_created_with_an_untyped_column(lake, value):
-    rows = pa.table({"id": [1], "x": [value]})
-    with pytest.raises(OutputError, match=r"column 'x.*' has only nulls and no type"):
-        plan(rows, lake)
-    sink = flow.delta(lake).planned(resuming=False)
-    sink = sink.attached(SinkContext(open_store(lake.parent / "state"), "sink/", 0, 1, 1))
-    with pytest.raises(OutputError, match="has only nulls and no type"):
-        sink.begin(1, "a-1").write(rows.to_batches()[0])
+def test_an_untyped_column_of_a_delta_table_gets_a_warning(lake, value):
+    notes = plan(pa.table({"id": [1], "x": [value]}), lake).notes
+    assert any("refuse other values for them: 'x" in note for note in notes)
     assert not DeltaTable.is_deltatable(str(lake))

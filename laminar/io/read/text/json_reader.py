@@ -22,7 +22,7 @@ from laminar.errors import ColumnTypeError, InputError
 from laminar.io.nested import FieldPath
 from laminar.io.read.text import json_fields, json_numbers, json_parser
 from laminar.io.read.text.json_blocks import TOO_DEEP, Block, blocks_of, is_too_deep, lines_before
-from laminar.io.read.text.json_fields import CELLS_MAX, SPARSE_FIELDS_MAX, TooManyFieldsError
+from laminar.io.read.text.json_fields import CELLS_MAX, SPARSE_FIELDS_ACCEPTED, TooManyFieldsError
 from laminar.io.read.text.records import Record, TextFile, bisect, encoding_fault
 from laminar.io.schema import without
 
@@ -42,9 +42,11 @@ class JsonReader:
         self.schema = pa.schema([field.with_type(_plain(field.type)) for field in schema])
         """The fields seen so far, which may include some that are not wanted."""
         self.precision = json_numbers.Precision()
+        self.has_many_fields = False
+        """Whether the fields of the whole file had to be checked against the memory limit."""
         self._file, self._piece, self._wanted = file, piece, wanted
         self._ignored: Collection[str] = ()
-        self._fields = self._widest = len(json_fields.paths_of(schema))
+        self._fields = self._widest = self._given = len(json_fields.paths_of(schema))
         self._drops_unwanted = False
         """Whether unwanted fields are removed before parsing, because there are too many."""
 
@@ -91,10 +93,8 @@ class JsonReader:
                     return [parsed]
             except (ValueError, pa.ArrowTypeError):
                 pass  # the faulty line is located below
-            except TooManyFieldsError as error:
-                if self._wanted is None:
-                    raise InputError(f"{self._file.name}: {error}") from None
-                self._drops_unwanted = True
+            except TooManyFieldsError:
+                self._drops_unwanted = self._wanted is not None
                 kept = pa.schema([field for field in before[0] if self._is_wanted(field.name)])
                 before = kept, len(json_fields.paths_of(kept))
             self.schema, self._fields = before
@@ -107,10 +107,19 @@ class JsonReader:
                 self._reject(record, str(error))
             else:
                 cleaned[records[-1]] = record
+        parse = partial(self._within_limit, parse)
+        return list(bisect(records, parse, lambda record, why: reject(cleaned[record], why)))
+
+    def _within_limit(self, parse: Callable[[bytes], T], text: bytes) -> T:
+        """Parse lines that have only wanted fields, unless those take too much memory."""
         try:
-            return list(bisect(records, parse, lambda record, why: reject(cleaned[record], why)))
-        except TooManyFieldsError as error:
-            raise InputError(f"{self._file.name}: {error}") from None
+            return parse(text)
+        except TooManyFieldsError:
+            if self._given:  # the limit is applied when the types are inferred again
+                raise ValueError("an object has a new field") from None
+        json_fields.check_file(self._file, self._is_wanted)
+        self.has_many_fields, self._drops_unwanted = True, self._wanted is not None
+        return parse(text)
 
     def _cleaned(self, line: bytes, kind: Any) -> bytes:
         """A line's objects without what Arrow would needlessly refuse. Raises ``ValueError``."""
@@ -138,7 +147,9 @@ class JsonReader:
     def _discover(self, text: bytes, given: pa.Schema | None) -> Iterator[tuple[bytes, pa.Table]]:
         """Parse lines that may have fields beyond ``schema`` in bounded memory, and extend it."""
         objects, keys = json_fields.count(text, "{"), json_fields.count(text, ":")
-        if objects * (keys + self._fields) > CELLS_MAX or keys > SPARSE_FIELDS_MAX:
+        # Only the fields of the text are parsed then, and extending the schema is the main cost.
+        others = 0 if self.has_many_fields else self._fields
+        if objects * (keys + others) > CELLS_MAX or keys > SPARSE_FIELDS_ACCEPTED:
             if objects * self._fields <= CELLS_MAX and (known := self._known(text)):
                 yield text, known
                 return
@@ -163,15 +174,17 @@ class JsonReader:
         schema = pa.unify_schemas([self.schema, found], promote_options="permissive")
         if schema != self.schema:
             paths = json_fields.paths_of(schema)
-            if len(paths) > self._widest + SPARSE_FIELDS_MAX:
+            if len(paths) > self._widest + SPARSE_FIELDS_ACCEPTED:
                 self._check_fields(text, paths)
             self.schema, self._fields = schema, len(paths)
 
     def _check_fields(self, text: bytes, known: Collection[FieldPath]) -> None:
-        if self._file.rules.current:
-            paths, widest = json_fields.count_fields(text)
-            self._widest = max(self._widest, widest)
-            json_fields.check(paths.union(known), self._widest)
+        if self._file.rules.current and not self.has_many_fields:
+            counts = json_fields.FieldCounts(set(known))
+            counts.add(text)
+            self._widest = max(self._widest, counts.widest)
+            if len(counts.paths) > max(self._given, json_fields.always_accepted(self._widest)):
+                raise TooManyFieldsError
 
     def _conforming(
         self, schema: pa.Schema, rounded: Mapping[FieldPath, int], text: bytes

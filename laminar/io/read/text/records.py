@@ -10,7 +10,13 @@ from typing import Any, Final, NamedTuple, TypeVar
 import pyarrow as pa
 
 from laminar.errors import InputError
-from laminar.io.memory_budget import MIB, RECORD_BYTES_MAX, RECORD_BYTES_MIN, RECORD_COPIES
+from laminar.io.memory_budget import (
+    MIB,
+    RECORD_BYTES_MAX,
+    RECORD_BYTES_MIN,
+    RECORD_COPIES,
+    STREAM_LIMIT_BYTES,
+)
 from laminar.io.read.plan import Rules
 from laminar.io.read.sources import locate, reason
 
@@ -43,6 +49,8 @@ class TextFile:
     rules: Rules = Rules.CURRENT
     before_growing: Callable[[int], None] | None = None
     """Called with the size of an incomplete record before more of it is read. May block."""
+    memory_limit_bytes: int = STREAM_LIMIT_BYTES
+    """Limits the JSON fields that are inferred."""
 
     def open(self, encoding: str = "utf-8") -> Any:
         """A decompressed UTF-8 stream without a byte order mark."""

@@ -20,6 +20,7 @@ from laminar.io.read.text.csv_hints import Hint, options_for
 from laminar.io.read.text.csv_reader import CsvReader
 from laminar.io.read.text.csv_types import ColumnTypes, Types
 from laminar.io.read.text.json_blocks import PIECE_BYTES, is_divisible
+from laminar.io.read.text.json_fields import SPARSE_NOTE
 from laminar.io.read.text.json_reader import JsonReader, replace_types
 from laminar.io.read.text.records import EmptyFileError, TextFile
 
@@ -84,6 +85,8 @@ def inspect_json(
         for field, found in zip(schema, reader.schema, strict=True)
         if field != found and (wanted is None or field.name in wanted)
     )
+    if reader.has_many_fields:
+        notes += (SPARSE_NOTE,)
     size = source.size_bytes
     piece_bytes = PIECE_BYTES if not counted and is_divisible(file) else size
     pieces = tuple(
@@ -91,4 +94,12 @@ def inspect_json(
         for number, start in enumerate(range(0, size, piece_bytes))
     )
     row_bytes = max(size_bytes / rows, row_bytes_of(pa.schema(leaves(schema))))
-    return FileFacts(source, schema, pieces, row_bytes, notes=notes, precision=reader.precision)
+    return FileFacts(
+        source,
+        schema,
+        pieces,
+        row_bytes,
+        notes=notes,
+        precision=reader.precision,
+        inspected_rows=rows,
+    )

@@ -20,7 +20,9 @@ COMPARISONS: Final = {
 }
 
 _CALL: Final = re.compile(r'(\w+)"?\(')
-_READS_SESSION: Final = re.compile(r"\bcurrent_|\bselect\b")
+_READS_SESSION: Final = re.compile(r"\bcurrent_")
+_WITHOUT_RESULT: Final = {"error", "sleep_ms"}
+"""Volatile only for their side effects."""
 
 _SETTINGS: Final[dict[str, Any]] = {
     "threads": 1,
@@ -85,7 +87,7 @@ class Engine:
             WHERE function_type = 'macro'"""
         calls = []
         for name, _, body in (macro.partition(" ") for macro in self._query(macros)):
-            calls.append((name, set(_CALL.findall(body)) - {"error"}))
+            calls.append((name, set(_CALL.findall(body)) - _WITHOUT_RESULT))
             if _READS_SESSION.search(body):
                 impure.add(name)
         while callers := {name for name, called in calls if called & impure} - impure:

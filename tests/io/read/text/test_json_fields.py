@@ -1,12 +1,16 @@
-"""Invariant: objects whose keys are data are refused in bounded memory; wide rows are read."""
+"""Invariant: fields that fit the memory limit are read; others are refused in bounded memory."""
 
 import json
+import re
 
 import pyarrow as pa
 import pytest
 
 from laminar import flow
 from laminar.errors import InputError
+from laminar.io.read.text.json_fields import SPARSE_NOTE
+from laminar.repartition.planner.planning import make_plan
+from laminar.repartition.spec import JobSpec
 from tests.io.read.generated import read_as_job
 from tests.io.test_input_options import read
 
@@ -38,9 +42,9 @@ POOLS = []
 
 @pytest.mark.parametrize("shape", SHAPES)
 def test_keys_that_are_data_are_refused(tmp_path, pool, shape):
-    write(tmp_path / "x.jsonl", SHAPES[shape](range(COUNT)))
+    write(tmp_path / "x.jsonl", SHAPES[shape](range(40_000)))
     where = "at the top level" if shape == "top level" else "in column 'likes'"
-    with pytest.raises(InputError, match=rf"x\.jsonl: .* distinct fields, most {where}.*--select"):
+    with pytest.raises(InputError, match=rf"x\.jsonl: up to line .* most {where}.*--select"):
         read(tmp_path)
     assert pool.max_memory() < 64 << 20
 
@@ -53,12 +57,54 @@ def test_other_columns_can_be_selected(tmp_path, pool):
     assert pool.max_memory() < 64 << 20
 
 
-def test_limit_applies_to_all_files_together(tmp_path):
-    for number in range(10):
-        write(tmp_path / f"{number}.jsonl", SHAPES["nested"](range(number, COUNT, 10)))
-    with pytest.raises(InputError, match=r"and the files before it: .* most in column 'likes'"):
-        read(tmp_path)
-    assert len(read(tmp_path, select=("id",))[0]) == COUNT
+def plan(folder, limit_mib):
+    out, limit = folder.parent / "out", limit_mib << 20
+    return make_plan(
+        JobSpec(inputs=(str(folder),), by=("id",), out=out, workers=1, memory_limit_bytes=limit)
+    )
+
+
+@pytest.mark.parametrize("files", [1, 3])
+def test_the_memory_limit_that_the_error_names_is_the_least_that_is_accepted(tmp_path, files):
+    for number in range(files):
+        write(tmp_path / f"{number}.jsonl", SHAPES["nested"](range(number, 7_000, files)))
+    with pytest.raises(InputError, match="most in column 'likes'") as caught:
+        plan(tmp_path, 64)
+    assert ("and the files before it" in str(caught.value)) == (files > 1)
+    needed = int(re.search(r"--memory-limit (\d+)MiB", str(caught.value))[1])
+    assert plan(tmp_path, needed).notes.count(SPARSE_NOTE) == 1
+    with pytest.raises(InputError, match="distinct fields"):
+        plan(tmp_path, needed - 1)
+    assert len(read(tmp_path, select=("id",))[0]) == 7_000
+
+
+def without_nulls(value):
+    if isinstance(value, dict):
+        return {key: without_nulls(it) for key, it in value.items() if it is not None}
+    return list(map(without_nulls, value)) if isinstance(value, list) else value
+
+
+@pytest.mark.parametrize("form", ["lines", "array", "after the sample", "selected", "bad row"])
+@pytest.mark.parametrize("in_list", [False, True])
+def test_sparse_fields_keep_their_values(tmp_path, monkeypatch, form, in_list):
+    objects = [{f"u{n}": (n, str(n), 0.5)[n % 3] for n in range(k, COUNT, 20)} for k in range(20)]
+    rows = [{"id": n, "m": [it] if in_list else it} for n, it in enumerate(objects)]
+    path, options = tmp_path / "x.jsonl", {}
+    write(path, rows)
+    if form == "array":
+        path.write_text(json.dumps(rows, indent=1))
+    elif form == "bad row":
+        path.write_text(path.read_text() + "{oops\n")
+        options = {"bad_rows": str(tmp_path / "bad")}
+    elif form == "selected":
+        write(path, [row | {"other": row["m"]} for row in rows])
+        options = {"select": ("id", "m")}
+    if form in ("after the sample", "selected"):
+        monkeypatch.setattr("laminar.io.read.footers.SAMPLE_BYTES", 4_000)
+    _, found, notes = read_as_job(path, **options)
+    assert without_nulls(found) == rows
+    assert SPARSE_NOTE in notes
+    assert ("bad rows skipped: 1," in str(notes)) == (form == "bad row")
 
 
 @pytest.mark.nightly

@@ -30,5 +30,5 @@ def test_aggregates_are_refused(impure):
 
 
 def test_a_macro_is_refused_if_anything_that_it_calls_is(impure):
-    assert {"ago", "geometric_mean", "wavg", "json_group_array", "pg_sleep", "user"} <= impure
+    assert {"ago", "geometric_mean", "wavg", "json_group_array", "user"} <= impure
     assert not {"nullif", "list_sum", "split_part", "date_add", "array_to_string"} & impure
