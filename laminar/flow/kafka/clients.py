@@ -178,12 +178,29 @@ def check_connection(servers: str, outage_timeout_s: float | None) -> None:
     """Validate the arguments that the source and the sink share."""
     if not servers:
         raise ConfigError("servers must name at least one Kafka broker, as host:port")
-    if "@" in servers:  # librdkafka would take the credentials for a host name, and log them
-        raise ConfigError(
-            "servers cannot contain credentials: pass sasl.username and sasl.password in settings="
-        )
     if outage_timeout_s is not None and not outage_timeout_s >= 0:
         raise ConfigError(f"outage_timeout_s must be 0 or more, or None, got {outage_timeout_s}")
+
+
+def usable_servers(servers: str, settings: Mapping[str, Any] | None) -> str:
+    """``servers`` without entries with credentials, which librdkafka would log as host names.
+
+    Raises :class:`~laminar.errors.ConfigError` if neither they nor ``settings`` name another one.
+    """
+    if "@" not in servers:
+        return servers
+    problem = (
+        "servers cannot contain credentials: pass sasl.username and sasl.password in settings="
+    )
+    before, _, after = servers.rpartition("@")
+    # An entry before an @ may be the start of a password that has a comma.
+    kept = [it for it in before.split(",")[:-1] if re.fullmatch(r"[^@]+:\d+ *", it)]
+    kept += filter(str.strip, after.split(",")[1:])
+    usable = ",".join(kept) or str((settings or {}).get("bootstrap.servers", ""))
+    if not usable or "@" in usable:
+        raise ConfigError(problem)
+    _log.warning("entries with an @ are ignored, because %s", problem)
+    return usable
 
 
 def names(given: str | Sequence[str]) -> tuple[str, ...]:

@@ -27,6 +27,7 @@ from laminar.flow.kafka.clients import (
     is_mock,
     is_transient,
     names,
+    usable_servers,
 )
 from laminar.flow.kafka.commit_log import ensure_commit_topic, topic_config
 from laminar.flow.kafka.encoding import FRAMING_BYTES, MessageEncoder, TopicLimits
@@ -237,7 +238,7 @@ def sink(
             raise ConfigError(f"partitioner must be 'crc32' or 'murmur2', got {partitioner!r}")
         settings["partitioner"] = PARTITIONERS[partitioner]
     return TopicSink(
-        servers,
+        usable_servers(servers, settings),
         topic,
         None if waiting is None else os.path.abspath(waiting),
         settings,

@@ -25,6 +25,7 @@ from laminar.flow.kafka.clients import (
     check_connection,
     is_transient,
     names,
+    usable_servers,
 )
 from laminar.flow.kafka.formats import Format, check_format
 from laminar.flow.kafka.subscription import Start, Subscription
@@ -191,7 +192,7 @@ def source(
         raise ConfigError("dead_letters must be a sink, and requires format=")
     resets = settings.get("auto.offset.reset", "error") != "error"
     made = Topic(
-        servers,
+        usable_servers(servers, settings),
         topics[0],
         endless,
         settings,

@@ -135,3 +135,14 @@ def test_a_job_writes_no_secret_and_resumes_after_a_rotation(servers, registry, 
     assert registry.authorization == f"Basic {basic(f'{SECRET} rotated')}"
     assert "1 rows read" in exposed[-1]
     assert any('laminar_job_dead_letters_total{job="job"} 1' in it for it in exposed)
+
+
+@pytest.mark.parametrize("connector", [kafka.source, kafka.sink])
+@pytest.mark.parametrize("form", ["{0},{1}", "{1},{0}", "{0},{1},{0}", "{0}"])
+def test_servers_with_credentials_are_ignored_if_there_is_another(connector, form, caplog):
+    plain = "127.0.0.1:1"
+    settings = {"bootstrap.servers": plain} if form == "{0}" else {}
+    made = connector(form.format(f"user:{MARK},{MARK}@{plain}", plain), "t", settings=settings)
+    assert f"servers='{plain}'" in repr(made)
+    assert "entries with an @ are ignored" in caplog.text
+    assert_clean(repr(made) + caplog.text)
