@@ -75,7 +75,7 @@ class Agreement:
             return
         for name, value in theirs.items():
             expected, first = self._seen.get(name, (value, node))
-            if value != expected:
+            if not agree(name, value, expected):
                 raise PartitionerMismatchError(
                     f"the partitioners of exchange {self._exchange!r} differ in {name}: {expected} "
                     f"on {first}, {'then ' * (first == node)}{value} on {node}; "
@@ -98,6 +98,14 @@ class Agreement:
             self.own = dict(islice({**self.own, **found}.items(), _NAMES_MAX))
             self._key_types[number, name] = column.type
         return self.own is not before
+
+
+def agree(name: str, one: str, other: str) -> bool:
+    """Whether two values of ``name`` place keys alike. Engines match fields in any letter case."""
+    if one == other or not name.startswith("the fields of key"):
+        return one == other
+    fields = one.lower()[1:-1].split(", ")
+    return one.lower() == other.lower() and len(set(fields)) == len(fields)
 
 
 def fingerprint(partitioner: Partitioner) -> Fingerprint:
@@ -163,7 +171,7 @@ def keys_colocate(kinds: Iterable[pa.DataType]) -> bool:
     """Whether equal keys of these types get the same partition, as exchanges check it."""
     seen: dict[str, str] = {}
     return all(
-        seen.setdefault(name, value) == value
+        agree(name, value, seen.setdefault(name, value))
         for kind in kinds
         for name, value in key_classes(1, kind, "laminar").items()
     )

@@ -113,7 +113,8 @@ class Routing:
         function = getattr(self.partitioner, "hash", "laminar")
         kinds = [schema.field(index).type for index in self.key_positions(schema)]
         classes = [key_classes(number, kind, function) for number, kind in enumerate(kinds, 1)]
-        return [fingerprint(self.partitioner), *classes]
+        # In a single partition, keys of any types meet.
+        return [fingerprint(self.partitioner), *(classes if self.count > 1 else ())]
 
 
 def _check_combination(

@@ -205,11 +205,24 @@ KEYS = {
     "utc": pa.array([MOMENT], pa.timestamp("us", "UTC")),
     "tokyo": pa.array([MOMENT], pa.timestamp("ns", "Asia/Tokyo")),
     "xy": pa.array([{"x": 1, "y": 2}]),
+    "XY": pa.array([{"X": 1, "Y": 2}]),
+    "xX": pa.array([{"x": 1, "X": 2}]),
+    "Xx": pa.array([{"X": 2, "x": 1}]),
     "yx": pa.array([{"y": 2, "x": 1}]),
     "naive list": pa.array([[MOMENT]]),
     "utc list": pa.array([[MOMENT]], pa.list_(pa.timestamp("us", "UTC"))),
 }
-COMPATIBLE = [{"text", "view"}, {"naive", "date"}, {"utc", "tokyo"}]
+COMPATIBLE = [{"text", "view"}, {"naive", "date"}, {"utc", "tokyo"}, {"xy", "XY"}]
+
+
+def test_keys_of_any_types_meet_in_a_single_partition():
+    how = {"by": "k", "nodes": ["a"], "partitions": 1}
+    tables = [pa.table({"k": KEYS[name]}) for name in ("uuid", "text")]
+    with member("a") as node, node.shuffle("l", **how) as left, node.shuffle("r", **how) as right:
+        for shuffle, table in zip((left, right), tables, strict=True):
+            shuffle.insert(table)
+            shuffle.finish()
+        assert [reader.read_all() for _, both in left.zip(right) for reader in both] == tables
 
 
 def test_exchanges_zip_and_jobs_accept_the_same_key_types():

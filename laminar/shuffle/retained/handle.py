@@ -13,6 +13,7 @@ import pyarrow as pa
 
 from laminar.errors import ConfigError, NewerFormatError, PartitionerMismatchError, SchemaError
 from laminar.model import NodeId
+from laminar.partition.fingerprint import agree
 from laminar.shuffle.arrow.known_schema import FixedSchema
 from laminar.shuffle.buffer.segments import Numbers, narrowed
 
@@ -123,7 +124,7 @@ class ShuffleOutput:
         """
         theirs = dict(other._layout.fingerprint)
         for what, value in self._layout.fingerprint:
-            if theirs.get(what, value) != value:
+            if not agree(what, value, theirs.get(what, value)):
                 raise _mismatch(what, self, value, other, theirs[what])
 
     def _by_partition(self, values: Numbers) -> Counter[int]:
