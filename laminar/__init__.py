@@ -23,7 +23,7 @@ Package layout; each layer imports only from the layers below it::
     laminar.bus           small control messages between nodes, at most once
     laminar.consensus     Raft: log replication and leader election
     laminar.shuffle       the data plane: sender, receiver, exchange, aligner, window; the two
-                          halves of a session in outbound and inbound; arrow
+                          halves of a session in outbound and inbound; partition buffers; retained
     laminar.partition     hash contract, placement, partitioners
     laminar.cluster       discovery: the KV protocol, in memory and on etcd; gossip
     laminar.compat        deprecated features with code of their own: online key rotation

@@ -32,6 +32,8 @@ from laminar.watching import Watcher, Watchers
 from laminar.wire import control
 from laminar.wire.frames import Flag, Frame, Kind
 from laminar.wire.messages import Data, Hello, Watermark
+from tests.node.clusters import cluster
+from tests.shuffle.retained.nodes import GOSSIP
 from tests.wiring import KIB, MIB, TEST_LIMIT_S, numbered, rows_of
 
 pytestmark = pytest.mark.every_loop
@@ -127,7 +129,7 @@ RECEIVERS = {
     JobExchange: job_exchange,
     Watcher: watcher,
 }
-"""Every class with ``recv`` or ``__anext__``, and how to feed it."""
+"""Every class with ``recv`` or ``__anext__`` that can be fed, and how."""
 
 
 def test_every_class_with_a_receive_method_is_covered():
@@ -138,7 +140,7 @@ def test_every_class_with_a_receive_method_is_covered():
                 within = name[1]
             elif re.match(r"    async def (__anext__|recv)\b", line):
                 found.add(within)
-    assert found == {kind.__name__ for kind in RECEIVERS}
+    assert found == {kind.__name__ for kind in (*RECEIVERS, laminar.ShuffleReader)}
 
 
 @asynccontextmanager
@@ -228,6 +230,20 @@ async def test_a_cancelled_receive_loses_no_concurrently_arriving_message(kind, 
             while len(received) < len(expected):
                 received.append(read(await receive()))
         assert received == expected
+
+
+@pytest.mark.parametrize("wait", [1, 2, 3, 4])
+async def test_a_cancelled_read_of_retained_output_loses_no_batch(wait):
+    shuffle = ShuffleConfig(network_memory_bytes=20 * KIB)  # each output is a fetch of its own
+    async with within_limit(), cluster("a", "b", shuffle=shuffle, gossip=GOSSIP) as nodes:
+        outputs = [
+            await nodes[n % 2].write_shuffle("s", numbered(n, 1, 4 * KIB), memory_limit=0)
+            for n in range(MESSAGES)
+        ]
+        reader = nodes[0].read_shuffle(outputs)
+        for number in range(MESSAGES):
+            (batch,) = await cancelled_at(anext(reader), wait) or [await anext(reader)]
+            assert rows_of(batch) == [number]
 
 
 @pytest.mark.parametrize("through", [ShuffleSender, Exchange], ids=lambda kind: kind.__name__)

@@ -29,7 +29,8 @@ class _Default(IntEnum):
 
     WINDOW_BYTES = 8 * MIB
 
-    __repr__ = int.__repr__
+    def __repr__(self) -> str:
+        return str(self.value)
 
 
 @dataclass(frozen=True, slots=True)

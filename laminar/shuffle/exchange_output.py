@@ -135,8 +135,8 @@ class ExchangeOutput:
         """
         split = self._partitioner.split(batch) if split is None else split
         parts = [(self._nodes[index], part) for index, part in split]
-        if unsent.lagging:
-            parts = self._detached(batch, parts, unsent.lagging)
+        if unsent.begun:
+            parts = self._detached(batch, parts)
         self._schemas.changed(batch.schema)
         if self._without_schema and not parts and not batch.num_rows and batch.num_columns:
             parts = [(node, batch) for node in self._nodes if node in self._without_schema]
@@ -150,15 +150,12 @@ class ExchangeOutput:
         remaining = [to for to in messages if to[0] not in unsent.failures]
         unsent.failures |= await self._send_all(remaining)
 
-    def _detached(self, batch: pa.RecordBatch, parts: Parts, nodes: Collection[NodeId]) -> Parts:
-        """Copy the small parts of ``nodes``: a call keeps them until they are consumed."""
+    def _detached(self, batch: pa.RecordBatch, parts: Parts) -> Parts:
+        """Copy the small parts, which are slices: a call keeps them until they are consumed."""
         if self._copier is None or not self._copier.schema.equals(batch.schema):
             self._copier = Concatenator(batch.schema)
         copy, rows_min = self._copier.copy, batch.num_rows / PINNED_TIMES_MAX
-        return [
-            (node, copy(part) if node in nodes and part.num_rows < rows_min else part)
-            for node, part in parts
-        ]
+        return [(node, copy(part) if part.num_rows < rows_min else part) for node, part in parts]
 
     def _messages(self, schema: pa.Schema, parts: Parts) -> list[tuple[NodeId, Sendable]]:
         """The parts of a batch, each as a message for its node."""

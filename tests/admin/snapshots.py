@@ -14,6 +14,7 @@ from laminar.shuffle.statistics import (
     OutboundChannelStatistics,
     PeerStatistics,
     ReceiverStatistics,
+    RetainedStatistics,
     SenderStatistics,
 )
 
@@ -75,10 +76,11 @@ FULL = NodeStatistics(
         "b": Member("b", 2, MemberState.ALIVE, None),
         "c": Member("c", 3, MemberState.DEAD, None),
     },
-    sender=SenderStatistics({"b": LINK}, ReloadStatistics(61, 62, None)),
+    sender=SenderStatistics({"b": LINK}, ReloadStatistics(61, 62, None), 201),
     receiver=ReceiverStatistics(
-        {"b": PEER, "c": CONNECTED}, {"version": 71}, 72, ReloadStatistics(73, 74, "")
+        {"b": PEER, "c": CONNECTED}, {"version": 71}, 72, ReloadStatistics(73, 74, ""), 202
     ),
+    retained=RetainedStatistics(211, 212, 213, 214, 215, 216),
     bus=BusStatistics({"b": BusPeerStatistics(1, 76, 77, 78)}, {"backpressure": 79}),
     keys=ReloadStatistics(91, 92, None),
     discovery=DiscoveryStatistics(GOSSIP, SealStatistics(81, 82, 83, {}, {}), {"send": 84}),

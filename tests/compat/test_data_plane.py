@@ -15,6 +15,7 @@ from laminar.wire.messages import SchemaChanged
 from laminar.wire.probe import Prober
 from tests.compat.releases import PEER_RELEASES, release
 from tests.shuffle.endpoints import SMALL, cluster
+from tests.shuffle.retained.nodes import member
 from tests.wiring import eventually, limited, numbered, rows_of
 
 KEY = b"k" * 32
@@ -198,3 +199,35 @@ async def test_outlive_consumed_and_broken():
             loss = receiver.broken(session, laminar.ProtocolError("x", "y"), receiver.channel("c"))
         with pytest.raises(laminar.PeerLostError, match=str(loss)):
             await receiver.recv()
+
+
+SHUFFLES = """
+import sys, laminar, numpy as np, pyarrow as pa
+config = laminar.NodeConfig("old", seeds=(sys.argv[1],))
+with laminar.connect(config) as node, node.shuffle("s", by="id", nodes=node.ready(2)) as shuffle:
+    shuffle.insert(pa.table({"id": np.arange(500_000)}))
+    shuffle.finish()
+    print(sum(reader.read_all().num_rows for _, reader in shuffle), flush=True)
+    sys.stdin.read()
+"""
+
+
+def test_a_node_without_retained_output_is_a_peer_for_everything_else():
+    old, rows = release("88005f8"), pa.table({"id": range(500_000)})
+    with member("new", network_memory_bytes=1 << 20) as node:
+        with member("old", node.local_addr) as before_the_rollback:
+            node.ready(2, timeout_s=60)
+            output = before_the_rollback.write_shuffle("s", rows)
+        with node.watch_members() as changes:
+            next(it for it in changes if it.state.gone)
+        command = [*old.python, "-c", SHUFFLES, node.local_addr]
+        pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE}
+        with (
+            subprocess.Popen(command, env=old.environment, **pipes) as peer,
+            node.shuffle("s", by="id", nodes=node.ready(2, timeout_s=60)) as shuffle,
+        ):
+            shuffle.insert(rows)
+            with pytest.raises(laminar.OutputLostError, match="a release without retained output"):
+                node.read_shuffle(output).read_all()
+            shuffle.finish()
+            assert sum(shuffle.partition_rows.values()) + int(peer.stdout.readline()) == 1_000_000

@@ -150,6 +150,21 @@ def test_usage_error_on_one_node_is_reported_on_all(data, options, message):
         lambda n: run(n, data, **options) if n.id == "a" else run(n, numbered(0, 9))
     ):
         assert message in str(done.exception())
+        if options:
+            assert isinstance(done.exception(), laminar.PartitionerMismatchError)
+        elif "cast" in message:
+            assert isinstance(done.exception(), laminar.SchemaError)
+
+
+def test_a_peer_that_has_left_is_a_remote_error_of_that_shuffle_alone():
+    with member("a") as a, a.shuffle("other", by="row", nodes=["a"]) as other:
+        with member("b", a.local_addr):
+            a.ready(2, timeout_s=30)
+        with pytest.raises(laminar.RemoteError, match="peer b"):
+            run(a, numbered(0, 9))
+        other.insert(numbered(0, 9))
+        other.finish()
+        assert sum(other.partition_rows.values()) == 9
 
 
 @pytest.mark.skipif(not Path("/dev/full").exists(), reason="NOT TESTED: needs Linux's /dev/full")

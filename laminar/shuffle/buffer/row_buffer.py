@@ -74,10 +74,6 @@ class Holding:
             self._bytes[partition] = self._bytes.get(partition, 0) + size
             self._total += size
 
-    def runs(self, partition: int) -> list[Run]:
-        """The runs of ``partition``, in order of arrival. They remain held."""
-        return list(self._runs.get(partition, ()))
-
     def due(self) -> dict[int, list[Run]]:
         """Remove and return the runs to write now; empty below the limit.
 

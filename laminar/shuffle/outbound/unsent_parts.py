@@ -30,8 +30,8 @@ class UnsentParts:
     def __init__(self, progress: Callable[[NodeId], tuple[int, int]]) -> None:
         self.failures: dict[NodeId, LaminarError] = {}
         """Nodes that failed, and get nothing more in this call."""
-        self.lagging: set[NodeId] = set()
-        """Nodes for which several parts are kept, each of which may be a slice of a batch."""
+        self.begun = False
+        """Whether the call has had a batch; with a further one, it keeps their parts."""
         self._progress = progress
         self._current: Parts = []
         self._kept: dict[NodeId, deque[tuple[int, pa.RecordBatch]]] = {}
@@ -39,17 +39,16 @@ class UnsentParts:
     def advance(self, following: Parts) -> None:
         """The call has tried to send the previous batch, and continues with ``following``."""
         parts, self._current = self._current, following
+        self.begun = True
         for node, part in parts:
             kept = self._kept.setdefault(node, deque())
             if node in self.failures:
                 kept.append((0, part))
-                self.lagging.add(node)
                 continue
             queued, consumed = self._progress(node)
             kept.append((queued, part))
             while kept and kept[0][0] <= consumed:
                 kept.popleft()
-            (self.lagging.add if len(kept) > 1 else self.lagging.discard)(node)
 
     def raise_failures(self, what: str) -> None:
         """Raise the only failure, or :class:`~laminar.errors.FanOutError`, with what is unsent."""
