@@ -8,7 +8,7 @@ parents alive: those are counted once each, and beyond their limit a frame is co
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from typing import Final, TypeAlias
 
 import pyarrow as pa
@@ -35,6 +35,8 @@ class SendBudget:
         self._parent_bytes_max = memory.parent_bytes
         self._parents: dict[int, list[int]] = {}
         """By address: the size, and the number of users."""
+        self.waiting: dict[ChannelAccount, Callable[[], None]] = {}
+        """Wakes the senders that only the budget holds back: their own peer may be silent."""
 
     def allowance(self, own_bytes: int) -> int:
         """How much a channel that has ``own_bytes`` may have in all.
@@ -44,6 +46,12 @@ class SendBudget:
         """
         free = self._bytes_max // 2 - self.used_bytes
         return max(own_bytes + free, (free + self._bytes_max // 4) // 64, self._floor_bytes)
+
+    def charge(self, size: int) -> None:
+        """Count ``size`` more bytes, or fewer. Each release wakes a waiter, if there is room."""
+        self.used_bytes += size
+        if self.waiting and size < 0 and self.used_bytes < self._bytes_max // 2:
+            self.waiting.pop(next(iter(self.waiting)))()
 
     def pin(self, parents: Parents) -> bool:
         """Count ``parents`` if they fit. Those of one batch always do, which may be a large one."""
@@ -88,8 +96,14 @@ class ChannelAccount:
             self._budget.unpin(parents)
             self._shared_bytes -= shared
         charged = queued_bytes - self._shared_bytes
-        self._budget.used_bytes += charged - self._charged_bytes
+        self._budget.charge(charged - self._charged_bytes)
         self._charged_bytes = charged
+
+    def notify(self, wake: Callable[[], None] | None) -> None:
+        """Have ``wake`` called once when the budget has more room; ``None`` cancels that."""
+        self._budget.waiting.pop(self, None)
+        if wake is not None:
+            self._budget.waiting[self] = wake
 
     def share(self, sequence: int, size: int) -> None:
         """Exempt a frame of a broadcast: all of its channels together hold one window."""

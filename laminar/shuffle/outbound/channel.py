@@ -92,7 +92,7 @@ class OutboundChannel:
         self.input_incarnation: int | None = None
         """If set, the end carries a summary with it."""
         self.request_bytes_max = 2 * config.piece_bytes
-        self._account = ChannelAccount(budget)
+        self.account = ChannelAccount(budget)
         self._piece_bytes = config.piece_bytes
         self._has_dictionaries = False
         self._config = config
@@ -142,7 +142,7 @@ class OutboundChannel:
             return False
         if waiting > self._pending_bytes_max and not self._reserve(waiting):
             return False
-        if held > size + SLACK_BYTES and not self._account.pin_pending(batch, held):
+        if held > size + SLACK_BYTES and not self.account.pin_pending(batch, held):
             batch = copied(batch)
         self._pending.append(batch)
         self._pending_bytes = waiting
@@ -160,20 +160,21 @@ class OutboundChannel:
     def settle(self) -> None:
         """Update the budget after frames were queued or consumed."""
         window = self.window
-        self._account.settle(window.retained_bytes + self._pending_bytes_max, window.consumed)
+        self.account.settle(window.retained_bytes + self._pending_bytes_max, window.consumed)
 
     def free(self) -> None:
         """Drop the frames of a removed channel; an error's traceback may keep the channel alive."""
         self._pending = []
         self.window.retained.clear()
         self.window.unsent.clear()
-        self._account.unpin_pending()
-        self._account.settle(0, inf)
+        self.account.unpin_pending()
+        self.account.notify(None)
+        self.account.settle(0, inf)
 
     @property
     def limit_bytes(self) -> int:
         """How much data may be queued here now, by the window and by the sender's budget."""
-        return min(self.window.window_bytes, self._account.allowance)
+        return min(self.window.window_bytes, self.account.allowance)
 
     @property
     def used_bytes(self) -> int:
@@ -224,7 +225,7 @@ class OutboundChannel:
         return list(split_rows(piece.rows, bytes_max * 3 // 4, self._config.max_frame_bytes))
 
     def _frame_bytes_max(self, batch: pa.RecordBatch) -> int:
-        return max(self._account.allowance, COLUMN_BYTES_MIN * (1 + batch.num_columns))
+        return max(self.account.allowance, COLUMN_BYTES_MIN * (1 + batch.num_columns))
 
     def check_schema(self, schema: pa.Schema) -> bool:
         """Whether ``schema`` is that of the last batch.
@@ -258,7 +259,7 @@ class OutboundChannel:
             self._push_batch(batch, 1, prefix)
             return
         held = batch.get_total_buffer_size()
-        if held > size + SLACK_BYTES and not self._account.pin_pending(batch, held):
+        if held > size + SLACK_BYTES and not self.account.pin_pending(batch, held):
             self._push_batch(batch, 1)  # encoding is the cheapest copy
             return
         self._pending.append(batch)
@@ -290,7 +291,7 @@ class OutboundChannel:
         self.seal()
         body = piece.body_after(self._in_step_with)
         compressible = piece.compressible(body) if self._adaptive else None
-        self._account.share(self.window.next_sequence, body.size)
+        self.account.share(self.window.next_sequence, body.size)
         self._rows += piece.rows
         self._push_body(body, 1, compressible, piece.saved_bytes)
         self._in_step_with = piece.position
@@ -335,7 +336,7 @@ class OutboundChannel:
         if not pending:
             return
         self._pending, self._pending_bytes, self._pending_bytes_max = [], 0, 0
-        self._account.unpin_pending()
+        self.account.unpin_pending()
         batch = pending[0] if len(pending) == 1 else concat(pending)
         self._push_batch(batch, len(pending))
 
@@ -348,7 +349,7 @@ class OutboundChannel:
     def _push_batch(self, batch: pa.RecordBatch, batches: int, prefix: bytes = b"") -> None:
         body, compressible = self._encoder.encode(batch), None
         size = size_of(batch) if self._has_dictionaries else body.size
-        body.buffers[:] = self._account.retain(self.window.next_sequence, body.buffers, size)
+        body.buffers[:] = self.account.retain(self.window.next_sequence, body.buffers, size)
         self._rows += batch.num_rows
         if self._adaptive and not prefix:
             compressible = CompressibleBody(body.buffers, self._schema)

@@ -160,6 +160,8 @@ class Link:
             stall = SendStall(channel.name, self.session.peer, self._config.stall_warning_s)
             with blocked(channel):
                 while not offer():
+                    if channel.limit_bytes < channel.window.window_bytes:
+                        channel.account.notify(self._made_progress)
                     await stall.wait(self._progress, self._blocking_failure)
                     self._check_open(channel)
         self.wake_writer()
@@ -452,6 +454,7 @@ class Link:
 
     def _ping(self) -> None:
         self.session.ping()
+        self._made_progress()  # a sender that the budget held back may have missed its turn
         self.wake_writer()
 
     async def _receive(self, stream: ByteStream, decoder: FrameDecoder) -> None:
