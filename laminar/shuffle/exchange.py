@@ -32,6 +32,7 @@ from laminar.shuffle.arrow.known_schema import SchemaWatch
 from laminar.shuffle.completeness import Completeness
 from laminar.shuffle.exchange_output import ExchangeOutput
 from laminar.shuffle.inbound.items import Item, label, origin_of
+from laminar.shuffle.inbound.session import EXCHANGE_CLOSED
 from laminar.shuffle.loopback import LocalLane
 from laminar.shuffle.network_memory import UNLIMITED
 from laminar.shuffle.outbound.unsent_parts import UnsentParts
@@ -95,7 +96,7 @@ class Exchange:
         sender.closed_by_peer[channel] = self._closed_by_peer
         sender._loss_callbacks[channel] = self._on_loss
         sender._report_loss = receiver._report_loss
-        sender._reverse_loss_callbacks[channel] = partial(receiver._input_unreachable, channel)
+        sender._reverse_loss_callbacks[channel] = self._on_reverse_loss
         self._losses = OutboundLosses(sender.config.keepalive_interval_s)
         self._partitioner = partitioner
         local = sender.local_id
@@ -165,6 +166,17 @@ class Exchange:
             self._output.close(failure, drop=failure is not None or not self._aligner.done)
             self._receiver.close_exchange(self.channel, self._output.reason)
             self._aligner.discard()
+            for peer, session in self._receiver._peers.sessions.items():
+                output = self._sender._channel(peer, self.channel)
+                if output is None or output.known or output.exposed:  # or else it is yet to be sent
+                    session.report_closed(self.channel)
+
+    def _on_reverse_loss(self, error: RemoteError) -> None:
+        if not str(error).endswith(EXCHANGE_CLOSED):
+            self._receiver._input_unreachable(self.channel, error)
+        elif error.peer not in self._completeness.waived:
+            closed = ChannelClosedError(str(error), peer=error.peer)
+            self._receiver.closed_by_peer(self.channel, closed)
 
     def _closed_by_peer(self, error: ChannelClosedError) -> None:
         self._receiver.closed_by_peer(self.channel, error)

@@ -90,6 +90,8 @@ class InboundChannel:
         """The fingerprint of the sending partitioner, if the peer has sent one."""
         self.failure = ""
         """Why the peer's exchange failed."""
+        self.exchange_closed = False
+        """Whether each connection tells the peer so, which gets no STOP after a consumed end."""
         self.stop_sent = False
         """Whether STOP was sent on the current connection."""
         config = session.config

@@ -40,6 +40,9 @@ from laminar.wire.messages import (
 CONTROL_MESSAGE_BYTES_MAX = 256
 """Largest body of a barrier, watermark or end, of which many may be held."""
 
+EXCHANGE_CLOSED = "it has closed the exchange, and this process has none of its output"
+"""The reason in a RESET from a receiver that has no failed link to report. Part of the protocol."""
+
 
 class InboundSession:
     """The receive state for one incarnation of a peer, across reconnections.
@@ -250,6 +253,8 @@ class InboundSession:
             raise ProtocolError("channel", f"channel {name!r} was opened twice")
         self._by_number[number] = channel
         channel.connected_at = channel.bytes
+        if channel.exchange_closed:
+            self.report_loss(name, EXCHANGE_CLOSED)
         if channel.closed or channel.window.unreported:  # consumed between the welcome and now
             self.schedule_credit(channel)
 
@@ -303,6 +308,16 @@ class InboundSession:
         if self._version >= VERSION_REVERSE_RESET and len(self._losses) < self.config.channels_max:
             self._losses.append(encode_frame(Kind.RESET, control.encode_reset(name, why)))
             self.wake()
+
+    def report_closed(self, name: str) -> None:
+        """Notify a peer that ended ``name`` before it had input from here that it is closed.
+
+        That input may have gone to an earlier incarnation, so that this one would wait forever.
+        """
+        channel = self.channels.get(name)
+        if channel and channel.summary and not channel.summary.input_incarnation:
+            channel.exchange_closed = True
+            self.report_loss(name, EXCHANGE_CLOSED)
 
     # -- what the user takes -------------------------------------------------------------
 
