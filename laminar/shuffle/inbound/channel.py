@@ -130,7 +130,7 @@ class InboundChannel:
                     return SchemaChanged(data.batch.schema, self.name)
             return self.read(frame)
         except Exception as error:
-            self.close(f"it could not decode a frame: {error}")
+            self.close(f"it could not decode a frame: {error}", failed=True)
             raise
 
     def take_bytes(self, frame: Frame) -> Body:
@@ -147,9 +147,9 @@ class InboundChannel:
         """Whether the current connection may bring more frames to keep."""
         return self.connected_at is not None and self.mailbox is not None and not self.ended
 
-    def close(self, reason: str) -> None:
-        """Discard buffered and future frames, and notify the peer."""
-        if self.window.held or not self.ended:
+    def close(self, reason: str, *, failed: bool = False) -> None:
+        """Discard buffered and future frames, and notify the peer unless all were delivered."""
+        if failed or self.window.held or not self.ended:
             self.closed = self.closed or reason
             self.mailbox = None
             self.window.consume_all()
