@@ -64,7 +64,10 @@ class BlockServer:
                 if peer not in self._waiting:
                     self._waiting[peer] = deque()
                     tasks.start_soon(self._serve, peer)
-                self._waiting[peer].append(arrived)
+                waiting = self._waiting[peer]
+                if waiting and waiting[-1].channel is not arrived.channel:
+                    waiting.clear()  # their channel is gone, so no window bounds them
+                waiting.append(arrived)
 
     async def _serve(self, peer: NodeId) -> None:
         waiting = self._waiting[peer]
