@@ -238,30 +238,33 @@ class Fetcher:
 
     async def watch(self) -> None:
         """Probe silent holders, until cancelled. Ticks exclude the pauses of this process."""
-        config = self._sender.config
-        tick_s = config.keepalive_interval_s / 4
+        tick_s = self._sender.config.keepalive_interval_s / 4
         while True:
             await anyio.sleep(tick_s)
-            for peer, holder in list(self._holders.items()):
-                silent_s, holder.silent_ticks = (
-                    holder.silent_ticks * tick_s,
-                    holder.silent_ticks + 1,
+            self._probe(tick_s)  # a local variable here would keep an abandoned read alive
+
+    def _probe(self, tick_s: float) -> None:
+        config = self._sender.config
+        for peer, holder in list(self._holders.items()):
+            silent_s, holder.silent_ticks = (
+                holder.silent_ticks * tick_s,
+                holder.silent_ticks + 1,
+            )
+            queued, consumed = self._sender.progress(peer, FETCH_CHANNEL)
+            if all(read.failure for read, _ in holder.pending.values()):
+                del self._holders[peer]
+            elif silent_s >= config.busy_timeout_s:
+                why = f"{peer} has not answered within busy_timeout_s ({silent_s:g} s)"
+                self._lose(RemoteError(why, peer=peer))
+            elif silent_s and queued == consumed:
+                self._send(peer, None)
+            if silent_s - tick_s < config.stall_warning_s <= silent_s and peer in self._holders:
+                _log.warning(
+                    "a read has waited %g s for %s: that node or its disk is stalled, or it "
+                    "cannot connect to this one",
+                    config.stall_warning_s,
+                    peer,
                 )
-                queued, consumed = self._sender.progress(peer, FETCH_CHANNEL)
-                if all(read.failure for read, _ in holder.pending.values()):
-                    del self._holders[peer]
-                elif silent_s >= config.busy_timeout_s:
-                    why = f"{peer} has not answered within busy_timeout_s ({silent_s:g} s)"
-                    self._lose(RemoteError(why, peer=peer))
-                elif silent_s and queued == consumed:
-                    self._send(peer, None)
-                if silent_s - tick_s < config.stall_warning_s <= silent_s and peer in self._holders:
-                    _log.warning(
-                        "a read has waited %g s for %s: that node or its disk is stalled, or it "
-                        "cannot connect to this one",
-                        config.stall_warning_s,
-                        peer,
-                    )
 
     def member_changed(self, peer: NodeId, incarnation: int, *, gone: bool) -> None:
         """Apply the membership's view. After a restart, the holder says what it has."""
