@@ -90,6 +90,8 @@ class InboundChannel:
         """The fingerprint of the sending partitioner, if the peer has sent one."""
         self.failure = ""
         """Why the peer's exchange failed."""
+        self.exchange_closed = False
+        """Whether each connection tells the peer so, which gets no STOP after a consumed end."""
         self.stop_sent = False
         """Whether STOP was sent on the current connection."""
         config = session.config
@@ -128,7 +130,7 @@ class InboundChannel:
                     return SchemaChanged(data.batch.schema, self.name)
             return self.read(frame)
         except Exception as error:
-            self.close(f"it could not decode a frame: {error}")
+            self.close(f"it could not decode a frame: {error}", failed=True)
             raise
 
     def take_bytes(self, frame: Frame) -> Body:
@@ -145,9 +147,9 @@ class InboundChannel:
         """Whether the current connection may bring more frames to keep."""
         return self.connected_at is not None and self.mailbox is not None and not self.ended
 
-    def close(self, reason: str) -> None:
-        """Discard buffered and future frames, and notify the peer."""
-        if self.window.held or not self.ended:
+    def close(self, reason: str, *, failed: bool = False) -> None:
+        """Discard buffered and future frames, and notify the peer unless all were delivered."""
+        if failed or self.window.held or not self.ended:
             self.closed = self.closed or reason
             self.mailbox = None
             self.window.consume_all()
