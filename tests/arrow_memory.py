@@ -21,6 +21,7 @@ def reachable_bytes():
 @contextmanager
 def retained_bytes():
     """Yields a function: what Arrow, numpy and Python have allocated since, and still reach."""
+    pa.array([0])  # the first call imports pandas
     before = reachable_bytes()
     tracemalloc.start()
     try:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator
 from contextlib import suppress
+from copy import copy
 from typing import Any, Self
 from weakref import WeakSet
 
@@ -11,7 +12,7 @@ import pyarrow as pa
 
 from laminar.blocking.portal import LoopThread
 from laminar.errors import ClosedError, LaminarError
-from laminar.shuffle.arrow.readers import RepeatableReader
+from laminar.shuffle.arrow.readers import RepeatableReader, remembered
 from laminar.shuffle.retained.reader import ShuffleReader
 
 
@@ -34,8 +35,8 @@ class BlockingShuffleReader(RepeatableReader):
         failure = self._scans.failure
         self.close()
         replaced = isinstance(error, Exception) and not isinstance(error, LaminarError)
-        if failure is not None and (replaced or error is None):
-            raise failure
+        if failure is not None and replaced:
+            raise copy(failure)
 
     def close(self) -> None:
         """Stop prefetching, and free what was prefetched. Idempotent."""
@@ -46,7 +47,7 @@ class _Scans:
     """The reads of one reader. The first starts at once, so that it prefetches."""
 
     def __init__(self, thread: LoopThread, read: Callable[[], ShuffleReader]) -> None:
-        self.failure: LaminarError | None = None
+        self.failure: BaseException | None = None
         self._thread, self._read = thread, read
         self._unused = [thread.call(read)]
         self.schema = self._unused[0].schema
@@ -60,8 +61,8 @@ class _Scans:
             reader = self._next_reader()
             while not reader._is_complete:
                 yield from reader._decode(self._thread.call(reader._fetch))
-        except LaminarError as error:
-            self.failure = self.failure or error
+        except (LaminarError, KeyboardInterrupt) as error:
+            self.failure = self.failure or remembered(error)
             raise
 
     def _next_reader(self) -> ShuffleReader:

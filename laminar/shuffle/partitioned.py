@@ -32,6 +32,7 @@ from laminar.shuffle.arrow.codec import (
     size_of,
 )
 from laminar.shuffle.arrow.concatenation import Concatenator
+from laminar.shuffle.arrow.fixed_schema import without_row_labels
 from laminar.shuffle.buffer.collector import Collector, Rows
 from laminar.shuffle.buffer.partition_buffer import BufferPool, PartitionBuffer, SpillFolders
 from laminar.shuffle.exchange import Exchange
@@ -295,7 +296,8 @@ class PartitionedShuffle:
     def _store(self, batches: list[pa.RecordBatch]) -> None:
         if self._buffer is None:
             self._frames = Concatenator(batches[0].schema)
-            self._buffer = self.pool.buffer(self._routing.row_schema(batches[0].schema))
+            schema = self._routing.row_schema(batches[0].schema)
+            self._buffer = self.pool.buffer(without_row_labels(schema))
         # With many senders the frames are small, and hashing each would cost more than its rows.
         if sum(map(size_of, batches)) < 8 * self._frames.grain_bytes * len(batches):
             for batch in batches:

@@ -467,5 +467,6 @@ def _checked(peer: NodeId, addr: str) -> str:
 def _unknown(peer: NodeId) -> str:
     return (
         f"no address for peer {peer}: call register_peer({str(peer)!r}, 'host:port'), or give the "
-        f"sender a kv in which {peer} publishes {SHUFFLE_ADDR_KEY!r}"
+        f"sender a kv in which {peer} publishes {SHUFFLE_ADDR_KEY!r}. For a Node, that peer has "
+        "left, has not joined, or is missing from `peers`"
     )

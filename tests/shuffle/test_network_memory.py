@@ -158,11 +158,13 @@ async def test_reads_prefetch_within_the_budget_in_few_requests(world):
     (peer,), reader = await world.start(1), await world.retained("hub")
     holder = await world.retained(peer)
     outputs = [await holder.write("s", fresh(16 * KIB), WriteOptions()) for _ in range(200)]
+    large = await holder.write("s", fresh(MIB), WriteOptions())
     with retained_bytes() as retained:
         reads = [reader.read(ReadOptions.of(outputs)) for _ in range(10)]
+        reads += [reader.read(ReadOptions.of(large)) for _ in range(50)]
         await anyio.sleep(0.1)
         assert BUDGET / 8 < retained() < BUDGET / 3
-        assert len(await reads[-1].read_all()) == 200 * KIB
+        assert len(await reads[9].read_all()) == 200 * KIB
         del reads
         assert retained() < BUDGET / 12
     requests = world.senders["hub"].progress(peer, "laminar:fetch")[0]

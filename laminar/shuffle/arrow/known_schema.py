@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
-from itertools import zip_longest
 from typing import Any
 
 import pyarrow as pa
@@ -33,27 +31,6 @@ class KnownSchema:
         if not schema.equals(self.schema, True):
             return False
         return self._written is None or bool(schema.serialize().equals(self._written))
-
-
-class FixedSchema:
-    """The schema that all batches of an input must have, whatever their metadata."""
-
-    def __init__(self, schema: pa.Schema) -> None:
-        self.schema = schema
-        found = (list(_parameters(kind)) for kind in schema.types)
-        self._parameters = {number: each for number, each in enumerate(found) if each}
-
-    def check(self, schema: pa.Schema) -> None:
-        """Raise :class:`~laminar.errors.SchemaError` if ``schema`` is another one."""
-        if not schema.equals(self.schema):
-            raise _schema_error(self.schema, schema)
-        for number, expected in self._parameters.items():
-            if list(_parameters(schema.field(number).type)) != expected:
-                raise SchemaError(
-                    f"column {number + 1} {_column(schema.field(number))} differs between batches "
-                    "in the parameters of its extension type; cast all batches of an input to one "
-                    "schema"
-                )
 
 
 class SchemaWatch:
@@ -91,30 +68,3 @@ def _is_subtle(kind: Any) -> bool:
 
 def _is_nested(kind: pa.DataType) -> bool:
     return kind.num_fields > 0 or isinstance(kind, pa.BaseExtensionType) or pat.is_dictionary(kind)
-
-
-def _parameters(kind: Any) -> Iterator[bytes]:
-    """The parameters of the extension types in ``kind`` that are defined in Python."""
-    if isinstance(kind, pa.ExtensionType):
-        yield kind.__arrow_ext_serialize__()
-    inner = getattr(kind, "storage_type", kind)
-    for index in range(inner.num_fields):
-        yield from _parameters(inner.field(index).type)
-
-
-def _schema_error(expected: pa.Schema, found: pa.Schema) -> SchemaError:
-    """Name only the first difference: peers receive a truncated message."""
-    pairs = enumerate(zip_longest(expected, found), 1)
-    number, old, new = next(
-        (n, old, new) for n, (old, new) in pairs if old is None or new is None or old != new
-    )
-    return SchemaError(
-        f"column {number} differs between batches: expected {_column(old)}, got {_column(new)}; "
-        "cast all batches of an input to one schema"
-    )
-
-
-def _column(field: pa.Field[Any] | None) -> str:
-    if field is None:
-        return "no column"
-    return f"({field.name}: {field.type}{'' if field.nullable else ' not null'})"

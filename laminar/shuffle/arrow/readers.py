@@ -4,17 +4,30 @@ from __future__ import annotations
 
 import io
 from collections.abc import Callable, Iterator
+from copy import copy
 from itertools import islice
 from typing import Any
 
 import pyarrow as pa
 
+from laminar.errors import ClosedError, LaminarError
 from laminar.shuffle.arrow.codec import empty_batch
 
 
 def reader_of(schema: pa.Schema, batches: Iterator[pa.RecordBatch]) -> pa.RecordBatchReader:
     """A reader with at least one batch: ``polars.from_arrow`` takes the schema from the first."""
     return pa.RecordBatchReader.from_batches(schema, _Batches(schema, batches))
+
+
+def remembered(error: BaseException) -> BaseException:
+    """What to keep of ``error``, to raise copies of it later.
+
+    Its traceback would keep the caller's frames alive for good: they refer to the reader, and the
+    garbage collector cannot follow a cycle through pyarrow.
+    """
+    if isinstance(error, LaminarError | KeyboardInterrupt):
+        return copy(error)
+    return ClosedError(f"this reader has failed with {error!r}")
 
 
 class _Batches(Iterator[pa.RecordBatch]):
@@ -27,11 +40,11 @@ class _Batches(Iterator[pa.RecordBatch]):
 
     def __next__(self) -> pa.RecordBatch:
         if self._failure is not None:
-            raise self._failure
+            raise copy(self._failure)
         try:
             batch = next(self._batches, None)
         except BaseException as error:
-            self._failure = error
+            self._failure = remembered(error)
             raise
         begun, self._begun = self._begun, True
         if batch is None and begun:

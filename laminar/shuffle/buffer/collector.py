@@ -11,7 +11,7 @@ from __future__ import annotations
 
 import sys
 from collections import deque
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Mapping
 from threading import Lock
 from typing import Final, TypeAlias, cast
 
@@ -28,7 +28,7 @@ from laminar.shuffle.arrow.codec import (
     split_rows,
 )
 from laminar.shuffle.arrow.concatenation import Concatenator
-from laminar.shuffle.arrow.known_schema import FixedSchema
+from laminar.shuffle.arrow.fixed_schema import FixedSchema
 from laminar.shuffle.buffer.segments import Numbers
 from laminar.shuffle.routing import Routing
 
@@ -176,7 +176,7 @@ class Collector:
 def _pieces(data: Rows) -> Iterator[tuple[Iterable[pa.RecordBatch], bool]]:
     """Batches between which none of the caller's code runs, and whether they are foreign."""
     single = isinstance(data, pa.RecordBatch | pa.Table | SupportsArrowStream | SupportsArrowArray)
-    many = not single and isinstance(data, Iterable)
+    many = not single and isinstance(data, Iterable) and not isinstance(data, str | Mapping)
     for each in cast("Iterable[ArrowData]", data if many else [data]):
         if isinstance(each, pa.Table):
             yield batches_of(each), False

@@ -16,6 +16,7 @@ import sys
 import tempfile
 from collections import Counter
 from collections.abc import Iterable, Iterator, Sequence
+from copy import copy
 from operator import attrgetter
 from pathlib import Path
 from threading import RLock
@@ -28,8 +29,8 @@ from laminar.errors import ClosedError, ConfigError, ProtocolError, SpillError
 from laminar.partition.gather import gather_rows, ranges
 from laminar.shuffle.arrow.codec import size_of
 from laminar.shuffle.arrow.concatenation import Concatenator
+from laminar.shuffle.arrow.fixed_schema import FixedSchema
 from laminar.shuffle.arrow.ipc_limits import check_carried
-from laminar.shuffle.arrow.known_schema import FixedSchema
 from laminar.shuffle.arrow.readers import reader_of
 from laminar.shuffle.buffer import blocks
 from laminar.shuffle.buffer.blocks import Block, BlockDecoder, Run, select, with_schema
@@ -354,4 +355,4 @@ class PartitionBuffer:
 
     def _check_open(self) -> None:
         if self._error is not None:
-            raise self._error
+            raise copy(self._error)  # or it would collect the frames of all callers

@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Sequence
+from copy import copy
 from itertools import count, takewhile
 from typing import Final, NamedTuple
 from weakref import WeakSet
@@ -144,9 +145,12 @@ class Fetcher:
             elif (taken := plan.take()) or plan.done:
                 self._prefetch(read)
                 return taken
+            elif plan.is_idle:
+                self._request(read, plan.to_request(0, needed=True))
+                self._prefetch(read)
             elif not plan.lost:
                 await read.wait()
-        raise read.failure
+        raise copy(read.failure)  # or it would keep the caller's frames
 
     async def _fail_lost(self, read: Read) -> None:
         """Name all lost outputs, so that the engine need not find them one attempt at a time."""

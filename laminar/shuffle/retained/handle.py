@@ -14,7 +14,7 @@ import pyarrow as pa
 from laminar.errors import ConfigError, NewerFormatError, PartitionerMismatchError, SchemaError
 from laminar.model import NodeId
 from laminar.partition.fingerprint import agree
-from laminar.shuffle.arrow.known_schema import FixedSchema
+from laminar.shuffle.arrow.fixed_schema import FixedSchema
 from laminar.shuffle.buffer.segments import Numbers, narrowed
 
 HANDLE_VERSION: Final = 1

@@ -61,14 +61,19 @@ class ReadPlan:
         """Whether every row was delivered."""
         return self._next is None and not self._requested and not self.lost
 
-    def to_request(self, free_bytes: int) -> list[Part]:
-        """The next parts, within ``free_bytes``; always the one that the consumer needs next."""
+    @property
+    def is_idle(self) -> bool:
+        """Whether no part is requested."""
+        return not self._requested
+
+    def to_request(self, free_bytes: int, *, needed: bool = False) -> list[Part]:
+        """The next parts, within ``free_bytes``; beyond them, the one that is ``needed`` now."""
         parts, self._again = self._again, []
         free_bytes = min(free_bytes, PARTS_AHEAD * self._part_bytes - self.reserved_bytes)
         if self.lost or 2 * free_bytes < self.reserved_bytes > 0:
             return parts  # wait for more room, so that a request has many small parts
         while (part := self._next) and (
-            part.request.bytes_max <= free_bytes or not self._requested
+            part.request.bytes_max <= free_bytes or (needed and self.is_idle)
         ):
             free_bytes -= part.request.bytes_max
             self.reserved_bytes += part.request.bytes_max

@@ -17,6 +17,7 @@ from laminar.shuffle.buffer.blocks import BlockDecoder
 from laminar.shuffle.buffer.segments import joined
 from laminar.shuffle.offload import in_thread
 from laminar.shuffle.retained.fetcher import Fetcher, Read
+from laminar.shuffle.retained.handle import ShuffleOutput
 from laminar.shuffle.retained.read_plan import Delivery
 from laminar.time_slice import TimeSlice
 
@@ -109,7 +110,19 @@ class ShuffleReader:
             try:
                 rows = list(map(BlockDecoder(self.schema, validate_full=validate).decode, slices))
             except (ProtocolError, SpillError) as error:
+                if isinstance(error, ProtocolError) and error.reason == "arrow":
+                    raise _invalid(output, error) from error
                 self._read.plan.lost[output] = f"it is damaged, or was dropped: {error}"
                 return []
             batches += rows
         return list(joined(batches, self._concatenator, JOINED_BYTES_MAX))
+
+
+def _invalid(output: ShuffleOutput, error: ProtocolError) -> ProtocolError:
+    """A block has its checksum, so writing the output again would give the same one."""
+    return ProtocolError(
+        error.reason,
+        f"{output} was written with invalid Arrow data ({error.detail}): correct those values, or "
+        "skip their validation with ShuffleConfig(validate='layout')",
+        peer=output.node,
+    )

@@ -11,6 +11,7 @@ from itertools import count
 from pathlib import Path
 from threading import Lock
 from typing import Final
+from weakref import WeakValueDictionary
 
 import numpy as np
 import pyarrow as pa
@@ -20,6 +21,7 @@ from laminar.errors import ClosedError, ConfigError, SchemaError
 from laminar.model import NodeId
 from laminar.partition.numbered_partitioner import PartitionNumbers
 from laminar.shuffle.arrow.codec import empty_batch
+from laminar.shuffle.arrow.fixed_schema import without_row_labels
 from laminar.shuffle.buffer.collector import Collector, Rows
 from laminar.shuffle.buffer.partition_buffer import (
     BufferPool,
@@ -46,7 +48,8 @@ class OutputStore:
         self._token, self._numbers = token, count(1)
         self._lock = Lock()
         self._outputs: dict[bytes, Output] = {}
-        self._pools: dict[tuple[int, tuple[Path, ...]], BufferPool] = {}
+        self._pools: WeakValueDictionary[tuple[int, tuple[Path, ...]], BufferPool]
+        self._pools = WeakValueDictionary()
         self._closed = False
 
     def pool(self, memory_limit: int | str | BufferPool, spill_dir: SpillFolders) -> BufferPool:
@@ -58,7 +61,10 @@ class OutputStore:
                 )
             return memory_limit
         settings = parse_size(memory_limit), folders_of(spill_dir)
-        return self._pools.get(settings) or self._pools.setdefault(settings, BufferPool(*settings))
+        with self._lock:
+            return self._pools.get(settings) or self._pools.setdefault(
+                settings, BufferPool(*settings)
+            )
 
     def begin(
         self, name: str, routing: Routing, schema: pa.Schema | None, pool: BufferPool
@@ -184,7 +190,7 @@ class Output:
         with self._lock:
             if self._closed:
                 raise self._dropped_error()
-            self.buffer = self._pool.buffer(self._routing.row_schema(schema))
+            self.buffer = self._pool.buffer(without_row_labels(self._routing.row_schema(schema)))
             return self.buffer
 
     def _handle(self, buffer: PartitionBuffer) -> ShuffleOutput:

@@ -3,6 +3,8 @@
 import pickle
 
 import numpy as np
+import pandas as pd
+import polars as pl
 import pyarrow as pa
 import pytest
 
@@ -100,3 +102,22 @@ def test_a_handle_of_a_newer_release_is_refused(node, monkeypatch):
         pickled = pickle.dumps(node.write_shuffle("s", ROWS))
     with pytest.raises(laminar.NewerFormatError, match="version 2"):
         pickle.loads(pickled)
+
+
+@pytest.mark.parametrize("nested", [False, True])
+def test_enums_with_other_categories_are_other_types(node, nested):
+    frames = [
+        pl.DataFrame({"c": pl.Series([*it], dtype=pl.Enum([*it]))}) for it in ("ab", "ab", "cd")
+    ]
+    frames = [frame.select(pl.struct("c")) if nested else frame for frame in frames]
+    outputs = [node.write_shuffle("s", frame) for frame in frames]
+    assert pl.DataFrame(node.read_shuffle(outputs[:2])).equals(pl.concat(frames[:2]))
+    for call in (lambda: node.read_shuffle(outputs), lambda: node.write_shuffle("s", frames)):
+        with pytest.raises(laminar.SchemaError, match="categories of its polars Enum"):
+            call()
+
+
+def test_a_range_index_is_not_put_on_other_rows(node):
+    frame = pd.DataFrame({"k": range(10, 15)}, pd.RangeIndex(10, 15, name="id"))
+    found = node.read_shuffle(node.write_shuffle("s", frame, by="k")).read_pandas()
+    assert (found.index.name, list(found.index)) == (None, list(range(5)))

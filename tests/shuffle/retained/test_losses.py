@@ -1,11 +1,14 @@
 """Outputs that are dropped, damaged or gone with their holder, and what they leave behind."""
 
+import gc
 import os
 import pickle
 import random
 import subprocess
 import sys
+import weakref
 from contextlib import closing
+from signal import default_int_handler
 
 import anyio
 import duckdb
@@ -193,3 +196,34 @@ async def test_a_cancelled_write_leaves_nothing_and_a_closed_node_fails_its_read
         await reader.read_all()
     with pytest.raises(laminar.ClosedError):
         await a.write_shuffle("s", table(10))
+
+
+@pytest.mark.parametrize("engine", [pl.DataFrame, list])
+def test_a_failed_read_keeps_nothing_of_its_caller(engine):
+    def task(local):
+        with pytest.raises(OutputLostError), a.read_shuffle(output) as rows:
+            engine(rows)
+        return weakref.ref(local)
+
+    with member("a") as a:
+        a.drop_output(output := a.write_shuffle("s", table(10)))
+        local = task(set())
+        gc.collect()
+        assert local() is None
+
+
+def test_an_interrupt_is_not_replaced_by_an_engine(monkeypatch):
+    monkeypatch.setattr(laminar.ShuffleReader, "_decode", lambda *_: default_int_handler(0, None))
+    with member("a") as a:
+        output = a.write_shuffle("s", table(10))
+        with pytest.raises(KeyboardInterrupt), a.read_shuffle(output) as rows:
+            in_duckdb(rows)
+
+
+def test_invalid_values_are_not_a_loss_that_a_retry_could_repair():
+    midnight = pa.table({"t": pa.array([86_400], pa.int32()).view(pa.time32("s"))})
+    with members("ab") as (a, b), member("c", a.local_addr, validate="layout") as c:
+        output = a.write_shuffle("s", midnight)
+        with pytest.raises(laminar.ProtocolError, match="written with invalid Arrow data"):
+            b.read_shuffle(output).read_all()
+        assert c.read_shuffle(output).read_all() == midnight
