@@ -44,6 +44,13 @@ TOPICS = {
         "memory": "Memory limits",
         "recovery": "Batch recovery",
     },
+    Topic("shuffle", "Shuffles for engines"): {
+        "fabric.retained": "Retained output",
+        "fabric.peers": "Many peers",
+        "fabric.memory": "Network memory",
+        "fabric.batches": "Small batches",
+        "fabric.handles": "Handles",
+    },
     Topic("compute", "Joins and SQL"): {
         "batch.join": "Partitioned join",
         "batch.join_sf10": "Partitioned join at scale factor 10",
@@ -156,7 +163,7 @@ def _section(
     previous = None
     for outcome in outcomes:
         contest = outcome.contest
-        repeated, previous = contest.remark == previous, contest.remark
+        repeated, previous = previous and contest.remark == previous, contest.remark
         parts += [f"### {contest.title}", "As above." if repeated else contest.remark]
         if result := results.get(contest.title):
             parts.append(to_markdown(outcome))

@@ -1,0 +1,1 @@
+"""Contests of the two bounded shuffles: ``node.shuffle`` and retained output."""
