@@ -14,6 +14,7 @@ import tracemalloc
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Iterator
 from contextlib import asynccontextmanager
 from dataclasses import asdict, replace
+from functools import cache
 from itertools import count, repeat
 from typing import Any
 
@@ -35,6 +36,7 @@ from laminar import (
     ShuffleOutput,
     ShuffleReceiver,
     ShuffleSender,
+    SinglePartitioner,
     Watermark,
 )
 from laminar.net.descriptors import PER_PEER, reserve_descriptors
@@ -211,7 +213,7 @@ class Peers(Side):
         self._frames: dict[str, list[int]] = {}
         keys = pa.record_batch({KEY: np.arange(1 << 20)})
         of_hub = dict(self._partitioner.split(keys))[self._ids.index(HUB)]
-        self._for_hub = with_keys(np.resize(of_hub[KEY].to_numpy(), 1 << 20))
+        self._for_hub = cache(lambda rows: with_keys(np.resize(of_hub[KEY].to_numpy(), rows)))
 
     async def receive(self) -> None:
         async with anyio.create_task_group() as tasks:
@@ -222,14 +224,14 @@ class Peers(Side):
         """Send frames of the sizes that the hub sent last: what full nodes would send to it."""
         async with anyio.create_task_group() as tasks:
             for node in self._nodes:
-                batches = [self._for_hub[:rows] for rows in self._frames[node.id]]
+                batches = [self._for_hub(rows) for rows in self._frames[node.id]]
                 self._sent.add(batches)
                 tasks.start_soon(self._exchange, node, batches)
 
     async def _exchange(
         self, node: Endpoint, batches: Iterable[pa.RecordBatch], stalled: bool = False
     ) -> None:
-        to_hub = HashPartitioner([KEY], [HUB], 1)
+        to_hub = SinglePartitioner(HUB)
         async with node.exchange("rows", to_hub, inputs=[HUB], epoch=self._epoch) as exchange:
             await _send_all(exchange, batches)
             self._frames[node.id] = await self._consume(exchange, stalled=stalled)
@@ -258,7 +260,7 @@ class Peers(Side):
 
     async def start_sending(self) -> None:
         for node in self._nodes:
-            batches = self._until_resumed(repeat(self._for_hub[:BATCH_ROWS]))
+            batches = self._until_resumed(repeat(self._for_hub(BATCH_ROWS)))
             self._start(self._exchange, node, batches)
 
 
