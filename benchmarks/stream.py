@@ -6,7 +6,7 @@ encrypts what they send.
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from pathlib import Path
 
 from benchmarks.contest import Contest
@@ -36,19 +36,9 @@ trial."""
 def contests(settings: Settings) -> Iterator[Contest]:
     """One contest for each size of batch."""
     certificates = _certificates(settings)
-    for rows, volume_mib in STREAM_MIB.items():
-        size = stream_bytes(rows)
-        count = volume_mib * MIB // size // (8 if settings.quick else 1)
-        volume = {
-            "rows": rows,
-            "warm": count // WARM_SHARE,
-            "count": count,
-            "profile": True,
-        }
-
-        def rate(seconds: float, total: float = count * size / MIB) -> float:
-            return total / seconds
-
+    for rows in STREAM_MIB:
+        rate, volume = workload(settings, rows)
+        size, count = stream_bytes(rows), volume["count"]
         logs = settings.logs
         group = [
             sender_receiver(
@@ -83,6 +73,14 @@ def contests(settings: Settings) -> Iterator[Contest]:
                 "connection."
             ),
         )
+
+
+def workload(settings: Settings, rows: int) -> tuple[Callable[[float], float], dict[str, int]]:
+    """The function from seconds to MiB/s, and the parameters of both processes."""
+    size = stream_bytes(rows)
+    count = STREAM_MIB[rows] * MIB // size // (8 if settings.quick else 1)
+    volume = {"rows": rows, "warm": count // WARM_SHARE, "count": count, "profile": True}
+    return lambda seconds: count * size / MIB / seconds, volume
 
 
 def _certificates(settings: Settings) -> Path:

@@ -58,9 +58,10 @@ class Task:
 class Engines(ExitStack):
     """Starts each engine at its first use, and stops all at the end of the block."""
 
-    def __init__(self, settings: Settings) -> None:
+    def __init__(self, settings: Settings, code: Path | None = None) -> None:
+        """``code`` is the folder from which to import Laminar, if not the installed one."""
         super().__init__()
-        self._settings = settings
+        self._settings, self._code = settings, code
         self._running: dict[str, Child] = {}
 
     def contestant(self, engine: str, task: Task, **options: float) -> Contestant:
@@ -102,6 +103,8 @@ class Engines(ExitStack):
         elif engine == release.PREVIOUS:
             variables = importing(self.enter_context(unpacked(release.BASELINE)))
             child = start("laminar_flow:nexmark", logs, inside=variables)
+        elif engine == OURS and self._code is not None:
+            child = start("laminar_flow:nexmark", logs, inside=importing(self._code))
         elif engine in (BATCHES, ARRAYS):
             variables = ["env", "POLARS_MAX_THREADS=1"]
             child = start(

@@ -1,0 +1,113 @@
+"""``python -m benchmarks.regression RELEASE``: this code against a release. Saves nothing."""
+
+from __future__ import annotations
+
+import argparse
+import os
+import signal
+import subprocess
+import sys
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack
+from dataclasses import replace
+from functools import partial
+from pathlib import Path
+
+from benchmarks import data, parquet, release, stream
+from benchmarks.contest import Contest, Contestant, log, run_contest
+from benchmarks.process import PeerMissing, descendants, terminate_all
+from benchmarks.report import to_text
+from benchmarks.sender_receiver import sender_receiver
+from benchmarks.settings import Settings
+from benchmarks.streaming import long
+from benchmarks.streaming.engines import OURS, Engines, Task
+
+CURRENT, RELEASED = "this code", "release"
+TARGET = 0.97
+QUERIES = (*long.EVENTS, *long.ORDERED)
+DEFAULT_PARTS = ("connection", "files", "q5", "q8", "unique")
+
+
+def contests(part: str, root: Path, settings: Settings) -> Iterator[Contest]:
+    """The contests of one part; ``root`` contains the package of the release."""
+    contest = partial(_contest, root)
+    if part == "connection":
+        for rows in stream.STREAM_MIB:
+            title = f"One connection, batches of {rows:,} rows"
+            yield contest(title, "MiB/s", partial(_connection, settings, rows))
+    elif part == "files":
+        yield contest("File shuffle of lineitem", "seconds", partial(_files, settings))
+    else:
+        task = Task(part, long.EVENTS.get(part, long.ORDERED_EVENTS))
+        with ExitStack() as stack:
+
+            def job(code: Path) -> Contestant:
+                return stack.enter_context(Engines(settings, code)).contestant(OURS, task)
+
+            yield replace(contest(f"Long Nexmark: {part}", "M rows/s", job), warm_ups=0)
+
+
+def _contest(root: Path, title: str, unit: str, make: Callable[[Path], Contestant]) -> Contest:
+    group = [
+        replace(make(code), name=name, ours=name == CURRENT)
+        for name, code in {CURRENT: release.PROJECT, RELEASED: root}.items()
+    ]
+    return Contest(title, unit, unit != "seconds", [group], {(CURRENT, RELEASED): TARGET})
+
+
+def _connection(settings: Settings, rows: int, code: Path) -> Contestant:
+    rate, volume = stream.workload(settings, rows)
+    options = {"backend": "asyncio", "inside": release.importing(code), **volume}
+    return sender_receiver(OURS, "laminar:stream", settings.logs, rate, **options)
+
+
+def _files(settings: Settings, code: Path) -> Contestant:
+    source = data.lineitem(settings.cache, parquet.scaled(settings, parquet.SCALE))
+    trial = partial(parquet.our_trial, source, parquet.KEY, settings, workers=None)
+    return Contestant.from_trial(OURS, partial(trial, laminar=release.command(code)))
+
+
+def arguments() -> argparse.Namespace:
+    """Parse the command line."""
+    parser = argparse.ArgumentParser(
+        prog="python -m benchmarks.regression", description="Compare this code with a release."
+    )
+    add = parser.add_argument
+    add("release", help="a commit or tag")
+    parts = f"repeatable; default: {', '.join(DEFAULT_PARTS)}"
+    add("--only", choices=("connection", "files", *QUERIES), action="append", help=parts)
+    add("--repeats", type=int, default=3, help="trials per contestant (default 3)")
+    add("--quick", action="store_true", help="smoke test on small inputs")
+    add("--cache", type=Path, default=Path("build/bench-data"), help="generated inputs")
+    add("--scratch", type=Path, default=Path("build/bench-scratch"), help="outputs and logs")
+    options = parser.parse_args()
+    if options.repeats < 1:
+        parser.error("--repeats must be at least 1")
+    return options
+
+
+def main() -> int:
+    """Returns 1 if a comparison has no result; a missed target is not a failure."""
+    options, complete = arguments(), True
+    folders = options.cache.absolute(), options.scratch.absolute()
+    settings = Settings(*folders, options.repeats, options.quick)
+    signal.signal(signal.SIGTERM, signal.default_int_handler)  # unwind, which stops the children
+    try:
+        with release.unpacked(options.release) as root:
+            packages = root / "laminar", release.PROJECT / "laminar"
+            subprocess.run([sys.executable, "-m", "compileall", "-q", *packages], check=True)
+            for part in options.only or DEFAULT_PARTS:
+                for contest in contests(part, root, settings):
+                    outcome = run_contest(contest, options.repeats)
+                    print(to_text(outcome), flush=True)
+                    complete &= bool(outcome.comparisons)
+    except PeerMissing as missing:
+        log(str(missing))
+        return 1
+    finally:
+        terminate_all(descendants(os.getpid())[1:])
+    return 0 if complete else 1
+
+
+if __name__ == "__main__":
+    sys.exit(main())
