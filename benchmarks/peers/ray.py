@@ -20,7 +20,7 @@ OBJECT_STORE_BYTES = 6 << 30
 
 
 @contextmanager
-def _cluster(workers: int) -> Iterator[DataContext]:
+def _cluster(workers: int, **options: Any) -> Iterator[DataContext]:
     if not is_isolated():  # Ray queries cloud metadata addresses even without usage statistics
         raise PeerMissing("Ray runs only in a network namespace (`unshare --net`)")
     ray.init(
@@ -29,6 +29,7 @@ def _cluster(workers: int) -> Iterator[DataContext]:
         object_store_memory=OBJECT_STORE_BYTES,
         log_to_driver=False,
         _node_ip_address="127.0.0.1",
+        **options,
     )
     try:
         context = DataContext.get_current()

@@ -1,0 +1,22 @@
+"""The contests with light peers use internals of the data plane, so they run here, small."""
+
+import pytest
+
+from benchmarks.errors import ChildError
+from benchmarks.fabric import peers, star
+from benchmarks.fabric.rows import COLLECTIVE, RETAINED
+from benchmarks.settings import Settings
+
+
+@pytest.mark.parametrize("kind", [COLLECTIVE, RETAINED])
+def test_rows_reach_light_peers_and_come_back(kind, tmp_path):
+    with peers.trials(Settings(tmp_path, tmp_path, 1, quick=True), kind, 3) as trial:
+        for sample in (trial(), trial()):
+            assert min(sample.value, sample.notes[peers.RECEIVING]) > 0
+
+
+def test_round_with_undelivered_rows_fails(tmp_path):
+    with star.started(tmp_path, peers=2, batches=1) as nodes:
+        nodes.call(nodes.hub, "write")
+        with pytest.raises(ChildError, match="but received"):
+            nodes.finish_round()
