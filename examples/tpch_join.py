@@ -41,9 +41,7 @@ class Split(NamedTuple):
 @cache
 def worker_node(seed: str) -> BlockingNode:
     """The node of this process, which must run one task at a time. It outlives the tasks."""
-    # A worker that joins after another has died waits this long before it reports the loss.
-    shuffle = laminar.ShuffleConfig(reconnect_timeout_s=5)
-    config = NodeConfig(f"worker-{uuid4().hex[:12]}", seeds=(seed,), shuffle=shuffle)
+    config = NodeConfig(f"worker-{uuid4().hex[:12]}", seeds=(seed,))
     node = laminar.connect(config).__enter__()  # open until the process ends
     threading.Thread(target=drop_finished_jobs, args=(node,), daemon=True).start()
     return node

@@ -18,7 +18,14 @@ import pyarrow as pa
 from anyio.lowlevel import checkpoint
 
 from laminar.config.sizes import parse_size
-from laminar.errors import ClosedError, ConfigError, LaminarError, SchemaError, SpillError
+from laminar.errors import (
+    NAMED_MAX,
+    ClosedError,
+    ConfigError,
+    LaminarError,
+    SchemaError,
+    SpillError,
+)
 from laminar.model import NodeId
 from laminar.net.tasks import leave
 from laminar.partition.fingerprint import Agreement
@@ -195,14 +202,14 @@ class PartitionedShuffle:
             await self._exchange.end()
             with anyio.move_on_after(self._stall_s):
                 await self._received.wait()
-            if self._unfinished and self._failure is None:
+            if (waiting := sorted(self._unfinished)) and self._failure is None:
                 _log.warning(
                     "shuffle %r has waited %g s for %s: still inserting, or finish() was not "
                     "called there; all nodes must finish their shuffles in the same order. If "
                     "they did, check that they can connect to TCP %s",
                     self.name,
                     self._stall_s,
-                    ", ".join(sorted(self._unfinished)),
+                    ", ".join(waiting[:NAMED_MAX]) + " and others" * (len(waiting) > NAMED_MAX),
                     self._exchange._receiver.local_addr,
                 )
             await self._received.wait()

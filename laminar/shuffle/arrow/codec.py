@@ -173,15 +173,15 @@ class BatchEncoder:
         self._untrimmed: list[int] = []
         self._writer: pa.ipc.RecordBatchStreamWriter | None = None
 
-    def encode(self, batch: pa.RecordBatch) -> EncodedBatch:
-        """The body of ``batch``.
+    def encode(self, batch: pa.RecordBatch, *, same_schema: bool = False) -> EncodedBatch:
+        """The body of ``batch``; with ``same_schema``, the caller restarts at each new schema.
 
         Raises :class:`~laminar.errors.BatchTooLargeError` when it exceeds the limit, which
         then is due to its dictionaries, and :class:`~laminar.errors.SchemaError` for a schema
         that Arrow IPC cannot round-trip. The batch is then not part of the stream.
         """
         writer = self._writer
-        starts = writer is None or not self._known.matches(batch.schema)
+        starts = writer is None or not (same_schema or self._known.matches(batch.schema))
         if writer is None or starts:
             writer = self._open(batch.schema)
         # In an empty batch, any column may retain the offsets of its parent.

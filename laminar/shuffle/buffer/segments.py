@@ -109,11 +109,12 @@ def slices(segments: Iterable[Segment], first: int, stop: int) -> Iterator[pa.Re
 def joined(
     batches: Iterable[pa.RecordBatch], concatenator: Concatenator, bytes_max: int
 ) -> Iterator[pa.RecordBatch]:
-    """Concatenate consecutive batches up to ``bytes_max``; a larger one stays as it is."""
+    """Concatenate consecutive batches up to ``bytes_max``; one of a third of it is not copied."""
     group: list[pa.RecordBatch] = []
     total = 0
     for batch in batches:
         size = concatenator.size_of(batch)
+        size = bytes_max if 3 * size > bytes_max else size
         if group and total + size > bytes_max:
             yield from concatenator.join(group)
             group, total = [], 0

@@ -16,7 +16,7 @@ import pyarrow as pa
 from laminar.config import ShuffleConfig
 from laminar.shuffle.arrow.codec import BatchEncoder, EncodedBatch, size_of, split_rows
 from laminar.shuffle.compression.bodies import CompressibleBody
-from laminar.shuffle.outbound.budget import detached
+from laminar.shuffle.outbound.budget import detached, has_slices
 from laminar.wire.messages import ChannelMessage
 
 Position: TypeAlias = tuple[object, int]
@@ -112,4 +112,6 @@ class SharedStream:
 def _encoded(encoder: BatchEncoder, batch: pa.RecordBatch) -> EncodedBatch:
     """A slice is copied, once for all peers, so that a stalled one does not keep its parent."""
     body = encoder.encode(batch)
+    if not has_slices(body.buffers):
+        return body
     return body._replace(buffers=detached(body.buffers, size_of(batch)))

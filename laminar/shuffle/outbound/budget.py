@@ -30,7 +30,8 @@ class SendBudget:
     def __init__(self, config: ShuffleConfig) -> None:
         memory = NetworkMemory.of(config)
         self.used_bytes = self.parent_bytes = 0
-        self._bytes_max = memory.send_bytes
+        self.shared_bytes = memory.send_bytes // 2
+        """While less is used, any channel may fill its window."""
         self._floor_bytes = memory.exclusive_bytes
         self._parent_bytes_max = memory.parent_bytes
         self._parents: dict[int, list[int]] = {}
@@ -44,13 +45,13 @@ class SendBudget:
         Any channel may take what is free of the first half. Each gets only a small part of the next
         quarter, so that many stalled peers leave something for the healthy ones.
         """
-        free = self._bytes_max // 2 - self.used_bytes
-        return max(own_bytes + free, (free + self._bytes_max // 4) // 64, self._floor_bytes)
+        free = self.shared_bytes - self.used_bytes
+        return max(own_bytes + free, (free + self.shared_bytes // 2) // 64, self._floor_bytes)
 
     def charge(self, size: int) -> None:
         """Count ``size`` more bytes, or fewer. Each release wakes a waiter, if there is room."""
         self.used_bytes += size
-        if self.waiting and size < 0 and self.used_bytes < self._bytes_max // 2:
+        if self.waiting and size < 0 and self.used_bytes < self.shared_bytes:
             self.waiting.pop(next(iter(self.waiting)))()
 
     def pin(self, parents: Parents) -> bool:
@@ -88,6 +89,11 @@ class ChannelAccount:
         """How many bytes the channel may have queued in all."""
         return self._budget.allowance(self._charged_bytes) + self._shared_bytes
 
+    def add(self, size: int) -> None:
+        """Count a frame: the fast path of :meth:`settle`."""
+        self._charged_bytes += size
+        self._budget.used_bytes += size
+
     def settle(self, queued_bytes: int, consumed: float) -> None:
         """The channel now has ``queued_bytes``, in the frames after ``consumed``."""
         frames = self._frames
@@ -111,13 +117,8 @@ class ChannelAccount:
         self._shared_bytes += size
 
     def retain(self, sequence: int, buffers: list[SendBuffer], size: int) -> list[SendBuffer]:
-        """The buffers to keep for a frame, whose last ``size`` bytes are its rows."""
-        if size <= COPIED_BYTES_MAX:
-            return detached(buffers, size)
-        parents = _parents_of(buffers)
-        if not parents:
-            return buffers
-        if not self._budget.pin(parents):
+        """The buffers to keep for a frame with slices, whose last ``size`` bytes are its rows."""
+        if size <= COPIED_BYTES_MAX or not self._budget.pin(parents := _parents_of(buffers)):
             return detached(buffers, size)
         self._frames.append((sequence, parents, 0))
         return buffers
@@ -141,13 +142,19 @@ class ChannelAccount:
             self._pending = {}
 
 
+def has_slices(buffers: Sequence[SendBuffer]) -> bool:
+    """Whether any of ``buffers`` keeps a larger one alive."""
+    for each in buffers:  # noqa: SIM110 - twice as fast, for every frame
+        if type(each) is not bytes and each.parent is not None:  # type: ignore[union-attr]
+            return True
+    return False
+
+
 def detached(buffers: list[SendBuffer], size: int) -> list[SendBuffer]:
-    """``buffers`` with a copy of their last ``size`` bytes, if any buffer is a slice.
+    """``buffers`` with a copy of their last ``size`` bytes.
 
     What precedes the rows is a dictionary, which the frames of all peers share.
     """
-    if all(isinstance(each, bytes) or each.parent is None for each in buffers):
-        return buffers
     first, before = 0, sum(map(len, buffers)) - size
     while before >= len(buffers[first]):
         before -= len(buffers[first])

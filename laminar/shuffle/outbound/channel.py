@@ -30,7 +30,7 @@ from laminar.shuffle.arrow.ipc_limits import check_carried
 from laminar.shuffle.arrow.known_schema import KnownSchema, SchemaWatch
 from laminar.shuffle.compression.bodies import CompressibleBody
 from laminar.shuffle.outbound.broadcast import Position, SharedPiece
-from laminar.shuffle.outbound.budget import ChannelAccount, SendBudget
+from laminar.shuffle.outbound.budget import ChannelAccount, SendBudget, has_slices
 from laminar.shuffle.outbound.wait_time import Blocked
 from laminar.shuffle.statistics import OutboundChannelStatistics
 from laminar.shuffle.window import SendBuffer, SendWindow
@@ -92,7 +92,7 @@ class OutboundChannel:
         self.input_incarnation: int | None = None
         """If set, the end carries a summary with it."""
         self.request_bytes_max = 2 * config.piece_bytes
-        self.account = ChannelAccount(budget)
+        self.account, self._budget = ChannelAccount(budget), budget
         self._piece_bytes = config.piece_bytes
         self._has_dictionaries = False
         self._config = config
@@ -194,10 +194,12 @@ class OutboundChannel:
         """Queue all of ``batch`` if there is room for it now."""
         if type(batch) is not _RecordBatch:
             return False  # from another library: the driver converts it to record batches
-        size, used = size_of(batch), self.used_bytes
-        alone = not used and size <= self._piece_bytes
-        if used + size > self.limit_bytes and not (alone and size <= self._frame_bytes_max(batch)):
-            return False
+        size, window, budget = size_of(batch), self.window, self._budget
+        used = window.retained_bytes + self._pending_bytes
+        if used + size > window.window_bytes or budget.used_bytes + size > budget.shared_bytes:
+            alone = not used and size <= min(self._piece_bytes, self._frame_bytes_max(batch))
+            if not alone and used + size > self.limit_bytes:
+                return False
         if size <= self._piece_bytes:
             self.push_batch(batch, size, vnode)
         else:
@@ -243,13 +245,16 @@ class OutboundChannel:
 
         ``size`` is its :func:`~laminar.shuffle.arrow.codec.size_of`.
         """
-        self._check_open()
-        prefix = control.encode_vnode(vnode)
+        if self.ended:
+            self._check_open()
+        prefix = b"" if vnode is None else control.encode_vnode(vnode)
         schema = batch.schema
-        known = self.check_schema(schema)
-        self.seal()
+        known = self._known.matches(schema) or self.check_schema(schema)
+        if self._pending:
+            self.seal()
         if not known:
             self._known = KnownSchema(schema)
+            self._encoder.restart()
             self._schema = schema
             self._has_dictionaries = has_dictionaries(schema)
             self._row_bits = fixed_row_bits(schema)
@@ -339,6 +344,7 @@ class OutboundChannel:
         self.account.unpin_pending()
         batch = pending[0] if len(pending) == 1 else concat(pending)
         self._push_batch(batch, len(pending))
+        self.settle()
 
     def _check_open(self) -> None:
         if self.ended:
@@ -347,9 +353,11 @@ class OutboundChannel:
             )
 
     def _push_batch(self, batch: pa.RecordBatch, batches: int, prefix: bytes = b"") -> None:
-        body, compressible = self._encoder.encode(batch), None
-        size = size_of(batch) if self._has_dictionaries else body.size
-        body.buffers[:] = self.account.retain(self.window.next_sequence, body.buffers, size)
+        body, compressible = self._encoder.encode(batch, same_schema=True), None
+        if has_slices(body.buffers):
+            size = size_of(batch) if self._has_dictionaries else body.size
+            body.buffers[:] = self.account.retain(self.window.next_sequence, body.buffers, size)
+        self.account.add(body.size)
         self._rows += batch.num_rows
         if self._adaptive and not prefix:
             compressible = CompressibleBody(body.buffers, self._schema)
@@ -372,7 +380,6 @@ class OutboundChannel:
         self.window.push(size, HEADER_BYTES + size, (header, *buffers), compressible, saved)
         self._sealed_batches += batches
         self._data_bytes += size
-        self.settle()
 
     def disconnected(self) -> None:
         """Restart the IPC stream after a disconnect, so later frames are independent of it.

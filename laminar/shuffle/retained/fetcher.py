@@ -115,6 +115,7 @@ class Fetcher:
         self._reads: WeakSet[Read] = WeakSet()
         """Weak, so that a reader that is abandoned returns its share of the budget."""
         self._holders: dict[NodeId, _Holder] = {}
+        self._members: set[NodeId] = set()
         self._gone: dict[NodeId, int] = {}
         self._closed = False
         sender.closed_by_peer[FETCH_CHANNEL] = self._lose
@@ -250,13 +251,17 @@ class Fetcher:
     def _probe(self, tick_s: float) -> None:
         config = self._sender.config
         for peer, holder in list(self._holders.items()):
-            silent_s, holder.silent_ticks = (
-                holder.silent_ticks * tick_s,
-                holder.silent_ticks + 1,
-            )
+            silent_s = holder.silent_ticks * tick_s
+            holder.silent_ticks += 1
             queued, consumed = self._sender.progress(peer, FETCH_CHANNEL)
             if all(read.failure for read, _ in holder.pending.values()):
                 del self._holders[peer]
+            elif 3 * silent_s >= config.reconnect_timeout_s and self._is_stranger(peer):
+                # A node that joins hears nothing of those that died before.
+                awaited = (part.output for _, parts in holder.pending.values() for part in parts)
+                self.member_changed(
+                    peer, max(it._location.incarnation for it in awaited), gone=True
+                )
             elif silent_s >= config.busy_timeout_s:
                 why = f"{peer} has not answered within busy_timeout_s ({silent_s:g} s)"
                 self._lose(RemoteError(why, peer=peer))
@@ -273,12 +278,19 @@ class Fetcher:
     def member_changed(self, peer: NodeId, incarnation: int, *, gone: bool) -> None:
         """Apply the membership's view. After a restart, the holder says what it has."""
         self._gone.pop(peer, None)
+        self._members.add(peer)
         if gone:
+            self._members.remove(peer)
             self._gone[peer] = incarnation
             if len(self._gone) > GONE_MAX:
                 del self._gone[next(iter(self._gone))]
             if peer in self._holders:
                 self._repeat(peer, list(self._holders[peer].pending))
+
+    def _is_stranger(self, peer: NodeId) -> bool:
+        """Whether there is a membership, and this node has no other way to ``peer`` either."""
+        reachable = peer in self._sender._addresses or self._sender.is_alive(peer)
+        return bool(self._members) and peer not in self._members and not reachable
 
     def _is_gone(self, output: ShuffleOutput) -> bool:
         return output._location.incarnation <= self._gone.get(output.node, -1)
@@ -324,4 +336,4 @@ def _resolve(pending: _Pending, message: Message) -> None:
 
 
 def _gone(node: NodeId) -> str:
-    return f"{node} has died or left the cluster"
+    return f"{node} has died or left, or is no member of this cluster"

@@ -227,3 +227,17 @@ def test_invalid_values_are_not_a_loss_that_a_retry_could_repair():
         with pytest.raises(laminar.ProtocolError, match="written with invalid Arrow data"):
             b.read_shuffle(output).read_all()
         assert c.read_shuffle(output).read_all() == midnight
+
+
+@limited
+async def test_a_holder_that_was_never_a_member_is_awaited_only_once():
+    async with cluster("b") as (b,):
+        output = await b.write_shuffle("s", table(10))
+    shuffle = laminar.ShuffleConfig(reconnect_timeout_s=3, keepalive_interval_s=0.1)
+    async with cluster("a", shuffle=shuffle) as (a,):
+        with pytest.raises(OutputLostError):
+            await a.read_shuffle(output).read_all()
+        requests = a.sender.progress("b", "laminar:fetch")[0]
+        with pytest.raises(OutputLostError, match="no member"):
+            await a.read_shuffle(output).read_all()
+        assert a.sender.progress("b", "laminar:fetch")[0] <= requests
