@@ -44,7 +44,7 @@ def main() -> None:
 
         check = target(name).check
     hooks = {}
-    if name in ("arrow", "compression"):
+    if name in ("arrow", "blocks", "compression"):
         from fuzz import guidance
 
         guidance.guide(atheris.instrument_func)

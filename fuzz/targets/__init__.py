@@ -7,7 +7,18 @@ from importlib import import_module
 from types import ModuleType
 from typing import NamedTuple
 
-NAMES = ("frames", "control", "inbound", "arrow", "compression", "seal", "gossip")
+NAMES = (
+    "frames",
+    "control",
+    "inbound",
+    "outbound",
+    "arrow",
+    "fetch",
+    "blocks",
+    "compression",
+    "seal",
+    "gossip",
+)
 
 
 class Target(NamedTuple):

@@ -15,7 +15,16 @@ from laminar.model import BarrierFlags, CheckpointBarrier, CheckpointId, Epoch, 
 from laminar.security.keyring import KEY_ID_BYTES
 from laminar.wire import control
 from laminar.wire.frames import HEADER_BYTES, PREFACE, encode_preface, negotiate
-from laminar.wire.messages import NONCE_BYTES, PROOF_BYTES, Challenge, Close, Hello, Proof, Welcome
+from laminar.wire.messages import (
+    NONCE_BYTES,
+    PROOF_BYTES,
+    Challenge,
+    Close,
+    EndSummary,
+    Hello,
+    Proof,
+    Welcome,
+)
 
 
 def _negotiate(body: bytes) -> int:
@@ -41,6 +50,7 @@ PAIRS: tuple[tuple[Decoder, Encoder | None], ...] = (
     (control.decode_fingerprint, control.encode_fingerprint),
     (control.decode_reset, lambda reset: control.encode_reset(*reset)),
     (control.decode_vnode, control.encode_vnode),
+    (control.decode_end, control.encode),
 )
 """Every decoder, and its encoder. Append only: the corpus depends on the order."""
 
@@ -79,11 +89,13 @@ def seeds() -> Iterator[tuple[str, bytes]]:
         "fingerprint": control.encode_fingerprint({"kind": "hash", "vnodes": "256"}),
         "reset": control.encode_reset("orders", "OSError: no such input"),
         "vnode": control.encode_vnode(7),
+        "end": control.encode(EndSummary(30_000, incarnation)),
     }
     for number, (name, body) in enumerate(bodies.items()):
         yield name, bytes([number]) + body
         yield f"{name}-cut", bytes([number]) + body[:-1]
     yield "hello-keyed", b"\x01" + control.encode(keyed)
+    yield "welcome-exclusive", b"\x02" + control.encode(Welcome(node, incarnation, 9, 9, 1, {}, 5))
     yield "barrier-incomplete", b"\x05" + b"\x82\xa2id\x01\xa5epoch\x01"
     yield "deep", b"\x01" + b"\x91" * 600
     yield "endless", b"\x02" + b"\xdd\xff\xff\xff\xff"

@@ -23,13 +23,15 @@ from laminar.shuffle.compression.codec import Level, compress
 from laminar.shuffle.inbound.session import InboundChannel, InboundSession
 from laminar.wire import control
 from laminar.wire.frames import HEADER, HEADER_BYTES, SEQUENCED_MAX, Flag, Frame, Kind
-from laminar.wire.messages import Barrier, Close, Data, End, Hello, Watermark
+from laminar.wire.messages import Barrier, Close, Data, End, EndSummary, Hello, Watermark
 
 WINDOW_BYTES = 2048
 CONTROL_FRAMES_MAX = 4
 CHANNELS_MAX = 3
 STEPS_MAX = 256
 KINDS = (1, 2, 3, 4, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25)
+REQUEST_ACTION = 0xF0
+"""From here on an action is a REQUEST; the corpus depends on the length of ``KINDS``."""
 
 MESSAGES = {Kind.DATA: Data, Kind.BARRIER: Barrier, Kind.WATERMARK: Watermark, Kind.END: End}
 
@@ -39,6 +41,7 @@ CONFIG = ShuffleConfig(
     channels_max=CHANNELS_MAX,
     target_frame_bytes=WINDOW_BYTES,
     coalesce_bytes=WINDOW_BYTES,
+    network_memory_bytes=4 * WINDOW_BYTES,
 )
 NODE = NodeId("peer")
 BARRIER = CheckpointBarrier(CheckpointId(1), Epoch(1), BarrierFlags(0))
@@ -82,6 +85,13 @@ class _Consumer:
     def reset(self, channel: InboundChannel) -> None:
         self.queue = deque(item for item in self.queue if item[0] is not channel)
 
+    def wants(self, peer: NodeId) -> bool:
+        return True
+
+    @property
+    def idle(self) -> bool:
+        return not self.queue
+
     def take(self) -> None:
         channel, frame = self.queue.popleft()
         if channel.mailbox is None:
@@ -112,10 +122,17 @@ def check(data: bytes) -> None:
             if consumer.queue:
                 consumer.take()
         elif action < 0x60:
+            if action & 1:
+                session._budget.tick(lambda: [channel for channel, _ in consumer.queue])
             _check_replies(session)
         elif open_for_frames:
             open_for_frames = _receive(session, _frame(session, source, action))
         _check_session(session, consumer)
+    session.end()
+    budget = session._budget
+    budget.tick(tuple)
+    left = budget.used_bytes, budget._charged, budget._waiting, budget._reserves
+    expect(not any(left), f"the budget leaks: {left}")
 
 
 def _frame(session: InboundSession, source: ByteCursor, action: int) -> Frame:
@@ -126,6 +143,8 @@ def _frame(session: InboundSession, source: ByteCursor, action: int) -> Frame:
     """
     kind = KINDS[action % len(KINDS)]
     number, shape = source.u8() % (CHANNELS_MAX + 2), source.u8()
+    if action >= REQUEST_ACTION:
+        return Frame(Kind.REQUEST, 0, number, source.u64() if shape == 0xFF else 32 * shape, b"")
     sequence = _sequence(session, source, kind, number, shape)
     flags, body = _body(source, kind, shape, sequence)
     if shape & 0x10:
@@ -154,6 +173,8 @@ def _body(source: ByteCursor, kind: int, shape: int, sequence: int) -> tuple[int
         return 0, control.encode_channel_name(f"c{shape & 7}")
     if kind == Kind.BARRIER:
         return 0, control.encode_barrier(BARRIER, max(0, sequence - 1))
+    if kind == Kind.END and shape & 1:
+        return 0, control.encode(EndSummary(shape, 1))
     if kind == Kind.CLOSE:
         return 0, control.encode_close(Close("done"))
     return 0, bytes(8) if kind == Kind.WATERMARK else b""
@@ -188,6 +209,8 @@ def _check_replies(session: InboundSession) -> None:
         if kind == Kind.CREDIT:
             window = session._by_number[number].window
             expect(sequence == window.consumed, f"credit of {sequence}")
+        elif kind == Kind.GRANT:
+            expect(session._by_number[number] in session._budget._charged, "an uncounted grant")
     expect(not session.credit_due, "credit is still due")
 
 
@@ -241,5 +264,10 @@ def seeds() -> Iterator[tuple[str, bytes]]:
     ended = step(Kind.OPEN, 1, 0) + step(Kind.END, 1, 0)
     yield "reset", ended + take + step(Kind.RESET, 0, 0) + opened + data + take
     yield "reset-before-its-end", ended + step(Kind.RESET, 0, 0)
+    request = bytes([REQUEST_ACTION, 1, 20])
+    yield "request", opened + request + replies + data + take + again + opened + request + replies
+    yield "request-beyond-the-pool", opened + data + request[:2] + b"\xf0" + take + b"\x51" * 3
+    yield "request-too-large", opened + request[:2] + b"\xff" * 9
+    yield "summary", opened + request + data + step(Kind.END, 1, 1) + request + take * 2 + replies
     yield "old-round", opened + b"\x00\x00"
     yield "any-body", opened + step(Kind.DATA, 1, 0x20, 5, *b"wrong") + data + take * 2

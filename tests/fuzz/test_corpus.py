@@ -26,13 +26,17 @@ from laminar.security.datagram_seal import DatagramSealer
 from laminar.security.replay_window import ReplayWindow
 from laminar.shuffle import window
 from laminar.shuffle.arrow.codec import BatchDecoder
+from laminar.shuffle.buffer.blocks import BlockDecoder
 from laminar.shuffle.compression import codec as compression
 from laminar.shuffle.inbound import session
+from laminar.shuffle.retained.read_plan import ReadPlan
 from laminar.wire import control, frames
+from tests.simulation.test_planted_bugs import plant
 
 CORPUS_FILES_MAX = 100
 CORPUS_FILE_BYTES_MAX = 4096
-PYTHON_ONLY = [name for name in NAMES if name != "arrow"]
+NATIVE = ("arrow", "fetch", "blocks")
+PYTHON_ONLY = [name for name in NAMES if name not in NATIVE]
 
 
 @pytest.mark.parametrize("name", PYTHON_ONLY)
@@ -42,9 +46,10 @@ def test_the_corpus_and_its_mutants_break_nothing(name):
         check(data)
 
 
-def test_the_arrow_corpus_and_its_mutants_break_nothing():
+@pytest.mark.parametrize("name", NATIVE)
+def test_the_arrow_corpus_and_its_mutants_break_nothing(name):
     """In a process of its own: pyarrow is native code."""
-    command = [sys.executable, "-m", "fuzz.replay", "arrow"]
+    command = [sys.executable, "-m", "fuzz.replay", name]
     done = subprocess.run(command, capture_output=True, text=True, timeout=100, check=False)
     assert done.returncode == 0, f"{done.stdout.splitlines()[-1]}: {done.stderr}"
 
@@ -142,6 +147,22 @@ class TestPlantedBugs:
 
         monkeypatch.setattr(session.InboundSession, "on_frames", forgetful)
         assert isinstance(self.replay_error("inbound"), InvariantError)
+
+    def test_grants_outlive_their_session(self, monkeypatch):
+        monkeypatch.setattr(session.InboundSession, "detach", lambda _: None)
+        assert "the budget leaks" in str(self.replay_error("inbound"))
+
+    def test_grants_outlive_their_connection(self, monkeypatch):
+        plant(monkeypatch, window.SendWindow.rewind, "self.granted = ", "")
+        assert "without a grant" in str(self.replay_error("outbound"))
+
+    def test_short_response_accepted(self, monkeypatch):
+        monkeypatch.setattr(ReadPlan, "_advance", lambda *args: True)
+        assert "a read of" in str(self.replay_error("fetch"))
+
+    def test_header_with_another_schema_accepted(self, monkeypatch):
+        monkeypatch.setattr(BlockDecoder, "_checked", lambda _, batch: batch)
+        assert "another schema" in str(self.replay_error("blocks"))
 
     def test_a_replayed_datagram_opens_again(self, monkeypatch):
         monkeypatch.setattr(ReplayWindow, "see", lambda window, number: "new")
