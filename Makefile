@@ -8,7 +8,7 @@
 #   make test-lowest  run a shuffle, a stream and the I/O tests with the oldest dependencies
 #   make test-latest  run the tests with the newest releases of all dependencies
 #   make nightly   run the long tests, and all simulators:
-#   make simulate  run 50,000 seeds of the fabric simulator
+#   make simulate  run 50,000 seeds of the fabric simulator, then its restarts, budgets and fetches
 #   make simulate-gossip  run 10,000 seeds of the gossip simulator
 #   make simulate-jobs  run 5,000 seeds of the job simulator
 #   make simulate-consensus  run 50,000 seeds of the Raft simulator
@@ -37,6 +37,9 @@ BENCH_ARGS ?=
 LOWEST_EXTRAS := avro azure delta etcd iceberg kafka objects testing uvloop
 # The first seed, and the first one not to run.
 SEEDS ?= 0 50000
+RESTART_SEEDS ?= 0 300
+BUDGET_SEEDS ?= 0 300
+FETCH_SEEDS ?= 0 5000
 GOSSIP_SEEDS ?= 0 10000
 JOB_SEEDS ?= 0 5000
 CONSENSUS_SEEDS ?= 0 50000
@@ -203,6 +206,9 @@ nightly: $(VENV)/dev/.ready
 
 simulate: $(VENV)/dev/.ready
 	$(DEV)/python -m tests.simulation $(SEEDS) --jobs $(JOBS)
+	$(DEV)/python -m tests.simulation $(RESTART_SEEDS) --jobs $(JOBS) --scenario restarts
+	$(DEV)/python -m tests.simulation $(BUDGET_SEEDS) --jobs $(JOBS) --scenario budgets
+	$(DEV)/python -m tests.simulation $(FETCH_SEEDS) --jobs $(JOBS) --scenario fetches
 
 simulate-gossip: $(VENV)/dev/.ready
 	$(DEV)/python -m tests.gossip_simulation $(GOSSIP_SEEDS) --jobs $(JOBS)

@@ -3,6 +3,7 @@
 python -m tests.simulation 1234             one seed, with the end of its trace
 python -m tests.simulation 1000 51000       a range; the end is excluded
 python -m tests.simulation 0 2000 --jobs 2  in two processes
+python -m tests.simulation 0 100 --scenario fetches
 """
 
 import argparse
@@ -12,12 +13,11 @@ import traceback
 from collections import Counter
 from concurrent.futures import ProcessPoolExecutor, as_completed
 from multiprocessing import get_context
+from types import ModuleType
+from typing import NamedTuple
 
+from tests.simulation import budgets, fetches, restarts, world
 from tests.simulation.ledger import Violation
-from tests.simulation.plan import plan_of
-from tests.simulation.world import run_seed
-
-CHUNK = 200
 
 SHARES_MIN = {
     "delay": 0.75,
@@ -37,10 +37,26 @@ SHARES_MIN = {
     "crash": 0.02,
     "compression": 0.03,
     "downgrade": 0.005,
+    "grant": 0.2,
 }
 """The minimum share of seeds in which each fault must trigger."""
-SEEDS_MIN = 2000
-"""The fewest seeds for which the shares are checked."""
+CHUNKS_MIN = 10
+"""The fewest chunks for which the shares are checked."""
+
+
+class Scenario(NamedTuple):
+    module: ModuleType
+    """Has ``plan_of`` and ``run_seed``."""
+    chunk_seeds: int
+    shares_min: dict[str, float]
+
+
+SCENARIOS = {
+    "channels": Scenario(world, 200, SHARES_MIN),
+    "restarts": Scenario(restarts, 5, {"crash": 0.8, "failed": 0.4}),
+    "budgets": Scenario(budgets, 20, {"pause": 0.15, "overtaken": 0.15, "left": 0.1}),
+    "fetches": Scenario(fetches, 50, {"spilled": 0.5, "output_lost": 0.3, "abandoned": 0.3}),
+}
 
 
 def main() -> int:
@@ -52,18 +68,20 @@ def main() -> int:
     parser.add_argument("first", type=int, help="the first seed")
     parser.add_argument("end", type=int, nargs="?", help="the first one not to run")
     parser.add_argument("--jobs", type=int, default=1, help="processes (default: 1)")
+    parser.add_argument("--scenario", choices=SCENARIOS, default="channels")
     args = parser.parse_args()
     logging.disable()  # the faults are intentional
     if args.end is None:
-        return show(args.first)
-    return run(args.first, args.end, args.jobs)
+        return show(args.scenario, args.first)
+    return run(args.scenario, args.first, args.end, args.jobs)
 
 
-def show(seed: int) -> int:
+def show(scenario: str, seed: int) -> int:
     """Run one seed and print its plan and outcome."""
-    print(plan_of(seed))
+    module = SCENARIOS[scenario].module
+    print(module.plan_of(seed))
     try:
-        outcome = run_seed(seed)
+        outcome = module.run_seed(seed)
     except Violation:
         traceback.print_exc()
         return 1
@@ -72,39 +90,41 @@ def show(seed: int) -> int:
     return 0
 
 
-def run(first: int, end: int, jobs: int) -> int:
+def run(scenario: str, first: int, end: int, jobs: int) -> int:
     """Run seeds ``first`` to ``end`` (excluded) and print a summary."""
     fired: Counter[str] = Counter()
     failures = done = 0
-    starts = range(first, end, CHUNK)
+    _, size, shares_min = SCENARIOS[scenario]
+    starts = range(first, end, size)
     with ProcessPoolExecutor(jobs, get_context("fork")) as pool:
-        chunks = [pool.submit(chunk, start, min(start + CHUNK, end)) for start in starts]
+        chunks = [pool.submit(chunk, scenario, start, min(start + size, end)) for start in starts]
         for finished in as_completed(chunks):
             triggered, failed = finished.result()
             fired += triggered
-            done += CHUNK
+            done += size
             for seed, reason in failed:
                 failures += 1
-                print(f"seed {seed}: {reason}\n    repeat: python -m tests.simulation {seed}")
+                print(f"seed {seed}: {reason}")
+                print(f"    repeat: python -m tests.simulation {seed} --scenario {scenario}")
             print(f"{min(done, end - first)} seeds, {failures} failed", file=sys.stderr)
     print(f"seeds in which each fault triggered: {dict(fired.most_common())}")
     print(f"{end - first} seeds from {first}: {failures} failed")
     too_rare = [
-        fault for fault, share in SHARES_MIN.items() if fired[fault] < share * (end - first)
+        fault for fault, share in shares_min.items() if fired[fault] < share * (end - first)
     ]
-    if too_rare and end - first >= SEEDS_MIN:
+    if too_rare and end - first >= CHUNKS_MIN * size:
         print(f"triggered too rarely: {', '.join(too_rare)}")
         return 1
     return 1 if failures else 0
 
 
-def chunk(first: int, end: int) -> tuple[Counter[str], list[tuple[int, str]]]:
+def chunk(scenario: str, first: int, end: int) -> tuple[Counter[str], list[tuple[int, str]]]:
     """The number of seeds that triggered each fault, and the failed seeds with their reasons."""
     fired: Counter[str] = Counter()
     failed = []
     for seed in range(first, end):
         try:
-            fired.update(run_seed(seed).fired.keys())
+            fired.update(SCENARIOS[scenario].module.run_seed(seed).fired.keys())
         except Violation as violation:
             failed.append((seed, str(violation)))
     return fired, failed

@@ -18,6 +18,17 @@ FAULTS_END_S = 3.0
 RECONNECT_S = 20.0
 """Longer than any fault that is not meant to cause a loss."""
 
+BASE_CONFIG = ShuffleConfig(
+    dial_timeout_s=1.0,
+    handshake_timeout_s=1.0,
+    reconnect_timeout_s=RECONNECT_S,
+    keepalive_interval_s=1.0,
+    keepalive_timeout_s=2.0,
+    backoff_initial_s=0.02,
+    backoff_max_s=0.3,
+    close_timeout_s=60.0,
+)
+
 Failure = Literal["lossless", "restart_sender", "restart_receiver", "loss"]
 Kind = Literal["rows", "cancelled", "barrier", "watermark"]
 Shape = Literal["flows", "serial", "exchange"]
@@ -81,13 +92,29 @@ class Plan:
     kv_errors: float
     """The probability that a KV read fails while faults are active."""
     old_receivers: frozenset[tuple[str, int]] = frozenset()
-    """The incarnations, by node and number, whose release cannot decompress."""
+    """The incarnations, by node and number, whose release is an old one."""
+    old_version: int = 2
+    """Its wire version: 2 has no compression, and 3 no grants."""
 
 
 def plan_of(seed: int) -> Plan:
     """The plan that belongs to ``seed``."""
     plan, rng = _uncompressed_plan(seed), random.Random(f"compression {seed}")
-    return _with_compression(plan, rng) if rng.random() < 0.15 else plan
+    plan = _with_compression(plan, rng) if rng.random() < 0.15 else plan
+    rng = random.Random(f"budget {seed}")
+    return _with_budget(plan, rng) if rng.random() < 0.4 else plan
+
+
+def _with_budget(plan: Plan, rng: random.Random) -> Plan:
+    """``plan`` with network budgets. Only the largest lets small frames go without a grant."""
+    for name, config in plan.configs.items():
+        budget = rng.choice((None, 1000, 8000, 8000, 60_000, 12 << 20))
+        plan.configs[name] = replace(config, network_memory_bytes=budget)
+    if not plan.configs[plan.victim].keys and not plan.old_receivers:
+        incarnations = [(name, number) for name in plan.nodes for number in (0, 1)]
+        plan.old_receivers = frozenset(each for each in incarnations if rng.random() < 0.2)
+        plan.old_version = 3
+    return plan
 
 
 def _with_compression(plan: Plan, rng: random.Random) -> Plan:
@@ -148,8 +175,8 @@ def _uncompressed_plan(seed: int) -> Plan:
         nodes=nodes,
         flows=flows,
         configs=_configs(rng, nodes),
-        faults=_faults(rng),
-        fault_events=_fault_events(rng, pairs),
+        faults=random_faults(rng),
+        fault_events=random_fault_events(rng, pairs),
         victim=victim,
         failure_at_s=rng.uniform(0.02, 1.0),
         failure_duration_s=rng.choice(
@@ -202,25 +229,18 @@ def _configs(rng: random.Random, nodes: tuple[str, ...]) -> dict[str, ShuffleCon
 
 def _config(rng: random.Random, keys: tuple[bytes, ...]) -> ShuffleConfig:
     frame_bytes = rng.choice((400, 1000, 4000))
-    return ShuffleConfig(
+    return replace(
+        BASE_CONFIG,
         keys=keys,
         window_bytes=rng.choice((300, 1200, 3000, 20_000)),
         control_frames_max=rng.choice((1, 2, 5, 100)),
         target_frame_bytes=frame_bytes,
         max_frame_bytes=64 * 1024,
         coalesce_bytes=rng.choice((1, frame_bytes)),
-        dial_timeout_s=1.0,
-        handshake_timeout_s=1.0,
-        reconnect_timeout_s=RECONNECT_S,
-        keepalive_interval_s=1.0,
-        keepalive_timeout_s=2.0,
-        backoff_initial_s=0.02,
-        backoff_max_s=0.3,
-        close_timeout_s=60.0,
     )
 
 
-def _faults(rng: random.Random) -> Faults:
+def random_faults(rng: random.Random) -> Faults:
     def sometimes(chance: float, amount: float) -> float:
         return rng.random() * amount if rng.random() < chance else 0.0
 
@@ -244,7 +264,7 @@ def _faults(rng: random.Random) -> Faults:
     )
 
 
-def _fault_events(rng: random.Random, pairs: list[tuple[str, str]]) -> list[FaultEvent]:
+def random_fault_events(rng: random.Random, pairs: list[tuple[str, str]]) -> list[FaultEvent]:
     kinds = ("partition", "one_way_partition", "reset", "reset", "pause")
     fault_events = []
     for _ in range(rng.choice((0, 0, 1, 2, 4))):

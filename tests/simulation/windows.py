@@ -85,6 +85,8 @@ class WindowMonitor:
         for channel in session._by_number.values():
             window = channel.window
             where = f"{name}->{session.peer}/{channel.name}"
+            if window.granted:
+                self._fired["grant"] = 1
             in_flight = len(window.retained) - len(window.unsent)
             one = in_flight - window.inflight_control <= 1
             self._check(where, "in flight", window.inflight_bytes, window.window_bytes, one)

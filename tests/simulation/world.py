@@ -12,8 +12,9 @@ from laminar.shuffle.exchange import Exchange
 from laminar.shuffle.outbound.session import OutboundSession
 from laminar.shuffle.receiver import ShuffleReceiver
 from laminar.shuffle.sender import ShuffleSender
-from laminar.testing.simulation import Outcome, Simulation, SimulationHungError, simulate
+from laminar.testing.simulation import Outcome, Simulation
 from laminar.wire.messages import Barrier, Close, Data, End, Watermark
+from tests.simulation.cluster import inject_fault, run_plan
 from tests.simulation.flaky_kv import BAD_PEER, FlakyKv
 from tests.simulation.ledger import Lane, Ledger, Violation
 from tests.simulation.old_release import OldRelease
@@ -401,12 +402,13 @@ class World:
 
     async def run_receiver(self, name: str) -> None:
         old = (name, self.receiver_restarts[name]) in self.plan.old_receivers
+        host = self.network.host(name)
         receiver = ShuffleReceiver.bind(
             name,
             self.addresses.get(name, f"{name}:0") if not self.kvs else f"{name}:0",
             kv=self.kvs.get(name),
             config=self.plan.configs[name],
-            network=OldRelease(self.network.host(name)) if old else self.network.host(name),
+            network=OldRelease(host, self.plan.old_version) if old else host,
             rng=random.Random(self.rng.random()),
             incarnation=1 + self.receiver_restarts[name],
         )
@@ -482,30 +484,4 @@ class World:
 
 def run_seed(seed: int) -> Outcome[None]:
     """Run the plan of ``seed``. Raises :class:`Violation` when an invariant is violated."""
-    plan = plan_of(seed)
-    try:
-        return simulate(
-            seed,
-            lambda simulation: World(plan, simulation).run(),
-            faults=plan.faults,
-            limit_s=LIMIT_S,
-        )
-    except SimulationHungError as error:
-        raise Violation("hang", str(error)) from error
-    except BaseExceptionGroup as error:
-        raise Violation("crash", f"the fabric itself failed: {error!r}") from error
-
-
-async def inject_fault(network, fault) -> None:
-    """Inject a reset, pause or partition, and heal it after its duration."""
-    _, kind, first, second, duration_s = fault
-    if kind == "reset":
-        network.reset_connections(first, second)
-    elif kind == "pause":
-        network.host(first).pause()
-        await anyio.sleep(duration_s)
-        network.host(first).resume()
-    else:
-        network.cut(first, second, one_way=kind == "one_way_partition")
-        await anyio.sleep(duration_s)
-        network.heal(first, second)
+    return run_plan(World, plan_of(seed), LIMIT_S)

@@ -1,0 +1,121 @@
+"""A few seeds of restarts, budgets and fetches, and the bugs that each scenario must find."""
+
+from functools import partial
+
+import pytest
+
+from laminar.shuffle.completeness import Completeness
+from laminar.shuffle.exchange import Exchange
+from laminar.shuffle.inbound.budget import ReceiveBudget
+from laminar.shuffle.outbound.budget import SendBudget
+from laminar.shuffle.outbound.channel import OutboundChannel
+from laminar.shuffle.retained.fetcher import Fetcher
+from tests.simulation import budgets, fetches, restarts
+from tests.simulation.ledger import Violation
+from tests.simulation.test_planted_bugs import plant
+
+
+@pytest.mark.parametrize(("seed", "stride"), [(22, 1), (18, 3), (0, 20), (2, 15), (5, 15)])
+def test_restarts(seed, stride):
+    restarts.run_seed(seed, stride)
+
+
+@pytest.mark.parametrize("seed", range(2))
+def test_budgets(seed):
+    budgets.run_seed(seed)
+
+
+@pytest.mark.parametrize("seed", range(10))
+def test_fetches(seed):
+    fetches.run_seed(seed)
+
+
+@pytest.mark.nightly
+@pytest.mark.parametrize(
+    "run", [partial(restarts.run_seed, stride=99), budgets.run_seed, fetches.run_seed]
+)
+def test_a_seed_is_deterministic(run):
+    assert run(1).digest == run(1).digest
+
+
+RESTARTS = partial(restarts.run_seed, stride=9)
+BUGS = {
+    "the end is not compared with what arrived": (
+        RESTARTS,
+        (Completeness.check_end, "summary is None or", "True or"),
+        {"loss", "incarnation"},
+    ),
+    "a readmitted node is checked too": (
+        RESTARTS,
+        (Exchange.readmit, "self._completeness.waived.add(node)", "pass"),
+        {"reporting"},
+    ),
+    "a restarted node is not told that its input has closed": (
+        RESTARTS,
+        (Exchange._close, "session.report_closed(self.channel)", "pass"),
+        {"hang"},
+    ),
+    "the reserve serves inputs behind a barrier": (
+        budgets.run_seed,
+        (
+            ReceiveBudget.serve,
+            "is_next and mailbox.wants(channel.session.peer)",
+            "channel.mailbox is mailbox",
+        ),
+        {"hang", "memory"},
+    ),
+    "a paused sender keeps its share of the reserve": (
+        budgets.run_seed,
+        (ReceiveBudget.tick, "del self._reserves[channel]", "pass"),
+        {"hang"},
+    ),
+    "every request is granted": (
+        budgets.run_seed,
+        (ReceiveBudget._fits, "return self", "return True or self"),
+        {"memory"},
+    ),
+    "each channel has the whole send budget": (
+        budgets.run_seed,
+        (SendBudget.allowance, " - self.used_bytes", ""),
+        {"memory"},
+    ),
+    "an ended channel keeps its grant": (
+        budgets.run_seed,
+        (ReceiveBudget.update, "channel.requested = channel.granted = 0", "channel.requested = 0"),
+        {"leak"},
+    ),
+    "a silent holder is not probed": (
+        fetches.run_seed,
+        (Fetcher._probe, "self._send(peer, None)", "pass"),
+        {"hang", "leak"},
+    ),
+    "a loss names the outputs of other holders": (
+        fetches.run_seed,
+        (Fetcher._lose, " if it.node == error.peer", ""),
+        {"reporting"},
+    ),
+    "a read ends when its last part is requested": (
+        fetches.run_seed,
+        (Fetcher.take, "or plan.done", "or plan._next is None"),
+        {"loss", "reporting"},
+    ),
+    "a flush waits for the internal channels": (
+        fetches.run_seed,
+        (OutboundChannel.__init__, "name in INTERNAL_CHANNELS", "False"),
+        {"isolation", "reporting"},
+    ),
+}
+
+
+@pytest.mark.parametrize("name", BUGS)
+def test_a_bug_can_still_be_planted(monkeypatch, name):
+    plant(monkeypatch, *BUGS[name][1])
+
+
+@pytest.mark.nightly
+@pytest.mark.parametrize(("run", "patch", "invariants"), BUGS.values(), ids=BUGS)
+def test_a_planted_bug_is_found(monkeypatch, run, patch, invariants):
+    plant(monkeypatch, *patch)
+    with pytest.raises(Violation) as caught:
+        list(map(run, range(40)))
+    assert caught.value.invariant in invariants
