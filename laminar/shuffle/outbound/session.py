@@ -442,6 +442,8 @@ class OutboundSession:
 
     def take(self, bytes_max: int, now: float = 0.0) -> list[Outgoing]:
         """The next buffers to send, about ``bytes_max`` in all; empty when there is nothing."""
+        if self.state is State.DETACHED:  # the writer of a cancelled connection may still run
+            return []
         buffers: list[Outgoing] = self._take_keepalives()
         for name, failure in self._table.take_resets().items():
             buffers.append(encode_frame(Kind.RESET, control.encode_reset(name, failure)))

@@ -124,3 +124,12 @@ class TestManyChannels:
         for frame in frames:
             out.on_frame(frame)
         assert out.state is State.OPEN
+
+
+def test_a_detached_session_announces_no_channel_to_the_old_incarnation():
+    out = opened()
+    out.detach()
+    out.channel("x").bound = True
+    assert taken(out) == []
+    connect(out, incarnation=2)
+    assert kinds(taken(out)) == [Kind.OPEN]
