@@ -2,8 +2,7 @@
 
 Invariant: if the exchange ends on all nodes without an error, each node has every row that was sent
 to it, and all nodes have their rows from the same incarnation of each input that also receives. A
-caller that readmits or dismisses a peer takes that responsibility for it. A node that only sends gets no end to check:
-it has ended without an error only when its rows are consumed.
+caller that readmits or dismisses a peer takes that responsibility for it.
 
 A channel resumes with the next incarnation of its receiver if nothing was unconsumed, so the
 transport reports no loss. But what the old incarnation had consumed is gone with it.

@@ -89,10 +89,11 @@ class Collector:
                 start, rows = rows, rows + batch.num_rows
                 tagged = self._tagged(batch, numbers, start)
                 begins = begins or (not self._begun and self._begin(tagged.schema))
-                for piece in self._cut(tagged):
+                for piece, piece_bytes in self._cut(tagged):
                     borrowed.append(self._concatenator.copy(piece) if foreign else piece)
-                    size += self._size_of(piece)
-                    if 4 * (self._waiting_bytes + size) >= 3 * self._step_bytes:
+                    size += piece_bytes + self._new_dictionary_bytes(piece)
+                    # A step is complete when another piece like this one would not fit.
+                    if self._waiting_bytes + size + piece_bytes > self._step_bytes:
                         self.flush(borrowed)
                         borrowed, size, begins = [], 0, False
                         yield True
@@ -146,20 +147,19 @@ class Collector:
             self._begun = True
             return True
 
-    def _cut(self, batch: pa.RecordBatch) -> Iterable[pa.RecordBatch]:
+    def _cut(self, batch: pa.RecordBatch) -> Iterable[tuple[pa.RecordBatch, int]]:
         bytes_max = max(PIECE_BYTES, self._step_bytes)
-        if self._concatenator.size_of(batch) <= bytes_max:
-            return (batch,)
-        return (piece.rows for piece in split_rows(batch, bytes_max, sys.maxsize))
+        if (size := self._concatenator.size_of(batch)) <= bytes_max:
+            return ((batch, size),)
+        return split_rows(batch, bytes_max, sys.maxsize)
 
-    def _size_of(self, batch: pa.RecordBatch) -> int:
-        """Its size, with the dictionaries that the previous batch did not have."""
-        size = self._concatenator.size_of(batch)
-        if self._concatenator.has_dictionaries:
-            known, found = self._dictionaries, self._concatenator.dictionary_buffers(batch)
-            size += sum(each for address, each in found.items() if address not in known)
-            self._dictionaries = found
-        return size
+    def _new_dictionary_bytes(self, batch: pa.RecordBatch) -> int:
+        """The size of its dictionaries that the previous batch did not have."""
+        if not self._concatenator.has_dictionaries:
+            return 0
+        known, found = self._dictionaries, self._concatenator.dictionary_buffers(batch)
+        self._dictionaries = found
+        return sum(size for address, size in found.items() if address not in known)
 
     def _keep(self, batches: list[pa.RecordBatch], size: int, *, copied: bool) -> None:
         join, copy = self._concatenator.join, self._concatenator.copy

@@ -27,7 +27,7 @@ import pyarrow as pa
 
 from laminar.errors import ClosedError, ConfigError, ProtocolError, SpillError
 from laminar.partition.gather import gather_rows, ranges
-from laminar.shuffle.arrow.codec import size_of
+from laminar.shuffle.arrow.codec import Piece, size_of
 from laminar.shuffle.arrow.concatenation import Concatenator
 from laminar.shuffle.arrow.fixed_schema import FixedSchema
 from laminar.shuffle.arrow.ipc_limits import check_carried
@@ -43,6 +43,7 @@ from laminar.shuffle.buffer.segments import (
     merge_blocks,
     merged,
     segment_of,
+    sized,
     slices,
     totals,
 )
@@ -320,9 +321,11 @@ class PartitionBuffer:
         return reader_of(self.schema, rows)
 
     def _rows(
-        self, runs: list[Run], resident: list[pa.RecordBatch], partition: int
+        self, runs: list[Run], resident: list[Piece], partition: int
     ) -> Iterator[pa.RecordBatch]:
-        spilled = joined(self._spilled(runs, partition), self._concatenator, BATCH_BYTES // 8)
+        spilled = joined(
+            sized(self._spilled(runs, partition)), self._concatenator, BATCH_BYTES // 8
+        )
         for batches in (spilled, joined(resident, self._concatenator, BATCH_BYTES)):
             for batch in batches:
                 self._check_open()  # misuse must fail on small inputs too

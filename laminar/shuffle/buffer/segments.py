@@ -16,7 +16,7 @@ import numpy.typing as npt
 import pyarrow as pa
 
 from laminar.partition.gather import gather_rows
-from laminar.shuffle.arrow.codec import size_of
+from laminar.shuffle.arrow.codec import Piece, size_of
 from laminar.shuffle.arrow.concatenation import Concatenator
 
 Numbers: TypeAlias = npt.NDArray[Any]
@@ -98,23 +98,30 @@ def totals(partitions: Sequence[Numbers], *values: Sequence[Numbers]) -> list[Nu
     return [distinct, *(np.rint(each).astype(np.int64) for each in sums)]
 
 
-def slices(segments: Iterable[Segment], first: int, stop: int) -> Iterator[pa.RecordBatch]:
-    """The rows that each segment has in the partitions from ``first`` up to ``stop``."""
-    for batch, index, _ in segments:
+def slices(segments: Iterable[Segment], first: int, stop: int) -> Iterator[Piece]:
+    """The rows that each segment has in the partitions from ``first`` up to ``stop``.
+
+    Their sizes are estimates: measuring a slice of a view array reads all its rows.
+    """
+    for batch, index, size in segments:
         start, end = index.span(first, stop)
         if start < end:
-            yield batch.slice(start, end - start)
+            yield Piece(batch.slice(start, end - start), size * (end - start) // batch.num_rows)
+
+
+def sized(batches: Iterable[pa.RecordBatch]) -> Iterator[Piece]:
+    """Decoded blocks, as :func:`joined` takes them."""
+    return (Piece(batch, size_of(batch)) for batch in batches)
 
 
 def joined(
-    batches: Iterable[pa.RecordBatch], concatenator: Concatenator, bytes_max: int
+    pieces: Iterable[Piece], concatenator: Concatenator, bytes_max: int
 ) -> Iterator[pa.RecordBatch]:
     """Concatenate consecutive batches up to ``bytes_max``; one of a third of it is not copied."""
     group: list[pa.RecordBatch] = []
     total = 0
-    for batch in batches:
-        size = concatenator.size_of(batch)
-        size = bytes_max if 3 * size > bytes_max else size
+    for batch, own in pieces:
+        size = bytes_max if 3 * own > bytes_max else own
         if group and total + size > bytes_max:
             yield from concatenator.join(group)
             group, total = [], 0
@@ -127,7 +134,7 @@ def merged(
     segments: Sequence[Segment], first: int, stop: int, concatenator: Concatenator
 ) -> Segment | None:
     """The partitions from ``first`` up to ``stop`` as one segment, if they can be concatenated."""
-    batch, *others = concatenator.join(list(slices(segments, first, stop)))
+    batch, *others = concatenator.join([piece.rows for piece in slices(segments, first, stop)])
     if others:
         return None
     numbers = [segment.by_partition.numbers(first, stop) for segment in segments]
@@ -149,6 +156,7 @@ def merge_blocks(
         [np.ones(len(index.partitions)) for index in indexes],
     )
     grain = concatenator.grain_bytes
+    joined_max = block_bytes * 7 // 8  # or an estimate that is too low would split the block again
 
     def batches() -> Iterator[pa.RecordBatch]:
         for low, high in _groups(sizes, sizes >= grain * counts, GROUP_BYTES):
@@ -159,7 +167,7 @@ def merge_blocks(
                     yield one.batch.slice(starts[first], starts[stop] - starts[first])
                 continue
             for number in group:
-                yield from joined(slices(segments, number, number + 1), concatenator, block_bytes)
+                yield from joined(slices(segments, number, number + 1), concatenator, joined_max)
 
     return PartitionIndex(partitions, rows), batches()
 

@@ -99,7 +99,7 @@ class Link:
         """The scope of the current connection, if any; cancelled to force a reconnection."""
         self._writer = Writer(session, config)
         self.wake_writer = self._writer.wake
-        self._progress = anyio.Event()
+        self._awaited: anyio.Event | None = None
         self._locks: WeakKeyDictionary[OutboundChannel, anyio.Lock] = WeakKeyDictionary()
         """One lock per channel that has had a waiting sender, to keep senders in order."""
         self._queued_at_flush = -1
@@ -242,9 +242,15 @@ class Link:
                 raise
             _log.warning("%s closed without consuming all that it received", self.session.peer)
 
+    @property
+    def _progress(self) -> anyio.Event:
+        self._awaited = self._awaited or anyio.Event()
+        return self._awaited
+
     def _made_progress(self) -> None:
-        self._progress.set()
-        self._progress = anyio.Event()
+        if self._awaited is not None:
+            self._awaited.set()
+            self._awaited = None
 
     # -- the connection's side -----------------------------------------------------------
 
@@ -308,12 +314,7 @@ class Link:
         if duration_s is None or not rewound or self.session.over:
             self._budget.renew()
             return
-        if self.session.advanced:
-            self._budget.renew()
-        if stalled_s and not self._budget.failing:
-            self._budget.spend(stalled_s)  # it worked until then
-        elif not self.session.advanced:
-            self._budget.spend(duration_s)
+        self._budget.broke(duration_s, stalled_s, advanced=self.session.advanced)
         if self._budget.exceeded:
             raise self.connector.give_up(self._config.reconnect_timeout_s)
 

@@ -32,6 +32,15 @@ class ProgressBudget:
         self._spent_s += min(seconds, self._charge_max_s)
         self._connections += 1
 
+    def broke(self, duration_s: float, stalled_s: float, *, advanced: bool) -> None:
+        """Record a connection that lost data; it ``advanced`` if it delivered some too."""
+        if advanced:
+            self.renew()
+        if stalled_s and not self.failing:
+            self.spend(stalled_s)  # it worked until then
+        elif not advanced:
+            self.spend(duration_s)
+
     @property
     def remaining_s(self) -> float:
         """The time in which the next connection must deliver something."""

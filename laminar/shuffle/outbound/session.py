@@ -408,13 +408,13 @@ class OutboundSession:
     def _on_credit(self, frame: Frame) -> None:
         channel = self._by_number.get(frame.channel)
         if channel is not None:
+            if not channel.idle:  # or the writer would wake for nothing, once per peer and batch
+                self.scheduler.add(channel)
             if frame.kind == Kind.GRANT:
                 channel.window.granted = frame.sequence
-                self.scheduler.add(channel)
                 return
             channel.window.consume(frame.sequence)
             channel.settle()
-            self.scheduler.add(channel)
             self._table.consumed(channel)
             self._confirm_consumed()
         elif frame.channel not in self._table.resetting:

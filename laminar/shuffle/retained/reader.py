@@ -14,7 +14,7 @@ from laminar.errors import ClosedError, ProtocolError, SpillError
 from laminar.model import NodeId
 from laminar.shuffle.arrow.concatenation import Concatenator
 from laminar.shuffle.buffer.blocks import BlockDecoder
-from laminar.shuffle.buffer.segments import joined
+from laminar.shuffle.buffer.segments import joined, sized
 from laminar.shuffle.offload import in_thread
 from laminar.shuffle.retained.fetcher import Fetcher, Read
 from laminar.shuffle.retained.handle import ShuffleOutput
@@ -115,7 +115,7 @@ class ShuffleReader:
                 self._read.plan.lost[output] = f"it is damaged, or was dropped: {error}"
                 return []
             batches += rows
-        return list(joined(batches, self._concatenator, JOINED_BYTES_MAX))
+        return list(joined(sized(batches), self._concatenator, JOINED_BYTES_MAX))
 
 
 def _invalid(output: ShuffleOutput, error: ProtocolError) -> ProtocolError:

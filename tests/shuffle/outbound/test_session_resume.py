@@ -132,4 +132,4 @@ def test_a_detached_session_announces_no_channel_to_the_old_incarnation():
     out.channel("x").bound = True
     assert taken(out) == []
     connect(out, incarnation=2)
-    assert kinds(taken(out)) == [Kind.OPEN]
+    assert [frame.kind for frame in taken(out)] == [Kind.OPEN]
