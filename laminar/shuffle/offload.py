@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import os
 import sys
-from collections.abc import Callable
+import time
+from collections.abc import Callable, Iterator
+from math import inf
 from typing import Final, TypeVar
 
 import anyio
@@ -15,6 +17,9 @@ Result = TypeVar("Result")
 THREAD_BYTES_MIN: Final = 64 << 10
 """Less data is processed on the event loop, in about the time that a thread switch takes."""
 
+ADVANCE_S: Final = 0.05
+"""How long a thread reads a stream before its caller can be cancelled."""
+
 _limiter: RunVar[anyio.CapacityLimiter] = RunVar("laminar_compression_limiter")
 
 
@@ -24,6 +29,12 @@ async def in_thread(work: Callable[[], Result], limiter: anyio.CapacityLimiter |
         await checkpoint()
         return work()
     return await anyio.to_thread.run_sync(work, limiter=limiter)
+
+
+async def advance(steps: Iterator[bool]) -> bool:
+    """Run ``steps`` in a thread until one is true, or for a short time; ``False`` at their end."""
+    deadline = inf if _time_is_virtual() else time.monotonic() + ADVANCE_S
+    return await in_thread(lambda: any(due or time.monotonic() > deadline for due in steps), None)
 
 
 async def offload(work: Callable[[], Result], size: int) -> Result:

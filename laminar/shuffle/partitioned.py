@@ -44,7 +44,7 @@ from laminar.shuffle.buffer.collector import Collector, Rows
 from laminar.shuffle.buffer.partition_buffer import BufferPool, PartitionBuffer, SpillFolders
 from laminar.shuffle.exchange import Exchange
 from laminar.shuffle.failure_class import classified
-from laminar.shuffle.offload import in_thread, offload
+from laminar.shuffle.offload import advance, in_thread, offload
 from laminar.shuffle.routing import Key, Routing
 from laminar.wire.messages import Data, End
 
@@ -151,11 +151,11 @@ class PartitionedShuffle:
         In a shuffle without a key, ``partition`` is that of all these rows, or has one per row.
         All nodes insert the same schema. Raises as :meth:`finish` does, and what ``data`` raises.
         """
-        collect = partial(any, self._collect(data, partition))
+        steps = self._collect(data, partition)
         in_memory = isinstance(data, pa.RecordBatch | pa.Table)
         with self._failing():
             await checkpoint()
-            while collect() if in_memory else await in_thread(collect, None):
+            while any(steps) if in_memory else await advance(steps):
                 await self._send_steps()
 
     def _collect(self, data: Rows, partition: PartitionNumbers | None) -> Iterator[bool]:

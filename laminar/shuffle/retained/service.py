@@ -25,7 +25,7 @@ from laminar.shuffle.buffer.blocks import stored
 from laminar.shuffle.buffer.collector import Rows
 from laminar.shuffle.buffer.partition_buffer import BufferPool, SpillFolders
 from laminar.shuffle.buffer.segments import Numbers
-from laminar.shuffle.offload import in_thread
+from laminar.shuffle.offload import advance, in_thread
 from laminar.shuffle.receiver import ShuffleReceiver
 from laminar.shuffle.retained.fetcher import Fetcher
 from laminar.shuffle.retained.handle import (
@@ -231,6 +231,6 @@ class RetainedOutputs:
 
 async def _write(output: Output, rows: Rows, partition: PartitionNumbers | None) -> None:
     """Return to the event loop between steps, where the write can be cancelled."""
-    step = partial(any, output.write(rows, partition))
-    while await in_thread(step, None):
+    steps = output.write(rows, partition)
+    while await advance(steps):
         pass

@@ -36,7 +36,8 @@ def lost(node, outputs, message):
     return pickle.loads(pickle.dumps(failure.value)).outputs
 
 
-def test_the_error_names_all_dropped_outputs_even_beyond_the_prefetch():
+def test_the_error_names_all_dropped_outputs_even_beyond_the_prefetch(monkeypatch):
+    monkeypatch.setattr("laminar.shuffle.retained.fetcher.SURVEY_S", 1000)
     with members("abc", network_memory_bytes=100_000) as (a, b, c):
         outputs = [(a, b, c)[n % 3].write_shuffle("s", table(2000), by="id") for n in range(12)]
         other = a.write_shuffle("t", table(10))
@@ -55,6 +56,8 @@ def test_a_copy_outlives_its_holder_and_a_restarted_one_has_only_new_outputs():
         with member("b", a.local_addr) as b:
             old = b.write_shuffle("s", table(5000), by="id")
             rows, copy = a.read_shuffle(old).read_all(), a.copy_output(old)
+        with a.watch_members() as changes:
+            next(it for it in changes if it.state.gone)
         assert lost(a, [old], "b has died or left") == [old]
         assert (copy.node, a.read_shuffle(copy).read_all()) == ("a", rows)
         with member("b", a.local_addr) as b:
@@ -241,3 +244,20 @@ async def test_a_holder_that_was_never_a_member_is_awaited_only_once():
         with pytest.raises(OutputLostError, match="no member"):
             await a.read_shuffle(output).read_all()
         assert a.sender.progress("b", "laminar:fetch")[0] <= requests
+
+
+@limited
+async def test_a_write_of_a_slow_stream_is_cancelled_before_its_step_is_full(monkeypatch):
+    monkeypatch.setattr("laminar.shuffle.offload.ADVANCE_S", -1)
+    scope, numbers = anyio.CancelScope(), iter(range(100))
+
+    def rows():
+        for number in numbers:
+            if number == 3:
+                anyio.from_thread.run_sync(scope.cancel)
+            yield table(1)
+
+    async with cluster("a") as (a,):
+        with scope:
+            await a.write_shuffle("s", rows())
+    assert next(numbers) == 4
