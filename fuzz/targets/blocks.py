@@ -18,7 +18,7 @@ from fuzz.targets.arrow import ENTRY, LIMIT_BYTES, _columns, _use
 from laminar.errors import ProtocolError
 from laminar.shuffle.arrow.concatenation import Concatenator
 from laminar.shuffle.buffer.blocks import Block, BlockDecoder, BlockSlice, encode
-from laminar.shuffle.buffer.segments import joined
+from laminar.shuffle.buffer.segments import joined, sized
 from laminar.shuffle.compression.codec import Level, compress, decompress, original_size
 
 HEADER, COMPRESSED = 0x80, 0x40
@@ -41,7 +41,7 @@ def check(data: bytes) -> None:
                 batches += [decoder.decode(BlockSlice(block, header, at, rows)) for at in (0, 1)]
     except ProtocolError as error:
         note(str(error))
-    for batch in joined(batches, concatenator, LIMIT_BYTES):
+    for batch in joined(sized(batches), concatenator, LIMIT_BYTES):
         expect(batch.schema == concatenator.schema, "a batch has another schema than its handle")
         _use(batch)
 

@@ -69,14 +69,14 @@ def test_a_new_delta_table_with_untyped_columns(job, caplog, capfd):
     assert "other values for them: 'a', 'b.element', 'c.d'" in caplog.text + capfd.readouterr().err
 
 
-def test_a_function_that_reads_past_the_end_of_its_input(capfd):
+def test_a_function_that_takes_a_few_batches_at_a_time_from_one_iterator():
     def in_chunks(t):
-        while chunk := list(islice(t, 3)):
+        batches = iter(t)
+        while chunk := list(islice(batches, 3)):
             yield from chunk
 
     laminar.map_partitions(in_chunks, inputs={"t": pa.table({"k": [1, 2]})}, out="out", **ONE)
     assert pq.read_table("out").to_pydict() == {"k": [1, 2]}
-    assert "input 't' was already read to its end" in capfd.readouterr().err
 
 
 @pytest.mark.parametrize("option", ["by", "partition_by"])

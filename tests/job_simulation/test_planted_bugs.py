@@ -46,7 +46,7 @@ BUGS = {
     ),
     "a checkpoint is decided before restored transactions are committed": (
         (Participant.whole, "each.checkpoint < checkpoint", "NONE < each.checkpoint < checkpoint"),
-        33,
+        63,
     ),
 }
 """Each with a seed that finds it."""
