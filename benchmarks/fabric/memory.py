@@ -15,7 +15,7 @@ MIB = 1 << 20
 CEILING_MIB = 256
 PEAK, RESIDENT = "peak allocated", "peak resident growth"
 METHOD = """\
-The processes are those of the contest with many peers, started anew for each trial. A stalled node
+The processes are those of the contest with many peers, restarted for each trial. A stalled node
 keeps its connections but consumes nothing. Rows are sent in batches of 2 MiB, which the measured
 node allocates one by one, until no send has completed for a second. After the measurement the stall
 ends, and row counts and key sums are checked.

@@ -39,7 +39,7 @@ from laminar.shuffle.arrow.codec import (
     size_of,
 )
 from laminar.shuffle.arrow.concatenation import Concatenator
-from laminar.shuffle.arrow.fixed_schema import without_row_labels
+from laminar.shuffle.arrow.fixed_schema import check_schema_argument, without_row_labels
 from laminar.shuffle.buffer.collector import Collector, Rows
 from laminar.shuffle.buffer.partition_buffer import BufferPool, PartitionBuffer, SpillFolders
 from laminar.shuffle.exchange import Exchange
@@ -91,8 +91,7 @@ class PartitionedShuffle:
             broadcast=broadcast,
             gather=gather,
         )
-        if schema is not None and not isinstance(schema, pa.Schema):
-            raise ConfigError(f"schema must be a pyarrow.Schema, got {type(schema).__name__}")
+        check_schema_argument(schema)
         self._routing, self._schema = routing, schema
         if not isinstance(memory_limit, BufferPool):
             try:

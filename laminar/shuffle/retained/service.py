@@ -21,6 +21,7 @@ from laminar.partition.numbered_partitioner import PartitionNumbers
 from laminar.partition.range_partitioner import Nulls
 from laminar.shuffle.arrow.codec import ArrowData, empty_batch
 from laminar.shuffle.arrow.concatenation import Concatenator
+from laminar.shuffle.arrow.fixed_schema import check_schema_argument
 from laminar.shuffle.buffer.blocks import stored
 from laminar.shuffle.buffer.collector import Rows
 from laminar.shuffle.buffer.partition_buffer import BufferPool, SpillFolders
@@ -75,8 +76,7 @@ class ReadOptions(NamedTuple):
     ) -> Self:
         """Raises ``ConfigError``, ``PartitionerMismatchError`` and ``SchemaError``."""
         handles = list(map(checked_handle, outputs if isinstance(outputs, Iterable) else [outputs]))
-        if schema is not None and not isinstance(schema, pa.Schema):
-            raise ConfigError(f"schema must be a pyarrow.Schema, got {type(schema).__name__}")
+        check_schema_argument(schema)
         if schema is None and not handles:
             raise ConfigError("a read of no outputs has no schema: pass schema= to read_shuffle")
         schema = handles[0].schema if schema is None else stored(schema)

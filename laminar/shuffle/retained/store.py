@@ -21,7 +21,7 @@ from laminar.errors import ClosedError, ConfigError, SchemaError
 from laminar.model import NodeId
 from laminar.partition.numbered_partitioner import PartitionNumbers
 from laminar.shuffle.arrow.codec import empty_batch
-from laminar.shuffle.arrow.fixed_schema import without_row_labels
+from laminar.shuffle.arrow.fixed_schema import check_schema_argument, without_row_labels
 from laminar.shuffle.buffer.collector import Collector, Rows
 from laminar.shuffle.buffer.partition_buffer import (
     BufferPool,
@@ -72,8 +72,7 @@ class OutputStore:
         """Start an output, which the caller must finish or drop."""
         if not isinstance(name, str) or not name:  # type: ignore[redundant-expr]
             raise ConfigError(f"the name of a shuffle must be a non-empty string, got {name!r}")
-        if schema is not None and not isinstance(schema, pa.Schema):
-            raise ConfigError(f"schema must be a pyarrow.Schema, got {type(schema).__name__}")
+        check_schema_argument(schema)
         with self._lock:
             if self._closed:
                 raise ClosedError(f"node {self.node} is closed: write inside its with block")
