@@ -85,6 +85,19 @@ async def test_queued_slices_do_not_keep_their_parents(source, rows, text, world
         assert retained() < BUDGET / 2
 
 
+@pytest.mark.parametrize("own", range(3))
+@simulated
+async def test_slices_that_share_some_columns_do_not_keep_their_other_parents(own, world):
+    (peer,), shared = await world.start(1), fresh(MIB).column(0)
+    world.pause([peer])
+    with retained_bytes() as retained:
+        for _ in range(40):
+            columns = [fresh(MIB).column(0) if n == own else shared for n in range(3)]
+            rows = pa.record_batch(columns, names=list("abc")).slice(8, 1)
+            world.senders["hub"].try_send(peer, Data(rows))
+        assert retained() < BUDGET / 2
+
+
 @pytest.mark.parametrize("count", [3, 60])
 @simulated
 async def test_a_sender_stays_within_its_budget_and_serves_the_one_healthy_peer(count, world):

@@ -143,7 +143,7 @@ class Sessions(RuleBasedStateMachine):
         batch = self.batch(channel, rows, 60, SCHEMAS[0])
         self.out.channel(channel).waiting += 1
         self.counter[channel] += rows
-        self.in_progress[channel] = deque(self.out.pieces(batch))
+        self.in_progress[channel] = deque(self.out.channel(channel).pieces(batch))
         self.resume_sending(channel)
 
     def resume_sending(self, name):

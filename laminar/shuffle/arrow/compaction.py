@@ -60,22 +60,21 @@ def unpin(batch: pa.RecordBatch) -> pa.RecordBatch:
     """
     for index, field in enumerate(batch.schema):
         column = batch.column(index)
-        held = _held_bytes(column)
+        held = sum(roots_of(column.buffers()).values())
         if held > SLACK_BYTES and held > PINNED_TIMES_MAX * _own_bytes(column) + SLACK_BYTES:
             batch = batch.set_column(index, field, _copied(column))
     return batch
 
 
-def _held_bytes(column: pa.Array[Any]) -> int:
-    """Bytes that stay in memory as long as ``column`` does, dictionaries aside."""
+def roots_of(buffers: Iterable[pa.Buffer | None]) -> dict[int, int]:
+    """The size, by address, of each allocation that ``buffers`` keep alive."""
     roots = {}
-    for buffer in column.buffers():
-        root = buffer
-        while root is not None and root.parent is not None:
-            root = root.parent
-        if root is not None:
+    for buffer in buffers:
+        if (root := buffer) is not None:
+            while (parent := root.parent) is not None:
+                root = parent
             roots[root.address] = root.size
-    return sum(roots.values())
+    return roots
 
 
 def _own_bytes(column: pa.Array[Any]) -> int:

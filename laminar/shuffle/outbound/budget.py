@@ -14,6 +14,7 @@ from typing import Final, TypeAlias
 import pyarrow as pa
 
 from laminar.config import ShuffleConfig
+from laminar.shuffle.arrow.compaction import roots_of
 from laminar.shuffle.network_memory import NetworkMemory
 from laminar.shuffle.window import SendBuffer
 
@@ -123,16 +124,13 @@ class ChannelAccount:
         self._frames.append((sequence, parents, 0))
         return buffers
 
-    def pin_pending(self, batch: pa.RecordBatch, parent_bytes: int) -> bool:
-        """Count the parent of a slice that waits to be coalesced, if it fits."""
-        last = batch.column(batch.num_columns - 1).buffers()[-1]
-        if not last:
-            return False
-        key = -last.address  # stands for the whole batch, unlike the address of a frame's buffer
-        if key not in self._pending:
-            if not self._budget.pin({key: parent_bytes}):
+    def pin_pending(self, batch: pa.RecordBatch) -> bool:
+        """Count the parents of a slice that waits to be coalesced, if they fit."""
+        parents = roots_of(batch.to_struct_array().buffers())
+        if added := {key: size for key, size in parents.items() if key not in self._pending}:
+            if not self._budget.pin(added):
                 return False
-            self._pending[key] = parent_bytes
+            self._pending |= added
         return True
 
     def unpin_pending(self) -> None:
@@ -163,10 +161,4 @@ def detached(buffers: list[SendBuffer], size: int) -> list[SendBuffer]:
 
 
 def _parents_of(buffers: Sequence[SendBuffer]) -> Parents:
-    parents = {}
-    for each in buffers:
-        if not isinstance(each, bytes) and (root := each.parent) is not None:
-            while (above := root.parent) is not None:
-                root = above
-            parents[root.address] = root.size
-    return parents
+    return roots_of(each.parent for each in buffers if not isinstance(each, bytes))

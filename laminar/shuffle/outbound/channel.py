@@ -142,7 +142,7 @@ class OutboundChannel:
             return False
         if waiting > self._pending_bytes_max and not self._reserve(waiting):
             return False
-        if held > size + SLACK_BYTES and not self.account.pin_pending(batch, held):
+        if held > size + SLACK_BYTES and not self.account.pin_pending(batch):
             batch = copied(batch)
         self._pending.append(batch)
         self._pending_bytes = waiting
@@ -203,9 +203,13 @@ class OutboundChannel:
         if size <= self._piece_bytes:
             self.push_batch(batch, size, vnode)
         else:
-            for piece in list(split_rows(batch, self._piece_bytes, self._config.max_frame_bytes)):
+            for piece in self.pieces(batch):
                 self.push_batch(*piece, vnode)
         return True
+
+    def pieces(self, batch: pa.RecordBatch) -> list[Piece]:
+        """``batch`` in slices that fit a frame each. An oversized row fails before any is sent."""
+        return list(split_rows(batch, self._piece_bytes, self._config.max_frame_bytes))
 
     def offer_shared(self, pieces: Sequence[SharedPiece]) -> bool:
         """Queue all ``pieces`` of a shared batch if there is room for them now."""
@@ -264,7 +268,7 @@ class OutboundChannel:
             self._push_batch(batch, 1, prefix)
             return
         held = batch.get_total_buffer_size()
-        if held > size + SLACK_BYTES and not self.account.pin_pending(batch, held):
+        if held > size + SLACK_BYTES and not self.account.pin_pending(batch):
             self._push_batch(batch, 1)  # encoding is the cheapest copy
             return
         self._pending.append(batch)

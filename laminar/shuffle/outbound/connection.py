@@ -11,6 +11,7 @@ import random
 from collections.abc import Awaitable, Callable, Iterable
 from contextlib import closing, suppress
 from functools import partial
+from math import inf
 from weakref import WeakKeyDictionary
 
 import anyio
@@ -157,7 +158,9 @@ class Link:
         """Wait until ``offer`` has found room on ``channel``; raises the channel's loss."""
         self._check_open(channel)
         if not offer():
-            stall = SendStall(channel.name, self.session.peer, self._config.stall_warning_s)
+            # A stalled fetch is reported by its reader.
+            warning_s = inf if channel.internal else self._config.stall_warning_s
+            stall = SendStall(channel.name, self.session.peer, warning_s)
             with blocked(channel):
                 while not offer():
                     if channel.limit_bytes < channel.window.window_bytes:
@@ -187,18 +190,15 @@ class Link:
     async def _send_batch(self, channel: OutboundChannel, message: Data) -> None:
         for batch in batches_to_send(message.batch):
             channel.check_schema(batch.schema)  # fail before waiting for credit
-            for piece in list(self.session.pieces(batch)):  # an oversized row fails before any send
-                await self._queue(channel, partial(channel.has_capacity, piece.size))
+            for piece in channel.pieces(batch):
+                await self.wait_capacity(channel, piece.size)
                 for part in channel.within_budget(piece):
                     offer = partial(self.session.offer_piece, channel, part, message.vnode)
                     await self._queue(channel, offer)
 
     async def wait_capacity(self, channel: OutboundChannel, size: int) -> None:
         """Wait until ``channel`` is empty or has room for ``size`` bytes; raises its loss."""
-        self._check_open(channel)
-        while not channel.has_capacity(size):
-            await self._progress.wait()
-            self._check_open(channel)
+        await self._queue(channel, partial(channel.has_capacity, size))
 
     def release(self, channel: str, *, drop: bool, failure: str = "") -> None:
         """Release ``channel``, which has no users left; senders waiting on it get an error."""

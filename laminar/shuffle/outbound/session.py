@@ -16,10 +16,8 @@ are notified (:mod:`laminar.shuffle.outbound.loss_reports`).
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterator, Mapping
+from collections.abc import Collection, Mapping
 from enum import Enum
-
-import pyarrow as pa
 
 from laminar.config import ShuffleConfig
 from laminar.errors import (
@@ -31,7 +29,7 @@ from laminar.errors import (
 )
 from laminar.model import Incarnation, NodeId, node_uri
 from laminar.security.keyring import Keyring
-from laminar.shuffle.arrow.codec import Piece, split_rows
+from laminar.shuffle.arrow.codec import Piece
 from laminar.shuffle.network_memory import UNLIMITED
 from laminar.shuffle.outbound.broadcast import Sendable, SharedData, SharedPiece, check_message
 from laminar.shuffle.outbound.budget import SendBudget
@@ -156,12 +154,8 @@ class OutboundSession:
             self.scheduler.add(channel)
         return queued
 
-    def pieces(self, batch: pa.RecordBatch) -> Iterator[Piece]:
-        """``batch`` cut by rows into slices that fit a frame each."""
-        return split_rows(batch, self._config.piece_bytes, self._config.max_frame_bytes)
-
     def offer_piece(self, channel: OutboundChannel, piece: Piece, vnode: int | None = None) -> bool:
-        """Queue one of the :meth:`pieces` of a batch, if there is room."""
+        """Queue one of the :meth:`OutboundChannel.pieces` of a batch, if there is room."""
         if not channel.has_capacity(piece.size):
             return False
         channel.push_batch(*piece, vnode)

@@ -46,7 +46,7 @@ class TestOffer:
         batch = rows(1000, 25)
         assert not out.offer(Data(batch))
         channel = out.channel("default")
-        pieces = list(out.pieces(batch))
+        pieces = list(out.channel("default").pieces(batch))
         queued = 0
         while pieces and out.offer_piece(channel, pieces[0]):
             queued += pieces.pop(0).rows.num_rows
@@ -76,7 +76,7 @@ class TestOffer:
         noted = rows(40, 40).replace_schema_metadata({"note": "y" * 500})
         assert size_of(noted) < 3000
         for batch in (noted, rows(150, 20)):
-            assert out.offer(Data(batch)) or list(out.pieces(batch))
+            assert out.offer(Data(batch)) or list(out.channel("default").pieces(batch))
             taken(out)
 
     @pytest.mark.parametrize(
