@@ -17,6 +17,7 @@ import pyarrow as pa
 from laminar.errors import ConfigError
 from laminar.partition.gather import Positions, gather_parts, gather_rows, is_plain
 from laminar.partition.partitioner import Parts
+from laminar.partition.row_numbers import stable_order
 
 _SLACK_BYTES: Final = 64 * 1024
 _SCANNED_RANKS_MAX: Final = 4
@@ -43,7 +44,7 @@ def split_by_rank(
     """The rows of ``batch`` in order of ``ranks``, cut by node.
 
     Node ``i`` gets ranks ``node_starts[i]`` to ``node_starts[i + 1]``. Ranks of at most 16
-    bits are sorted fastest: numpy uses a radix sort.
+    bits are sorted fastest.
     """
     size, rows = int(node_starts[-1]), None
     if size <= _SCANNED_RANKS_MAX:
@@ -65,7 +66,7 @@ def _parts(
     in_order = bool((ranks[1:] >= ranks[:-1]).all())
     if in_order and _may_be_shared(batch):
         return _slices(batch, cuts)
-    order = np.argsort(ranks, kind="stable") if rows is None else np.concatenate(rows)
+    order = stable_order(ranks) if rows is None else np.concatenate(rows)
     if batch.num_columns == 0 or all(is_plain(field.type) for field in batch.schema):
         return _slices(gather_rows(batch, order) if batch.num_columns else batch, cuts)
     columns = [gather_parts(column, order, cuts) for column in batch.columns]

@@ -24,6 +24,7 @@ import pyarrow.types as pat
 
 from laminar.errors import ConfigError, UnsupportedKeyError
 from laminar.partition.gather import gather
+from laminar.partition.row_numbers import uninitialized
 
 HASH_VERSION: Final = 1
 """Version of the contract. Nodes with different versions must not share an exchange."""
@@ -102,10 +103,12 @@ def vnodes_of(hashes: Hashes, vnodes: int) -> VNodes:
     """
     if not 1 <= vnodes <= VNODES_MAX:
         raise ConfigError(f"vnodes must be 1 to {VNODES_MAX}, got {vnodes}")
-    reduced = np.right_shift(hashes, np.uint64(32))
+    reduced = np.right_shift(hashes, np.uint64(32), out=uninitialized(len(hashes), np.uint64))
     reduced *= np.uint64(vnodes)
     reduced >>= np.uint64(32)
-    return reduced.astype(np.uint32)
+    narrow: VNodes = uninitialized(len(hashes), np.uint32)
+    narrow[:] = reduced
+    return narrow
 
 
 def check_key_type(key_type: pa.DataType, name: str = "") -> None:
@@ -126,7 +129,7 @@ def check_key_type(key_type: pa.DataType, name: str = "") -> None:
 
 def mix64(values: Hashes) -> Hashes:
     """Finalise ``values`` (``uint64[n]``) with SplitMix64, in place; returns ``values``."""
-    scratch = np.empty(min(len(values), _MIX_BLOCK_ROWS), np.uint64)
+    scratch = uninitialized(min(len(values), _MIX_BLOCK_ROWS), np.uint64)
     for start in range(0, len(values), _MIX_BLOCK_ROWS):
         block = values[start : start + _MIX_BLOCK_ROWS]
         shifted = scratch[: len(block)]
@@ -176,7 +179,9 @@ def _hash_boolean(array: pa.Array[Any]) -> Hashes:
 
 def _hash_signed(array: pa.Array[Any]) -> Hashes:
     values = raw_values(array, f"i{array.type.bit_width // 8}")
-    return mix64(values.astype(np.int64, copy=False).view(np.uint64) ^ _INTEGER)
+    words = uninitialized(len(values), np.uint64)
+    np.bitwise_xor(values, _INTEGER.view(np.int64), out=words.view(np.int64), dtype=np.int64)
+    return mix64(words)
 
 
 def _hash_unsigned(array: pa.Array[Any]) -> Hashes:

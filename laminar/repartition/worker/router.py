@@ -13,6 +13,7 @@ import pyarrow as pa
 from laminar.partition.gather import Positions, gather_rows, ranges, row_gatherer
 from laminar.partition.hash_partitioner import HashPartitioner
 from laminar.partition.hashing import VNodes
+from laminar.partition.row_numbers import stable_order
 from laminar.repartition.placement import shares
 from laminar.repartition.scheduler import Read
 from laminar.shuffle.arrow.codec import concat
@@ -74,7 +75,7 @@ class Router:
         for partition in routes.shares:
             self._share_out(partition, partitions)
         ranks = routes.ranks.take(partitions)
-        order = np.argsort(ranks, kind="stable")
+        order = stable_order(ranks)
         counts = np.bincount(ranks, minlength=len(routes.ranks))
         if self._skip is not None:
             skipped = np.minimum(self._skip, counts)

@@ -16,6 +16,7 @@ import numpy.typing as npt
 import pyarrow as pa
 
 from laminar.partition.gather import gather_rows
+from laminar.partition.row_numbers import stable_order
 from laminar.shuffle.arrow.codec import Piece, size_of
 from laminar.shuffle.arrow.concatenation import Concatenator
 
@@ -83,8 +84,8 @@ def narrowed(numbers: Numbers) -> Numbers:
 def segment_of(batch: pa.RecordBatch, numbers: Numbers) -> Segment:
     """Sort ``batch`` by the partition ``numbers`` of its rows. A sorted one is not copied."""
     if (numbers[1:] < numbers[:-1]).any():
-        numbers = narrowed(numbers)  # numpy has a radix sort for up to 16 bits
-        order = np.argsort(numbers, kind="stable")
+        numbers = narrowed(numbers)
+        order = stable_order(numbers)
         batch, numbers = gather_rows(batch, order) if batch.num_columns else batch, numbers[order]
     starts = np.append(0, np.flatnonzero(numbers[1:] != numbers[:-1]) + 1)
     index = PartitionIndex(numbers[starts], np.diff(starts, append=len(numbers)))
