@@ -41,7 +41,12 @@ from laminar.shuffle.arrow.codec import (
 from laminar.shuffle.arrow.concatenation import Concatenator
 from laminar.shuffle.arrow.fixed_schema import check_schema_argument, without_row_labels
 from laminar.shuffle.buffer.collector import Collector, Rows
-from laminar.shuffle.buffer.partition_buffer import BufferPool, PartitionBuffer, SpillFolders
+from laminar.shuffle.buffer.partition_buffer import (
+    BufferPool,
+    PartitionBuffer,
+    SpillFolders,
+    check_no_spill_dir,
+)
 from laminar.shuffle.exchange import Exchange
 from laminar.shuffle.failure_class import classified
 from laminar.shuffle.offload import advance, in_thread, offload
@@ -99,8 +104,8 @@ class PartitionedShuffle:
             except SpillError as error:  # only on this machine: its peers would wait forever
                 exchange(routing.partitioner).fail(error)
                 raise
-        elif spill_dir is not None:
-            raise ConfigError("memory_limit is a BufferPool: pass spill_dir to the pool instead")
+        else:
+            check_no_spill_dir(spill_dir)
         self.pool = memory_limit
         """The memory budget. Pass it as ``memory_limit`` of another shuffle to share it."""
         self.partitions = routing.local

@@ -71,6 +71,12 @@ def folders_of(spill_dir: SpillFolders) -> tuple[Path, ...]:
     return tuple(map(Path, [spill_dir] if isinstance(spill_dir, str | os.PathLike) else spill_dir))
 
 
+def check_no_spill_dir(spill_dir: SpillFolders) -> None:
+    """Raise ``ConfigError`` for a ``spill_dir`` beside a pool, which has folders of its own."""
+    if spill_dir is not None:
+        raise ConfigError("memory_limit is a BufferPool: pass spill_dir to the pool instead")
+
+
 class BufferPool:
     """A memory budget and spill folders, shared by any number of partition buffers.
 

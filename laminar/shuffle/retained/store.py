@@ -27,6 +27,7 @@ from laminar.shuffle.buffer.partition_buffer import (
     BufferPool,
     PartitionBuffer,
     SpillFolders,
+    check_no_spill_dir,
     folders_of,
 )
 from laminar.shuffle.buffer.segments import narrowed
@@ -55,10 +56,7 @@ class OutputStore:
     def pool(self, memory_limit: int | str | BufferPool, spill_dir: SpillFolders) -> BufferPool:
         """The pool of all outputs that are written with these settings."""
         if isinstance(memory_limit, BufferPool):
-            if spill_dir is not None:
-                raise ConfigError(
-                    "memory_limit is a BufferPool: pass spill_dir to the pool instead"
-                )
+            check_no_spill_dir(spill_dir)
             return memory_limit
         settings = parse_size(memory_limit), folders_of(spill_dir)
         with self._lock:
