@@ -4,12 +4,11 @@ From the root of the repository::
 
     tpchgen-cli parquet --scale-factor 1 --tables orders,lineitem --output-dir tpch
     python -m examples.dask_join tpch/orders.parquet tpch/lineitem.parquet
-
-On several machines, each ``NodeConfig`` also needs ``listen`` and ``keys_file``.
 """
 
 from __future__ import annotations
 
+import secrets
 import sys
 from collections.abc import Callable, Sequence
 from functools import partial
@@ -19,7 +18,7 @@ from typing import Any
 from distributed import Client
 
 import laminar
-from examples.tpch_join import run_job
+from examples.tpch_join import node_config, run_job
 
 
 def run(client: Client, tasks: Sequence[Callable[[], Any]]) -> list[Any]:
@@ -43,8 +42,9 @@ def start_cluster() -> Client:
 
 def main(orders: Path, lineitem: Path) -> None:
     """Run the join on a local cluster, and print its result."""
-    with start_cluster() as client, laminar.connect(laminar.NodeConfig("driver")) as driver:
-        print(run_job(driver, partial(run, client), orders, lineitem))
+    key = secrets.token_bytes(32)
+    with start_cluster() as client, laminar.connect(node_config("driver", key)) as driver:
+        print(run_job(driver, key, partial(run, client), orders, lineitem))
 
 
 if __name__ == "__main__":

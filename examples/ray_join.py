@@ -4,12 +4,11 @@ From the root of the repository::
 
     tpchgen-cli parquet --scale-factor 1 --tables orders,lineitem --output-dir tpch
     python -m examples.ray_join tpch/orders.parquet tpch/lineitem.parquet
-
-On several machines, each ``NodeConfig`` also needs ``listen`` and ``keys_file``.
 """
 
 from __future__ import annotations
 
+import secrets
 import sys
 from collections.abc import Callable, Sequence
 from contextlib import AbstractContextManager
@@ -19,7 +18,7 @@ from typing import Any
 import ray
 
 import laminar
-from examples.tpch_join import run_job
+from examples.tpch_join import node_config, run_job
 
 KEEP_IDLE_WORKERS = {"kill_idle_workers_interval_ms": 0}
 """By default, Ray may stop idle workers that still hold outputs."""
@@ -54,8 +53,9 @@ def start_cluster() -> AbstractContextManager[object]:
 
 def main(orders: Path, lineitem: Path) -> None:
     """Run the join on a local cluster, and print its result."""
-    with start_cluster(), laminar.connect(laminar.NodeConfig("driver")) as driver:
-        print(run_job(driver, run, orders, lineitem))
+    key = secrets.token_bytes(32)
+    with start_cluster(), laminar.connect(node_config("driver", key)) as driver:
+        print(run_job(driver, key, run, orders, lineitem))
 
 
 if __name__ == "__main__":

@@ -17,7 +17,7 @@ import polars as pl
 import pyarrow.parquet as pq
 
 import laminar
-from laminar import BlockingNode, NodeConfig, OutputLostError, ShuffleOutput
+from laminar import BlockingNode, NodeConfig, OutputLostError, ShuffleConfig, ShuffleOutput
 
 COLUMNS = {  # the key comes first
     "orders": ["o_orderkey", "o_orderpriority"],
@@ -30,6 +30,13 @@ Run = Callable[[Sequence[Callable[[], Any]]], list[Any]]
 """Runs tasks on the workers, and returns the result or the ``OutputLostError`` of each."""
 
 
+class Seed(NamedTuple):
+    """What a worker needs to join the driver's cluster."""
+
+    address: str
+    key: bytes
+
+
 class Split(NamedTuple):
     """The input of one write task."""
 
@@ -38,10 +45,15 @@ class Split(NamedTuple):
     number: int
 
 
+def node_config(name: str, key: bytes, *seeds: str) -> NodeConfig:
+    """Only nodes with the same key can fetch rows. On several machines, also set ``listen``."""
+    return NodeConfig(name, seeds=seeds, shuffle=ShuffleConfig(keys=(key,)))
+
+
 @cache
-def worker_node(seed: str) -> BlockingNode:
+def worker_node(seed: Seed) -> BlockingNode:
     """The node of this process, which must run one task at a time. It outlives the tasks."""
-    config = NodeConfig(f"worker-{uuid4().hex[:12]}", seeds=(seed,))
+    config = node_config(f"worker-{uuid4().hex[:12]}", seed.key, seed.address)
     node = laminar.connect(config).__enter__()  # open until the process ends
     threading.Thread(target=drop_finished_jobs, args=(node,), daemon=True).start()
     return node
@@ -54,7 +66,7 @@ def drop_finished_jobs(node: BlockingNode) -> None:
             node.drop_shuffle(event.key.removeprefix("drop:"))
 
 
-def write(seed: str, job: str, split: Split) -> ShuffleOutput:
+def write(seed: Seed, job: str, split: Split) -> ShuffleOutput:
     """Task: partition a share of a table's row groups by the order key."""
     columns = COLUMNS[split.table]
     with pq.ParquetFile(split.path) as file:
@@ -63,7 +75,7 @@ def write(seed: str, job: str, split: Split) -> ShuffleOutput:
     return worker_node(seed).write_shuffle(job, rows, by=columns[0], partitions=PARTITIONS)
 
 
-def join(seed: str, orders: list[ShuffleOutput], lineitem: list[ShuffleOutput]) -> pl.DataFrame:
+def join(seed: Seed, orders: list[ShuffleOutput], lineitem: list[ShuffleOutput]) -> pl.DataFrame:
     """Task: join and aggregate the partition that the handles select."""
     node = worker_node(seed)
     with node.read_shuffle(lineitem) as left, node.read_shuffle(orders) as right:
@@ -72,9 +84,11 @@ def join(seed: str, orders: list[ShuffleOutput], lineitem: list[ShuffleOutput]) 
     return joined.group_by(GROUPS).agg(pl.len(), pl.sum("l_quantity")).collect()
 
 
-def run_job(driver: BlockingNode, run: Run, orders: Path, lineitem: Path) -> pl.DataFrame:
+def run_job(
+    driver: BlockingNode, key: bytes, run: Run, orders: Path, lineitem: Path
+) -> pl.DataFrame:
     """Lines and quantity by order priority and ship mode. ``driver`` is only the gossip seed."""
-    seed, job = driver.local_addr, uuid4().hex
+    seed, job = Seed(driver.local_addr, key), uuid4().hex
     paths = {"orders": orders.absolute(), "lineitem": lineitem.absolute()}
     unwritten = [Split(*table, number) for table in paths.items() for number in range(SPLITS)]
     outputs: dict[Split, ShuffleOutput] = {}

@@ -26,7 +26,8 @@ into 35 rows, which are compared with DuckDB's. Each contestant has a warm clust
 reads each Parquet file in the same {SPLITS} splits, and shuffles both tables into
 {PARTITIONS} partitions. The time covers reading, shuffling, joining and aggregating, so it also
 reflects the join engine, which is polars in the example. The peers read quantities as floats,
-because pandas is slow with decimals."""
+because pandas is slow with decimals. Laminar's nodes share a key, so that, like the peers, they do
+not validate the values that they receive."""
 PEERS = {
     "Dask": ("Dask P2P merge", "Dask uses pandas. Its shuffle files stay in the page cache."),
     "Ray": (

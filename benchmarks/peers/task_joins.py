@@ -16,7 +16,7 @@ import pyarrow.parquet as pq
 
 import laminar
 from benchmarks.child import Link
-from examples.tpch_join import COLUMNS, GROUPS, PARTITIONS, SPLITS, run_job
+from examples.tpch_join import COLUMNS, GROUPS, PARTITIONS, SPLITS, node_config, run_job
 
 WORKERS = 2
 Started = Iterator[Callable[[], list[Any]]]
@@ -53,9 +53,9 @@ def _task_runner(scheduler: str, scratch: str) -> Iterator[Any]:
 
 def _example(scheduler: str, tables: dict[str, str], scratch: str) -> Started:
     paths = {table: Path(path) for table, path in tables.items()}
-    config = laminar.NodeConfig("driver")
+    config = node_config("driver", key := os.urandom(32))
     with _task_runner(scheduler, scratch) as run, laminar.connect(config) as driver:
-        yield lambda: run_job(driver, run, **paths).rows()
+        yield lambda: run_job(driver, key, run, **paths).rows()
 
 
 def _load(path: str, table: str, split: int) -> pa.Table:
