@@ -9,7 +9,7 @@ from laminar.shuffle.sender import ShuffleSender
 from laminar.wire import control
 from laminar.wire.frames import HEADER, Kind, encode_frame
 from laminar.wire.messages import Data, Watermark
-from tests.wiring import KIB, QUICK, numbered
+from tests.wiring import KIB, QUICK, TEST_LIMIT_S, numbered
 
 CONFIG = replace(
     QUICK,
@@ -18,7 +18,7 @@ CONFIG = replace(
     coalesce_bytes=1,
     control_frames_max=100,
     channels_max=3,
-    handshake_timeout_s=0.2,
+    handshake_timeout_s=2 * TEST_LIMIT_S,
     reconnect_timeout_s=0.2,
 )
 
@@ -41,6 +41,11 @@ async def receiver_with_healthy_peer(**settings):
                 Watermark(1, "honest"),
             ]
             assert sender.statistics().peers["b"].connections == 1
+
+
+def shorten_handshake_timeout(receiver):
+    """For later connections only: a pause of the process must not expire the healthy peer's."""
+    receiver.acceptor._config = replace(receiver.acceptor._config, handshake_timeout_s=0.2)
 
 
 def data_header(length, *, kind=Kind.DATA, channel=0, sequence=1):

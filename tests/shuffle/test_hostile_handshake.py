@@ -11,7 +11,7 @@ from laminar.security.keyring import key_id
 from laminar.wire import control
 from laminar.wire.frames import HEADER, PREFACE, VERSION_MAX, Kind, encode_frame, encode_preface
 from laminar.wire.messages import Close
-from tests.shuffle.hostile import data_header, receiver_with_healthy_peer
+from tests.shuffle.hostile import data_header, receiver_with_healthy_peer, shorten_handshake_timeout
 from tests.wiring import Raw, eventually, hello, limited, opening
 
 BAD_HANDSHAKES = {
@@ -56,6 +56,8 @@ BAD_HANDSHAKES = {
 async def test_invalid_handshake_is_rejected(name):
     reason, sent = BAD_HANDSHAKES[name]
     async with receiver_with_healthy_peer() as receiver:
+        if reason == "timeout":
+            shorten_handshake_timeout(receiver)
         client = await Raw.dial(receiver.local_addr)
         await client.send(sent)
         await client.wait_closed()
@@ -92,6 +94,8 @@ KEYLESS = {
 async def test_client_without_the_key_is_rejected(name):
     reason, sent = KEYLESS[name]
     async with receiver_with_healthy_peer(keys=(KEY,)) as receiver:
+        if reason == "timeout":
+            shorten_handshake_timeout(receiver)
         client = await Raw.dial(receiver.local_addr)
         await client.send(sent)
         await client.wait_closed()
@@ -115,6 +119,7 @@ async def test_key_offered_to_a_keyless_receiver_is_rejected():
 async def test_slow_handshake_does_not_extend_the_timeout(keys):
     """Each byte is progress, but the timeout covers the whole handshake."""
     async with receiver_with_healthy_peer(keys=keys) as receiver:
+        shorten_handshake_timeout(receiver)
         client = await Raw.dial(receiver.local_addr)
         with suppress(StreamError):
             for byte in encode_preface() + hello(keys=keys)[:-1]:
