@@ -80,13 +80,13 @@ def test_a_function_that_takes_a_few_batches_at_a_time_from_one_iterator():
 
 
 @pytest.mark.parametrize("option", ["by", "partition_by"])
-@pytest.mark.parametrize(("name", "setting"), [("N", "caseSensitive"), ("${x}", "substitute")])
-def test_spark_keys_that_require_a_setting(option, name, setting):
+@pytest.mark.parametrize(("name", "warning"), [("N", "caseSensitive"), ("${x}", "substitute")])
+def test_spark_keys_whose_names_get_a_warning(option, name, warning):
     rows = pa.table({"k": [1], "n": [2], name: [3]})
     summary = laminar.run_shuffle(rows, out="out", hash="spark", **ONE | {option: name})
     assert pq.read_table("out").to_pylist() == rows.to_pylist()
     assert f"`n` BIGINT, `{name}` BIGINT" in summary.create_table
-    assert sum(setting in note for note in summary.notes) == 1
+    assert sum(warning in note for note in summary.notes) == 1
 
 
 def test_macros_whose_result_depends_only_on_the_row():

@@ -2,6 +2,7 @@
 
 import json
 import random
+import re
 import subprocess
 import sys
 
@@ -104,3 +105,24 @@ def test_names_and_paths_stay_text_in_create_table(sql, tmp_path, seed):
     assert [row[0] for row in sql(f"show columns in names{seed}")] == kept
     assert sql(f"select * from names{seed}") == [tuple(map(names.index, kept))]
     assert {*names} - {*kept} <= {"a", "A", *(it for it in names if "${" in it)}
+
+
+@pytest.mark.parametrize(
+    ("table", "key", "value"),
+    [("cased", "N", 7), ("undefined", "${x}", 7), ("defined", "${spark.master}", None)],
+)
+def test_spark_reads_a_key_as_the_warning_about_its_name_says(
+    spark, sql, tmp_path, table, key, value
+):
+    rows = pa.table({"n": range(100, 120), key: range(20)})
+    summary = run_shuffle(rows, by=key, out=tmp_path / table, hash="spark", partitions=4, workers=1)
+    (setting,) = re.findall(r"set (spark\.[\w.]+)=(\w+)", "\n".join(summary.notes))
+    spark.conf.set(*setting)
+    try:
+        sql(summary.create_table)
+        assert sql(f"select * from {table} where n = 107") == [(107, value)]
+        query = f"select * from {table} where `{key}` = 7"
+        assert "SelectedBucketsCount: 1 out of 4" in sql(f"explain {query}")[0][0]
+        assert sql(query) == ([(107, 7)] if value else [])
+    finally:
+        spark.conf.unset(setting[0])

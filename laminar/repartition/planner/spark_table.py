@@ -75,7 +75,7 @@ def with_create_table(spec: JobSpec, plan: Plan) -> Plan:
         if faults and field.name.lower() not in required:
             notes.append(f"CREATE TABLE omits column {field.name!r}: {'; '.join(faults.values())}")
             continue
-        notes += (f"warning: {fault}: rename it, or set {it}" for it, fault in faults.items())
+        notes += (f"warning: {fault}: {remedy}" for remedy, fault in faults.items())
         try:
             types[field.name] = _sql_type(field.type)
         except UnsupportedKeyError as error:
@@ -116,15 +116,20 @@ def with_create_table(spec: JobSpec, plan: Plan) -> Plan:
 
 
 def _name_faults(alike: list[pa.Field[Any]]) -> Iterator[tuple[str, str]]:
-    """The Spark settings that columns of one name, in any case, require, each with the reason."""
+    """Why Spark may misread the columns of one name, in any case: pairs of remedy and fault."""
     for path, _ in walk(alike):
         if re.search(r"\$\{.*\}", path[-1], re.DOTALL):  # even in backticks, which have no escape
-            yield (
-                "spark.sql.variable.substitute=false",
-                f"Spark would substitute a variable in {path[-1]!r}",
+            # The scan gets its schema through Hadoop, which substitutes despite the setting.
+            remedy = (
+                "rename it, or set spark.sql.variable.substitute=false and leave that variable "
+                "undefined; otherwise Spark reads the column as null"
             )
+            yield remedy, f"Spark would substitute a variable in {path[-1]!r}"
     for first, second in collisions(alike):
-        yield "spark.sql.caseSensitive=true", f"Spark cannot tell {first!r} from {second!r}"
+        yield (
+            "rename it, or set spark.sql.caseSensitive=true",
+            f"Spark cannot tell {first!r} from {second!r}",
+        )
 
 
 def _location(out: Path | str) -> str:
