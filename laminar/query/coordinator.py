@@ -34,8 +34,8 @@ from laminar.io.location import display_name
 from laminar.io.read.readers import check_unchanged
 from laminar.io.write.temporary_folder import delete_abandoned
 from laminar.query import protocol
-from laminar.query.engine import Memory
 from laminar.query.job import QueryPlan, SqlJob
+from laminar.query.memory import Memory
 from laminar.query.plan.stages import Size, Stage, StagePlanner
 from laminar.query.planning import plan_query
 from laminar.query.protocol import Assignment, Failure, LinkFailure, Report, Rows, StageDone

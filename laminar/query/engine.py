@@ -5,7 +5,6 @@ from __future__ import annotations
 import re
 from collections.abc import Iterator
 from contextlib import contextmanager
-from dataclasses import dataclass
 from importlib import metadata
 from pathlib import Path
 from typing import Any, Final
@@ -15,6 +14,7 @@ import pyarrow as pa
 from laminar.errors import ConfigError, LaminarError, QueryError
 from laminar.io.memory_budget import MIB
 from laminar.io.schema import conform
+from laminar.query.memory import Memory
 from laminar.query.plan import operators as ops
 from laminar.query.plan.operators import Exchange, Plan, Read
 from laminar.query.plan.protobuf import Message
@@ -48,37 +48,6 @@ _CONSUMERS: Final = {
     "Aggregat": "an aggregation",
 }
 """Operators by the names of their memory reservations."""
-
-
-@dataclass(frozen=True, slots=True)
-class Memory:
-    """How a worker divides its memory limit; the remainder is for batches in flight."""
-
-    limit_bytes: int
-
-    @property
-    def engine_bytes(self) -> int:
-        """DataFusion's pool, for hash tables and sorts."""
-        return self.limit_bytes // 2
-
-    @property
-    def buffer_bytes(self) -> int:
-        """Shuffled rows that are not spilled."""
-        return self.limit_bytes // 4
-
-    @property
-    def broadcast_bytes(self) -> int:
-        """The part of DataFusion's pool for the broadcast joins of a stage."""
-        return self.engine_bytes // 2
-
-    @property
-    def task_bytes(self) -> int:
-        """Small partitions are combined into tasks that together read up to this size."""
-        return min(64 * MIB, self.engine_bytes // 8)
-
-    def batch_rows(self, row_bytes: float) -> int:
-        """DataFusion's batch size."""
-        return max(128, min(32_768, int(self.limit_bytes / 128 / max(1.0, row_bytes))))
 
 
 def check_version() -> None:

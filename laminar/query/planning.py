@@ -15,8 +15,9 @@ import pyarrow as pa
 from laminar.errors import ConfigError, QueryError
 from laminar.io.schema import physical_schema
 from laminar.io.write.temporary_folder import temporary_folder
-from laminar.query.engine import Engine, Memory, engine_errors, reason_of
+from laminar.query.engine import Engine, engine_errors, reason_of
 from laminar.query.job import QueryPlan, SqlJob
+from laminar.query.memory import Memory
 from laminar.query.plan import operators as ops
 from laminar.query.plan.cutting import cut
 from laminar.query.plan.operators import NotDistributableError, Operator, Plan

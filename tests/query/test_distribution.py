@@ -118,7 +118,7 @@ def shuffled_rows(text, inputs):
 def test_a_small_build_side_avoids_the_shuffle_of_the_probe_side(text, sized, monkeypatch):
     monkeypatch.setattr(stages, "TINY_BYTES", -1)
     assert shuffled_rows(text, sized) < 12_000
-    monkeypatch.setattr("laminar.query.engine.Memory.broadcast_bytes", 1000)
+    monkeypatch.setattr("laminar.query.memory.Memory.broadcast_bytes", 1000)
     assert shuffled_rows(text, sized) == 180_000
 
 
@@ -128,7 +128,7 @@ def test_the_side_that_turns_out_smaller_becomes_the_build_side(kind, sized):
     on = "d.k = f.k and d.v > f.v"
     text = f"select d.v, f.k, f.v from dimension d {kind} join {facts} f on {on}"
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr("laminar.query.engine.Memory.broadcast_bytes", 0)
+        patch.setattr("laminar.query.memory.Memory.broadcast_bytes", 0)
         outcome = run(text, sized)
     assert_same(outcome.table, duckdb_alone(text, sized), ordered=False)
     nodes = operators.walk(outcome.stages[-1].plan)

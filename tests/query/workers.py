@@ -19,7 +19,7 @@ from laminar.hosting.cores import WorkerSize
 from laminar.io.input_options import InputOptions
 from laminar.io.output_options import OutputOptions
 from laminar.io.write.temporary_folder import temporary_folder
-from laminar.query.engine import Memory
+from laminar.query.memory import Memory
 from laminar.query.plan.stages import Size, StagePlanner
 from laminar.query.planning import plan_query
 from laminar.query.protocol import Assignment

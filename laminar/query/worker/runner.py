@@ -19,7 +19,8 @@ from laminar.errors import QueryError
 from laminar.io.read import checksums
 from laminar.node.node import Node
 from laminar.partition.hashing import VNODES_MAX
-from laminar.query.engine import Engine, Memory, engine_errors, with_types
+from laminar.query.engine import Engine, engine_errors, with_types
+from laminar.query.memory import Memory
 from laminar.query.plan import operators as ops
 from laminar.query.plan.operators import Plan, Read
 from laminar.query.plan.stages import Stage
