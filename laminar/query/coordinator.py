@@ -111,10 +111,8 @@ class _Run:
                 async with supervise(host, "laminar.query", TIMEOUTS) as supervisor:
                     peers = await self._start(supervisor, run_id)
                     place = output.place if output else None
-                    assignment = Assignment(
-                        self._job.text, spec, replace(plan, root=None), peers, run_id, place
-                    )
-                    await self._send(assignment)
+                    without_stages = replace(plan, root=None, shared=())
+                    await self._send(Assignment(spec, without_stages, peers, run_id, place))
                     results = await self._run_stages(supervisor, plan)
                     await supervisor.stop(self._workers.values())
             except BaseExceptionGroup as group:
@@ -162,7 +160,7 @@ class _Run:
     async def _run_stages(self, supervisor: WorkerSupervisor, plan: QueryPlan) -> list[StageDone]:
         memory = Memory(self._spec.memory_limit_bytes)
         planner = StagePlanner(len(self._workers), memory.broadcast_bytes, plan.scanned_bytes)
-        steps = planner.stages(plan.root, plan.schema)
+        steps = planner.stages(plan.root, plan.schema, plan.shared)
         stage = next(steps)
         while True:
             results = await self._run_stage(supervisor, stage, plan.describe(stage))

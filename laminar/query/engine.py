@@ -18,6 +18,7 @@ from laminar.query.memory import Memory
 from laminar.query.plan import operators as ops
 from laminar.query.plan.operators import Exchange, Plan, Read
 from laminar.query.plan.protobuf import Message
+from laminar.query.script import Session
 from laminar.shuffle.arrow.codec import empty_batch
 
 MAJOR_VERSION: Final = 55
@@ -27,7 +28,13 @@ SETTINGS: Final = {
     # These share state between partitions, which run in different processes here.
     "execution.enable_file_stream_work_stealing": "false",
     "optimizer.enable_dynamic_filter_pushdown": "false",
-    "optimizer.enable_physical_uncorrelated_scalar_subquery": "false",
+    # These give wrong results.
+    "optimizer.enable_leaf_expression_pushdown": "false",
+    "optimizer.enable_window_limits": "false",
+    # It fails valid queries, for which only the logical plan knows that a column is not null.
+    "execution.skip_physical_aggregate_schema_check": "true",
+    # Corrections add levels to a query, whose own text is limited to 50.
+    "sql_parser.recursion_limit": "2000",
     # Interleaving needs DataFusion's own hash partitioning.
     "optimizer.prefer_existing_union": "true",
     # Broadcasts are chosen from measured sizes, not from estimates.
@@ -37,6 +44,9 @@ SETTINGS: Final = {
     "execution.skip_partial_aggregation_probe_ratio_threshold": "1.0",
     "optimizer.enable_round_robin_repartition": "false",
 }
+
+RAISED: Final = "laminar: "
+"""Starts the message of an error that a corrected query raises."""
 
 _CONSUMERS: Final = {
     "HashJoin": "a hash join, whose build side cannot spill",
@@ -55,8 +65,9 @@ def check_version() -> None:
     remedy = "pip install 'laminar-fabric[sql]'"
     try:
         found = metadata.version("datafusion")
+        metadata.version("sqloxide")
     except metadata.PackageNotFoundError as error:
-        raise ConfigError(f"SQL queries require DataFusion: {remedy}") from error
+        raise ConfigError(f"SQL queries require DataFusion and sqloxide: {remedy}") from error
     if found.partition(".")[0] != str(MAJOR_VERSION):
         raise ConfigError(
             f"SQL queries require DataFusion {MAJOR_VERSION}, but {found} is installed: {remedy}"
@@ -66,7 +77,9 @@ def check_version() -> None:
 class Engine:
     """A session whose object store and spill files are in ``folder``."""
 
-    def __init__(self, folder: Path, memory: Memory, cores: int, batch_rows: int) -> None:
+    def __init__(
+        self, folder: Path, memory: Memory, cores: int, batch_rows: int, session: Session
+    ) -> None:
         check_version()
         from datafusion import RuntimeEnvBuilder, SessionConfig, SessionContext
         from datafusion.object_store import LocalFileSystem
@@ -78,9 +91,12 @@ class Engine:
             "execution.batch_size": str(batch_rows),
             "execution.sort_spill_reservation_bytes": str(min(10 * MIB, memory.engine_bytes // 16)),
         }
+        if session.time_zone:
+            settings["execution.time_zone"] = session.time_zone
         config = SessionConfig({f"datafusion.{name}": value for name, value in settings.items()})
         runtime = RuntimeEnvBuilder().with_fair_spill_pool(memory.engine_bytes)
         self.folder = folder
+        self.parameters = session.parameters
         self.context: Any = SessionContext(config, runtime.with_temp_file_path(folder))
         scheme, host = ops.STORE.split("://")
         self.context.register_object_store(f"{scheme}://", LocalFileSystem(str(folder)), host)
@@ -94,7 +110,17 @@ class Engine:
         from datafusion import SQLOptions
 
         options = SQLOptions().with_allow_ddl(False).with_allow_dml(False)
-        return self.context.sql(text, options.with_allow_statements(False))
+        return self.context.sql(text, options.with_allow_statements(False), dict(self.parameters))
+
+    def create_view(self, statement: str) -> None:
+        """Run what the parser has identified as ``CREATE VIEW``."""
+        self.context.sql(statement)
+
+    def result_schema(self, frame: Any) -> pa.Schema:
+        """The schema of a data frame after coercion, with all columns nullable."""
+        plan = frame.optimized_logical_plan()
+        schema = self.context.create_dataframe_from_logical_plan(plan).schema()
+        return pa.schema([field.with_nullable(True) for field in schema])
 
     def load(self, encoded: bytes) -> Any:
         """Deserialize a physical plan."""
@@ -152,6 +178,10 @@ def reason_of(error: BaseException) -> str:
         r"No function matches the given name and argument types .*", str(error)
     ):
         return signature[0]
+    if message := re.search(f"Cannot cast value '{RAISED}(.*)' to value of Boolean", text):
+        return message[1]
+    if re.search(r"value of \S+ is out of range|Can't cast value -?\d+ to type U?Int", text):
+        text += "; to avoid an overflow, cast an operand to BIGINT, DECIMAL(38, 0) or DOUBLE"
     if raised := re.search(r'PyErr \{ type: .*?, value: (.*), traceback: Some\("(.*)"\) }', text):
         frames = raised[2].replace("\\n", "\n").replace('\\"', '"')
         return f"a function raised {raised[1]}\n{frames}".rstrip()

@@ -3,15 +3,17 @@
 from __future__ import annotations
 
 import re
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Any
 
 import pyarrow as pa
 
+from laminar.query.corrections.faults import Fault
 from laminar.query.plan import operators as ops
-from laminar.query.plan.operators import Operator, Plan, Read
+from laminar.query.plan.operators import Exchange, Operator, Plan, Read
 from laminar.query.plan.stages import Stage
-from laminar.query.tables import Table, table_of
+from laminar.query.script import Script, Session
+from laminar.query.tables import Table, shared_number, table_of
 from laminar.repartition.spec import JobSpec
 
 
@@ -26,6 +28,7 @@ class SqlJob:
     """Otherwise the result is sent to the driver, which keeps it in the folder ``spec.out``."""
     partitions: int | None = None
     functions: tuple[Any, ...] = ()
+    session: Session = field(default_factory=Session)
 
 
 @dataclass(frozen=True, slots=True)
@@ -40,24 +43,34 @@ class QueryPlan:
     partitions: int
     """The partitions of every hash exchange."""
     notes: tuple[str, ...]
-    logical: bytes = b""
-    """For a query with functions that runs in one task: its logical plan."""
+    script: Script
+    """What runs if ``root`` is None."""
+    session: Session
+    shared: tuple[Exchange, ...] = ()
+    """The plans of the script's shared queries."""
+    logical: tuple[bytes, ...] = ()
+    """For a script with functions that runs in one task: the logical plans of its queries."""
+    faults: frozenset[Fault] | None = None
+    """What the script corrects; None if it is the user's text."""
 
     def scanned_bytes(self, plan: Plan) -> float:
         """The estimated size in memory of the columns that are scanned at or below ``plan``."""
-        return sum(
-            table.size_bytes * len(ops.scanned_columns(scan)) / len(table.schema)
-            for scan in ops.walk(plan, across=True)
-            if isinstance(scan, Operator) and (table := self._table(scan)) is not None
-        )
+        size = 0.0
+        for node in ops.walk(plan, across=True):
+            if isinstance(node, Operator) and (table := self._table(node)) is not None:
+                size += table.size_bytes * len(ops.scanned_columns(node)) / len(table.schema)
+            elif (number := shared_number(node)) is not None:
+                size += self.scanned_bytes(self.shared[number])
+        return size
 
     def describe(self, stage: Stage) -> str:
         """The inputs and the output of a stage, like ``orders, stage 1 → broadcast``."""
         if stage.plan is None:
             return "the whole query"
+        numbers = ((node, shared_number(node)) for node in ops.walk(stage.plan))
         sources = [
             f"stage {node.stage}" if isinstance(node, Read) else table.name if table else ""
-            for node in ops.walk(stage.plan)
+            for node in (it if number is None else stage.shared[number] for it, number in numbers)
             for table in [self._table(node)]
         ]
         keys = ", ".join(stage.schema.names[key] for key in stage.keys)
@@ -70,6 +83,8 @@ class QueryPlan:
         def source(files: re.Match[str]) -> str:
             if stage := re.search(r"stage \d+", files[0]):
                 return stage[0]
+            if "shared/" in files[0]:
+                return "shared rows"
             table = re.search(r"tables/(\d+)", files[0])
             return self.tables[int(table[1])].name if table else "no files"
 

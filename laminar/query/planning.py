@@ -15,14 +15,15 @@ import pyarrow as pa
 from laminar.errors import ConfigError, QueryError
 from laminar.io.schema import physical_schema
 from laminar.io.write.temporary_folder import temporary_folder
+from laminar.query.compiling import Compiled, compile_query
+from laminar.query.corrections.faults import Fault
 from laminar.query.engine import Engine, engine_errors, reason_of
 from laminar.query.job import QueryPlan, SqlJob
 from laminar.query.memory import Memory
 from laminar.query.plan import operators as ops
-from laminar.query.plan.cutting import cut
+from laminar.query.plan.cutting import cut, spread
 from laminar.query.plan.operators import NotDistributableError, Operator, Plan
 from laminar.query.plan.stages import StagePlanner
-from laminar.query.positions import check_supported, with_position
 from laminar.query.tables import Table
 from laminar.repartition.planner.compute_plan import input_files, plan_input
 from laminar.repartition.planner.replacing import replacement_notes
@@ -44,13 +45,18 @@ def explain(job: SqlJob) -> str:
     """The stages of a query with their operators, if no build side turns out to be small."""
     with _planned(job, whole_csv=False) as (plan, engine):
         lines = [f"note: {note}" for note in plan.notes]
+        lines += [f"corrected: {fault.value}" for fault in Fault if fault in (plan.faults or ())]
         if plan.root is None:
-            return "\n".join([*lines, engine.query(job.text).execution_plan().display_indent()])
+            plans = (
+                engine.query(it).execution_plan() for it in [*plan.script.shared, plan.script.text]
+            )
+            return "\n".join([*lines, *(one.display_indent() for one in plans)])
 
         def placeholder(read: Any) -> Operator:
             return ops.arrow_scan(engine.encoded_schema(read.schema), [f"stage {read.stage}"])
 
-        for stage in StagePlanner(1, 0, plan.scanned_bytes).stages(plan.root, plan.schema):
+        planner = StagePlanner(1, 0, plan.scanned_bytes)
+        for stage in planner.stages(plan.root, plan.schema, plan.shared):
             text = engine.load(ops.encode(stage.plan or plan.root, placeholder)).display_indent()
             lines.append(f"stage {stage.number}: {plan.describe(stage)}")
             lines += [f"  {plan.with_table_names(line)}" for line in text.splitlines()]
@@ -73,26 +79,29 @@ def _planned(job: SqlJob, whole_csv: bool) -> Iterator[tuple[QueryPlan, Engine]]
 def _plan(job: SqlJob, tables: tuple[Table, ...], folder: Path) -> tuple[QueryPlan, Engine]:
     spec, memory = job.spec, Memory(job.spec.memory_limit_bytes)
     batch_rows = memory.batch_rows(max((it.plan.layout.row_bytes for it in tables), default=1))
-    engine = Engine(folder, memory, spec.cores, batch_rows)
-    _register_functions(engine, job.functions)
+    engine = Engine(folder, memory, spec.cores, batch_rows, job.session)
+    functions = _register_functions(engine, job.functions)
     for table in tables:
         with engine_errors(f"input {table.name!r}"):
             if table.is_plain:
                 table.link(engine)
             table.register(engine, [()] * (engine.partitions if len(table.plan.splits) > 1 else 1))
-    frame, physical = _bound(engine, job.text)
-    if not len(frame.schema()):  # DataFusion accepts `FROM t` without SELECT
-        raise QueryError("invalid query: it selects no column; start it with SELECT *")
+    by_name = {name: table for table in tables for name in table.names}
+    compiled = compile_query(engine, job.text, by_name, functions)
     notes = [f"input {table.name!r}: {note}" for table in tables for note in table.plan.notes]
-    schema = pa.schema([field.with_nullable(True) for field in frame.schema()])
-    plan = QueryPlan(tables, None, schema, batch_rows, 1, ())
+    notes += compiled.notes
+    schema, script = compiled.schemas[-1], compiled.script
+    plan = QueryPlan(
+        tables, None, schema, batch_rows, 1, (), script, job.session, faults=compiled.faults
+    )
     try:
-        plan = _distributed(plan, engine, physical)
+        plan = _distributed(plan, engine, compiled)
     except NotDistributableError as error:
         notes.append(f"the query runs in one task, because it has {error}")
         if job.functions:  # they can be serialized only as part of a plan
             with engine_errors("cannot send the query and its functions to a worker"):
-                plan = replace(plan, logical=frame.logical_plan().to_bytes(engine.context))
+                logical = (it.logical_plan().to_bytes(engine.context) for it in compiled.frames)
+                plan = replace(plan, logical=tuple(logical))
     if job.writes_files:
         result_layout(spec, empty_batch(physical_schema(plan.schema, ())))
         if spec.writing.replaces:
@@ -106,13 +115,17 @@ def _tables(job: SqlJob, whole_csv: bool) -> tuple[Table, ...]:
     specs, text = job.spec.input_specs, job.text.lower().replace('""', '"')
     input_files(job.spec, specs)
     used = [name for name in specs if name.lower() in text]
-    return tuple(
+    tables = (
         Table.of(number, name, specs[name], plan_input(name, specs[name], whole_csv))
         for number, name in enumerate(used)
     )
+    if "input_file_name" in text:  # DataFusion would give the path of a link
+        tables = (replace(table, is_plain=False, has_file_column=True) for table in tables)
+    return tuple(replace(table, time_zone=job.session.time_zone) for table in tables)
 
 
-def _register_functions(engine: Engine, functions: Sequence[Any]) -> None:
+def _register_functions(engine: Engine, functions: Sequence[Any]) -> frozenset[str]:
+    """Returns their names."""
     from datafusion import AggregateUDF, ScalarUDF, WindowUDF
 
     for function in functions:
@@ -126,29 +139,10 @@ def _register_functions(engine: Engine, functions: Sequence[Any]) -> None:
             raise ConfigError(
                 f"udfs must be made with datafusion.udf, udaf or udwf, got {function!r}"
             )
+    return frozenset(function.name for function in functions)
 
 
-def _bound(engine: Engine, text: str) -> tuple[Any, Any]:
-    """The query's data frame and physical plan."""
-
-    def reason_for(changed: str) -> str:
-        try:
-            engine.query(changed).execution_plan()
-        except Exception as error:  # noqa: BLE001 - DataFusion has no exception classes
-            return reason_of(error)
-        return ""
-
-    check_supported(text)
-    with engine_errors("DataFusion cannot plan the query"):
-        try:
-            frame = engine.query(text)
-            return frame, frame.execution_plan()
-        except Exception as error:
-            reason = with_position(text, reason_of(error), reason_for)
-            raise QueryError(f"invalid query: {reason}") from error
-
-
-def _distributed(plan: QueryPlan, engine: Engine, physical: Any) -> QueryPlan:
+def _distributed(plan: QueryPlan, engine: Engine, compiled: Compiled) -> QueryPlan:
     def schema_of(stage: Plan) -> pa.Schema:
         try:
             with engine_errors("a stage that DataFusion refuses"):
@@ -156,8 +150,13 @@ def _distributed(plan: QueryPlan, engine: Engine, physical: Any) -> QueryPlan:
         except QueryError as error:
             raise NotDistributableError(str(error)) from error
 
-    root = cut(_decoded(engine, physical), schema_of, is_ordered=physical.partition_count == 1)
-    return replace(plan, root=root, schema=schema_of(root))
+    *shared, root = (
+        cut(_decoded(engine, physical), schema_of, is_ordered=physical.partition_count == 1)
+        for physical in compiled.plans
+    )
+    schema = pa.schema(map(pa.Field.with_name, schema_of(root), plan.schema.names))
+    exchanges = tuple(map(spread, shared, compiled.schemas))
+    return replace(plan, root=root, schema=schema, shared=exchanges)
 
 
 def _decoded(engine: Engine, physical: Any) -> Operator:

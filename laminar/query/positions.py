@@ -44,12 +44,6 @@ _OTHER_OPERATOR: Final = {
     "=": "!=",
     "!=": "=",
 }
-_MISCOUNTED: Final = "ALL miscounts duplicates in DataFusion: number them with row_number() instead"
-_MISREAD: Final = {
-    ("ignore", "nulls", ")", "over"): "write IGNORE NULLS after the closing parenthesis",
-    ("except", "all"): f"EXCEPT {_MISCOUNTED}",
-    ("intersect", "all"): f"INTERSECT {_MISCOUNTED}",
-}
 _UNKNOWN_NAME: Final = "zzzzzzzzzzzz"
 _TRIED_MAX: Final = 20
 _LISTED_MAX: Final = 3
@@ -84,15 +78,10 @@ def with_position(query: str, reason: str, reason_for: Callable[[str], str]) -> 
 
 
 def check_supported(query: str) -> None:
-    """Raise :class:`~laminar.errors.QueryError` for syntax that DataFusion would misread."""
-    tokens = [token for token in _TOKEN.finditer(query) if not token[0].startswith(("--", "/*"))]
-    words = tuple(token[0].lower() for token in tokens)
-    if words[:1] == ("explain",):
+    """Raise :class:`~laminar.errors.QueryError` for ``EXPLAIN``, whose plan has no stages."""
+    words = (token[0] for token in _TOKEN.finditer(query) if not token[0].startswith(("--", "/*")))
+    if next(words, "").lower() == "explain":
         raise QueryError("invalid query: use --explain, or explain=True, instead of EXPLAIN")
-    for index, token in enumerate(tokens):
-        for phrase, remedy in _MISREAD.items():
-            if words[index : index + len(phrase)] == phrase:
-                raise QueryError(f"invalid query: {_place(query, token.start())}: {remedy}")
 
 
 def _subject(reason: str) -> str:

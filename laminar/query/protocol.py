@@ -30,7 +30,6 @@ from laminar.repartition.spec import JobSpec
 class Assignment:
     """The job, and the addresses of the workers that run it, by node id."""
 
-    text: str
     spec: JobSpec
     plan: QueryPlan
     peers: dict[str, str]

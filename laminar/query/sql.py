@@ -27,6 +27,7 @@ from laminar.query import planning
 from laminar.query.coordinator import run_query
 from laminar.query.engine import check_version
 from laminar.query.job import QueryPlan, SqlJob
+from laminar.query.script import Parameters, Session
 from laminar.repartition.map_partitions import (
     Columns,
     PerInput,
@@ -51,19 +52,23 @@ from laminar.repartition.summary import OnProgress, Summary
 
 @overload
 def sql(
-    query: str, inputs: Mapping[str, Data], *, explain: Literal[True], **options: Any
+    query: str, inputs: Mapping[str, Data] | None = None, *, explain: Literal[True], **options: Any
 ) -> str: ...
 @overload
-def sql(query: str, inputs: Mapping[str, Data], *, out: Name, **options: Any) -> Summary: ...
+def sql(
+    query: str, inputs: Mapping[str, Data] | None = None, *, out: Name, **options: Any
+) -> Summary: ...
 @overload
 def sql(
-    query: str, inputs: Mapping[str, Data], *, out: None = None, **options: Any
+    query: str, inputs: Mapping[str, Data] | None = None, *, out: None = None, **options: Any
 ) -> pa.RecordBatchReader: ...
 def sql(  # type: ignore[misc] # the overloads take these options and no others
     query: str,
-    inputs: Mapping[str, Data],
+    inputs: Mapping[str, Data] | None = None,
     *,
     out: Name | None = None,
+    params: Parameters | None = None,
+    time_zone: str | None = None,
     udfs: Sequence[object] = (),
     explain: bool = False,
     partitions: int | None = None,
@@ -105,8 +110,10 @@ def sql(  # type: ignore[misc] # the overloads take these options and no others
         laminar.sql("select o_custkey, count(*) from orders group by 1 order by 2 desc limit 10",
                     inputs={"orders": "orders/"}).read_all()
 
-    ``udfs`` are functions made with ``datafusion.udf``, ``udaf`` or ``udwf``. ``threads`` is the
-    number of tasks that a worker runs at a time. The other options are those of
+    ``CREATE VIEW`` statements may precede the query. ``params`` has the values of ``$name``, or
+    as a list those of ``$1``, ``$2`` and so on. With ``time_zone``, all timestamps that have a zone
+    are in that one. ``udfs`` are functions made with ``datafusion.udf``, ``udaf`` or ``udwf``.
+    ``threads`` is the number of tasks that a worker runs at a time. The other options are those of
     :func:`~laminar.map_partitions`. Requires the extra ``sql``.
 
     Returns a summary once ``out`` is published, or without ``out`` a reader of the result in the
@@ -115,7 +122,7 @@ def sql(  # type: ignore[misc] # the overloads take these options and no others
     publishes nothing on failure.
     """
     check_version()
-    data = all_inputs(inputs, (), on)
+    data = all_inputs({} if inputs is None else inputs, (), on)
     named = reading_inputs(
         {name: input_names(one) for name, one in data.items()},
         InputOptions(),
@@ -149,6 +156,7 @@ def sql(  # type: ignore[misc] # the overloads take these options and no others
             out=out,
             partitions=partitions,
             functions=tuple(udfs),
+            session=Session.of(params, time_zone),
             sizing=sizing,
             remote=on is not None,
             writing=writing,
@@ -177,6 +185,7 @@ def job_of(
     partitions: int | None,
     writing: OutputOptions,
     functions: tuple[object, ...] = (),
+    session: Session = Session(),  # noqa: B008 - immutable
     **options: Any,
 ) -> SqlJob:
     """The job; ``options`` are further fields of its spec. Without ``out``, ``kept`` gets a folder.
@@ -195,7 +204,7 @@ def job_of(
     )
     target = open_table(spec.target)
     spec = spec.for_table(target.writing if target else None)
-    return SqlJob(text, spec, out is not None, partitions, functions)
+    return SqlJob(text, spec, out is not None, partitions, functions, session)
 
 
 def plan_for_host(

@@ -26,6 +26,7 @@ import pyarrow.types as pat
 from laminar.errors import InputError, SpillError
 from laminar.io import hive
 from laminar.io.dialects import int96, spark
+from laminar.io.location import display_name
 from laminar.io.nested import leaves, map_fields
 from laminar.io.read import checksums
 from laminar.io.read.inspection import INSPECTION_THREADS
@@ -34,6 +35,7 @@ from laminar.io.read.sources import S3_REASONS, local_path, locate
 from laminar.io.schema import conform, physical_schema, selected, unpack_schema
 from laminar.query.engine import Engine
 from laminar.query.plan import operators as ops
+from laminar.query.script import shared_name
 from laminar.repartition.planner.compute_plan import estimated_bytes
 from laminar.repartition.planner.split_reader import SplitReader
 from laminar.repartition.spec import JobSpec
@@ -46,6 +48,9 @@ _PLAIN_TYPES: Final = (
 )
 _NO_ORDER: Final[list[list[str]]] = [[]]
 """Otherwise DataFusion takes the order of each row group for that of the file, and omits sorts."""
+
+FILE_COLUMN: Final = "file of the row"
+_SHARED: Final = "shared"
 
 _S3: Final = ("s3", "s3a")
 _PLAIN_OBJECT: Final = re.compile(r"s3a?://([\w.-]+)(?:/\w[\w.=-]*)+", re.ASCII)
@@ -64,6 +69,10 @@ class Table:
     """Whether DataFusion's Parquet scan gives the values that Laminar's reader gives."""
     checksummed: frozenset[str] = frozenset()
     """The files of a plain table that have page checksums, which DataFusion ignores."""
+    has_file_column: bool = False
+    """Whether its scans have a last column :data:`FILE_COLUMN`, for ``input_file_name()``."""
+    time_zone: str | None = None
+    """Replaces the zones of its timestamps."""
 
     @classmethod
     def of(cls, number: int, name: str, spec: JobSpec, plan: Plan) -> Table:
@@ -87,7 +96,27 @@ class Table:
     @cached_property
     def schema(self) -> pa.Schema:
         """The columns, without dictionary encoding."""
-        return _decoded(selected(unpack_schema(self.plan.layout.schema), self.spec.reading.select))
+
+        def in_zone(_: object, field: pa.Field[Any]) -> pa.Field[Any]:
+            is_moved = self.time_zone and pat.is_timestamp(field.type) and field.type.tz
+            return (
+                field.with_type(pa.timestamp(field.type.unit, self.time_zone))
+                if is_moved
+                else field
+            )
+
+        stored = selected(unpack_schema(self.plan.layout.schema), self.spec.reading.select)
+        return map_fields(_decoded(stored), in_zone)
+
+    @property
+    def names(self) -> set[str]:
+        """Its names in a query; SQL lowercases names that are not quoted."""
+        return {self.name, self.name.lower()}
+
+    @property
+    def private_name(self) -> str:
+        """Its name in a corrected query, which no view can take."""
+        return f"input rows {self.number}"
 
     @cached_property
     def size_bytes(self) -> float:
@@ -151,7 +180,11 @@ class Table:
 
     def register(self, engine: Engine, parts: Sequence[Sequence[Split]]) -> None:
         """Make the table known to the planner; if it is not plain, with a file for each part."""
-        context, url = engine.context, f"{ops.STORE}/{self.folder}/"
+        context, url, private = (
+            engine.context,
+            f"{ops.STORE}/{self.folder}/",
+            f'"{self.private_name}"',
+        )
         if self.is_plain:
             folders = [name for name, _ in self.files[0].constants]
             # Text is faster to scan and compare as views.
@@ -161,38 +194,46 @@ class Table:
                 if field.name not in folders
             )
             keys = [(name, self.schema.field(name).type) for name in folders]
-            context.register_parquet(
-                f"__{self.number}", url, keys, schema=stored, file_sort_order=_NO_ORDER
-            )
+            context.register_parquet(private, url, keys, schema=stored, file_sort_order=_NO_ORDER)
         else:
             (engine.folder / self.folder).mkdir(parents=True)
             for number, splits in enumerate(parts):
                 path = engine.folder / self.folder / f"{number}.arrow"
                 self.convert(splits, self.schema.names, path)
-            context.register_arrow(f"__{self.number}", url, schema=self.schema)
-        provider = context.table_provider(f"__{self.number}")
-        context.deregister_table(f"__{self.number}")
-        for name in {self.name, self.name.lower()}:  # SQL lowercases names that are not quoted
+            context.register_arrow(private, url, schema=self._with_file_column(self.schema))
+        provider = context.table_provider(private)
+        if self.has_file_column:
+            provider = context.table(private).drop(f'"{FILE_COLUMN}"').into_view()
+        for name in self.names:
             context.catalog().schema().register_table(name, provider)
 
     def convert(self, splits: Sequence[Split], columns: Sequence[str], path: Path) -> None:
         """Write the rows of ``splits`` as Arrow IPC. Other columns only keep their positions."""
-        wanted = selected(self.schema, columns or self.schema.names[:1])
-        schema = pa.schema(
-            field if field.name in wanted.names else pa.field(field.name, pa.null())
-            for field in self.schema
+        stored = [name for name in columns if name != FILE_COLUMN]
+        wanted = selected(self.schema, stored or self.schema.names[:1])
+        schema = self._with_file_column(
+            pa.schema(
+                field if field.name in wanted.names else pa.field(field.name, pa.null())
+                for field in self.schema
+            )
         )
 
         def batches() -> Iterator[pa.RecordBatch]:
             layout = self.plan.layout
             with closing(SplitReader(self.spec, layout, wanted.names, path.parent)) as reader:
                 for split in splits:
+                    name = split.source if local_path(split.source) else display_name(split.source)
                     for batch in reader.batches(split):
                         read = dict(zip(wanted.names, conform(batch, wanted).columns, strict=True))
-                        arrays = [read.get(name, pa.nulls(len(batch))) for name in schema.names]
+                        if self.has_file_column:
+                            read[FILE_COLUMN] = pa.repeat(name, len(batch))
+                        arrays = [read.get(it, pa.nulls(len(batch))) for it in schema.names]
                         yield pa.RecordBatch.from_arrays(arrays, schema=schema)
 
         write_arrow(path, schema, batches())
+
+    def _with_file_column(self, schema: pa.Schema) -> pa.Schema:
+        return schema.append(pa.field(FILE_COLUMN, pa.string())) if self.has_file_column else schema
 
     def _is_plain_folder(self, name: str, value: str | None) -> bool:
         """DataFusion finds ``month = 1`` by the folder's name, and would miss ``month=01``."""
@@ -222,9 +263,32 @@ class Table:
 
 
 def table_of(scan: ops.Operator, tables: Sequence[Table]) -> Table | None:
-    """The table that a file scan reads; None if all of its files are pruned."""
-    paths = [path for group in ops.file_groups(scan) for path in group]
-    return tables[int(paths[0].split("/")[1])] if paths else None
+    """The input that a file scan reads; None for shared rows, or if all of its files are pruned."""
+    number = _number_of(scan, "tables")
+    return None if number is None else tables[number]
+
+
+def shared_number(plan: ops.Plan) -> int | None:
+    """The shared query whose result an operator scans."""
+    is_scan = isinstance(plan, ops.Operator) and plan.kind is ops.Kind.ARROW_SCAN
+    return _number_of(plan, _SHARED) if is_scan else None  # type: ignore[arg-type]
+
+
+def _number_of(scan: ops.Operator, kind: str) -> int | None:
+    paths = (path.split("/") for group in ops.file_groups(scan) for path in group)
+    found, number, *_ = next(paths, ("", ""))
+    return int(number) if found == kind else None
+
+
+def register_shared(
+    engine: Engine, number: int, schema: pa.Schema, parts: Sequence[Iterable[pa.RecordBatch]]
+) -> None:
+    """Make the result of a shared query known to the planner, with a file for each part."""
+    (folder := engine.folder / _SHARED / str(number)).mkdir(parents=True)
+    for index, batches in enumerate(parts):
+        write_arrow(folder / f"{index}.arrow", schema, batches)
+    url = f"{ops.STORE}/{_SHARED}/{number}/"
+    engine.context.register_arrow(f'"{shared_name(number)}"', url, schema=schema)
 
 
 def write_arrow(path: Path, schema: pa.Schema, batches: Iterable[pa.RecordBatch]) -> None:

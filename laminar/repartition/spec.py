@@ -109,7 +109,8 @@ class JobSpec:
     """The user's options from which the workers, threads and memory limit were derived."""
 
     def __post_init__(self) -> None:
-        if not self.inputs or not all(self.inputs):
+        is_constant = self.compute is not None and not self.compute.inputs  # as SELECT 1 is
+        if not (self.inputs or is_constant) or not all(self.inputs):
             raise ConfigError("at least one input file, folder, glob or URI is required")
         if not _OUT.match(str(self.out)):
             raise ConfigError(f"--out must be a local folder or an {BUCKETS} URI: {self.out}")

@@ -1,5 +1,6 @@
 import pytest
 
+from tests.query.generated.tables import write_tables
 from tests.query.workers import without_memory
 
 
@@ -8,3 +9,8 @@ def spilling(request, monkeypatch):
     if request.param:
         without_memory(monkeypatch)
     return request.param
+
+
+@pytest.fixture(scope="session")
+def typed_tables(tmp_path_factory):
+    return write_tables(tmp_path_factory.mktemp("typed"))

@@ -8,7 +8,7 @@ import pytest
 from laminar.query.plan import operators, stages
 from laminar.query.plan.operators import Kind, Operator
 from laminar.query.plan.protobuf import Message
-from tests.query.random_queries import write_tables
+from tests.query.small_tables import write_tables
 from tests.query.workers import assert_same, datafusion_alone, duckdb_alone, run
 
 DISTRIBUTED = [

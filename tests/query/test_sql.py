@@ -170,8 +170,6 @@ def test_an_error_in_a_function_fails_the_query(inputs):
         ("select v from t group by k", r"line 1, column 8: .*GROUP BY"),
         ("select k from t where k = 'x'", r"line 1, column 27: .*Cannot cast"),
         ("select k from t where k", r"line 1, column 17: .*non-boolean"),
-        ("select lag(v ignore nulls) over () from t", r"column 14: write IGNORE NULLS after"),
-        ("select k from t except all select 1", r"column 17: EXCEPT ALL miscounts"),
         ("explain select k from t", r"use --explain"),
         ('select K, "K" from t', r"column 11: No field named \"K\"(?!.*configuration)"),
         ("from t", r"selects no column"),

@@ -1,11 +1,11 @@
-"""TPC-H against DuckDB, and TPC-DS against DataFusion alone, on several workers."""
+"""TPC-H and TPC-DS against DuckDB, on several workers."""
 
 from functools import cache
 
 import pytest
 
 from tests import tpc
-from tests.query.workers import assert_same, datafusion_alone, duckdb_alone, run
+from tests.query.workers import assert_same, duckdb_alone, run
 
 pytestmark = pytest.mark.tpc
 
@@ -30,9 +30,9 @@ def test_tpch_equals_duckdb(number, spilling, suites):
 
 
 @pytest.mark.parametrize("number", range(1, 100))
-def test_tpcds_equals_datafusion_alone(number, spilling, suites):
+def test_tpcds_equals_duckdb(number, spilling, suites):
     queries, inputs = suites("tpcds", 0.05)
-    expected = datafusion_alone(queries[number], inputs)
+    expected = duckdb_alone(queries[number], inputs)
     outcome = run(queries[number], inputs, workers=2)
-    assert_same(outcome.table, expected, ordered=True)
+    assert_same(outcome.table, expected, ordered=True, tolerance=2e-6)
     assert outcome.notes == ()

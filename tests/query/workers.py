@@ -1,31 +1,30 @@
-"""Workers in this process, which start much faster than real ones; and how results compare.
+"""Runs queries with the production coordinator on workers in this process; and compares results."""
 
-They are the real nodes, planner and stage runners. Only the driver's messages are left out.
-"""
-
+import datetime
 import math
-from collections import defaultdict
-from contextlib import AsyncExitStack, ExitStack
+from contextlib import ExitStack
 from decimal import Decimal
+from pathlib import Path
 from typing import NamedTuple
+from unittest.mock import patch
 
 import anyio
 import duckdb
 import pyarrow as pa
 from datafusion import SessionConfig, SessionContext
 
-import laminar
 from laminar.hosting.cores import WorkerSize
 from laminar.io.input_options import InputOptions
 from laminar.io.output_options import OutputOptions
-from laminar.io.write.temporary_folder import temporary_folder
+from laminar.query import protocol
+from laminar.query.coordinator import run_query
 from laminar.query.memory import Memory
-from laminar.query.plan.stages import Size, StagePlanner
+from laminar.query.plan.stages import Stage
 from laminar.query.planning import plan_query
-from laminar.query.protocol import Assignment
-from laminar.query.sql import job_of
-from laminar.query.worker.runner import StageRunner
+from laminar.query.script import Session
+from laminar.query.sql import job_of, read_result
 from laminar.repartition.map_partitions import reading_inputs
+from tests.query.thread_host import ThreadHost
 
 
 class Outcome(NamedTuple):
@@ -34,6 +33,7 @@ class Outcome(NamedTuple):
     sizes: list
     notes: tuple
     spilled_bytes: int
+    faults: frozenset | None
 
 
 def without_memory(monkeypatch):
@@ -42,7 +42,7 @@ def without_memory(monkeypatch):
         monkeypatch.setattr(Memory, share, 0)
 
 
-def run(text, inputs, workers=3, **options):
+def run(text, inputs, workers=3, params=None, time_zone=None, udfs=(), **options):
     sources = {name: (str(path),) for name, path in inputs.items()}
     with ExitStack() as stack:
         job = job_of(
@@ -53,42 +53,17 @@ def run(text, inputs, workers=3, **options):
             out=None,
             partitions=2 * workers + 1,
             writing=OutputOptions(),
+            functions=tuple(udfs),
+            session=Session.of(params, time_zone),
         )
-        folders = [stack.enter_context(temporary_folder()) for _ in range(workers)]
-        return anyio.run(_run, job, plan_query(job), folders)
-
-
-async def _run(job, plan, folders):
-    names = [f"w{number}" for number in range(len(folders))]
-    streams, stages, kvs = defaultdict(bytes), [], laminar.InMemoryKv.cluster(names)
-
-    def receive(rows):
-        streams[rows.task] += rows.data
-
-    async with AsyncExitStack() as stack:
-        nodes = [laminar.Node(laminar.NodeConfig(name), kv=kvs[name]) for name in names]
-        for node in nodes:
-            await stack.enter_async_context(node)
-        shuffles = await stack.enter_async_context(anyio.create_task_group())
-        assignment = Assignment(job.text, job.spec, plan, dict.fromkeys(names, ""), "0", None)
-        runners = [
-            StageRunner(node, assignment, folder, shuffles, receive)
-            for node, folder in zip(nodes, folders, strict=True)
-        ]
-        planner = StagePlanner(len(names), Memory(1 << 30).broadcast_bytes, plan.scanned_bytes)
-        steps, sizes = planner.stages(plan.root, plan.schema), [None]
-        while not stages or stages[-1].output is not None:
-            stages.append(steps.send(sizes[-1]))
-            async with anyio.create_task_group() as tasks:
-                for runner in runners:
-                    tasks.start_soon(runner.run, stages[-1])
-            outputs = [runner.output for runner in runners]
-            sizes.append(Size(sum(it.rows for it in outputs), sum(it.size_bytes for it in outputs)))
-        released = sorted(number for stage in stages for number in stage.releases)
-        assert released == [stage.number for stage in stages[:-1]]
-    table = pa.concat_tables(pa.ipc.open_stream(streams[n]).read_all() for n in sorted(streams))
-    spilled_bytes = sum(runner.spilled_bytes for runner in runners)
-    return Outcome(table, stages, sizes[1:], plan.notes, spilled_bytes)
+        plan = plan_query(job)
+        with patch.object(protocol, "encode_command", wraps=protocol.encode_command) as encode:
+            summary = anyio.run(run_query, job, plan, None, ThreadHost(workers))
+        table = read_result(Path(job.spec.out), stack).read_all()
+    stages = [call.args[0] for call in encode.call_args_list if isinstance(call.args[0], Stage)]
+    released = sorted(number for stage in stages for number in stage.releases)
+    assert released == [stage.number for stage in stages[:-1]]
+    return Outcome(table, stages, summary.stages, summary.notes, summary.bytes_spilled, plan.faults)
 
 
 def datafusion_alone(text, inputs, partitions=1):
@@ -100,31 +75,53 @@ def datafusion_alone(text, inputs, partitions=1):
 
 def duckdb_alone(text, inputs):
     with duckdb.connect() as connection:
+        connection.sql("set default_null_order = 'nulls_last_on_asc_first_on_desc'")
+        connection.sql("set timezone = 'UTC'")
         for name, path in inputs.items():
-            connection.read_parquet(f"{path}/*").create_view(name)
-        return connection.sql(text.replace("first_value(v order", "first(v order")).to_arrow_table()
+            rows = connection.read_parquet(f"{path}/*")
+            # DuckDB also skips NaN by the statistics of a file.
+            has_floats = {"DOUBLE", "FLOAT"} & set(map(str, rows.types))
+            (rows.create if has_floats else rows.create_view)(name)
+        return connection.sql(text).to_arrow_table()
 
 
 def assert_same(found, expected, *, ordered, tolerance=1e-9):
-    """Floating-point sums depend on their order, and engines round decimals differently."""
-    left, right = (_rows(table, ordered) for table in (found, expected))
-    assert len(left) == len(right)
+    """Values are compared, not their types. Floating-point sums depend on their order."""
+    left, right = (rows_of(table, ordered=ordered) for table in (found, expected))
+    assert len(left) == len(right), (len(left), len(right))
     for ours, theirs in zip(left, right, strict=True):
-        pairs = zip(ours, theirs, strict=True)
-        assert all(_close(a, b, tolerance) for a, b in pairs), (ours, theirs)
+        assert _close(ours, theirs, tolerance), (ours, theirs)
 
 
-def _rows(table, ordered):
-    rows = list(zip(*(column.to_pylist() for column in table.columns), strict=True))
-    return rows if ordered else sorted(rows, key=lambda row: list(map(_sort_key, row)))
+def rows_of(table, *, ordered=True):
+    rows = list(zip(*(map(_plain, column.to_pylist()) for column in table.columns), strict=True))
+    return rows if ordered else sorted(rows, key=_sort_key)
+
+
+def _plain(value):
+    if isinstance(value, pa.MonthDayNano):
+        days = 30 * value.months + value.days
+        return datetime.timedelta(days, microseconds=value.nanoseconds // 1000)
+    if isinstance(value, datetime.timedelta):
+        return datetime.timedelta(value.days, value.seconds, value.microseconds)
+    if isinstance(value, datetime.datetime):
+        return (value.astimezone(datetime.UTC) if value.tzinfo else value).isoformat()
+    if isinstance(value, list | tuple | dict):
+        return tuple(map(_plain, value.values() if isinstance(value, dict) else value))
+    return value
 
 
 def _sort_key(value):
-    is_number = isinstance(value, int | float | Decimal)
-    return f"{float(value) + 0.0:.4f}" if is_number else repr(value)
+    if isinstance(value, tuple):
+        return str(list(map(_sort_key, value)))
+    if isinstance(value, int | float | Decimal):
+        return f"{round(float(value), 4) + 0.0:.4f}"
+    return repr(value)
 
 
 def _close(a, b, tolerance):
+    if isinstance(a, tuple) and isinstance(b, tuple):
+        return len(a) == len(b) and all(_close(*it, tolerance) for it in zip(a, b, strict=True))
     if a == b or a is None or b is None or not {type(a), type(b)} & {float, Decimal}:
         return a == b
     return repr(a) == repr(b) or math.isclose(a, b, rel_tol=1e-9, abs_tol=tolerance)

@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import argparse
 import io
+import json
 import sys
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import ExitStack
 from functools import partial
 from pathlib import Path
@@ -25,6 +26,7 @@ from laminar.query.coordinator import run_query
 from laminar.query.engine import check_version
 from laminar.query.job import SqlJob
 from laminar.query.planning import explain
+from laminar.query.script import Session
 from laminar.query.sql import job_of, plan_for_host, read_result
 from laminar.repartition.map_partitions import reading_inputs
 from laminar.repartition.spec import JobSpec
@@ -71,12 +73,28 @@ def _job(arguments: argparse.Namespace, size: WorkerSize, kept: ExitStack) -> Sq
         kept,
         out=arguments.out and utf8(arguments.out, "--out"),
         partitions=arguments.partitions,
+        session=Session.of(_parameters(arguments.param), arguments.time_zone),
         sizing=sizing_of(arguments),
         writing=output_options(arguments),
         output_format=arguments.format,
         compression=arguments.compression,
         overwrite=arguments.overwrite,
     )
+
+
+def _parameters(given: Sequence[str]) -> dict[str, object]:
+    values: dict[str, object] = {}
+    for one in given:
+        name, separator, text = utf8(one, "--param").partition("=")
+        if not (name and separator):
+            raise ConfigError(f"--param requires NAME=VALUE, got {one!r}")
+        if name in values:
+            raise ConfigError(f"--param {name} is given twice")
+        try:
+            values[name] = json.loads(text, parse_constant=str)
+        except (ValueError, RecursionError):
+            values[name] = text
+    return values
 
 
 def _print_result(job: SqlJob, as_json: bool, summary: Summary) -> int:

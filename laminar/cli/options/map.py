@@ -77,7 +77,7 @@ def add_named_inputs(parser: argparse.ArgumentParser, *, with_keys: bool) -> Non
             dest=f"named_{option.replace('-', '_')}",
             action="append",
             default=[],
-            required=option in ("input", "by"),
+            required=with_keys and option in ("input", "by"),
             metavar=metavar,
             help=text,
         )

@@ -31,12 +31,28 @@ def register(add_parser: Adder) -> None:
         "sql",
         help="run a SQL query across workers",
         description=DESCRIPTION,
-        usage="%(prog)s QUERY --input NAME=PATH [--out DIR] [options]",
+        usage="%(prog)s QUERY [--input NAME=PATH] [--out DIR] [options]",
         epilog=EXAMPLES,
         formatter_class=argparse.RawDescriptionHelpFormatter,
         conflict_handler="resolve",  # some input options are per input here
     )
-    parser.add_argument("query", metavar="QUERY", help="the query; each input is a table")
+    parser.add_argument(
+        "query",
+        metavar="QUERY",
+        help="the query, after any CREATE VIEW statements; each input is a table",
+    )
+    parser.add_argument(
+        "--param",
+        action="append",
+        default=[],
+        metavar="NAME=VALUE",
+        help='the value of $NAME: JSON, such as 5, true, null, [1,2] or "007", or else text',
+    )
+    parser.add_argument(
+        "--time-zone",
+        metavar="ZONE",
+        help="the zone of all timestamps that have one, like Europe/Berlin (default: their own)",
+    )
     add_named_inputs(parser, with_keys=False)
     add_job_options(parser, requires_out=False)
     parser.add_argument("--explain", action="store_true", help="print the stages; run nothing")

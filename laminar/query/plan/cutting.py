@@ -45,9 +45,19 @@ class _Needs(NamedTuple):
     order: bool = False
 
 
-def cut(plan: Operator, schema_of: Callable[[Plan], pa.Schema], *, is_ordered: bool) -> Plan:
+def cut(plan: Plan, schema_of: Callable[[Plan], pa.Schema], *, is_ordered: bool) -> Plan:
     """``plan`` with exchanges. ``schema_of`` also checks that DataFusion accepts a stage."""
-    return _Cutter(schema_of).visit(plan, _Needs(order=is_ordered))
+    plan, subqueries = ops.without_subqueries(plan)
+    # A second row is an error, which the operator that takes the value raises.
+    values = [ops.limit(cut(one, schema_of, is_ordered=False), 2) for one in subqueries]
+    scalars = [Exchange(rows, "broadcast", _checked(schema_of(rows))) for rows in values]
+    cutter = _Cutter(lambda stage: schema_of(ops.with_subqueries(stage, scalars)))
+    return ops.with_subqueries(cutter.visit(plan, _Needs(order=is_ordered)), scalars)
+
+
+def spread(plan: Plan, schema: pa.Schema) -> Exchange:
+    """The exchange that holds the result of a shared query."""
+    return Exchange(plan, "spread", _checked(schema))
 
 
 def is_single(plan: Plan) -> bool:
@@ -61,13 +71,31 @@ def is_single(plan: Plan) -> bool:
     return plan.kind not in (Kind.UNION, Kind.REPARTITION) and is_single(plan.inputs[-1])
 
 
+def _is_deep(plan: Plan) -> bool:
+    """Leaves room for the operators up to the next exchange, and for those that a run adds."""
+    return ops.depth(plan) >= ops.DEPTH_MAX * 2 // 3
+
+
 @dataclass(frozen=True, slots=True)
 class _Cutter:
     schema_of: Callable[[Plan], pa.Schema]
 
     def visit(self, plan: Plan, needs: _Needs) -> Plan:
-        if not isinstance(plan, Operator) or not plan.inputs:
+        """A stage that has become too deep ends where its rows may move."""
+        rows = self._visit(plan, needs)
+        if not _is_deep(rows):
+            return rows
+        if is_single(rows):
+            return self._exchange(rows, "gather")
+        return rows if any(needs) else self._exchange(rows, "spread")
+
+    def _visit(self, plan: Plan, needs: _Needs) -> Plan:
+        if not isinstance(plan, Operator):
             return plan
+        if not plan.inputs:
+            return ops.corrected_leaf(plan)
+        if plan.kind is Kind.SCALAR_SUBQUERIES:
+            raise NotDistributableError("scalar subqueries below a join or a union")
         below = plan.inputs[0]
         if plan.kind is Kind.REPARTITION:
             return self._repartition(plan, needs)
@@ -125,14 +153,14 @@ class _Cutter:
         probe = self.visit(join.inputs[1], inner)
         if isinstance(probe, Exchange) and ops.join_type(join) in BY_PROBE_ROW:
             probe = replace(probe, is_optional=not needs.partitioning)
-        keys, exchanges = ops.join_keys(join), ops.hash_exchanges(join.over(build, probe))
-        if (
-            not isinstance(build, Exchange)
-            and ops.contains(build, Kind.FILTER)
-            and ops.hash_exchanges(probe)
-            and all(len(exchange.keys) == len(keys) for exchange in exchanges)
-        ):
-            build = self._hash(build, keys)  # no row moves, but its keys can filter the probe side
+        keys, exchanges = ops.join_keys(join, 0), ops.hash_exchanges(join.over(build, probe))
+        if all(len(exchange.keys) == len(keys) for exchange in exchanges):
+            # No row moves in these exchanges. One lets the build keys filter the probe side.
+            filters = ops.contains(build, Kind.FILTER) and ops.hash_exchanges(probe)
+            if _is_deep(build) or (filters and not isinstance(build, Exchange)):
+                build = self._hash(build, keys)
+            if _is_deep(probe) and not needs.order:
+                probe = self._hash(probe, ops.join_keys(join, 1))
         return join.over(build, probe)
 
     def _shared_join(self, join: Operator, needs: _Needs) -> Plan:

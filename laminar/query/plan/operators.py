@@ -16,8 +16,9 @@ STORE: Final = "laminar://files"
 """The object store of all files in a plan. Each process maps it to a folder of its own."""
 
 Expression: TypeAlias = bytes
-Distribution: TypeAlias = Literal["hash", "broadcast", "gather", "merge"]
-"""``merge`` is a gather in which the output of each task remains a partition of its own."""
+Distribution: TypeAlias = Literal["hash", "broadcast", "gather", "merge", "spread"]
+"""``merge`` is a gather in which the output of each task remains a partition of its own.
+``spread`` moves the output of each task to any partition."""
 
 
 class Kind(IntEnum):
@@ -45,6 +46,7 @@ class Kind(IntEnum):
     GENERATE_SERIES = 33
     MEMORY_SCAN = 35
     ARROW_SCAN = 38
+    SCALAR_SUBQUERIES = 39
 
 
 class JoinType(IntEnum):
@@ -67,7 +69,7 @@ JOINS: Final = (Kind.HASH_JOIN, Kind.NESTED_LOOP_JOIN, Kind.CROSS_JOIN)
 
 _INPUT_FIELDS: Final[dict[Kind, tuple[int, ...]]] = {
     **dict.fromkeys(Kind, (1,)),
-    **dict.fromkeys(JOINS, (1, 2)),
+    **dict.fromkeys((*JOINS, Kind.SCALAR_SUBQUERIES), (1, 2)),
     **dict.fromkeys((*FILE_SCANS, Kind.MEMORY_SCAN, Kind.GENERATE_SERIES), ()),
     **dict.fromkeys((Kind.EMPTY, Kind.PLACEHOLDER_ROW), ()),
     Kind.AGGREGATE: (4,),
@@ -79,6 +81,9 @@ _KEEPS_ROWS: Final = {
     Kind.SORT_PRESERVING_MERGE,
     Kind.WINDOW,
 }
+DEPTH_MAX: Final = 28
+"""Of a stage. DataFusion decodes 100 levels of messages: two for each operator, and for each level
+of its expressions."""
 _TOP_K_ROWS_MAX: Final = 20_000
 _REVERSIBLE: Final = ("avg", "count", "max", "min", "sum")
 """Window functions whose value does not depend on the order of the rows in the frame."""
@@ -145,7 +150,8 @@ def encode(plan: Plan, leaf: Callable[[Any], Operator] | None = None) -> bytes:
         if leaf is None:
             raise TypeError(f"DataFusion has no operator for {type(plan).__name__}")
         return encode(leaf(plan), leaf)
-    fields = _INPUT_FIELDS[plan.kind] * (len(plan.inputs) if plan.kind is Kind.UNION else 1)
+    fields = _INPUT_FIELDS[plan.kind]
+    fields += fields[-1:] * (len(plan.inputs) - len(fields))  # the last one may be repeated
     inputs = zip(fields, (encode(one, leaf) for one in plan.inputs), strict=True)
     return Message.of((plan.kind, Message((*plan.message.fields, *inputs)))).encode()
 
@@ -156,6 +162,11 @@ def walk(plan: Plan, *, across: bool = False) -> Iterator[Plan]:
     below = [plan.input] if across and isinstance(plan, Exchange) else getattr(plan, "inputs", ())
     for one in below:
         yield from walk(one, across=across)
+
+
+def depth(plan: Plan) -> int:
+    """The levels of operators in one stage."""
+    return 1 + max(map(depth, plan.inputs), default=0) if isinstance(plan, Operator) else 0
 
 
 def hash_exchanges(plan: Plan) -> list[Exchange]:
@@ -230,9 +241,9 @@ def join_type(join: Operator) -> JoinType:
     return JoinType(join.message.integer(field) if field else 0)
 
 
-def join_keys(join: Operator) -> tuple[Expression, ...]:
-    """The keys of the build side of a hash join."""
-    return tuple(pair.repeated(1)[0] for pair in join.message.messages(3))
+def join_keys(join: Operator, side: int) -> tuple[Expression, ...]:
+    """The keys of an input of a hash join."""
+    return tuple(pair.repeated(1 + side)[0] for pair in join.message.messages(3))
 
 
 def group_keys(operator: Operator) -> list[Expression]:
@@ -259,6 +270,12 @@ def needs_partitioning(operator: Operator) -> bool:
     if operator.kind is Kind.WINDOW:
         return any(function.has(5) for function in operator.message.messages(2))
     return is_partitioned_join(operator)
+
+
+def merges_totals(operator: Operator) -> bool:
+    """Whether it is a final aggregation without keys."""
+    message = operator.message
+    return operator.kind is Kind.AGGREGATE and message.integer(3) == 1 and not message.has(1)
 
 
 def needs_order(operator: Operator) -> bool:
@@ -361,7 +378,57 @@ def spillable(plan: Operator) -> Operator:
     if not _TOP_K_ROWS_MAX < fetch < 2**32:
         return plan
     whole = replace(plan, message=plan.message.replace(3, -1).replace(5))
-    return Operator(Kind.LOCAL_LIMIT, Message.of((2, fetch)), (whole,))
+    return limit(whole, fetch)
+
+
+def limit(plan: Plan, rows: int) -> Operator:
+    """The first rows of each partition."""
+    return Operator(Kind.LOCAL_LIMIT, Message.of((2, rows)), (plan,))
+
+
+def with_subqueries(plan: Plan, subqueries: Sequence[Plan]) -> Plan:
+    """``plan``, whose expressions refer to the values of ``subqueries`` by position."""
+    return Operator(Kind.SCALAR_SUBQUERIES, Message(), (plan, *subqueries)) if subqueries else plan
+
+
+def without_subqueries(plan: Plan) -> tuple[Plan, tuple[Plan, ...]]:
+    """The inverse of :func:`with_subqueries`. DataFusion may have put operators above them."""
+    if not isinstance(plan, Operator) or len(plan.inputs) == 0:
+        return plan, ()
+    if plan.kind is Kind.SCALAR_SUBQUERIES:
+        return plan.inputs[0], plan.inputs[1:]
+    below, subqueries = without_subqueries(plan.inputs[0])
+    return plan.over(below, *plan.inputs[1:]), subqueries
+
+
+def corrected_leaf(leaf: Operator) -> Operator:
+    """Raises :class:`NotDistributableError`."""
+    if leaf.kind is Kind.PARQUET_SCAN:
+        return _without_float_statistics(leaf)
+    if leaf.kind is not Kind.GENERATE_SERIES or leaf.message.message(1).has(1):
+        return leaf
+    # Serialization loses the projection of a series whose rows are only counted.
+    if not leaf.message.has(4):
+        raise NotDistributableError("a series of times whose values are not used")
+    schema = Message.of((1, Message.of((1, "value"), (2, Message.of((10, b""))))))
+    return project(replace(leaf, message=leaf.message.replace(1, schema)), ())
+
+
+def _without_float_statistics(scan: Operator) -> Operator:
+    """They omit NaN, and a column with one other value would be read as that constant."""
+    config = scan.message.message(1)
+    types = (field.message(2) for field in config.message(2).messages(1))
+    floats = {index for index, kind in enumerate(types) if kind.has(12) or kind.has(13)}
+
+    def stripped(owner: Message) -> Message:
+        columns = enumerate(owner.message(6).repeated(3))
+        kept = owner.message(6).replace(3, *(b"" if n in floats else it for n, it in columns))
+        return owner.replace(6, kept) if owner.has(6) else owner
+
+    if not floats:
+        return scan
+    groups = (group.replace(1, *map(stripped, group.messages(1))) for group in config.messages(1))
+    return replace(scan, message=scan.message.replace(1, stripped(config).replace(1, *groups)))
 
 
 def with_shared_build_side(join: Operator) -> Operator:
@@ -408,6 +475,8 @@ def schema_probe(plan: Plan) -> Operator:
     Plans have no schema in Python. A cross join with an empty side opens the other side, but never
     polls it; a nested loop join without results emits an empty batch.
     """
+    if isinstance(plan, Operator) and plan.kind is Kind.SCALAR_SUBQUERIES:
+        return plan.over(schema_probe(plan.inputs[0]), *plan.inputs[1:])
     unread = Operator(Kind.CROSS_JOIN, Message(), (empty(Message()), plan))
     return Operator(Kind.NESTED_LOOP_JOIN, Message(), (empty(Message()), unread))
 

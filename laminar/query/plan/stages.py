@@ -11,7 +11,7 @@ import math
 from collections import Counter
 from collections.abc import Callable, Generator, Iterable
 from dataclasses import dataclass, replace
-from typing import Final, NamedTuple, TypeAlias, TypeVar
+from typing import Final, NamedTuple, TypeAlias, TypeGuard, TypeVar
 
 import pyarrow as pa
 
@@ -57,6 +57,8 @@ class Stage:
     keys: tuple[int, ...] = ()
     releases: tuple[int, ...] = ()
     """The stages whose output no later stage reads."""
+    shared: tuple[Read, ...] = ()
+    """The results of the shared queries that have run, which scans refer to by position."""
 
     @property
     def output_schema(self) -> pa.Schema:
@@ -80,6 +82,15 @@ class _Memory:
     """What the broadcasts of one stage may still use on each worker."""
 
     free_bytes: int
+    depth: int = 0
+    """At least that of the stage, to which each broadcast adds the stage of its probe side."""
+
+    def can_absorb(self, probe: Plan) -> TypeGuard[Exchange]:
+        return (
+            isinstance(probe, Exchange)
+            and probe.is_optional
+            and self.depth + ops.depth(probe.input) < ops.DEPTH_MAX
+        )
 
     def reserve(self, size: Size) -> bool:
         needed = 2 * size.size_bytes + HASH_TABLE_ROW_BYTES * size.rows  # the batches are joined
@@ -100,13 +111,37 @@ class StagePlanner:
         self._sizes: list[Size | None] = []
         self._further_reads: Counter[int] = Counter()
         """How often the output of a stage is still read, less one."""
+        self._shared: tuple[Read, ...] = ()
+        self._scalars: list[Read] = []
+        """The values of the subqueries that the current stage may use."""
+        self._held: list[int] = []
+        """The stages of both, which are released last."""
 
-    def stages(self, root: Plan | None, schema: pa.Schema) -> Steps[None]:
+    def stages(
+        self, root: Plan | None, schema: pa.Schema, shared: Iterable[Exchange] = ()
+    ) -> Steps[None]:
         """The stages of a query whose result has ``schema``."""
-        plan = root and (yield from self._resolve(root, _Memory(self._broadcast_bytes)))
-        yield Stage(
-            len(self._sizes) + 1, plan, schema, None, (), self._release(plan) if plan else ()
-        )
+        for exchange in shared:
+            self._shared += ((yield from self._hold(exchange)),)
+        memory = _Memory(self._broadcast_bytes, ops.depth(root) if root else 0)
+        plan = root and (yield from self._resolve(root, memory))
+        releases = (*self._release(plan), *self._held) if plan else ()
+        yield Stage(len(self._sizes) + 1, plan, schema, None, (), releases, self._shared)
+
+    def _hold(self, exchange: Exchange) -> Steps[Read]:
+        read = yield from self._exchange(exchange)
+        self._held.append(read.stage)
+        return read
+
+    def _with_subqueries(self, plan: Operator, memory: _Memory) -> Steps[Plan]:
+        scalars = []
+        for exchange in plan.inputs[1:]:
+            if isinstance(exchange, Exchange):
+                scalars.append((yield from self._hold(exchange)))
+        self._scalars = scalars
+        main = yield from self._resolve(plan.inputs[0], memory)
+        self._scalars = []
+        return plan.over(main, *scalars)
 
     def _resolve(self, plan: Plan, memory: _Memory) -> Steps[Plan]:
         """Run the exchanges of one stage, and replace them with reads."""
@@ -114,6 +149,8 @@ class StagePlanner:
             return plan
         if isinstance(plan, Exchange):
             return (yield from self._exchange(plan))
+        if plan.kind is Kind.SCALAR_SUBQUERIES:
+            return (yield from self._with_subqueries(plan, memory))
         if ops.is_partitioned_join(plan):
             build, probe = plan.inputs
             if isinstance(build, Exchange):
@@ -124,17 +161,15 @@ class StagePlanner:
         return plan.over(*inputs)
 
     def _join(self, join: Operator, build: Exchange, probe: Plan, memory: _Memory) -> Steps[Plan]:
-        if isinstance(probe, Exchange) and probe.is_optional and self._is_tiny(build, memory):
+        if memory.can_absorb(probe) and self._is_tiny(build, memory):
             tiny = yield from self._exchange(Exchange(build.input, "broadcast", build.schema))
-            rows = yield from self._resolve(probe.input, memory)
-            return ops.with_shared_build_side(join).over(tiny, rows)
+            return (yield from self._broadcast_join(join, tiny, probe, memory))
         built = yield from self._exchange(build)
         size = self._sizes[built.stage - 1]
         if size and size.size_bytes * self._workers <= self._scanned_bytes(probe):
-            if isinstance(probe, Exchange) and probe.is_optional and memory.reserve(size):
+            if memory.can_absorb(probe) and memory.reserve(size):
                 shared = yield from self._run(built, build.schema, "broadcast")
-                rows = yield from self._resolve(probe.input, memory)
-                return ops.with_shared_build_side(join).over(shared, rows)
+                return (yield from self._broadcast_join(join, shared, probe, memory))
             key_bytes = size.size_bytes * len(build.keys) // max(1, len(build.schema))
             if (
                 ops.join_type(join) in MATCHED_PROBE_ROWS_ONLY
@@ -155,6 +190,13 @@ class StagePlanner:
             return ops.swapped(join, built, probe)
         return join.over(built, probe)
 
+    def _broadcast_join(
+        self, join: Operator, build: Read, probe: Exchange, memory: _Memory
+    ) -> Steps[Plan]:
+        memory.depth += ops.depth(probe.input)
+        rows = yield from self._resolve(probe.input, memory)
+        return ops.with_shared_build_side(join).over(build, rows)
+
     def _is_tiny(self, build: Exchange, memory: _Memory) -> bool:
         """Whether it is part of a table that is too small to be worth measuring first."""
         kinds = (Kind.PARQUET_SCAN, Kind.FILTER, Kind.PROJECTION)
@@ -165,7 +207,7 @@ class StagePlanner:
 
     def _exchange(self, exchange: Exchange) -> Steps[Read]:
         """Keys that are not columns are computed and sent as further columns."""
-        memory = _Memory(self._broadcast_bytes)
+        memory = _Memory(self._broadcast_bytes, ops.depth(exchange.input))
         for read in ops.walk(exchange.input):
             if isinstance(read, Read) and (size := self._sizes[read.stage - 1]):
                 memory.reserve(size)  # keys that filter these rows
@@ -187,11 +229,14 @@ class StagePlanner:
         self, plan: Plan, schema: pa.Schema, output: Distribution, keys: tuple[int, ...] = ()
     ) -> Steps[Read]:
         number = len(self._sizes) + 1
-        self._sizes.append((yield Stage(number, plan, schema, output, keys, self._release(plan))))
+        plan = ops.with_subqueries(plan, self._scalars)
+        stage = Stage(number, plan, schema, output, keys, self._release(plan), self._shared)
+        self._sizes.append((yield stage))
         return Read(number, output, schema)
 
     def _release(self, plan: Plan) -> tuple[int, ...]:
         reads = [one.stage for one in ops.walk(plan) if isinstance(one, Read)]
+        reads = [stage for stage in reads if stage not in self._held]
         self._further_reads.subtract(reads)
         return tuple(stage for stage in dict.fromkeys(reads) if self._further_reads[stage] < 0)
 

@@ -14,7 +14,7 @@ from laminar.io.read.plan import pack
 from laminar.query.engine import Engine, with_types
 from laminar.query.plan import operators as ops
 from laminar.query.plan.operators import Exchange, Kind, Operator, Plan, Read
-from laminar.query.tables import Table, table_of, write_arrow
+from laminar.query.tables import Table, shared_number, table_of, write_arrow
 from laminar.shuffle.partitioned import PartitionedShuffle
 
 Feed: TypeAlias = tuple[Path, Callable[[Path], None]]
@@ -35,19 +35,26 @@ class Binding:
     workers: int
     groups: Sequence[Sequence[int]]
     """The local partitions of hash exchanges, by task."""
+    results: Sequence[Read] = ()
+    """Those of the shared queries."""
     shared: list[Feed] = field(default_factory=list)
     """The files of broadcasts, which all tasks use."""
     _numbers: Iterator[int] = field(default_factory=count)
 
-    def bind(self, plan: Plan) -> tuple[Operator, list[Task]]:
+    def bind(self, plan: Plan, *, by_row: bool = False) -> tuple[Operator, list[Task]]:
         """``plan`` with file scans in place of reads, and a task for each of its partitions."""
         if isinstance(plan, Exchange):
             raise TypeError("a stage cannot contain an exchange")
         if isinstance(plan, Read):
-            return self._read(plan)
+            return self._read(plan, by_row=by_row)
+        if (number := shared_number(plan)) is not None:
+            scan, feeds = self._read(self.results[number])
+            return ops.with_files(plan, [path for [path] in ops.file_groups(scan)]), feeds
         if not plan.inputs:
             return self._leaf(plan)
-        inputs, tasks = zip(*map(self.bind, plan.inputs), strict=True)
+        # Each task emits its state as one row, and some aggregates merge only a batch's first.
+        by_row = ops.merges_totals(plan) or (by_row and plan.kind is Kind.COALESCE_PARTITIONS)
+        inputs, tasks = zip(*(self.bind(one, by_row=by_row) for one in plan.inputs), strict=True)
         if plan.kind is Kind.UNION:
             merged = [task for each in tasks for task in each]
         elif ops.is_partitioned_join(plan):
@@ -77,11 +84,13 @@ class Binding:
             task if n % self.workers == self.rank else None for n, task in enumerate(tasks)
         ]
 
-    def _read(self, read: Read) -> tuple[Operator, list[Task]]:
+    def _read(self, read: Read, *, by_row: bool = False) -> tuple[Operator, list[Task]]:
         shuffle, columns = self.shuffles[read.stage], list(range(len(read.schema)))
 
         def write(partitions: Sequence[int], path: Path) -> None:
             batches = (batch for one in partitions for batch in shuffle.reader(one))
+            if by_row:
+                batches = (batch.slice(row, 1) for batch in batches for row in range(len(batch)))
             write_arrow(
                 path,
                 read.schema,
@@ -98,7 +107,7 @@ class Binding:
         if read.distribution == "broadcast":
             self.shared += feeds
             return scan, [[]]
-        is_here = read.distribution == "hash" or self.rank == 0
+        is_here = read.distribution in ("hash", "spread") or self.rank == 0
         return scan, [[feed] if is_here else None for feed in feeds]
 
     def _step(self, run: Callable[[], None]) -> Feed:

@@ -16,7 +16,6 @@ import pyarrow as pa
 from anyio.abc import TaskGroup, TaskStatus
 
 from laminar.errors import QueryError
-from laminar.io.read import checksums
 from laminar.node.node import Node
 from laminar.partition.hashing import VNODES_MAX
 from laminar.query.engine import Engine, engine_errors, with_types
@@ -27,6 +26,7 @@ from laminar.query.plan.stages import Stage
 from laminar.query.protocol import Assignment, FromWorker, StageDone
 from laminar.query.worker.binding import Binding, Feed, task_groups, written
 from laminar.query.worker.results import ResultSink
+from laminar.query.worker.single_task import run_script
 from laminar.shuffle.arrow.codec import size_of
 from laminar.shuffle.buffer.partition_buffer import BufferPool
 from laminar.shuffle.partitioned import PartitionedShuffle
@@ -61,7 +61,8 @@ class StageRunner:
         self._rank = self._nodes.index(node.id)
         self._memory = Memory(job.spec.memory_limit_bytes)
         self._pool = BufferPool(self._memory.buffer_bytes, folder)
-        self._engine = Engine(folder, self._memory, job.spec.threads, job.plan.batch_rows)
+        rows, session = job.plan.batch_rows, job.plan.session
+        self._engine = Engine(folder, self._memory, job.spec.threads, rows, session)
         self._engine.spill_without_limit()
         self._shuffles: dict[int, PartitionedShuffle] = {}
         self._released: dict[int, anyio.Event] = {}
@@ -86,7 +87,9 @@ class StageRunner:
                 done = await anyio.to_thread.run_sync(sink.finish)
             else:
                 shuffle: PartitionedShuffle = await self._tasks.start(self._hold, stage)
-                await self._run_tasks(tasks, partial(_insert, shuffle, stage))
+                await self._run_tasks(
+                    tasks, partial(_insert, shuffle, stage, self._job.plan.partitions)
+                )
                 await shuffle.finish()
                 done = StageDone()
         for number in stage.releases:
@@ -98,6 +101,7 @@ class StageRunner:
         """Shuffles are closed in another order than they are opened, so each has a task."""
         options: dict[str | None, dict[str, Any]] = {
             "hash": {"by": stage.keys, "partitions": self._job.plan.partitions},
+            "spread": {"partitions": self._job.plan.partitions},
             "broadcast": {"broadcast": True},
             "gather": {"gather": self._nodes[0], "partitions": 1},
             "merge": {"gather": self._nodes[0], "partitions": VNODES_MAX},
@@ -133,14 +137,16 @@ class StageRunner:
     def _prepare(self, stage: Stage, stack: ExitStack) -> list[Batches]:
         """The tasks share one plan, so that a broadcast side is built once per worker."""
         if stage.plan is None:
-            return [self._counted(stage, [], self._whole_query)] * (self._rank == 0)
+            whole = partial(run_script, self._engine, self._job.plan)
+            return [self._counted(stage, [], whole)] * (self._rank == 0)
         threads, workers = self._job.spec.threads, len(self._nodes)
         reads = [one for one in ops.walk(stage.plan) if isinstance(one, Read)]
         hashed = [self._shuffles[one.stage] for one in reads if one.distribution == "hash"]
         groups = task_groups(hashed, self._memory.task_bytes // threads, threads)
         self._check_windows(stage, stage.plan)
+        tables = self._job.plan.tables
         binding = Binding(
-            self._engine, self._job.plan.tables, self._shuffles, self._rank, workers, groups
+            self._engine, tables, self._shuffles, self._rank, workers, groups, stage.shared
         )
         bound, tasks = binding.bind(stage.plan)
         if all(task is None for task in tasks):
@@ -180,21 +186,6 @@ class StageRunner:
                     output.size_bytes += size_of(batch)
                 yield batch
 
-    def _whole_query(self) -> Batches:
-        from datafusion import LogicalPlan
-
-        context, plan = self._engine.context, self._job.plan
-        for table in plan.tables:
-            table.register(self._engine, [table.plan.splits])
-            for name in table.checksummed if table.is_plain else ():
-                checksums.verify(name, table.schema.names)
-        if plan.logical:
-            logical = LogicalPlan.from_bytes(context, plan.logical)
-            frame = context.create_dataframe_from_logical_plan(logical)
-        else:
-            frame = self._engine.query(self._job.text)
-        return (batch.to_pyarrow() for batch in frame.execute_stream())
-
     def _count_spills(self, plan: Any) -> None:
         self._spilled_bytes += sum(one.spilled_bytes or 0 for _, one in plan.collect_metrics())
 
@@ -203,5 +194,8 @@ async def _write(sink: ResultSink, task: int, batches: Batches) -> None:
     await anyio.to_thread.run_sync(sink.write, task, batches)
 
 
-async def _insert(shuffle: PartitionedShuffle, stage: Stage, task: int, batches: Batches) -> None:
-    await shuffle.insert(batches, {"gather": 0, "merge": task}.get(stage.output or ""))
+async def _insert(
+    shuffle: PartitionedShuffle, stage: Stage, partitions: int, task: int, batches: Batches
+) -> None:
+    given = {"gather": 0, "merge": task, "spread": task % partitions}
+    await shuffle.insert(batches, given.get(stage.output or ""))

@@ -1,0 +1,1 @@
+"""A query as relational algebra, in which every column has a name of its own."""

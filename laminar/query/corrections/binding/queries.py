@@ -1,0 +1,202 @@
+"""Binds statements: views, CTEs, set operations, ``VALUES`` and limits."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import replace
+from functools import partial
+
+import pyarrow.types as pat
+
+from laminar.query.corrections.algebra import expressions as ex
+from laminar.query.corrections.algebra import relations as rel
+from laminar.query.corrections.algebra.catalog import Catalog
+from laminar.query.corrections.algebra.expressions import Column, quoted
+from laminar.query.corrections.algebra.relations import Project, Relation, Sort, Source
+from laminar.query.corrections.binding.scalars import bind
+from laminar.query.corrections.binding.scopes import Bound, Entry, Scope
+from laminar.query.corrections.binding.selects import bind_select, order_result
+from laminar.query.corrections.binding.sources import aliased, source_of
+from laminar.query.corrections.binding.syntax import Node, name_of, names_of, refuse, variant
+from laminar.query.corrections.faults import Fault, UncheckedError
+
+
+def bind_statements(views: Sequence[Node], query: Node, catalog: Catalog) -> Bound:
+    """Raises :class:`UncheckedError`, and :class:`~laminar.errors.QueryError` for a refusal."""
+    scope = Scope(catalog, bind_query, {})
+    for view in views:
+        name = names_of(view["name"])[-1]
+        if name in {*scope.relations, *catalog.tables} and not view["or_replace"]:
+            if view["if_not_exists"]:
+                continue
+            refuse(view["name"], f"{name} already exists: use another name, or OR REPLACE")
+        # Unlike a CTE, a view is evaluated for each reference.
+        bound = partial(_view, name, view, scope)
+        bound()
+        scope = scope.with_relation(name, bound)
+    return bind_query(query, scope)
+
+
+def bind_query(query: Node, scope: Scope) -> Bound:
+    """``scope`` has the names of the enclosing queries."""
+    if query["pipe_operators"]:
+        raise UncheckedError("pipe operators")
+    if query["for_clause"] or query["settings"] or query["format_clause"]:
+        refuse(query, "FOR, SETTINGS and FORMAT clauses are not supported: remove them")
+    for cte in query["with"]["cte_tables"] if query["with"] else ():
+        scope = _with(cte, scope, is_recursive=query["with"]["recursive"])
+    kind, order_by = variant(query["order_by"]["kind"]) if query["order_by"] else ("", [])
+    if kind == "All":
+        raise UncheckedError("ORDER BY ALL")
+    if "Select" in query["body"]:
+        rows = bind_select(query["body"]["Select"], order_by, scope)
+    else:
+        rows = order_result(_body(query["body"], scope), order_by, scope)
+    return Bound(_limited(rows.relation, *_limits(query, scope)), rows.entries)
+
+
+def _view(name: str, view: Node, scope: Scope) -> Bound:
+    return aliased(bind_query(view["query"], scope), name, view["columns"])
+
+
+def _with(cte: Node, scope: Scope, *, is_recursive: bool) -> Scope:
+    name, query = name_of(cte["alias"]["name"]), cte["query"]
+    operation = query["body"].get("SetOperation")
+    rows = None
+    if is_recursive and operation and operation["op"] == "Union":
+        rows = _recursive(name, cte, operation, scope)
+    bound = rows or aliased(bind_query(query, scope), name, cte["alias"]["columns"])
+    return scope.with_relation(name, lambda: bound)
+
+
+def _recursive(name: str, cte: Node, operation: Node, scope: Scope) -> Bound | None:
+    """None if the CTE does not read itself."""
+    query = cte["query"]
+    for inner in query["with"]["cte_tables"] if query["with"] else ():
+        scope = _with(inner, scope, is_recursive=query["with"]["recursive"])
+    first, entries = aliased(_body(operation["left"], scope), name, cte["alias"]["columns"])
+    types = map(scope.catalog.type_of, first.columns)  # later values can be any of their type
+    fields = tuple((Column("value", kind), f"c{number}") for number, kind in enumerate(types))
+    work = Source(quoted(f"recursion {fields[0][0].number}"), fields, is_work_table=True)
+
+    def named(relation: Relation) -> Bound:
+        pairs = zip(entries, relation.columns, strict=True)
+        return Bound(relation, [entry._replace(value=column) for entry, column in pairs])
+
+    step = _body(operation["right"], scope.with_relation(name, partial(named, work))).relation
+    if work not in rel.walk(step):
+        return None
+    if query["order_by"] or query["limit_clause"] or query["fetch"]:
+        refuse(cte, "ORDER BY and LIMIT of a recursive CTE are not supported: put them outside it")
+    if len(step.columns) != len(fields):
+        raise UncheckedError("a UNION of queries with different numbers of columns")
+    for before, after in zip(first.columns, step.columns, strict=True):
+        wanted, found = map(scope.catalog.type_of, (before, after))
+        has_fractions = pat.is_floating(found) or (pat.is_decimal(found) and found.scale)
+        if pat.is_integer(wanted) and has_fractions:
+            refuse(cte, f"the recursion would lose fractions: cast its first query to {found}")
+    outputs = tuple(column.renamed() for column in work.columns)
+    return named(rel.Union((first, step), outputs, work, operation["set_quantifier"] != "All"))
+
+
+def _body(node: Node, scope: Scope) -> Bound:
+    kind, body = variant(node)
+    if kind == "Select":
+        return bind_select(body, [], scope)
+    if kind == "Query":
+        return bind_query(body, scope)
+    if kind == "Values":
+        return _values(body["rows"], scope)
+    if kind != "SetOperation":
+        raise UncheckedError(f"{kind.upper()} as a query")
+    op, quantifier, sides = body["op"], body["set_quantifier"], [body["right"]]
+    while (inner := body["left"].get("SetOperation")) and op == inner["op"] == "Union":
+        if inner["set_quantifier"] != quantifier:
+            break
+        body = inner
+        sides.append(body["right"])
+    branches = [_body(side, scope) for side in [body["left"], *reversed(sides)]]
+    if quantifier.endswith("ByName"):
+        branches = _by_name(branches)
+    if len({len(branch.entries) for branch in branches}) > 1:
+        raise UncheckedError("a set operation on queries with different numbers of columns")
+    relations, is_all = [branch.relation for branch in branches], quantifier.startswith("All")
+    result: Relation
+    if op == "Union":
+        result = rel.union(relations) if is_all else rel.distinct(rel.union(relations))
+    else:
+        result = _matched("semi" if op == "Intersect" else "anti", relations, is_all, scope)
+    pairs = zip(branches[0].entries, result.columns, strict=True)
+    return Bound(result, [Entry(None, entry.name, column) for entry, column in pairs])
+
+
+def _by_name(branches: Sequence[Bound]) -> list[Bound]:
+    names = list(dict.fromkeys(entry.name for branch in branches for entry in branch.entries))
+    if None in names:
+        raise UncheckedError("UNION BY NAME of a column without a name")
+    arranged = []
+    for relation, entries in branches:
+        values = {entry.name: entry.value for entry in entries}
+        rows = rel.renamed(relation, [values.get(name, ex.NULL) for name in names])
+        arranged.append(Bound(rows, list(map(partial(Entry, None), names, rows.columns))))
+    return arranged
+
+
+def _matched(kind: rel.JoinKind, sides: Sequence[Relation], is_all: bool, scope: Scope) -> Relation:
+    """With ALL, the n-th duplicate of a row matches only the n-th duplicate on the other side."""
+    left, right = sides
+    if is_all:
+        scope.catalog.faults.add(Fault.SET_DUPLICATES)
+        left, right = (rel.numbered(side, side.columns)[0] for side in sides)
+    else:
+        left = rel.distinct(left)
+    joined = rel.Join(kind, left, right, ex.same(left.columns, right.columns))
+    return rel.selected(joined, sides[0].columns)
+
+
+def _values(nodes: Sequence[Sequence[Node]], scope: Scope) -> Bound:
+    rows = [[bind(node, scope) for node in row] for row in nodes]
+    if len({len(row) for row in rows}) > 1:
+        raise UncheckedError("VALUES with rows of different lengths")
+    literals = ("NUMBER", "STRING", "NULL", "BOOLEAN", "TYPEDSTRING", "INTERVAL", "CAST")
+    if all(node.op in literals for row in rows for value in row for node in value.walk()):
+        listed = ", ".join(f"({', '.join(value.key for value in row)})" for row in rows)
+        text = f"(VALUES {listed})"
+        return source_of(text, scope.catalog.schema_of(f"SELECT * FROM {text}"))
+    branches = [rel.renamed(rel.ONE_ROW, row) for row in rows]
+    result = rel.union(branches) if len(rows) > 1 else branches[0]
+    numbered = enumerate(result.columns, 1)
+    return Bound(result, [Entry(None, f"column{number}", column) for number, column in numbered])
+
+
+def _limits(query: Node, scope: Scope) -> tuple[int | None, int]:
+    kind, clause = variant(query["limit_clause"] or {"None": {}})
+    limit, offset = clause.get("limit"), clause.get("offset")
+    offset = offset["value"] if offset and kind == "LimitOffset" else offset
+    if clause.get("limit_by"):
+        raise UncheckedError("LIMIT BY")
+    if fetch := query["fetch"]:
+        if fetch["with_ties"] or fetch["percent"]:
+            refuse(fetch, "FETCH with ties or a percentage is not supported: use QUALIFY rank()")
+        limit = fetch["quantity"]
+    counts = [node and scope.catalog.value_of(bind(node, scope)) for node in (limit, offset)]
+    if not all(it is None or (isinstance(it, int) and it >= 0) for it in counts):
+        raise UncheckedError("a LIMIT or OFFSET that is not a number of rows")
+    return 1 if fetch and not limit else counts[0], counts[1] or 0
+
+
+def _limited(rows: Relation, limit: int | None, offset: int) -> Relation:
+    """The limit becomes part of the sort that it follows."""
+    if limit is None and not offset:
+        return rows
+    if isinstance(rows, Project) and all(isinstance(it, Column) for it in rows.expressions):
+        below = rows.input
+        if isinstance(below, Sort) or (
+            isinstance(below, Project) and isinstance(below.input, Sort)
+        ):
+            return rows.over(_limited(below, limit, offset))
+    if isinstance(rows, Sort):
+        left = None if rows.limit is None else max(0, rows.limit - offset)
+        counts = [count for count in (limit, left) if count is not None]
+        return replace(rows, limit=min(counts, default=None), offset=rows.offset + offset)
+    return Sort(rows, (), limit, offset)

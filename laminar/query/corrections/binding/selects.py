@@ -1,0 +1,256 @@
+"""Binds one ``SELECT``: FROM, WHERE, GROUP BY, HAVING, windows, QUALIFY, DISTINCT, ORDER BY."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Sequence
+from dataclasses import replace
+from functools import partial
+from itertools import combinations, product
+from typing import Final
+
+import pyarrow as pa
+
+from laminar.query.corrections.algebra import expressions as ex
+from laminar.query.corrections.algebra import relations as rel
+from laminar.query.corrections.algebra.expressions import Column, Expr
+from laminar.query.corrections.algebra.relations import Call, Key, Relation
+from laminar.query.corrections.binding.calls import sort_key
+from laminar.query.corrections.binding.scalars import bind, field
+from laminar.query.corrections.binding.scopes import Bound, Entry, Scope
+from laminar.query.corrections.binding.sources import bind_from
+from laminar.query.corrections.binding.syntax import Node, name_of, names_of, nodes, refuse, variant
+from laminar.query.corrections.faults import Fault, UncheckedError
+
+_IGNORED: Final = {
+    "prewhere": "PREWHERE is not supported: use WHERE",
+    "connect_by": "CONNECT BY is not supported: use WITH RECURSIVE",
+    "value_table_mode": "SELECT AS is not supported: use named_struct",
+    "exclude": "write EXCLUDE directly after *",
+}
+_UNKNOWN: Final = ("top", "into", "lateral_views", "cluster_by", "sort_by")
+_GROUPING_SETS_MAX: Final = 4096
+
+
+def bind_select(select: Node, order_by: Sequence[Node], outer: Scope) -> Bound:
+    """The result is a projection of columns, over a sort if there is an ``ORDER BY``."""
+    for key, reason in _IGNORED.items():
+        if select[key]:
+            refuse(select[key], reason)
+    for key in filter(select.get, _UNKNOWN):
+        raise UncheckedError(key.replace("_", " ").upper())
+    _check_counts(select)
+    source, entries = bind_from(select["from"], outer)
+    scope = outer.child(entries)
+    rows = rel.filtered(source, _conditions(select["selection"], scope))
+    calls: dict[Call, Column] = {}
+    windows = {name_of(name): window for name, window in select["named_window"]}
+    scope = replace(scope, windows=windows, calls=calls)
+    items = [entry for item in select["projection"] for entry in _items(item, scope)]
+    if not items:
+        raise UncheckedError("it selects no column")
+    scope = replace(scope, aliases=items)
+    sets = _grouping_sets(select["group_by"], scope)
+    having, qualify = (_conditions(select[key], scope) for key in ("having", "qualify"))
+    scope = replace(scope, prefers_aliases=True)
+    order = [sort_key(key, _listed(key["expr"], scope)) for key in order_by]
+    mode, distinct_on = variant(select["distinct"] or "All")
+    on = [_listed(node, scope) for node in distinct_on or ()]
+    if any("Value" in node for node in distinct_on or ()):  # DataFusion takes it for a constant
+        scope.catalog.faults.add(Fault.SYNTAX)
+
+    grouped: Callable[[Expr], Expr] = lambda value: value  # noqa: E731
+    if sets is not None or having or any(call.frame is None for call in calls):
+        rows, grouped = _aggregate(rows, sets or [[]], scope)
+    rows = rel.filtered(rows, map(grouped, having))
+    if windowed := [(out, it.mapped(grouped)) for it, out in calls.items() if it.frame is not None]:
+        rows = rel.Window(*rel.with_arguments(rows, windowed))
+    rows = rel.filtered(rows, map(grouped, qualify))
+    values = [*(item.value for item in items), *(key.value for key in order), *on]
+    rows, columns = rel.extended(rows, map(grouped, values))
+    if rows.free & {*source.columns, *calls.values()}:
+        raise UncheckedError("a column that is neither grouped nor aggregated")
+    computed = dict(zip(values, columns, strict=True))
+    order = [key._replace(value=computed[key.value]) for key in order]
+    rows = _deduplicated(rows, mode, columns[: len(items)], [computed[it] for it in on], order)
+    result = rel.renamed(sorted_by(rows, order), columns[: len(items)])
+    pairs = zip(items, result.columns, strict=True)
+    return Bound(result, [Entry(None, item.name, column) for item, column in pairs])
+
+
+def order_result(rows: Bound, order_by: Sequence[Node], outer: Scope) -> Bound:
+    """``ORDER BY`` on the result of a set operation."""
+    scope = replace(outer.child(rows.entries), aliases=rows.entries)
+    order = [sort_key(key, _listed(key["expr"], scope)) for key in order_by]
+    relation, columns = rel.extended(rows.relation, (key.value for key in order))
+    keys = [key._replace(value=column) for key, column in zip(order, columns, strict=True)]
+    return Bound(rel.selected(sorted_by(relation, keys), rows.relation.columns), rows.entries)
+
+
+def sorted_by(rows: Relation, keys: Sequence[Key]) -> Relation:
+    """A later key on the same column has no effect."""
+    first = {key.value: key for key in reversed(keys)}
+    unique = tuple(first[value] for value in dict.fromkeys(key.value for key in keys))
+    return rel.Sort(rows, unique) if keys else rows
+
+
+def _check_counts(select: Node) -> None:
+    """DataFusion reads ``count(t.*)`` as ``count(*)``, which differs after an outer join."""
+    joins = (variant(it["join_operator"])[0] for table in select["from"] for it in table["joins"])
+    if {"Left", "LeftOuter", "Right", "RightOuter", "FullOuter"}.isdisjoint(joins):
+        return
+    for node in nodes([select["projection"], select["having"]]):
+        if isinstance(node.get("Unnamed"), dict) and "QualifiedWildcard" in node["Unnamed"]:
+            refuse(node, "count(table.*) is not supported after an outer join: count its key")
+
+
+def _conditions(node: Node, scope: Scope) -> list[Expr]:
+    return [bind(node, scope)] if node else []
+
+
+def _listed(node: Node, scope: Scope) -> Expr:
+    """An expression, or the position of an item of the select list."""
+    value = bind(node, scope)
+    if value.op != "NUMBER" or "Value" not in node:
+        return value
+    if not value.key.isdecimal() or not 1 <= int(value.key) <= len(scope.aliases):
+        raise UncheckedError(f"no column at position {value.key}")
+    return scope.aliases[int(value.key) - 1].value
+
+
+def _items(item: Node, scope: Scope) -> list[Entry]:
+    kind, body = variant(item)
+    if kind == "ExprWithAlias":
+        name = body["alias"]["value"]
+        if "Value" in body["expr"] and name[:1] == "_" and name[1:2].isdigit():
+            refuse(body, "a number cannot contain an underscore: remove it, or quote the alias")
+        return _expanded(Entry(None, name_of(body["alias"]), bind(body["expr"], scope)), scope)
+    if kind == "UnnamedExpr":
+        return _expanded(Entry(None, _implied_name(body, value := bind(body, scope)), value), scope)
+    entries = [entry for entry in scope.entries if not entry.is_hidden]
+    if any(entry.is_merged for entry in entries):  # DataFusion keeps the key of either side
+        scope.catalog.faults.add(Fault.USING)
+    if kind == "Wildcard":
+        return _starred([entry for entry in entries if not entry.is_merged], body, scope)
+    table = names_of(body[0]["ObjectName"])[-1] if "ObjectName" in body[0] else ""
+    if not (entries := [entry for entry in entries if entry.table == table]):
+        raise UncheckedError(f"no table named {table}")
+    return _starred(entries, body[1], scope)
+
+
+def _implied_name(node: Node, value: Expr) -> str | None:
+    kind, body = variant(node)
+    if kind == "Nested":
+        return _implied_name(body, value)
+    if kind in ("Identifier", "CompoundIdentifier") and isinstance(value, Column):
+        return name_of(body if kind == "Identifier" else body[-1])
+    is_count = isinstance(value, Column) and getattr(value.origin, "key", "") == "count(*)"
+    return "count(*)" if is_count else None
+
+
+def _expanded(item: Entry, scope: Scope) -> list[Entry]:
+    """``unnest`` of a struct gives a column for each field."""
+    if item.value.op == "unnest" and len(item.value.args) == 1:
+        [struct] = item.value.args
+        if pa.types.is_struct(kind := scope.catalog.type_of(struct)):
+            return [Entry(None, None, field(struct, name)) for name in kind.names]
+    return [item]
+
+
+def _starred(entries: Sequence[Entry], options: Node, scope: Scope) -> list[Entry]:
+    if options["opt_ilike"] or options["opt_rename"]:
+        refuse(options, "ILIKE and RENAME after * are not supported: list the columns")
+    excluded: list[Node] = []
+    if options["opt_exclude"]:
+        kind, names = variant(options["opt_exclude"])
+        excluded += [names] if kind == "Single" else names
+    if names := options["opt_except"]:
+        excluded += [names["first_element"], *names["additional_elements"]]
+    items = options["opt_replace"]["items"] if options["opt_replace"] else []
+    values = {name_of(item["column_name"]): bind(item["expr"], scope) for item in items}
+    without = set(map(name_of, excluded))
+    for name in {*without, *values} - {entry.name for entry in entries}:
+        raise UncheckedError(f"no column named {name}")
+    kept = [entry for entry in entries if entry.name not in without]
+    return [Entry(None, it.name, values.get(it.name or "", it.value)) for it in kept]
+
+
+def _grouping_sets(group_by: Node, scope: Scope) -> list[list[Expr]] | None:
+    """None without ``GROUP BY``."""
+    kind, body = variant(group_by)
+    keys, modifiers = ([], body) if kind == "All" else body
+    listed = partial(_listed, scope=scope)
+    if modifiers:
+        if kind == "All" or modifiers not in (["Rollup"], ["Cube"]):
+            refuse(group_by, "this modifier of GROUP BY is not supported: use GROUPING SETS")
+        scope.catalog.faults.add(Fault.SYNTAX)
+        return list(_sets({modifiers[0]: [[key] for key in keys]}, listed))
+    if kind == "All":
+        results = set((scope.calls or {}).values())
+        return [[it.value for it in scope.aliases if results.isdisjoint(it.value.columns)]]
+    sets = _product([list(_sets(key, listed)) for key in keys])
+    if keys and not any(sets):  # serialization loses an aggregation without keys and calls
+        scope.catalog.faults.add(Fault.SYNTAX)
+    return sets if keys else None
+
+
+def _sets(node: Node, listed: Callable[[Node], Expr]) -> Iterator[list[Expr]]:
+    kind, body = variant(node)
+    if kind not in ("GroupingSets", "Rollup", "Cube"):
+        yield list(map(listed, body)) if kind == "Tuple" else [listed(node)]
+        return
+    if kind == "GroupingSets":
+        for keys in body:
+            yield from _product([list(_sets(key, listed)) for key in keys])
+        return
+    units = [list(map(listed, keys)) for keys in body]
+    if kind == "Cube" and 2 ** len(units) > _GROUPING_SETS_MAX:
+        raise UncheckedError("too many grouping sets")
+    for size in range(len(units), -1, -1):
+        for chosen in combinations(units, size) if kind == "Cube" else [units[:size]]:
+            yield [key for unit in chosen for key in unit]
+
+
+def _product(factors: Sequence[list[list[Expr]]]) -> list[list[Expr]]:
+    sets: list[list[Expr]] = [[]]
+    for factor in factors:
+        if len(sets) * len(factor) > _GROUPING_SETS_MAX:
+            raise UncheckedError("too many grouping sets")
+        sets = [left + right for left, right in product(sets, factor)]
+    return sets
+
+
+def _aggregate(
+    rows: Relation, sets: Sequence[Sequence[Expr]], scope: Scope
+) -> tuple[Relation, Callable[[Expr], Expr]]:
+    """The aggregation, and what puts its keys in place of their expressions."""
+    values = list(dict.fromkeys(key for keys in sets for key in keys))
+    rows, columns = rel.extended(rows, values)
+    keys: dict[Expr, Expr] = dict(zip(values, columns, strict=True))
+    calls = [
+        (out, call.mapped(lambda it: keys.get(it, it)) if call.name == "grouping" else call)
+        for call, out in (scope.calls or {}).items()
+        if call.frame is None
+    ]
+    if not values:
+        calls = calls or [Call("count").named()]
+    grouping = tuple(tuple(it for it in columns if it in map(keys.get, one)) for one in sets)
+    aggregate = rel.aggregated(rows, calls, columns)
+    if len(sets) > 1 and not values:
+        copies = rel.union([rel.renamed(rel.ONE_ROW, [ex.TRUE]) for _ in sets])
+        return rel.Join("inner", aggregate, copies), lambda value: value
+    if len(sets) > 1:
+        aggregate = replace(aggregate, sets=grouping)
+    return aggregate, lambda value: value.replaced(keys)
+
+
+def _deduplicated(
+    rows: Relation, mode: str, items: Sequence[Column], on: Sequence[Column], order: Sequence[Key]
+) -> Relation:
+    if mode == "On":
+        rows, number = rel.numbered(rows, on, [key for key in order if key.value not in on])
+        return rel.Filter(rows, ex.infix("=", number, ex.number(1)))
+    if mode != "Distinct":
+        return rows
+    if not {key.value for key in order} <= {*items}:
+        raise UncheckedError("ORDER BY an expression that SELECT DISTINCT lacks")
+    return rel.Aggregate(rows, (), tuple(dict.fromkeys(items)))

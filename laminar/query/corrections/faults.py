@@ -1,0 +1,40 @@
+"""What DataFusion 55 gets wrong. ``tests/query/test_corrections.py`` has queries for each."""
+
+from __future__ import annotations
+
+from enum import Enum
+
+
+class Fault(Enum):
+    """A reason to rewrite a query; the value completes "corrected"."""
+
+    USING = "the key of a join with USING"
+    SYNTAX = "syntax that DataFusion ignores or misreads"
+    SET_DUPLICATES = "the duplicates of INTERSECT ALL or EXCEPT ALL"
+    FILE_NAME = "the path of input_file_name()"
+    SUBQUERY = "a subquery's nulls, empty groups or correlation"
+    DISTINCT_AGGREGATE = "aggregates with DISTINCT, or with several orders"
+    AGGREGATE = "an aggregate's precision or statistics"
+    WINDOW = "a window function"
+    FLOATS = "NaN, infinity and signed zeros"
+    INTERVALS = "the comparison of intervals"
+    NULL_SAFE_JOIN = "a join on IS NOT DISTINCT FROM"
+    TIME = "arithmetic on dates, durations and time zones"
+    OVERFLOW = "overflow"
+    EXACT_LITERALS = "arithmetic on decimal literals"
+    SIMPLIFICATION = "an expression that DataFusion simplifies wrongly"
+    PATTERN = "a pattern"
+    NULL_STRUCT = "the fields of a null struct"
+    KEYS = "keys that DataFusion may take for constant, sorted or unique"
+    TOTAL = "a condition on an aggregation without keys"
+    VOLATILE = "the number of evaluations of a random value"
+    SHARED = "a volatile relation that is read twice"
+
+
+class UncheckedError(Exception):
+    """The query is invalid, or has a construct that the algebra lacks; the message names it."""
+
+    def __init__(self, message: str, faults: frozenset[Fault] = frozenset()) -> None:
+        super().__init__(message)
+        self.faults = faults
+        """Those that were found before."""

@@ -1,0 +1,118 @@
+"""Applies the rules to a query."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping, Sequence
+from functools import partial
+from typing import Final, NamedTuple, TypeAlias
+
+from laminar.errors import QueryError
+from laminar.query.corrections.algebra import text
+from laminar.query.corrections.algebra.catalog import Catalog
+from laminar.query.corrections.algebra.expressions import Expr
+from laminar.query.corrections.algebra.relations import Filter, Join, Project, Relation, transformed
+from laminar.query.corrections.binding import syntax
+from laminar.query.corrections.binding.queries import bind_statements
+from laminar.query.corrections.faults import Fault, UncheckedError
+from laminar.query.corrections.rules import (
+    aggregates,
+    equality,
+    keys,
+    overflow,
+    scalars,
+    splitting,
+    subqueries,
+    times,
+    totals,
+    volatility,
+)
+from laminar.query.engine import Engine
+from laminar.query.script import Script
+from laminar.query.tables import Table
+
+Rule: TypeAlias = Callable[[Relation, Catalog], Relation]
+
+
+class Rewritten(NamedTuple):
+    """A query that DataFusion answers as SQL defines the user's."""
+
+    script: Script
+    names: list[str | None]
+    """Of the result's columns; None for an expression without an alias."""
+    faults: frozenset[Fault]
+
+
+def _applied(rule: Rule, catalog: Catalog, rows: Relation) -> Relation:
+    return rule(rows, catalog)
+
+
+def _on_values(rule: Callable[[Expr, Catalog], Expr]) -> Rule:
+    def on_operator(rows: Relation, catalog: Catalog) -> Relation:
+        if not isinstance(rows, Project | Filter | Join):
+            return rows
+        return rows.mapped(lambda value: rule(value, catalog))
+
+    return on_operator
+
+
+def _on_nodes(*rules: Callable[[Expr, Catalog], Expr]) -> Rule:
+    """The first rule that changes a node is the only one for it."""
+
+    def on_node(node: Expr, catalog: Catalog) -> Expr:
+        results = (rule(node, catalog) for rule in rules if node.args)
+        return next((result for result in results if result is not node), node)
+
+    return _on_values(lambda value, catalog: value.mapped(partial(on_node, catalog=catalog)))
+
+
+_RULES: Final = (
+    # Later rules may repeat an operand.
+    volatility.with_random_columns,
+    _on_nodes(scalars.exact_literals, times.date_with_time, times.local_time, times.instants),
+    _on_values(overflow.checked),
+    _on_nodes(
+        scalars.null_struct,
+        scalars.patterns,
+        scalars.like_escape,
+        scalars.shifts,
+        scalars.simplification,
+        times.duration_field,
+        times.timestamp_bounds,
+    ),
+    # These add aggregates, comparisons and keys, which the rest correct.
+    subqueries.without_subqueries,
+    splitting.with_separate_aggregates,
+    _on_nodes(equality.comparison),
+    aggregates.with_right_calls,
+    equality.with_canonical_keys,
+    equality.with_plain_join_keys,
+)
+
+
+def rewrite(
+    statements: Sequence[str],
+    engine: Engine,
+    tables: Mapping[str, Table],
+    user_functions: frozenset[str],
+) -> Rewritten:
+    """``statements`` are views, then the query.
+
+    Raises :class:`~.faults.UncheckedError`, and :class:`~laminar.errors.QueryError` for a refusal.
+    """
+    catalog = Catalog(engine, tables, user_functions, "".join(statements).lower())
+    *views, query = (syntax.variant(next(iter(syntax.parse(it)), "")) for it in statements)
+    if any(kind != "CreateView" for kind, _ in views):
+        raise QueryError("invalid query: only CREATE VIEW statements can precede the query")
+    if query[0] != "Query":
+        raise UncheckedError("a statement that is not a query")
+    try:
+        root, entries = bind_statements([view for _, view in views], query[1], catalog)
+        for rule in _RULES:
+            root = transformed(root, partial(_applied, rule, catalog))
+        root = keys.with_unknown_keys(totals.with_guarded_totals(root, catalog), catalog)
+        *shared, result = text.queries(root, volatility.shared_relations(root, catalog))
+    except (UncheckedError, RecursionError) as error:
+        reason = "too many levels of nesting" if isinstance(error, RecursionError) else str(error)
+        raise UncheckedError(reason, frozenset(catalog.faults)) from error
+    names = [entry.name for entry in entries]
+    return Rewritten(Script(result, shared=tuple(shared)), names, frozenset(catalog.faults))

@@ -1,0 +1,1 @@
+"""Each rule replaces an expression or an operator with one that DataFusion gets right."""

@@ -1,0 +1,45 @@
+"""Expressions that keep their argument's value, but hide something from DataFusion."""
+
+from __future__ import annotations
+
+from laminar.query.corrections.algebra import expressions as ex
+from laminar.query.corrections.algebra.expressions import Column, Expr
+from laminar.query.engine import RAISED
+
+
+def unsimplified(value: Expr) -> Expr:
+    """No rule of the simplifier and no statistic reaches through it."""
+    return ex.call("greatest", value)
+
+
+def unknown(value: Expr, variant: int = 0) -> Expr:
+    """Never constant, sorted, unique or non-null. Filters are not pushed below it."""
+    return Expr("UNKNOWN", f"(CASE WHEN random() < {2 + variant} THEN {{0}} END)", [value])
+
+
+def failing(condition: Expr, message: str, value: Expr) -> Expr:
+    """Fails the query for a row that meets the condition. SQL has no function for that."""
+    text = ex.case(condition, ex.string(f"{RAISED}{message}"), ex.string("true"))
+    return ex.case(ex.cast(unsimplified(text), "Boolean"), value)
+
+
+def defined(value: Expr) -> Expr:
+    """The expression behind any columns that only rename it."""
+    while isinstance(value, Column) and isinstance(value.origin, Expr):
+        value = value.origin
+    return value
+
+
+def lineage(value: Expr) -> list[Expr]:
+    """All expressions that ``value`` is computed from, in any operator."""
+    found, waiting = {value}, [value]
+    while waiting:
+        node = waiting.pop()
+        below = list(node.args)
+        if isinstance(node, Column) and isinstance(node.origin, Expr):
+            below.append(node.origin)
+        elif isinstance(node, ex.Subquery) and node.kind == "scalar":
+            below += node.relation.columns
+        waiting += (new := set(below) - found)
+        found |= new
+    return list(found)

@@ -1,0 +1,88 @@
+"""What can differ between two evaluations is evaluated once."""
+
+from __future__ import annotations
+
+from collections import Counter
+from typing import Final
+
+import pyarrow.types as pat
+
+from laminar.query.corrections.algebra import relations as rel
+from laminar.query.corrections.algebra.catalog import Catalog
+from laminar.query.corrections.algebra.expressions import Expr
+from laminar.query.corrections.algebra.relations import (
+    Call,
+    Computing,
+    Filter,
+    Project,
+    Relation,
+    Sort,
+    Source,
+)
+from laminar.query.corrections.faults import Fault
+
+_EXACT: Final = (
+    "count",
+    "min",
+    "max",
+    "grouping",
+    "bool_and",
+    "bool_or",
+    "bit_and",
+    "bit_or",
+    "bit_xor",
+)
+_RANKS: Final = ("rank", "dense_rank", "percent_rank", "cume_dist")
+_SUMS: Final = ("sum", "avg", "mean")
+
+
+def with_random_columns(rows: Relation, catalog: Catalog) -> Relation:
+    """DataFusion repeats the operands of some operators, and moves conditions to other rows."""
+    if not isinstance(rows, Project | Filter):
+        return rows
+    nested = (
+        rows.expressions if isinstance(rows, Filter) else [it for it in rows.expressions if it.args]
+    )
+    values = list(dict.fromkeys(it for one in nested for it in one.walk() if it.op == "RANDOM"))
+    if not values:
+        return rows
+    catalog.faults.add(Fault.VOLATILE)
+    below, columns = rel.extended(rows.input, values)
+    others: dict[Expr, Expr] = dict(zip(values, columns, strict=True))
+    return rel.selected(rows.mapped(lambda it: it.replaced(others)).over(below), rows.columns)
+
+
+def shared_relations(root: Relation, catalog: Catalog) -> list[Relation]:
+    """The volatile relations that are read several times, in the order in which they must run."""
+    relations = list(rel.walk(root))
+    reads = Counter(below for relation in relations for below in relation.below)
+    shared: list[Relation] = []
+    volatile: set[Relation] = set()
+    iterated = {it for it in relations if isinstance(it, Source) and it.is_work_table}
+    for relation in relations:
+        if not iterated.isdisjoint(relation.below) and not getattr(relation, "work_table", None):
+            iterated.add(relation)  # type: ignore[arg-type]
+        if not volatile.isdisjoint(relation.below) or _is_volatile(relation, catalog):
+            if reads[relation] > 1 and relation not in iterated:
+                catalog.faults.add(Fault.SHARED)
+                shared.append(relation)
+            else:
+                volatile.add(relation)
+    return shared
+
+
+def _is_volatile(rows: Relation, catalog: Catalog) -> bool:
+    if any(value.has("RANDOM", *catalog.user_functions) for value in rows.expressions):
+        return True
+    if isinstance(rows, Computing):
+        return not all(_is_repeatable(call, catalog) for _, call in rows.calls)
+    return isinstance(rows, Sort) and rows.drops_rows
+
+
+def _is_repeatable(call: Call, catalog: Catalog) -> bool:
+    """Others depend on the order of ties, or of floating-point additions."""
+    if call.frame and call.frame.startswith("ROWS"):
+        return False
+    if call.name in _SUMS:
+        return not any(pat.is_floating(catalog.type_of(it)) for it in (*call.args, call.expression))
+    return call.name in (*_EXACT, *_RANKS)

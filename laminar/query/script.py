@@ -1,0 +1,70 @@
+"""What DataFusion is given to plan: statements, and the values that they refer to."""
+
+from __future__ import annotations
+
+import zoneinfo
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, field
+from typing import Any, TypeAlias
+
+import pyarrow as pa
+
+from laminar.errors import ConfigError
+
+Parameters: TypeAlias = Mapping[str, object] | Sequence[object]
+
+
+@dataclass(frozen=True, slots=True)
+class Script:
+    """A query, and what precedes it."""
+
+    text: str
+    views: tuple[str, ...] = ()
+    """``CREATE VIEW`` statements."""
+    shared: tuple[str, ...] = ()
+    """Queries that run once, and that later ones read by :func:`shared_name`."""
+
+
+def shared_name(number: int) -> str:
+    """The table with the result of a shared query."""
+    return f"shared rows {number}"
+
+
+@dataclass(frozen=True, slots=True)
+class Session:
+    """The parameters of a query, by name or by position from 1, and its time zone."""
+
+    parameters: Mapping[str, pa.Scalar[Any]] = field(default_factory=dict)
+    time_zone: str | None = None
+
+    @classmethod
+    def of(cls, params: Parameters | None, time_zone: str | None) -> Session:
+        """Raises :class:`~laminar.errors.ConfigError`."""
+        if isinstance(params, str | bytes) or not isinstance(params, Mapping | Sequence | None):
+            raise ConfigError(f"params must be a dict or a list, got {type(params).__name__}")
+        named = params.items() if isinstance(params, Mapping) else enumerate(params or (), 1)
+        if time_zone is not None:
+            _check_time_zone(time_zone)
+        return cls({str(name): _scalar(name, value) for name, value in named}, time_zone)
+
+
+def _scalar(name: object, value: Any) -> pa.Scalar[Any]:
+    try:
+        return value if isinstance(value, pa.Scalar) else pa.scalar(value)
+    except (pa.ArrowException, OverflowError, TypeError) as error:
+        raise ConfigError(
+            f"parameter ${name} has no SQL type: {error}; pass a number, text, date, time, "
+            "decimal, list or pyarrow scalar"
+        ) from error
+
+
+def _check_time_zone(name: str) -> None:
+    try:
+        if not name.startswith(("+", "-")):
+            zoneinfo.ZoneInfo(name)
+        pa.array([0], pa.timestamp("s", name)).cast(pa.string())
+    except (pa.ArrowException, KeyError, ValueError, AttributeError, OSError) as error:
+        raise ConfigError(
+            f"unknown time zone {name!r}: use a name such as Europe/Berlin, or an offset such "
+            "as +05:30"
+        ) from error

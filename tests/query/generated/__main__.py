@@ -1,0 +1,45 @@
+"""``python -m tests.query.generated FIRST [END]`` compares the queries of these seeds with DuckDB.
+
+It fails if a result differs, or if 1 % of the queries that DuckDB runs are refused.
+"""
+
+import argparse
+import multiprocessing
+import sys
+import tempfile
+from collections import Counter
+from concurrent.futures import ProcessPoolExecutor
+from functools import partial
+from pathlib import Path
+
+from tests.query.generated.comparison import compare_all, print_failure
+from tests.query.generated.queries import query
+from tests.query.generated.tables import write_tables
+
+SEEDS_PER_TASK = 100
+
+
+def main():
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("first", type=int)
+    parser.add_argument("end", type=int, nargs="?")
+    parser.add_argument("--jobs", type=int, default=1)
+    arguments = parser.parse_args()
+    seeds = range(arguments.first, arguments.end or arguments.first + 1)
+    if len(seeds) == 1:
+        sys.stdout.write(f"{query(seeds[0]).text}\n")
+    parts = [seeds[start:][:SEEDS_PER_TASK] for start in range(0, len(seeds), SEEDS_PER_TASK)]
+    context = multiprocessing.get_context("spawn")
+    with (
+        tempfile.TemporaryDirectory() as folder,
+        ProcessPoolExecutor(arguments.jobs, context) as pool,
+    ):
+        compare = partial(compare_all, tables=write_tables(Path(folder)), report=print_failure)
+        counts = sum(pool.map(compare, parts), Counter())
+    sys.stdout.write(f"{dict(counts)}\n")
+    compared = counts.total() - counts["not run by DuckDB"]
+    return counts["different"] > 0 or 100 * counts["refused"] >= compared
+
+
+if __name__ == "__main__":
+    sys.exit(main())

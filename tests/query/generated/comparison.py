@@ -1,0 +1,71 @@
+"""Compares Laminar's answer to a generated query with DuckDB's."""
+
+import sys
+from collections import Counter
+
+import duckdb
+import pyarrow.parquet as pq
+import pytest
+
+from laminar.errors import QueryError
+from laminar.query.plan import stages
+from tests.query.generated import dialect
+from tests.query.generated.queries import query
+from tests.query.workers import assert_same, run, without_memory
+
+
+def oracle(tables):
+    """With the tables in memory, since DuckDB also skips NaN by the statistics of a file."""
+    connection = duckdb.connect(config={"threads": 1})
+    for statement in dialect.SETTINGS:
+        connection.sql(statement)
+    for name, path in tables.items():
+        connection.from_arrow(pq.read_table(path)).create(name)
+    return connection
+
+
+def compare(seed, tables, connection):
+    """What became of the query. Raises ``AssertionError`` for a difference."""
+    text, duckdb_text, is_ordered, time_zone = query(seed)
+    connection.sql(f"set timezone = '{time_zone or 'UTC'}'")
+    try:
+        expected = connection.sql(duckdb_text).to_arrow_table()
+    except (
+        duckdb.ProgrammingError,
+        duckdb.NotSupportedError,
+        duckdb.DataError,
+        duckdb.InternalError,
+    ) as error:
+        return "not run by DuckDB", str(error)
+    with pytest.MonkeyPatch.context() as patch:
+        if seed % 3 == 0:
+            without_memory(patch)
+        elif seed % 3 == 1:  # these tables are tiny: measure them, as large ones are
+            patch.setattr(stages, "TINY_BYTES", -1)
+        try:
+            outcome = run(text, tables, workers=2 + (seed % 10 == 0), time_zone=time_zone)
+        except QueryError as error:
+            return "refused", str(error)
+    assert_same(outcome.table, expected, ordered=is_ordered)
+    assert all("runs in one task" in note for note in outcome.notes), outcome.notes
+    return "unchanged" if outcome.faults is None else "corrected", " ".join(outcome.notes)
+
+
+def compare_all(seeds, tables, report):
+    """The number of queries by what became of them; ``report`` gets the seed and its details."""
+    counts = Counter()
+    with oracle(tables) as connection:
+        for seed in seeds:
+            try:
+                verdict, details = compare(seed, tables, connection)
+            except AssertionError as error:
+                verdict, details = "different", str(error)
+            counts[verdict] += 1
+            report(seed, verdict, details)
+    return counts
+
+
+def print_failure(seed, verdict, details):
+    if verdict in ("different", "refused"):
+        sys.stdout.write(f"{seed}: {verdict}: {' '.join(details.split())[:300]}\n")
+        sys.stdout.flush()
