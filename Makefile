@@ -12,6 +12,7 @@
 #   make simulate-gossip  run 10,000 seeds of the gossip simulator
 #   make simulate-jobs  run 5,000 seeds of the job simulator
 #   make simulate-consensus  run 50,000 seeds of the Raft simulator
+#   make compare-sql  compare 20,000 generated queries with DuckDB
 #   make verify    check the Raft log with porcupine (Go) and stateright (Rust)
 #   make check     format, lint, types, layers
 #   make docs      generate the reference and build the manual in build/site
@@ -43,6 +44,7 @@ FETCH_SEEDS ?= 0 5000
 GOSSIP_SEEDS ?= 0 10000
 JOB_SEEDS ?= 0 5000
 CONSENSUS_SEEDS ?= 0 50000
+SQL_SEEDS ?= 0 20000
 JOBS ?= 2
 # Seconds for each target; more of its options in FUZZ_ARGS.
 FUZZ_SECONDS ?= 60
@@ -64,8 +66,8 @@ WHEEL_DIR := $(BUILD)/wheel
 .DEFAULT_GOAL := help
 .DELETE_ON_ERROR:
 .PHONY: help demo test test-wheel test-clusters test-tpc test-interop test-lowest test-latest \
-    nightly simulate simulate-gossip simulate-jobs simulate-consensus verify check docs bench \
-    fuzz fmt requirements clean
+    nightly simulate simulate-gossip simulate-jobs simulate-consensus compare-sql verify check \
+    docs bench fuzz fmt requirements clean
 
 help:
 	@sed -n 's/^#   //p' Makefile
@@ -202,7 +204,7 @@ nightly: $(VENV)/dev/.ready
 	@$(MAKE) test-latest test-tpc
 	@$(MAKE) test-clusters PYTEST_ARGS="-m nightly"
 	@$(MAKE) test-interop PYTEST_ARGS="-m 'interop and nightly'"
-	@$(MAKE) simulate simulate-gossip simulate-jobs simulate-consensus
+	@$(MAKE) simulate simulate-gossip simulate-jobs simulate-consensus compare-sql
 
 simulate: $(VENV)/dev/.ready
 	$(DEV)/python -m tests.simulation $(SEEDS) --jobs $(JOBS)
@@ -218,6 +220,9 @@ simulate-jobs: $(VENV)/dev/.ready
 
 simulate-consensus: $(VENV)/dev/.ready
 	$(DEV)/python -m tests.consensus_simulation $(CONSENSUS_SEEDS) --jobs $(JOBS)
+
+compare-sql: $(VENV)/dev/.ready
+	$(DEV)/python -m tests.query.generated $(SQL_SEEDS) --jobs $(JOBS)
 
 # Histories by porcupine, and a model by stateright. Where Go or Rust is missing, the end says so.
 verify: $(VENV)/dev/.ready

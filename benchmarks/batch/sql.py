@@ -7,7 +7,7 @@ import os
 import pickle
 import sys
 import tempfile
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from decimal import Decimal
 from functools import partial
 from pathlib import Path
@@ -44,7 +44,7 @@ def contests(settings: Settings) -> Iterator[Contest]:
     title = f"TPC-H SF {scaled(settings, 10):g}"
 
     def contestant(name: str, engine: str = "", scale: float = 10) -> Contestant:
-        trial = partial(_trial, engine or name, scaled(settings, scale), settings)
+        trial = partial(tpch_trial, engine or name, scaled(settings, scale), settings)
         return Contestant.from_trial(name, trial, ours=name in (OURS, SMALL))
 
     contest = partial(Contest, unit="seconds", higher_is_better=False, warm_ups=0)
@@ -67,7 +67,8 @@ def contests(settings: Settings) -> Iterator[Contest]:
     )
 
 
-def _trial(engine: str, scale: float, settings: Settings) -> Sample:
+def tpch_trial(engine: str, scale: float, settings: Settings, inside: Sequence[str] = ()) -> Sample:
+    """All queries once, with checked results; ``inside`` is a prefix of the engine's command."""
     python = os.environ.get("PYSAIL_PYTHON") if engine == "Sail" else sys.executable
     if not (python and "TPC_PYTHON" in os.environ):
         raise PeerMissing("TPC_PYTHON or PYSAIL_PYTHON is not set: run `make bench`")
@@ -76,7 +77,9 @@ def _trial(engine: str, scale: float, settings: Settings) -> Sample:
     settings.scratch.mkdir(parents=True, exist_ok=True)
     with tempfile.TemporaryDirectory(dir=settings.scratch) as scratch:
         options = {"engine": engine, "tables": tables, "queries": list(queries.values())}
-        child = Child("sql:run", settings.logs, python=python, scratch=scratch, **options)
+        child = Child(
+            "sql:run", settings.logs, inside=inside, python=python, scratch=scratch, **options
+        )
         reports, peak = {}, 0
         try:
             for number in queries:

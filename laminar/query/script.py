@@ -45,7 +45,14 @@ class Session:
         named = params.items() if isinstance(params, Mapping) else enumerate(params or (), 1)
         if time_zone is not None:
             _check_time_zone(time_zone)
-        return cls({str(name): _scalar(name, value) for name, value in named}, time_zone)
+        values = {str(name): _in_zone(_scalar(name, value), time_zone) for name, value in named}
+        return cls(values, time_zone)
+
+
+def _in_zone(value: pa.Scalar[Any], zone: str | None) -> pa.Scalar[Any]:
+    if zone and pa.types.is_timestamp(value.type) and value.type.tz:
+        return value.cast(pa.timestamp(value.type.unit, zone))
+    return value
 
 
 def _scalar(name: object, value: Any) -> pa.Scalar[Any]:

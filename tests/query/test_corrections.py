@@ -31,9 +31,8 @@ CASES = {
         "select k, count(*) from small group by «k with rollup¦rollup (k)»",
         "select k, min(v order by s) from wide group by k",
         "select k from wide where b is distinct from true and k = 1",
-        "select (k, v) = (1, 2), (k, v) < (3, 0), (k, v) not in ((1, 2), (2, 3)) from small, "
-        "(select 1) union all select «(1, null) = (1, null), (null, 1) < (2, 1), (1, null) in "
-        "((1, null))¦null, null, null»",
+        "select «(k, v) = (1, 2)¦k = 1 and v = 2» from sparse",
+        "select «(k, v) < (3, 0)¦k < 3 or k = 3 and v < 0» from sparse",
         "select k, sum(v) over (w order by v) from wide window w as (partition by k)",
         "select distinct on (1) k from wide",
     ],
@@ -47,19 +46,22 @@ CASES = {
         "select k, k in (select k from sparse), v > all (select v from small) from wide",
         "select k from small where v >= all (select v from small)",
         "select k from wide w where 0 in (select count(*) from small s where s.k = w.k)",
-        "select k from wide w where exists (select from_ from (select 1 from_ from small s "
-        "where s.k = w.k limit 1 offset 1))",
+        "select k from wide w where exists (select 1 from small s where s.k = w.k offset 1)",
         "select (select 5 from void) is null",
         "select k, (select s from sparse s where s.k < w.k order by v, s limit 1) from wide w",
-        "select k, n from small s, lateral (select rank() over (order by v) n from wide w "
-        "where w.k = s.k) r",
+        (
+            "select k, n from small s, lateral (select rank() over (order by v) n from wide w "
+            "where w.k = s.k) r"
+        ),
         "select k, x from wide, unnest(l) u(x)",
         "select (select sum(w.k)) from wide w",
     ],
     Fault.DISTINCT_AGGREGATE: [
         "select regr_count(distinct k, k), count(*) from wide",
-        "select b, string_agg(s, '' order by s), string_agg(s, '' order by k, s) from wide "
-        "group by rollup (b)",
+        (
+            "select b, string_agg(s, '' order by s), string_agg(s, '' order by k, s) from wide "
+            "group by rollup (b)"
+        ),
     ],
     Fault.AGGREGATE: [
         "select min(cast(n as int)), max(cast(n as int)) from digits",
@@ -80,7 +82,15 @@ CASES = {
         "select count(*) from wide where m < f",
         "select count(*) from (select distinct {'x': f} from wide)",
         "select count(distinct [f]), 1 from wide",
-        f"select i, sum(x) over w, avg(x) over w from {ODD} window w as (order by i rows 1 preceding)",
+        (
+            f"select i, sum(x) over w, avg(x) over w from {ODD} "
+            "window w as (order by i rows 1 preceding)"
+        ),
+        f"select i, sum(x) over (order by i range 1 preceding) from {ODD}",
+        (
+            "select sum(x) over (order by x desc rows 1 preceding) "
+            "from (values (1e20), (2e0), (1e0), (5e-1)) t(x)"
+        ),
     ],
     Fault.INTERVALS: [
         "select count(*) from wide where ts - timestamp '2024-03-30' > interval '3 days'",
@@ -89,21 +99,29 @@ CASES = {
         "select count(*) from (values (interval '1 day'), (interval '24 hours')) t(x) group by x",
     ],
     Fault.NULL_SAFE_JOIN: [
-        "select count(*) from sparse a join sparse b on (a.k is not distinct from b.k) "
-        "where a.v = b.v",
+        (
+            "select count(*) from sparse a join sparse b on (a.k is not distinct from b.k) "
+            "where a.v = b.v"
+        ),
     ],
     Fault.TIME: [
         "select d + interval '5 hours' from small",
         "select extract(hour from ts - timestamp '2024-03-01') from wide",
-        "select «cast(tz at time zone 'Asia/Tokyo' as timestamp)¦tz at time zone 'Asia/Tokyo'» "
-        "from small",
-        "select «extract(hour from timestamptz '2024-01-01 12:00:00Z' at time zone 'Asia/Tokyo')¦21»",
-        "select count(*) from wide where ts «>= timestamp '2024-03-30 00:00:00.0000005'¦> "
-        "'2024-03-30'»",
+        (
+            "select «cast(tz at time zone 'Asia/Tokyo' as timestamp)¦tz at time zone 'Asia/Tokyo'» "
+            "from small"
+        ),
+        "select «extract(hour from timestamptz '2024-01-01 12:00:00Z' at time zone '+09:00')¦21»",
+        (
+            "select count(*) from wide where ts «>= timestamp '2024-03-30 00:00:00.0000005'¦> "
+            "'2024-03-30'»"
+        ),
     ],
     Fault.OVERFLOW: [
-        "select row_number() over (order by k) - rank() over (order by k desc) "
-        "from (select distinct k from small)",
+        (
+            "select row_number() over (order by k) - rank() over (order by k desc) "
+            "from (select distinct k from small)"
+        ),
     ],
     Fault.EXACT_LITERALS: ["select 0.07 between 0.06 - 0.01 and 0.06 + 0.01"],
     Fault.SIMPLIFICATION: [
@@ -124,12 +142,16 @@ CASES = {
     ],
     Fault.NULL_STRUCT: ["select nullif(r, r)['x'] from small"],
     Fault.KEYS: [
-        "select a.k, b.k from wide a left join small b on a.k = b.k and b.k = (1 + 0) "
-        "order by b.k nulls first, a.k",
+        (
+            "select a.k, b.k from wide a left join small b on a.k = b.k and b.k = (1 + 0) "
+            "order by b.k nulls first, a.k"
+        ),
         f"select * from (select * from {GAP} order by i limit 3 offset 2) order by i, x",
         "select v from wide where v «/¦//» 2 = 1 order by v desc",
-        "select distinct k from (select k, unnest(a) from (select k, array_agg(v) a from wide "
-        "group by k))",
+        (
+            "select distinct k from (select k, unnest(a) from (select k, array_agg(v) a from wide "
+            "group by k))"
+        ),
         f"select row_number() over (order by i desc), array_agg(i) over (order by i) from {GAP}",
     ],
     Fault.TOTAL: [
@@ -140,8 +162,10 @@ CASES = {
         "select count(*) < 900 from range(5000) where random() between 0.45 and 0.55«¦ and false»",
     ],
     Fault.SHARED: [
-        "with a as (select «value¦range» as id, random() r from range(1000)) select count(*) from "
-        "(select id from a where r < 0.5 union select id from a where r >= 0.5)",
+        (
+            "with a as (select «value¦range» as id, random() r from range(1000)) select count(*) from "
+            "(select id from a where r < 0.5 union select id from a where r >= 0.5)"
+        ),
     ],
 }
 QUERIES = [(fault, *dialect.texts(text)) for fault, texts in CASES.items() for text in texts]
@@ -167,7 +191,7 @@ REFUSED = {
     "select 1_000": "remove it",
     "select lag(k, 1, 0.5) over () from wide": "cast the first argument",
     "select s similar to s from wide": "use regexp_like",
-    "with recursive r(n) as (select 1 union all select n * 1.5 from r where n < 1) select * from r": (
+    "with recursive r(n) as (select 1 union select n * 0.5 from r) select * from r": (
         "cast its first query to double"
     ),
     "select (select v from wide w where w.k = s.k) from small s": "more than one row: aggregate it",
@@ -227,7 +251,7 @@ def test_datafusion_alone_is_wrong(text, duckdb_text, tables):
 
 @pytest.mark.parametrize("text", OVERFLOWS)
 def test_an_overflow_is_an_error(text, tables):
-    with pytest.raises(QueryError, match="(?i)overflow|shift must be"):
+    with pytest.raises(QueryError, match=r"(?i)overflow|shift must be"):
         run(text, tables, workers=2)
     assert len(alone(text, tables)) > 0
 
@@ -247,8 +271,10 @@ def test_a_refusal_names_the_remedy(text, message, tables):
         ),
         (
             "optimizer.enable_window_limits",
-            f"select i, lag(i, -2) over (order by i rows unbounded preceding) from {GAP} "
-            "order by i limit 2",
+            (
+                f"select i, lag(i, -2) over (order by i rows unbounded preceding) from {GAP} "
+                "order by i limit 2"
+            ),
         ),
     ],
 )
@@ -293,14 +319,18 @@ def test_a_query_that_needs_no_correction_is_not_changed(text, tables):
 @pytest.mark.parametrize(
     "text",
     [
-        'select k + 1, a.v, b.v, count(*), sum(a.k) "Total" from small a join (select v from wide) '
-        "b on a.v = b.v group by 1, 2, 3",
+        (
+            'select k + 1, a.v, b.v, count(*), sum(a.k) "Total" from small a join (select v from wide) '
+            "b on a.v = b.v group by 1, 2, 3"
+        ),
         "select * from (select a.k, b.k, a.k * 2, a.f from small a, small b) x order by f",
         "select r['x'], r.y, unnest(l), 'it''s {0}', [k, 1], -k from small",
         "select unnest(r), k * k from small",
-        "select trim(both 'a' from s), position('b' in s), substring(s from 2 for 1), k * k, "
-        "overlay(s placing 'x' from 1), ts at time zone 'UTC', l[1:2], struct(k as x), "
-        "map {'a': k}, s not ilike 'A%', k = any(l), ceil(m), x'ab', $$'$$, 1e2 from small",
+        (
+            "select trim(both 'a' from s), position('b' in s), substring(s from 2 for 1), k * k, "
+            "overlay(s placing 'x' from 1), ts at time zone 'UTC', l[1:2], struct(k as x), "
+            "map {'a': k}, s not ilike 'A%', k = any(l), ceil(m), x'ab', $$'$$, 1e2 from small"
+        ),
         "select * exclude (r, l) replace (k + k as k) from small",
         "select f, k from small union by name select k, s from small",
     ],

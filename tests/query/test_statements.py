@@ -102,8 +102,10 @@ def test_the_time_zone_decides_days_and_literals(zone, day, hour, suffix, tmp_pa
 @pytest.mark.parametrize(
     "text",
     [
-        "create view a(n) as select k from t where k < 9; -- a; comment\n"
-        "create temporary view b as select n, ';' s from a; select count(*), max(s) from b;",
+        (
+            "create view a(n) as select k from t where k < 9; -- a; comment\n"
+            "create temporary view b as select n, ';' s from a; select count(*), max(s) from b;"
+        ),
         "create view a as select 1 x; create or replace view a as select 2 x; select x + x from a",
         f"create view a as select k from t; with {RECURSIVE} select count(*) from a, once",
     ],

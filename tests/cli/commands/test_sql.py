@@ -100,3 +100,35 @@ def test_progress_and_the_dashboard_show_each_stage():
     shown = run_activity(SPEC, snapshot).stages[0]
     assert (shown.name, shown.state) == ("stage 1: t → hash by k", "finished in 1.5 s")
     assert [figure.value for figure in shown.figures] == [1200, 2048, 1024]
+
+
+def test_parameters_are_json_or_text_and_need_no_input(folder):
+    values = [
+        "n=5",
+        "ids=[1,2]",
+        'zip="5020"',
+        "code=007",
+        "name=O'Brien = NaN",
+        "empty=",
+        "no=null",
+    ]
+    names = [value.partition("=")[0] for value in values]
+    query = f"select {', '.join(f'${name} as {name}' for name in names)}, now()::text as now"
+    options = [*(f"--param={value}" for value in values), "--time-zone=+05:30", "--workers=1"]
+    row = json.loads(laminar(folder, "sql", query, "--json", *options)[0])
+    assert row.pop("now").endswith("+05:30")
+    assert list(row.values()) == [5, [1, 2], "5020", "007", "O'Brien = NaN", "", None]
+
+
+@pytest.mark.parametrize(
+    ("options", "message"),
+    [
+        (["--param=n"], "requires NAME=VALUE"),
+        (["--param=n=1", "--param=n=2"], "given twice"),
+        (["--param=n=[1,true]"], "has no SQL type"),
+        (["--time-zone=Berlin"], "unknown time zone"),
+    ],
+)
+def test_an_invalid_parameter_or_zone_is_a_usage_error(options, message, capsys):
+    assert main(["sql", "select 1", *options]) == 2
+    assert message in capsys.readouterr().err

@@ -43,11 +43,19 @@ def query(seed):
         rows = generator.rows(1, [])
         ctes.append(f"cte{number} as ({rows.text})")
         generator.tables += [Rows(f"cte{number}", rows.columns)] * 6
+    if rng.random() < 0.02:
+        step = "select distinct k from reached, sparse where v = c0 + 1 or k = c0 + 1"
+        ctes.insert(0, f"recursive reached(c0) as (select k from small union {step})")
+        generator.tables += [Rows("reached", [("c0", "int")])] * 6
     rows = generator.rows(rng.choice([0, 1, 1, 1, 1, 2, 2, 3]), [], is_flat=is_ordered)
     text = f"with {', '.join(ctes)} " * bool(ctes) + rows.text
     if is_ordered:
         text = f"select * from ({text}) result" if " limit " in text else text
         text += f" order by {generator.order(rows.columns)}"
+        if rng.random() < 0.2:
+            columns = [(f"result.{name}", kind) for name, kind in rows.columns]
+            first = generator.subquery_of(columns, "int") or "1"
+            text = f"select * from ({text}) result order by {first}, {generator.order(columns)}"
     # Without a time zone, a literal has none either, and neither has what is computed from it.
     zone = rng.choice(["UTC", "Europe/Berlin"]) if "zoned" in kinds else None
     return Query(*dialect.texts(text), is_ordered, zone)
@@ -76,6 +84,10 @@ class _Generator:
     def order(self, columns):
         names = [name for name, _ in self.rng.sample(columns, len(columns))]
         return ", ".join(f"{name}{self.rng.choice(DIRECTIONS)}" for name in names)
+
+    def subquery_of(self, columns, kind):
+        """A subquery that may use these columns; None if the query has enough."""
+        return self._subquery(Expressions(self.style, columns), kind, 0, columns)
 
     # -- SELECT ------------------------------------------------------------------------------
 
@@ -184,10 +196,14 @@ class _Generator:
         is_simple = not any(word in left for word in (" limit ", *operations))
         return f"{left if is_simple else f'({left})'} {operation} ({right})"
 
-    def _limited(self, depth, outer, kinds):
+    def _limited(self, depth, outer, kinds, *, is_paged=False):
         if set(kinds) & set(NESTED):
             return self._plain(depth, outer, kinds)
         rows = self.rows(depth - 1, outer, kinds)
+        if not is_paged and self.rng.random() < 0.15:
+            order = ", ".join(filter(None, ["c0", self.order(rows.columns[1:])]))
+            first = f"select distinct on (c0) * from ({rows.text}) {self._alias()} order by {order}"
+            return f"select * from ({first}) {self._alias()}"
         limit = f"limit {self.rng.choice([1, 3, 8])} offset {self.rng.choice([0, 0, 2])}"
         source = f"({rows.text}) {self._alias()}"
         return f"select * from {source} order by {self.order(rows.columns)} {limit}"
@@ -200,8 +216,13 @@ class _Generator:
         text, columns = self._factor(depth, outer)
         for _ in range(rng.choice([0, 0, 0, 1, 1, 1, 2]) * (depth > 0)):
             text, columns = self._join(depth, outer, text, columns)
+        conditions = []
+        if depth > 0 and rng.random() < 0.1:
+            right, added = self._factor(depth, [])
+            conditions += self._comparisons(columns, added)
+            text, columns = f"{text}, {right}", columns + added
         own = self._expressions(depth, columns, columns + outer)
-        conditions = [own.condition() for _ in range(rng.choice([0, 0, 1, 1, 2]))]
+        conditions += [own.condition() for _ in range(rng.choice([0, 0, 1, 1, 2]))]
         if rng.random() < 0.3 and (subquery := self._subquery(own, "bool", depth, columns + outer)):
             conditions.append(subquery)
         if outer and rng.random() < 0.8:
@@ -239,6 +260,8 @@ class _Generator:
         both = self._expressions(depth * (not kind), columns + added, columns + added)
         both = both if not kind else Expressions(self.style, columns + added)
         conditions = self._comparisons(columns, added) + [both.condition()] * (rng.random() < 0.4)
+        if rng.random() < 0.1:
+            conditions.append(self.subquery_of(rng.choice([columns, added]), "bool") or "true")
         on = " and ".join(conditions or ["true"])
         if form < 0.52:
             return f"{left} {rng.choice(['semi', 'anti'])} join {right} on {on}", columns
@@ -285,9 +308,7 @@ class _Generator:
         depth = rng.choice([0, 0, min(depth, 1)])
         if kind != "bool":
             if rng.random() < 0.3:
-                return (
-                    f"({self._limited(depth + 1, outer, [kind]).rpartition(' limit ')[0]} limit 1)"
-                )
+                return f"({self._limited(depth + 1, outer, [kind], is_paged=True).rpartition(' limit ')[0]} limit 1)"
             source, inner = self._source(depth, outer)
             own = Expressions(self.style, [it for it in inner.columns if it not in outer])
             return f"(select {self._aggregate(own, kind)} from {source})"

@@ -31,6 +31,7 @@ Compute: TypeAlias = Callable[[Call], Expr]
 """Adds a call to the operator, and gives its column."""
 
 _IDEMPOTENT: Final = ("min", "max", "bool_and", "bool_or", "bit_and", "bit_or")
+_SHORT_FRAME_ROWS: Final = 100
 _SUMS: Final = ("sum", "avg", "mean")
 _MOMENTS: Final = ("var", "stddev", "covar", "corr", "regr_")
 _IGNORING_NULLS: Final = (*_IDEMPOTENT, *_SUMS, *_MOMENTS, "count", "bit_xor", "median")
@@ -152,6 +153,9 @@ def _sliding(call: Call, compute: Compute, catalog: Catalog) -> Expr:
     if not floats or not call.name.startswith((*_SUMS, *_MOMENTS)) or call.name == "regr_count":
         return compute(call)
     catalog.faults.add(Fault.FLOATS)
+    if call.name in _SUMS and _is_short(call.frame or ""):  # nor the rounding after a large value
+        values = compute(replace(call, name="array_agg"))
+        return ex.call("array_sum" if call.name == "sum" else "array_avg", values)
     is_odd = {it: ex.call("isnan", ex.infix("-", it, unsimplified(it))) for it in floats}
     finite = [ex.case(is_odd[it], ex.number(0), it) if it in is_odd else it for it in call.args]
     complete = ex.all_of(ex.postfix("IS NOT NULL", it) for it in call.args)
@@ -165,3 +169,9 @@ def _sliding(call: Call, compute: Compute, catalog: Catalog) -> Expr:
         "+" if call.name in _SUMS else "-", low if call.name in _SUMS else high, unsimplified(high)
     )
     return ex.case(ex.postfix("IS NOT NULL", result), ex.call("coalesce", spoiled, result))
+
+
+def _is_short(frame: str) -> bool:
+    """Whether adding all values for each row costs about as much as subtracting does."""
+    rows = sum(int(word) for word in frame.split() if word.isdecimal())
+    return frame.startswith("ROWS") and "UNBOUNDED" not in frame and rows <= _SHORT_FRAME_ROWS

@@ -5,8 +5,9 @@ It omits sorts and groupings by such knowledge, so these keys are made unknown t
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from dataclasses import replace
-from typing import Final
+from typing import Final, NamedTuple
 
 from laminar.query.corrections.algebra import expressions as ex
 from laminar.query.corrections.algebra import relations as rel
@@ -67,30 +68,47 @@ def _unordered(rows: Relation) -> tuple[Column, ...]:
     return rows.columns * is_passed
 
 
+class _Doubts(NamedTuple):
+    """Columns of a relation that may be taken for constant; and also for sorted."""
+
+    constant: frozenset[Column]
+    sorted: frozenset[Column]
+
+
+def _uses(value: Expr, columns: frozenset[Column]) -> bool:
+    return value in columns or (
+        value.op != "UNKNOWN" and any(_uses(it, columns) for it in value.args)
+    )
+
+
+def _passed(rows: Relation, doubtful: frozenset[Column]) -> frozenset[Column]:
+    """The columns of an operator that it computes from doubtful ones, or passes on."""
+    if isinstance(rows, Project):
+        return frozenset(out for out, value in rows.items if _uses(value, doubtful))
+    if isinstance(rows, Union):
+        sources = zip(rows.columns, *(it.columns for it in rows.branches), strict=True)
+        return frozenset(out for out, *columns in sources if not doubtful.isdisjoint(columns))
+    return doubtful.intersection(rows.columns)
+
+
 class _Keys:
     def __init__(self, narrowed: set[Column], catalog: Catalog) -> None:
         self._narrowed, self._catalog = narrowed, catalog
-        self._misjudged: set[Column] = set()
-        self._unordered: set[Column] = set()
-        """Both for the input of the current operator."""
+        self._known: dict[Relation, _Doubts] = {}
 
     def corrected(self, rows: Relation) -> Relation:
         if isinstance(rows, Project) and rows.unnests:
             return self._unnest(rows)
         if not isinstance(rows, Sort | Computing):
             return rows
-        inputs = list(rel.walk(rows.input))
-        self._misjudged = self._narrowed.union(*map(_padded, inputs))
-        self._unordered = self._misjudged.union(*map(_unordered, inputs))
+        doubts = self._doubts(rows.input)
         if isinstance(rows, Sort):
-            if not self._doubts([key.value for key in rows.keys], self._unordered):
-                return rows
-            return rel.resorted(rows, [unknown(key.value) for key in rows.keys])
-        below, calls = rel.with_arguments(rows.input, self._calls(rows))
+            return rel.resorted(rows, self._hidden(rows.expressions, doubts.sorted))
+        below, calls = rel.with_arguments(rows.input, self._calls(rows, doubts.sorted))
         changed = replace(rows, input=below, calls=calls)
         if not isinstance(changed, Aggregate):
             return rel.selected(changed, rows.columns)
-        values = [unknown(it) if self._doubts([it], self._misjudged) else it for it in changed.keys]
+        values = [self._hidden([key], doubts.constant)[0] for key in changed.keys]
         below, columns = rel.extended(below, values)
         keys = dict(zip(changed.keys, columns, strict=True))
         regrouped = rel.regrouped(changed, below, keys)
@@ -98,53 +116,44 @@ class _Keys:
             return regrouped
         return Project(regrouped, tuple((out, keys.get(out, out)) for out in rows.columns))
 
-    def _doubts(self, values: list[Expr], doubtful: set[Column]) -> bool:
-        """What an aggregate computes is unknown already."""
-        waiting, seen = list(values), set()
-        while waiting:
-            if (value := waiting.pop()) in doubtful:
-                self._catalog.faults.add(Fault.KEYS)
-                return True
-            if (
-                value not in seen
-                and value.op != "UNKNOWN"
-                and value.op not in self._catalog.aggregates
-            ):
-                seen.add(value)
-                origin = value.origin if isinstance(value, Column) else None
-                waiting += [origin] if isinstance(origin, Expr) else value.args
-        return False
+    def _doubts(self, root: Relation) -> _Doubts:
+        for rows in rel.walk(root):
+            if rows not in self._known:
+                below = [self._known[one] for one in rows.inputs]
+                constant = _passed(rows, frozenset().union(*(it.constant for it in below)))
+                constant = constant.union(_padded(rows), self._narrowed.intersection(rows.columns))
+                ordered = _passed(rows, frozenset().union(*(it.sorted for it in below)))
+                self._known[rows] = _Doubts(constant, ordered.union(constant, _unordered(rows)))
+        return self._known[root]
 
-    def _calls(self, rows: Computing) -> list[tuple[Column, Call]]:
+    def _hidden(self, keys: Sequence[Expr], doubtful: frozenset[Column]) -> Sequence[Expr]:
+        """All keys, if one is doubtful."""
+        if doubtful.isdisjoint(keys):
+            return keys
+        self._catalog.faults.add(Fault.KEYS)
+        return [unknown(key) for key in keys]
+
+    def _calls(self, rows: Computing, doubtful: frozenset[Column]) -> list[tuple[Column, Call]]:
         orders = list(dict.fromkeys(call.order for _, call in rows.calls if call.order))
         # A window is evaluated backwards if its input has the opposite order.
-        may_reverse = (
-            isinstance(rows, Window)
-            and bool(orders)
-            and (
-                len(orders) > 1 or any(isinstance(it, Sort | Window) for it in rel.walk(rows.input))
-            )
-        )
-        if may_reverse:
-            self._catalog.faults.add(Fault.KEYS)
+        is_sorted = any(isinstance(it, Sort | Window) for it in rel.walk(rows.input))
+        may_reverse = isinstance(rows, Window) and len(orders) + is_sorted > 1
 
         def order(call: Call) -> tuple[Key, ...]:
-            is_value = call.frame is None and (call.within_group or call.distinct)
-            if is_value or not (
-                may_reverse or self._doubts([it.value for it in call.order], self._unordered)
-            ):
+            is_argument = call.frame is None and (call.within_group or call.distinct)
+            is_doubtful = may_reverse or any(key.value in doubtful for key in call.order)
+            if is_argument or not (call.order and is_doubtful):
                 return call.order
-            return tuple(
-                it._replace(value=unknown(it.value, orders.index(call.order))) for it in call.order
-            )
-
-        def partition(call: Call) -> tuple[Expr, ...]:
-            return tuple(
-                unknown(it) if self._doubts([it], self._unordered) else it for it in call.partition
-            )
+            self._catalog.faults.add(Fault.KEYS)
+            variant = orders.index(call.order)
+            return tuple(key._replace(value=unknown(key.value, variant)) for key in call.order)
 
         return [
-            (out, replace(it, order=order(it), partition=partition(it))) for out, it in rows.calls
+            (
+                out,
+                replace(it, order=order(it), partition=tuple(self._hidden(it.partition, doubtful))),
+            )
+            for out, it in rows.calls
         ]
 
     def _unnest(self, rows: Project) -> Relation:
