@@ -127,7 +127,7 @@ CASES = {
     Fault.SIMPLIFICATION: [
         "select count(*) from wide where k not in (1, 2) or k not in (3, 4)",
         "select count(*) from wide where k in (1, 2, 3, 4) and k not in (1, 7, 8, null)",
-        "select (k % 9) & -(k % 9) from small",
+        "select n & -n from (select coalesce(k, 0) % 9 as n from small)",
         "select «k ^ k¦xor(k, k)» from sparse",
         "select coalesce(m, 0) % 1 from wide",
         f"select count(*) from wide where {dialect.to_integer('m')} = 1",
@@ -163,8 +163,9 @@ CASES = {
     ],
     Fault.SHARED: [
         (
-            "with a as (select «value¦range» as id, random() r from range(1000)) select count(*) from "
-            "(select id from a where r < 0.5 union select id from a where r >= 0.5)"
+            "with a as (select «value¦range» as id, random() r from range(1000)) "
+            "select count(*) from (select id from a where r < 0.5 "
+            "union select id from a where r >= 0.5)"
         ),
     ],
 }
@@ -192,7 +193,7 @@ REFUSED = {
     "select lag(k, 1, 0.5) over () from wide": "cast the first argument",
     "select s similar to s from wide": "use regexp_like",
     "with recursive r(n) as (select 1 union select n * 0.5 from r) select * from r": (
-        "cast its first query to double"
+        "cast its start to double"
     ),
     "select (select v from wide w where w.k = s.k) from small s": "more than one row: aggregate it",
     "select (select v from wide)": "more than one row",
@@ -203,13 +204,15 @@ REFUSED = {
 @pytest.fixture(scope="module")
 def tables(typed_tables, tmp_path_factory):
     folder = tmp_path_factory.mktemp("corrections")
-    for name, table in {
+    further = {
+        "pairs": pa.table({"k": [1, 2], "r": [{"x": 5}, {"x": 6}]}),
         "digits": pa.table({"n": ["9", "250", "3"]}),
         "fours": pa.table({"x": [4.0, float("nan"), 4.0]}),
-    }.items():
+    }
+    for name, table in further.items():
         (folder / name).mkdir()
         pq.write_table(table, folder / name / "0.parquet")
-    return {**typed_tables, "digits": folder / "digits", "fours": folder / "fours"}
+    return typed_tables | {name: folder / name for name in further}
 
 
 def alone(text, tables, **settings):
@@ -267,7 +270,7 @@ def test_a_refusal_names_the_remedy(text, message, tables):
     [
         (
             "optimizer.enable_leaf_expression_pushdown",
-            "select k, r['x'] from (select -k as k, r from small where k > 1) q",
+            "select k, r['x'] from (select -k as k, r from pairs where k > 1) q",
         ),
         (
             "optimizer.enable_window_limits",
@@ -320,8 +323,8 @@ def test_a_query_that_needs_no_correction_is_not_changed(text, tables):
     "text",
     [
         (
-            'select k + 1, a.v, b.v, count(*), sum(a.k) "Total" from small a join (select v from wide) '
-            "b on a.v = b.v group by 1, 2, 3"
+            'select k + 1, a.v, b.v, count(*), sum(a.k) "Total" from small a '
+            "join (select v from wide) b on a.v = b.v group by 1, 2, 3"
         ),
         "select * from (select a.k, b.k, a.k * 2, a.f from small a, small b) x order by f",
         "select r['x'], r.y, unnest(l), 'it''s {0}', [k, 1], -k from small",

@@ -1,5 +1,6 @@
-"""Invariant: over several tasks, some of them empty, every aggregate and window function of
-DataFusion's catalogue gives what it gives in one partition.
+"""Every aggregate and window function of DataFusion's catalogue.
+
+Invariant: over several tasks, some of them empty, it gives what it gives in one partition.
 """
 
 from itertools import product

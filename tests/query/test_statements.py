@@ -166,6 +166,13 @@ def test_a_scalar_subquery_runs_once_as_its_own_stage(keys, counting, spilling):
     assert (rows_of(outcome.table), seen(), outcome.notes) == ([(1,)], 100, ())
 
 
+def test_a_volatile_function_runs_once_for_each_call(keys, counting):
+    functions, seen = counting
+    text = """select count(*) filter (where a = b), count(*) from (
+        select draw(k) a, draw(k) b from t where draw(k) between 0 and 1 and k * k >= 0)"""
+    assert (rows(text, keys, udfs=functions), seen()) == ([(0, 100)], 300)
+
+
 @pytest.mark.parametrize("one_task", [False, True])
 def test_a_volatile_cte_runs_once(one_task, keys, counting, spilling):
     functions, seen = counting

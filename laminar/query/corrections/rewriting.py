@@ -66,8 +66,7 @@ def _on_nodes(*rules: Callable[[Expr, Catalog], Expr]) -> Rule:
 
 
 _RULES: Final = (
-    # Later rules may repeat an operand.
-    volatility.with_random_columns,
+    overflow.with_whole_steps,
     _on_nodes(scalars.exact_literals, times.date_with_time, times.local_time, times.instants),
     _on_values(overflow.checked),
     _on_nodes(
@@ -86,6 +85,8 @@ _RULES: Final = (
     aggregates.with_right_calls,
     equality.with_canonical_keys,
     equality.with_plain_join_keys,
+    # Any rule may have repeated an operand.
+    volatility.with_random_columns,
 )
 
 

@@ -308,7 +308,8 @@ class _Generator:
         depth = rng.choice([0, 0, min(depth, 1)])
         if kind != "bool":
             if rng.random() < 0.3:
-                return f"({self._limited(depth + 1, outer, [kind], is_paged=True).rpartition(' limit ')[0]} limit 1)"
+                page = self._limited(depth + 1, outer, [kind], is_paged=True)
+                return f"({page.rpartition(' limit ')[0]} limit 1)"
             source, inner = self._source(depth, outer)
             own = Expressions(self.style, [it for it in inner.columns if it not in outer])
             return f"(select {self._aggregate(own, kind)} from {source})"

@@ -89,6 +89,17 @@ class Catalog:
         name: str = self.value_of(leaf("TYPE", f"arrow_typeof({sample})"))
         return name
 
+    def is_volatile(self, call: Expr) -> bool:
+        """Python has no accessor for it, but equal calls of any other function are merged."""
+        self._sample(pa.bool_())
+        text = call.template.format(*(self._sample(self.type_of(arg)) for arg in call.args))
+        probe = f'SELECT {text} IS NULL AS a, {text} IS NOT NULL AS b FROM "{_TYPES}"'
+        try:
+            plan = self._engine.query(probe).optimized_logical_plan()
+        except Exception as error:
+            raise UncheckedError(reason_of(error)) from error
+        return bool(plan.display_indent().count(f"{call.op}(") > 1)
+
     def _inferred(self, value: Expr) -> pa.DataType:
         if isinstance(value, Subquery):
             return self.type_of(value.relation.columns[0]) if value.kind == "scalar" else pa.bool_()

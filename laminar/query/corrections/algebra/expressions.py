@@ -123,11 +123,9 @@ def escaped(text: str) -> str:
     return text.replace("{", "{{").replace("}", "}}")
 
 
-def random_value(function: str) -> Expr:
-    """A call of a function such as ``random``, which equals no other call."""
-    made = leaf("RANDOM", f"{function}()")
-    made.key += str(next(_numbers))
-    return made
+def volatile(value: Expr) -> Expr:
+    """A call of a function such as ``random``, as one that equals no other call."""
+    return Expr("RANDOM", f"{value.template} /* {next(_numbers)} */", value.args)
 
 
 def number(value: int | str) -> Expr:

@@ -179,6 +179,11 @@ class Project(Unary):
         return [value for _, value in self.items]
 
     @property
+    def only_renames(self) -> bool:
+        """Whether it computes nothing."""
+        return all(isinstance(value, Column) for value in self.expressions)
+
+    @property
     def unnests(self) -> bool:
         """Whether it can change the number of rows."""
         return any(value.has("unnest", "unnest_outer") for value in self.expressions)

@@ -6,7 +6,7 @@ from collections import Counter
 from collections.abc import Collection, Iterable, Sequence
 from typing import Final
 
-from laminar.query.corrections.algebra.expressions import TRUE, Column, Expr, Subquery, quoted
+from laminar.query.corrections.algebra.expressions import TRUE, Column, Expr, Subquery, leaf, quoted
 from laminar.query.corrections.algebra.relations import (
     Aggregate,
     Computing,
@@ -101,34 +101,27 @@ class _Writer:
         return self._tables[relation]
 
     def _select(self, relation: Relation) -> str:
-        if isinstance(relation, Union) and relation not in self._tables:
+        if isinstance(relation, Union):
             return self._union(relation)
+        if isinstance(relation, Source):
+            fields = self._items((out, leaf("FIELD", text)) for out, text in relation.fields)
+            return f"SELECT {fields}" + f" FROM {relation.text}" * bool(relation.text)
+        if isinstance(relation, Computing):
+            calls = {out: one.expression for out, one in relation.calls}
+            listed = self._items((out, calls.get(out, out)) for out in relation.columns)
+            groups = self._groups(relation) if isinstance(relation, Aggregate) else ""
+            return f"SELECT {listed}{self._clauses(relation.input)}{groups}"
         items, rows = kept(relation.columns), relation
-        # DataFusion drops the ORDER BY of a CTE, so the last one must be in the query itself.
-        while isinstance(rows, Project) and rows not in self._tables:
-            if not all(isinstance(value, Column) for _, value in items):
-                break
-            values: dict[Expr, Expr] = dict(rows.items)
-            if rows is not relation and not all(it.op == "COLUMN" for it in rows.expressions):
-                break
-            items, rows = tuple((out, values[value]) for out, value in items), rows.input
-        if rows in self._tables:
-            return f"SELECT {self._items(items)} FROM {self._tables[rows]}"
-        if isinstance(rows, Sort) and all(isinstance(value, Column) for _, value in items):
-            return self._sorted(rows, items)
-        if rows is not relation or isinstance(rows, Filter | Join):
-            return f"SELECT {self._items(items)}{self._clauses(rows)}"
-        if isinstance(rows, Source):
-            fields = [
-                f"{text} AS {self._names.of(it)}" for it, text in rows.fields if it in self._used
-            ]
-            return f"SELECT {', '.join(fields) or 'TRUE'}{f' FROM {rows.text}' * bool(rows.text)}"
-        if not isinstance(rows, Computing):
-            raise TypeError(f"cannot write {type(rows).__name__}")
-        calls = {out: one.expression for out, one in rows.calls}
-        listed = self._items((out, calls.get(out, out)) for out in rows.columns)
-        groups = self._groups(rows) if isinstance(rows, Aggregate) else ""
-        return f"SELECT {listed}{self._clauses(rows.input)}{groups}"
+        if isinstance(relation, Project):
+            items, rows = relation.items, relation.input
+        if all(isinstance(value, Column) for _, value in items):
+            # DataFusion drops the ORDER BY of a CTE, so the last one must be in the query itself.
+            while isinstance(rows, Project) and rows not in self._tables and rows.only_renames:
+                values: dict[Expr, Expr] = dict(rows.items)
+                items, rows = tuple((out, values[value]) for out, value in items), rows.input
+            if isinstance(rows, Sort) and rows not in self._tables:
+                return self._sorted(rows, items)
+        return f"SELECT {self._items(items)}{self._clauses(rows)}"
 
     def _items(self, items: Iterable[tuple[Column, Expr]]) -> str:
         listed = [

@@ -6,13 +6,11 @@ from collections.abc import Sequence
 from dataclasses import replace
 from functools import partial
 
-import pyarrow.types as pat
-
 from laminar.query.corrections.algebra import expressions as ex
 from laminar.query.corrections.algebra import relations as rel
 from laminar.query.corrections.algebra.catalog import Catalog
 from laminar.query.corrections.algebra.expressions import Column, quoted
-from laminar.query.corrections.algebra.relations import Project, Relation, Sort, Source
+from laminar.query.corrections.algebra.relations import Relation, Sort, Source
 from laminar.query.corrections.binding.scalars import bind
 from laminar.query.corrections.binding.scopes import Bound, Entry, Scope
 from laminar.query.corrections.binding.selects import bind_select, order_result
@@ -41,8 +39,8 @@ def bind_query(query: Node, scope: Scope) -> Bound:
     """``scope`` has the names of the enclosing queries."""
     if query["pipe_operators"]:
         raise UncheckedError("pipe operators")
-    if query["for_clause"] or query["settings"] or query["format_clause"]:
-        refuse(query, "FOR, SETTINGS and FORMAT clauses are not supported: remove them")
+    if query["for_clause"]:
+        refuse(query, "FOR JSON and FOR XML are not supported: use --json, or out")
     for cte in query["with"]["cte_tables"] if query["with"] else ():
         scope = _with(cte, scope, is_recursive=query["with"]["recursive"])
     kind, order_by = variant(query["order_by"]["kind"]) if query["order_by"] else ("", [])
@@ -52,7 +50,17 @@ def bind_query(query: Node, scope: Scope) -> Bound:
         rows = bind_select(query["body"]["Select"], order_by, scope)
     else:
         rows = order_result(_body(query["body"], scope), order_by, scope)
-    return Bound(_limited(rows.relation, *_limits(query, scope)), rows.entries)
+    limit, offset = _limits(query, scope)
+    if limit is None and not offset:
+        return rows
+    if _is_ordered(query):
+        return Bound(_limited(rows.relation, limit, offset), rows.entries)
+    return Bound(Sort(rows.relation, (), limit, offset), rows.entries)
+
+
+def _is_ordered(query: Node) -> bool:
+    inner = query["body"].get("Query")
+    return bool(query["order_by"] or (inner and _is_ordered(inner)))
 
 
 def _view(name: str, view: Node, scope: Scope) -> Bound:
@@ -90,11 +98,6 @@ def _recursive(name: str, cte: Node, operation: Node, scope: Scope) -> Bound | N
         refuse(cte, "ORDER BY and LIMIT of a recursive CTE are not supported: put them outside it")
     if len(step.columns) != len(fields):
         raise UncheckedError("a UNION of queries with different numbers of columns")
-    for before, after in zip(first.columns, step.columns, strict=True):
-        wanted, found = map(scope.catalog.type_of, (before, after))
-        has_fractions = pat.is_floating(found) or (pat.is_decimal(found) and found.scale)
-        if pat.is_integer(wanted) and has_fractions:
-            refuse(cte, f"the recursion would lose fractions: cast its first query to {found}")
     outputs = tuple(column.renamed() for column in work.columns)
     return named(rel.Union((first, step), outputs, work, operation["set_quantifier"] != "All"))
 
@@ -186,17 +189,9 @@ def _limits(query: Node, scope: Scope) -> tuple[int | None, int]:
 
 
 def _limited(rows: Relation, limit: int | None, offset: int) -> Relation:
-    """The limit becomes part of the sort that it follows."""
-    if limit is None and not offset:
-        return rows
-    if isinstance(rows, Project) and all(isinstance(it, Column) for it in rows.expressions):
-        below = rows.input
-        if isinstance(below, Sort) or (
-            isinstance(below, Project) and isinstance(below.input, Sort)
-        ):
-            return rows.over(_limited(below, limit, offset))
-    if isinstance(rows, Sort):
-        left = None if rows.limit is None else max(0, rows.limit - offset)
-        counts = [count for count in (limit, left) if count is not None]
-        return replace(rows, limit=min(counts, default=None), offset=rows.offset + offset)
-    return Sort(rows, (), limit, offset)
+    """The limit becomes part of the sort that it follows, above which are only projections."""
+    if not isinstance(rows, Sort):
+        return rows.over(_limited(rows.inputs[0], limit, offset))
+    left = None if rows.limit is None else max(0, rows.limit - offset)
+    counts = [count for count in (limit, left) if count is not None]
+    return replace(rows, limit=min(counts, default=None), offset=rows.offset + offset)

@@ -48,7 +48,7 @@ _DISTINCTNESS: Final = {
 }
 _OPPOSITE: Final = {"=": "<>", "<>": "=", "<": ">=", "<=": ">", ">": "<=", ">=": "<"}
 _RANDOM: Final = ("random", "rand", "uuid")
-FILE_FUNCTIONS: Final = ("input_file_name", "file_row_index")
+_FILE_FUNCTIONS: Final = ("input_file_name", "file_row_index")
 
 
 def bind(node: Node, scope: Scope) -> Expr:
@@ -243,11 +243,14 @@ def _function(body: Node, scope: Scope) -> Expr | None:
     has_clause = kind == "List" and (arguments["duplicate_treatment"] or arguments["clauses"])
     if has_clause or any(map(body.get, ("filter", "null_treatment", "within_group", "over"))):
         refuse(body, f"{name} is no aggregate, so it takes no DISTINCT, FILTER, ORDER BY or OVER")
-    if kind != "List" or arguments["args"] or name in scope.catalog.user_functions:
+    if name in scope.catalog.user_functions:
+        value = syntax.generic(name, {"Function": body}, partial(bind, scope=scope))
+        return ex.volatile(value) if scope.catalog.is_volatile(value) else value
+    if kind != "List" or arguments["args"]:
         return None
-    if name in FILE_FUNCTIONS:
+    if name in _FILE_FUNCTIONS:
         return _file_function(name, body, scope)
-    return ex.random_value(name) if name in _RANDOM else None
+    return ex.volatile(ex.call(name)) if name in _RANDOM else None
 
 
 def _file_function(name: str, body: Node, scope: Scope) -> Expr:

@@ -95,11 +95,18 @@ def sorted_by(rows: Relation, keys: Sequence[Key]) -> Relation:
 
 def _check_counts(select: Node) -> None:
     """DataFusion reads ``count(t.*)`` as ``count(*)``, which differs after an outer join."""
-    joins = (variant(it["join_operator"])[0] for table in select["from"] for it in table["joins"])
-    if {"Left", "LeftOuter", "Right", "RightOuter", "FullOuter"}.isdisjoint(joins):
-        return
-    for node in nodes([select["projection"], select["having"]]):
-        if isinstance(node.get("Unnamed"), dict) and "QualifiedWildcard" in node["Unnamed"]:
+    padded: set[str] = set()
+    for table in select["from"]:
+        for join in table["joins"]:
+            kind = variant(join["join_operator"])[0]
+            if kind in ("Left", "LeftOuter", "Right", "RightOuter", "FullOuter"):
+                side = join["relation"] if kind.startswith("Left") else table
+                padded.update(
+                    name_of(it) for it in nodes(side) if "quote_style" in it and "span" in it
+                )
+    for node in nodes([select["projection"], select["having"]]) if padded else ():
+        kind, name = variant(node.get("Unnamed", ""))
+        if kind == "QualifiedWildcard" and names_of(name)[-1] in padded:
             refuse(node, "count(table.*) is not supported after an outer join: count its key")
 
 

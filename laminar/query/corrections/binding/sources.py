@@ -204,12 +204,12 @@ def _sampled(rows: Bound, sample: Node, scope: Scope) -> Bound:
     scope.catalog.faults.add(Fault.SYNTAX)
     size = bind(quantity["value"], scope)
     if quantity["unit"] == "Rows":
-        relation, [key] = rel.extended(rows.relation, [ex.random_value("random")])
+        relation, [key] = rel.extended(rows.relation, [ex.volatile(ex.call("random"))])
         limit = scope.catalog.value_of(size)
         if not isinstance(limit, int):
             refuse(sample, "the number of rows of a sample must be an integer")
         return Bound(rel.Sort(relation, (rel.Key(key),), limit), rows.entries)
     if quantity["unit"] is None and sample["name"] is None:
         refuse(sample, "write PERCENT or ROWS after the size of a sample")
-    chance = ex.infix("*", ex.random_value("random"), ex.number(100))
+    chance = ex.infix("*", ex.volatile(ex.call("random")), ex.number(100))
     return Bound(rel.Filter(rows.relation, ex.infix("<", chance, size)), rows.entries)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
+from contextlib import suppress
 from copy import deepcopy
 from functools import cache
 from typing import Any, Final, NoReturn, TypeAlias
@@ -39,6 +40,9 @@ def parse(text: str) -> list[Node]:
 
 def split(text: str) -> list[str]:
     """The statements, each after white space that keeps its lines and columns."""
+    with suppress(UncheckedError):
+        if len(parse(text)) <= 1:
+            return [text]
     statements, start = [], 0
     for end in (index for index, character in enumerate(text) if character == ";"):
         try:  # the semicolon may be part of a string or a comment

@@ -7,7 +7,7 @@ ordered by their length, with months of 30 days.
 from __future__ import annotations
 
 from dataclasses import replace
-from typing import Final
+from typing import Final, cast
 
 import pyarrow as pa
 import pyarrow.types as pat
@@ -93,12 +93,9 @@ def canonical(value: Expr, catalog: Catalog) -> Expr:
                 "array_replace_all", value, Expr("NEGATIVE", "(-{0})", [wanted]), wanted
             )
     elif _has_odd_fields(kind):
-        fields = (
-            canonical(ex.call("get_field", value, ex.string(it)), catalog) for it in kind.names
-        )
-        args = [
-            one for pair in zip(map(ex.string, kind.names), fields, strict=True) for one in pair
-        ]
+        names = [field.name for field in cast("pa.StructType", kind)]
+        fields = (canonical(ex.call("get_field", value, ex.string(it)), catalog) for it in names)
+        args = [one for pair in zip(map(ex.string, names), fields, strict=True) for one in pair]
         return ex.case(ex.postfix("IS NOT NULL", value), ex.call("named_struct", *args))
     return value
 

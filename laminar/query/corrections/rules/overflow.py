@@ -11,8 +11,8 @@ import pyarrow.types as pat
 
 from laminar.query.corrections.algebra import expressions as ex
 from laminar.query.corrections.algebra.catalog import Catalog
-from laminar.query.corrections.algebra.expressions import Expr
-from laminar.query.corrections.algebra.relations import Call
+from laminar.query.corrections.algebra.expressions import Column, Expr
+from laminar.query.corrections.algebra.relations import Call, Relation, Union, renamed
 from laminar.query.corrections.faults import Fault
 from laminar.query.corrections.rules.barriers import defined, failing, lineage, unsimplified
 
@@ -62,6 +62,25 @@ def total(call: Call, compute: Callable[[Call], Expr], catalog: Catalog) -> Expr
         is_large = ex.infix(">", compute(sizes), ex.number(2**_SIGNED_BITS - 1))
         return failing(is_large, "sum(DISTINCT) may overflow: sum distinct rows", compute(call))
     return _narrowed(compute(replace(call, args=(ex.cast(value, wide),))), result)
+
+
+def with_whole_steps(rows: Relation, catalog: Catalog) -> Relation:
+    """Each step of a recursion is cast to the types of its start, which may drop fractions."""
+    if not isinstance(rows, Union) or rows.work_table is None:
+        return rows
+
+    def whole(value: Column, out: Column) -> Expr:
+        kind = catalog.type_of(value)
+        if not (pat.is_floating(kind) or pat.is_decimal(kind)):
+            return value
+        if not pat.is_integer(catalog.type_of(out)):
+            return value
+        catalog.faults.add(Fault.OVERFLOW)
+        has_fraction = ex.infix("<>", value, ex.call("floor", value))
+        return failing(has_fraction, "a recursion has a fraction: cast its start to double", value)
+
+    first, step = rows.branches
+    return rows.over(first, renamed(step, map(whole, step.columns, rows.columns)))
 
 
 def _narrowed(value: Expr, kind: str) -> Expr:

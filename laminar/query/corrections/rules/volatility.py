@@ -18,21 +18,13 @@ from laminar.query.corrections.algebra.relations import (
     Relation,
     Sort,
     Source,
+    Union,
 )
 from laminar.query.corrections.faults import Fault
 
-_EXACT: Final = (
-    "count",
-    "min",
-    "max",
-    "grouping",
-    "bool_and",
-    "bool_or",
-    "bit_and",
-    "bit_or",
-    "bit_xor",
-)
+_EXACT: Final = ("count", "min", "max", "grouping", "bool_and", "bool_or")
 _RANKS: Final = ("rank", "dense_rank", "percent_rank", "cume_dist")
+_REPEATING: Final = ("IN", "coalesce", "nvl", "ifnull")
 _SUMS: Final = ("sum", "avg", "mean")
 
 
@@ -40,10 +32,11 @@ def with_random_columns(rows: Relation, catalog: Catalog) -> Relation:
     """DataFusion repeats the operands of some operators, and moves conditions to other rows."""
     if not isinstance(rows, Project | Filter):
         return rows
-    nested = (
-        rows.expressions if isinstance(rows, Filter) else [it for it in rows.expressions if it.args]
-    )
-    values = list(dict.fromkeys(it for one in nested for it in one.walk() if it.op == "RANDOM"))
+    nodes = [node for value in rows.expressions for node in value.walk()]
+    calls = Counter(node for node in nodes if node.op == "RANDOM")
+    calls.update(it for node in nodes if node.op in _REPEATING for it in node.walk() if it in calls)
+    is_moved = isinstance(rows, Filter)
+    values = [call for call, count in calls.items() if count > 1 or (is_moved and not call.args)]
     if not values:
         return rows
     catalog.faults.add(Fault.VOLATILE)
@@ -58,10 +51,12 @@ def shared_relations(root: Relation, catalog: Catalog) -> list[Relation]:
     reads = Counter(below for relation in relations for below in relation.below)
     shared: list[Relation] = []
     volatile: set[Relation] = set()
-    iterated = {it for it in relations if isinstance(it, Source) and it.is_work_table}
+    iterated: set[Relation] = set()  # these differ in each step of a recursion
     for relation in relations:
-        if not iterated.isdisjoint(relation.below) and not getattr(relation, "work_table", None):
-            iterated.add(relation)  # type: ignore[arg-type]
+        ends_recursion = isinstance(relation, Union) and relation.work_table is not None
+        is_work_table = isinstance(relation, Source) and relation.is_work_table
+        if is_work_table or not (ends_recursion or iterated.isdisjoint(relation.below)):
+            iterated.add(relation)
         if not volatile.isdisjoint(relation.below) or _is_volatile(relation, catalog):
             if reads[relation] > 1 and relation not in iterated:
                 catalog.faults.add(Fault.SHARED)
@@ -72,7 +67,7 @@ def shared_relations(root: Relation, catalog: Catalog) -> list[Relation]:
 
 
 def _is_volatile(rows: Relation, catalog: Catalog) -> bool:
-    if any(value.has("RANDOM", *catalog.user_functions) for value in rows.expressions):
+    if any(value.has("RANDOM") for value in rows.expressions):
         return True
     if isinstance(rows, Computing):
         return not all(_is_repeatable(call, catalog) for _, call in rows.calls)
