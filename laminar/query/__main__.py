@@ -24,6 +24,7 @@ def load() -> Callable[[], None]:
     keep_freed_pages()
     if int(sys.argv[3]) < SMALL_LIMIT_BYTES:
         os.environ.setdefault("MIMALLOC_PURGE_DELAY", "0")
+        os.environ.setdefault("MIMALLOC_ALLOW_THP", "0")  # a huge page is resident as a whole
     gc.disable()  # imports leave no garbage worth collecting
     # Importing DataFusion has pyarrow import pandas, which takes a third of the start. Only a
     # user's function can need pyarrow to know pandas.

@@ -32,6 +32,7 @@ from laminar.node.config import NodeConfig
 from laminar.node.node import Node
 from laminar.query import protocol
 from laminar.query.protocol import Assignment, Failure, FromWorker, LinkFailure, Report
+from laminar.query.worker.freed_memory import release_above
 from laminar.query.worker.runner import StageOutput, StageRunner
 from laminar.repartition.protocol import Ready, WorkerProgress
 from laminar.repartition.worker.process import HEAP_BLOCK_BYTES, leave, shuffle_config
@@ -48,6 +49,7 @@ class WorkerProcess:
         self._memory_limit_bytes = limit_bytes
         self._lock = threading.Lock()
         self._runner: StageRunner | None = None
+        self._is_leaving = False
 
     async def serve(self, config: NodeConfig) -> None:
         """Run the driver's commands. Peers come from the driver, so no discovery is needed."""
@@ -58,6 +60,7 @@ class WorkerProcess:
             anyio.create_task_group() as tasks,
         ):
             threading.Thread(target=self._listen, args=(portal, put), daemon=True).start()
+            threading.Thread(target=self._release_memory, daemon=True).start()
             self.send(Ready(node.local_addr))
             tasks.start_soon(self._report_periodically, node)
             tasks.start_soon(report_links, node.sender, lambda *it: self.send(LinkFailure(*it)))
@@ -105,6 +108,7 @@ class WorkerProcess:
         self._exit(0)
 
     def _exit(self, code: int) -> NoReturn:
+        self._is_leaving = True
         # The parent has the lock file, by which another job finds what a kill leaves here.
         for folder in (self._folder, self._folder.parent):
             shutil.rmtree(folder, ignore_errors=True)
@@ -113,10 +117,15 @@ class WorkerProcess:
     async def _report_periodically(self, node: Node) -> None:
         while True:
             await anyio.sleep(REPORT_INTERVAL_S)
-            self.send(report := self._report(node))
-            # DataFusion has an allocator of its own, which cannot reuse the pages that Arrow keeps.
-            if report.progress.rss_bytes > self._memory_limit_bytes:
-                pa.default_memory_pool().release_unused()
+            self.send(self._report(node))
+
+    def _release_memory(self) -> None:
+        """In a thread, because DataFusion's calls block."""
+        try:
+            release_above(self._memory_limit_bytes, self._folder)
+        except Exception as error:  # noqa: BLE001 - reported to the driver
+            if not self._is_leaving:  # which deletes the folder
+                self.fail(error)
 
     def _report(self, node: Node) -> Report:
         output = self._runner.output if self._runner else StageOutput()
