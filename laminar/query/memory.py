@@ -1,10 +1,19 @@
-"""How a worker of a SQL job divides its memory limit."""
+"""How a worker of a SQL job divides its memory limit, and the batch sizes that follow from it."""
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from dataclasses import dataclass
+from typing import Final
+
+import pyarrow as pa
 
 from laminar.io.memory_budget import MIB
+from laminar.shuffle.arrow.codec import size_of
+
+MERGED_RUNS_MAX: Final = 8
+"""The spilled runs that a task merges at a time; each takes four batches. By default DataFusion
+takes the whole pool for a merge, and the operators that run beside it fail."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -12,6 +21,7 @@ class Memory:
     """How a worker divides its memory limit; the remainder is for batches in flight."""
 
     limit_bytes: int
+    threads: int = 1
 
     @property
     def engine_bytes(self) -> int:
@@ -33,6 +43,36 @@ class Memory:
         """Small partitions are combined into tasks that together read up to this size."""
         return min(64 * MIB, self.engine_bytes // 8)
 
+    @property
+    def row_group_bytes(self) -> int:
+        """The most that a scan may read of one row group, which DataFusion holds whole."""
+        return max(32 * MIB, self.limit_bytes // 8) // self.threads
+
+    @property
+    def has_room_for_views(self) -> bool:
+        """A batch of string views is charged for every Parquet page that it refers to."""
+        return self.engine_bytes // self.threads >= 128 * MIB
+
+    @property
+    def batch_bytes(self) -> int:
+        """The size of the batches that operators pass on."""
+        return self.engine_bytes // 64 // self.threads
+
     def batch_rows(self, row_bytes: float) -> int:
         """DataFusion's batch size."""
-        return max(128, min(32_768, int(self.limit_bytes / 128 / max(1.0, row_bytes))))
+        return max(128, min(32_768, int(self.batch_bytes / max(1.0, row_bytes))))
+
+    def input_batch_bytes(self, merged: int = 1) -> int:
+        """The size of the batches that a task reads, if it merges that many inputs."""
+        return min(self.batch_bytes, self.engine_bytes // 8 // merged)
+
+
+def divided(batch: pa.RecordBatch, size_bytes: int) -> Iterator[pa.RecordBatch]:
+    """Pieces of about ``size_bytes``: DataFusion would charge each slice for the whole batch."""
+    if (size := size_of(batch)) <= 2 * size_bytes:
+        yield batch
+        return
+    rows = max(1, len(batch) * size_bytes // size)
+    for start in range(0, len(batch), rows):
+        # A copy, because string views of a slice would still refer to all of the text.
+        yield pa.concat_batches([batch.slice(start, rows)])  # type: ignore[attr-defined]
