@@ -56,6 +56,7 @@ TOPICS = {
         "batch.join": "Partitioned join",
         "batch.join_sf10": "Partitioned join at scale factor 10",
         "batch.sql": "SQL",
+        "batch.sql_memory": "SQL beyond memory",
         "batch.engines": "Distributed engines",
     },
     Topic("streams", "Streams"): {
