@@ -14,7 +14,7 @@ import pyarrow as pa
 from laminar.errors import ConfigError, LaminarError, QueryError
 from laminar.io.memory_budget import MIB
 from laminar.io.schema import conform
-from laminar.query.memory import Memory
+from laminar.query.memory import MERGED_RUNS_MAX, Memory
 from laminar.query.plan import operators as ops
 from laminar.query.plan.operators import Exchange, Plan, Read
 from laminar.query.plan.protobuf import Message
@@ -43,6 +43,9 @@ SETTINGS: Final = {
     # Rows that are not aggregated early must be shuffled.
     "execution.skip_partial_aggregation_probe_ratio_threshold": "1.0",
     "optimizer.enable_round_robin_repartition": "false",
+    # Each thread that reads footers keeps its last hundred reads: see worker.freed_memory.
+    "execution.meta_fetch_concurrency": "2",
+    "execution.parquet.metadata_size_hint": str(64 << 10),
 }
 
 RAISED: Final = "laminar: "
@@ -89,21 +92,32 @@ class Engine:
         settings = SETTINGS | {
             "execution.target_partitions": str(self.partitions),
             "execution.batch_size": str(batch_rows),
-            "execution.sort_spill_reservation_bytes": str(min(10 * MIB, memory.engine_bytes // 16)),
+            "execution.sort_spill_reservation_bytes": str(min(10 * MIB, 4 * memory.batch_bytes)),
         }
         if session.time_zone:
             settings["execution.time_zone"] = session.time_zone
         config = SessionConfig({f"datafusion.{name}": value for name, value in settings.items()})
         runtime = RuntimeEnvBuilder().with_fair_spill_pool(memory.engine_bytes)
-        self.folder = folder
+        self.folder, self.memory = folder, memory
+        self._idle_sorts: list[Any] = []
         self.parameters = session.parameters
         self.context: Any = SessionContext(config, runtime.with_temp_file_path(folder))
         scheme, host = ops.STORE.split("://")
         self.context.register_object_store(f"{scheme}://", LocalFileSystem(str(folder)), host)
 
-    def spill_without_limit(self) -> None:
-        """Lift DataFusion's limit of 100 GB. That also moves its spill files to ``TMPDIR``."""
+    def prepare_spilling(self) -> None:
+        """Lift DataFusion's limit of 100 GB, and keep tasks from starving each other.
+
+        That also moves the spill files to ``TMPDIR``.
+        """
         self.context.sql("set datafusion.runtime.max_temp_directory_size = '1000000G'")
+        self.context.sql(f"set datafusion.runtime.max_spill_merge_fan_in = '{MERGED_RUNS_MAX}'")
+        # Operators that can spill divide the whole pool, but a join or a merge cannot make them
+        # spill, and an aggregation takes more than twice what it reserves. Sorts that are opened
+        # but never read keep half of the pool free.
+        for _ in range(2 * self.memory.threads - 1):
+            sort = self.context.sql("select * from range(2) order by value % 2").execution_plan()
+            self._idle_sorts.append(self.context.execute(sort, 0))
 
     def query(self, text: str) -> Any:
         """The data frame of a query; statements with side effects are refused."""

@@ -55,13 +55,17 @@ class QueryPlan:
 
     def scanned_bytes(self, plan: Plan) -> float:
         """The estimated size in memory of the columns that are scanned at or below ``plan``."""
-        size = 0.0
-        for node in ops.walk(plan, across=True):
+        return sum(it.size_bytes * len(names) / len(it.schema) for it, names in self.scans(plan))
+
+    def scans(self, plan: Plan | None) -> list[tuple[Table, list[str]]]:
+        """The table and the columns of each scan at or below ``plan``."""
+        found = []
+        for node in ops.walk(plan, across=True) if plan else ():
             if isinstance(node, Operator) and (table := self._table(node)) is not None:
-                size += table.size_bytes * len(ops.scanned_columns(node)) / len(table.schema)
+                found.append((table, ops.scanned_columns(node)))
             elif (number := shared_number(node)) is not None:
-                size += self.scanned_bytes(self.shared[number])
-        return size
+                found += self.scans(self.shared[number])
+        return found
 
     def describe(self, stage: Stage) -> str:
         """The inputs and the output of a stage, like ``orders, stage 1 → broadcast``."""

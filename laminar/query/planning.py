@@ -68,16 +68,30 @@ def _planned(job: SqlJob, whole_csv: bool) -> Iterator[tuple[QueryPlan, Engine]]
     tables = _tables(job, whole_csv)
     with temporary_folder() as folder:
         plan, engine = _plan(job, tables, folder)
-        if plan.root is None and any(table.bucket for table in tables):
-            # Scans are redirected to a bucket in the serialized plan, which this query lacks.
-            tables = tuple(replace(it, is_plain=it.is_plain and not it.bucket) for it in tables)
+        if converted := _not_scannable(plan, engine.memory):
+            tables = tuple(
+                replace(it, is_plain=False) if it.name in converted else it for it in tables
+            )
             (folder / "again").mkdir()
             plan, engine = _plan(job, tables, folder / "again")
         yield plan, engine
 
 
+def _not_scannable(plan: QueryPlan, memory: Memory) -> set[str]:
+    """The plain tables that Laminar must read after all."""
+    if plan.root is None:
+        # Scans are redirected to a bucket in the serialized plan, which this query lacks.
+        return {table.name for table in plan.tables if table.bucket}
+    return {
+        table.name
+        for table, columns in plan.scans(plan.root)
+        if table.is_plain
+        and table.row_group_bytes * table.share_max(columns) > memory.row_group_bytes
+    }
+
+
 def _plan(job: SqlJob, tables: tuple[Table, ...], folder: Path) -> tuple[QueryPlan, Engine]:
-    spec, memory = job.spec, Memory(job.spec.memory_limit_bytes)
+    spec, memory = job.spec, Memory(job.spec.memory_limit_bytes, job.spec.threads)
     batch_rows = memory.batch_rows(max((it.plan.layout.row_bytes for it in tables), default=1))
     engine = Engine(folder, memory, spec.cores, batch_rows, job.session)
     functions = _register_functions(engine, job.functions)
@@ -151,8 +165,8 @@ def _distributed(plan: QueryPlan, engine: Engine, compiled: Compiled) -> QueryPl
             raise NotDistributableError(str(error)) from error
 
     *shared, root = (
-        cut(_decoded(engine, physical), schema_of, is_ordered=physical.partition_count == 1)
-        for physical in compiled.plans
+        cut(_decoded(engine, it), schema_of, plan.batch_rows, is_ordered=it.partition_count == 1)
+        for it in compiled.plans
     )
     schema = pa.schema(map(pa.Field.with_name, schema_of(root), plan.schema.names))
     exchanges = tuple(map(spread, shared, compiled.schemas))
@@ -177,6 +191,6 @@ def _decoded(engine: Engine, physical: Any) -> Operator:
 
 def _partition_count(plan: QueryPlan, memory: Memory, workers: int, threads: int) -> int:
     """A partition is a fraction of a task's memory even if no filter removes a row."""
-    size = 0 if plan.root is None else plan.scanned_bytes(plan.root)
+    size = sum(it.size_bytes * it.share_max(columns) for it, columns in plan.scans(plan.root))
     each = math.ceil(size / (memory.engine_bytes / 4 / threads) / workers)
     return min(PARTITIONS_MAX, workers * max(threads, each))

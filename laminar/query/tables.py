@@ -29,11 +29,13 @@ from laminar.io.dialects import int96, spark
 from laminar.io.location import display_name
 from laminar.io.nested import leaves, map_fields
 from laminar.io.read import checksums
+from laminar.io.read.file_facts import fixed_bytes
 from laminar.io.read.inspection import INSPECTION_THREADS
 from laminar.io.read.plan import Plan, Split
 from laminar.io.read.sources import S3_REASONS, local_path, locate
 from laminar.io.schema import conform, physical_schema, selected, unpack_schema
 from laminar.query.engine import Engine
+from laminar.query.memory import divided
 from laminar.query.plan import operators as ops
 from laminar.query.script import shared_name
 from laminar.repartition.planner.compute_plan import estimated_bytes
@@ -123,6 +125,21 @@ class Table:
         """The estimated size in memory."""
         return estimated_bytes(self.plan.splits, self.plan.layout)
 
+    def share_max(self, columns: Sequence[str]) -> float:
+        """The largest share of its size that ``columns`` can have: any one may hold all text."""
+        widths = {field.name: fixed_bytes(field.type) for field in self.schema}
+        if all(widths[name] for name in columns):
+            size = float(sum(widths[name] or 0 for name in columns))
+        else:
+            others = sum(width or 0 for name, width in widths.items() if name not in columns)
+            size = self.plan.layout.row_bytes - others
+        return min(1.0, max(0.0, size) / max(1.0, self.plan.layout.row_bytes))
+
+    @cached_property
+    def row_group_bytes(self) -> int:
+        """About the largest stored size of a row group of a plain table."""
+        return max(split.size_bytes // max(1, len(split.pieces)) for split in self.plan.splits)
+
     @cached_property
     def files(self) -> list[Split]:
         """One split of each file."""
@@ -187,9 +204,9 @@ class Table:
         )
         if self.is_plain:
             folders = [name for name, _ in self.files[0].constants]
-            # Text is faster to scan and compare as views.
+            views = engine.memory.has_room_for_views  # they are faster to scan and compare
             stored = pa.schema(
-                field.with_type(pa.string_view()) if pat.is_string(field.type) else field
+                field.with_type(pa.string_view()) if views and pat.is_string(field.type) else field
                 for field in self.schema
                 if field.name not in folders
             )
@@ -199,7 +216,7 @@ class Table:
             (engine.folder / self.folder).mkdir(parents=True)
             for number, splits in enumerate(parts):
                 path = engine.folder / self.folder / f"{number}.arrow"
-                self.convert(splits, self.schema.names, path)
+                self.convert(engine, splits, self.schema.names, path)
             context.register_arrow(private, url, schema=self._with_file_column(self.schema))
         provider = context.table_provider(private)
         if self.has_file_column:
@@ -207,7 +224,9 @@ class Table:
         for name in self.names:
             context.catalog().schema().register_table(name, provider)
 
-    def convert(self, splits: Sequence[Split], columns: Sequence[str], path: Path) -> None:
+    def convert(
+        self, engine: Engine, splits: Sequence[Split], columns: Sequence[str], path: Path
+    ) -> None:
         """Write the rows of ``splits`` as Arrow IPC. Other columns only keep their positions."""
         stored = [name for name in columns if name != FILE_COLUMN]
         wanted = selected(self.schema, stored or self.schema.names[:1])
@@ -230,7 +249,8 @@ class Table:
                         arrays = [read.get(it, pa.nulls(len(batch))) for it in schema.names]
                         yield pa.RecordBatch.from_arrays(arrays, schema=schema)
 
-        write_arrow(path, schema, batches())
+        size = engine.memory.batch_bytes
+        write_arrow(path, schema, (piece for batch in batches() for piece in divided(batch, size)))
 
     def _with_file_column(self, schema: pa.Schema) -> pa.Schema:
         return schema.append(pa.field(FILE_COLUMN, pa.string())) if self.has_file_column else schema

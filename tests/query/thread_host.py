@@ -6,6 +6,8 @@ The coordinator, its messages, the workers' code and their shuffles over TCP are
 import asyncio
 import os
 import queue
+from concurrent.futures import CancelledError
+from contextlib import suppress
 
 import anyio
 
@@ -64,6 +66,11 @@ class _Worker(WorkerProcess):
             def flush(self): ...
 
         class Worker(process.WorkerProcess):
+            def _listen(self, *arguments):
+                # A real worker that has stopped has no thread left to read further commands.
+                with suppress(RuntimeError, anyio.ClosedResourceError, CancelledError):
+                    super()._listen(*arguments)
+
             def _exit(self, code):
                 if code:  # otherwise its input has ended, because it has stopped already
                     scope.cancel()

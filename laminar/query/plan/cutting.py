@@ -15,6 +15,7 @@ import pyarrow as pa
 from laminar.errors import UnsupportedKeyError
 from laminar.partition.hashing import check_key_type
 from laminar.query.plan import operators as ops
+from laminar.query.plan.leaves import corrected_leaf
 from laminar.query.plan.operators import (
     Distribution,
     Exchange,
@@ -45,13 +46,15 @@ class _Needs(NamedTuple):
     order: bool = False
 
 
-def cut(plan: Plan, schema_of: Callable[[Plan], pa.Schema], *, is_ordered: bool) -> Plan:
+def cut(
+    plan: Plan, schema_of: Callable[[Plan], pa.Schema], batch_rows: int, *, is_ordered: bool
+) -> Plan:
     """``plan`` with exchanges. ``schema_of`` also checks that DataFusion accepts a stage."""
     plan, subqueries = ops.without_subqueries(plan)
     # A second row is an error, which the operator that takes the value raises.
-    values = [ops.limit(cut(one, schema_of, is_ordered=False), 2) for one in subqueries]
+    values = [ops.limit(cut(one, schema_of, batch_rows, is_ordered=False), 2) for one in subqueries]
     scalars = [Exchange(rows, "broadcast", _checked(schema_of(rows))) for rows in values]
-    cutter = _Cutter(lambda stage: schema_of(ops.with_subqueries(stage, scalars)))
+    cutter = _Cutter(lambda stage: schema_of(ops.with_subqueries(stage, scalars)), batch_rows)
     return ops.with_subqueries(cutter.visit(plan, _Needs(order=is_ordered)), scalars)
 
 
@@ -79,6 +82,7 @@ def _is_deep(plan: Plan) -> bool:
 @dataclass(frozen=True, slots=True)
 class _Cutter:
     schema_of: Callable[[Plan], pa.Schema]
+    batch_rows: int
 
     def visit(self, plan: Plan, needs: _Needs) -> Plan:
         """A stage that has become too deep ends where its rows may move."""
@@ -93,7 +97,7 @@ class _Cutter:
         if not isinstance(plan, Operator):
             return plan
         if not plan.inputs:
-            return ops.corrected_leaf(plan)
+            return corrected_leaf(plan)
         if plan.kind is Kind.SCALAR_SUBQUERIES:
             raise NotDistributableError("scalar subqueries below a join or a union")
         below = plan.inputs[0]
@@ -104,7 +108,7 @@ class _Cutter:
         if plan.kind is Kind.SORT_PRESERVING_MERGE:
             return plan.over(self._exchange(self._sorted_input(plan, _Needs()), "merge"))
         if plan.kind is Kind.SORT:
-            return ops.spillable(plan.over(self.visit(below, needs._replace(order=False))))
+            return self._sort(plan, self.visit(below, needs._replace(order=False)))
         if plan.kind is Kind.WINDOW:
             ops.check_window(plan)
         inner = _Needs(
@@ -118,6 +122,11 @@ class _Cutter:
         if plan.kind in ops.JOINS:
             return self._shared_join(plan, inner)
         return plan.over(*(self.visit(one, inner) for one in plan.inputs))
+
+    def _sort(self, sort: Operator, rows: Plan) -> Plan:
+        if ops.emits_slices(rows):  # the sort would be charged the whole batch for each of them
+            rows = ops.copied(rows, len(self.schema_of(rows)), self.batch_rows)
+        return ops.spillable(sort.over(rows), self.batch_rows)
 
     def _repartition(self, plan: Operator, needs: _Needs) -> Plan:
         below, keys = plan.inputs[0], ops.hash_keys(plan)

@@ -1,4 +1,4 @@
-"""The operators of a serialized plan. All knowledge of ``datafusion.proto`` is in this module."""
+"""The operators of a serialized plan. Only this module and :mod:`.leaves` know their fields."""
 
 from __future__ import annotations
 
@@ -84,7 +84,6 @@ _KEEPS_ROWS: Final = {
 DEPTH_MAX: Final = 28
 """Of a stage. DataFusion decodes 100 levels of messages: two for each operator, and for each level
 of its expressions."""
-_TOP_K_ROWS_MAX: Final = 20_000
 _REVERSIBLE: Final = ("avg", "count", "max", "min", "sum")
 """Window functions whose value does not depend on the order of the rows in the frame."""
 
@@ -372,10 +371,10 @@ def sort(plan: Plan, keys: Sequence[Message]) -> Operator:
     return Operator(Kind.SORT, Message.of(*fields, (3, -1), (4, True)), (plan,))
 
 
-def spillable(plan: Operator) -> Operator:
+def spillable(plan: Operator, top_k_rows_max: int) -> Operator:
     """A sort with a large limit as a sort and a limit: DataFusion's top-k cannot spill."""
     fetch = plan.message.integer(3)
-    if not _TOP_K_ROWS_MAX < fetch < 2**32:
+    if not top_k_rows_max < fetch < 2**32:
         return plan
     whole = replace(plan, message=plan.message.replace(3, -1).replace(5))
     return limit(whole, fetch)
@@ -401,34 +400,18 @@ def without_subqueries(plan: Plan) -> tuple[Plan, tuple[Plan, ...]]:
     return plan.over(below, *plan.inputs[1:]), subqueries
 
 
-def corrected_leaf(leaf: Operator) -> Operator:
-    """Raises :class:`NotDistributableError`."""
-    if leaf.kind is Kind.PARQUET_SCAN:
-        return _without_float_statistics(leaf)
-    if leaf.kind is not Kind.GENERATE_SERIES or leaf.message.message(1).has(1):
-        return leaf
-    # Serialization loses the projection of a series whose rows are only counted.
-    if not leaf.message.has(4):
-        raise NotDistributableError("a series of times whose values are not used")
-    schema = Message.of((1, Message.of((1, "value"), (2, Message.of((10, b""))))))
-    return project(replace(leaf, message=leaf.message.replace(1, schema)), ())
+def emits_slices(plan: Plan) -> bool:
+    """Whether its batches are slices of one that holds all groups of an aggregation."""
+    if isinstance(plan, Operator) and plan.kind in (Kind.PROJECTION, Kind.FILTER):
+        return emits_slices(plan.inputs[0])
+    return isinstance(plan, Operator) and plan.kind is Kind.AGGREGATE
 
 
-def _without_float_statistics(scan: Operator) -> Operator:
-    """They omit NaN, and a column with one other value would be read as that constant."""
-    config = scan.message.message(1)
-    types = (field.message(2) for field in config.message(2).messages(1))
-    floats = {index for index, kind in enumerate(types) if kind.has(12) or kind.has(13)}
-
-    def stripped(owner: Message) -> Message:
-        columns = enumerate(owner.message(6).repeated(3))
-        kept = owner.message(6).replace(3, *(b"" if n in floats else it for n, it in columns))
-        return owner.replace(6, kept) if owner.has(6) else owner
-
-    if not floats:
-        return scan
-    groups = (group.replace(1, *map(stripped, group.messages(1))) for group in config.messages(1))
-    return replace(scan, message=scan.message.replace(1, stripped(config).replace(1, *groups)))
+def copied(plan: Plan, columns: int, batch_rows: int) -> Operator:
+    """The same rows in new batches: a filter copies batches below half of its own batch size."""
+    true = Message.of((2, Message.of((1, True))))
+    fields = [(9, position) for position in range(columns)]
+    return Operator(Kind.FILTER, Message.of((2, true), *fields, (10, 2 * batch_rows)), (plan,))
 
 
 def with_shared_build_side(join: Operator) -> Operator:

@@ -12,6 +12,7 @@ from typing import TypeAlias
 
 from laminar.io.read.plan import pack
 from laminar.query.engine import Engine, with_types
+from laminar.query.memory import divided
 from laminar.query.plan import operators as ops
 from laminar.query.plan.operators import Exchange, Kind, Operator, Plan, Read
 from laminar.query.tables import Table, shared_number, table_of, write_arrow
@@ -75,7 +76,8 @@ class Binding:
         elif table and not table.is_plain:
             splits, columns = table.plan.splits, ops.scanned_columns(leaf)
             parts = [splits] if len(tasks) == 1 else list(pack(splits, self.workers))
-            tasks = [[self._feed(partial(table.convert, part, columns))] for part in parts]
+            convert = partial(table.convert, self.engine)
+            tasks = [[self._feed(partial(convert, part, columns))] for part in parts]
             leaf = ops.with_files(leaf, [path.name for [(path, _)] in tasks])
         elif table and table.checksummed:
             verify = partial(table.verify, ops.scanned_columns(leaf))
@@ -91,11 +93,11 @@ class Binding:
             batches = (batch for one in partitions for batch in shuffle.reader(one))
             if by_row:
                 batches = (batch.slice(row, 1) for batch in batches for row in range(len(batch)))
-            write_arrow(
-                path,
-                read.schema,
-                (with_types(batch.select(columns), read.schema) for batch in batches),
+            size = self.engine.memory.input_batch_bytes(
+                len(groups) if read.distribution == "merge" else 1
             )
+            pieces = (piece for batch in batches for piece in divided(batch.select(columns), size))
+            write_arrow(path, read.schema, (with_types(piece, read.schema) for piece in pieces))
 
         if read.distribution == "hash":
             groups = self.groups

@@ -55,12 +55,13 @@ class WorkerProcess:
         """Run the driver's commands. Peers come from the driver, so no discovery is needed."""
         put, commands = anyio.create_memory_object_stream[protocol.ToWorker](float("inf"))
         async with (
+            put,
+            commands,
             Node(config, kv=InMemoryKv(config.node)) as node,
             BlockingPortal() as portal,
             anyio.create_task_group() as tasks,
         ):
             threading.Thread(target=self._listen, args=(portal, put), daemon=True).start()
-            threading.Thread(target=self._release_memory, daemon=True).start()
             self.send(Ready(node.local_addr))
             tasks.start_soon(self._report_periodically, node)
             tasks.start_soon(report_links, node.sender, lambda *it: self.send(LinkFailure(*it)))
@@ -119,7 +120,7 @@ class WorkerProcess:
             await anyio.sleep(REPORT_INTERVAL_S)
             self.send(self._report(node))
 
-    def _release_memory(self) -> None:
+    def release_memory(self) -> None:
         """In a thread, because DataFusion's calls block."""
         try:
             release_above(self._memory_limit_bytes, self._folder)
@@ -160,6 +161,7 @@ def main() -> None:
     with temporary_folder() as folder:
         os.environ["TMPDIR"] = str(folder)  # so that what libraries leave is deleted too
         worker = WorkerProcess(source, out, folder, int(memory_limit_bytes))
+        threading.Thread(target=worker.release_memory, daemon=True).start()
         try:
             anyio.run(worker.serve, NodeConfig(name, listen=network.listen, shuffle=shuffle))
         except Exception as error:  # noqa: BLE001 - reported to the driver

@@ -59,11 +59,11 @@ class StageRunner:
         self._node, self._job, self._tasks, self._send = node, job, tasks, send
         self._nodes = sorted(job.peers)
         self._rank = self._nodes.index(node.id)
-        self._memory = Memory(job.spec.memory_limit_bytes)
+        self._memory = Memory(job.spec.memory_limit_bytes, job.spec.threads)
         self._pool = BufferPool(self._memory.buffer_bytes, folder)
         rows, session = job.plan.batch_rows, job.plan.session
         self._engine = Engine(folder, self._memory, job.spec.threads, rows, session)
-        self._engine.spill_without_limit()
+        self._engine.prepare_spilling()
         self._shuffles: dict[int, PartitionedShuffle] = {}
         self._released: dict[int, anyio.Event] = {}
         self._spilled_bytes = 0
