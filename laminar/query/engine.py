@@ -196,6 +196,8 @@ def reason_of(error: BaseException) -> str:
         return message[1]
     if re.search(r"value of \S+ is out of range|Can't cast value -?\d+ to type U?Int", text):
         text += "; to avoid an overflow, cast an operand to BIGINT, DECIMAL(38, 0) or DOUBLE"
+    if "Cannot cast timezone to different" in text or "Timestamp out of range" in text:
+        text += "; if a change of the clocks omits or repeats this local time, compute in UTC"
     if raised := re.search(r'PyErr \{ type: .*?, value: (.*), traceback: Some\("(.*)"\) }', text):
         frames = raised[2].replace("\\n", "\n").replace('\\"', '"')
         return f"a function raised {raised[1]}\n{frames}".rstrip()

@@ -45,12 +45,12 @@ def explain(job: SqlJob) -> str:
     """The stages of a query with their operators, if no build side turns out to be small."""
     with _planned(job, whole_csv=False) as (plan, engine):
         lines = [f"note: {note}" for note in plan.notes]
-        lines += [f"corrected: {fault.value}" for fault in Fault if fault in (plan.faults or ())]
+        faults = [f"corrected: {fault.value}" for fault in Fault if fault in (plan.faults or ())]
         if plan.root is None:
             plans = (
                 engine.query(it).execution_plan() for it in [*plan.script.shared, plan.script.text]
             )
-            return "\n".join([*lines, *(one.display_indent() for one in plans)])
+            return "\n".join([*lines, *(one.display_indent() for one in plans), *faults])
 
         def placeholder(read: Any) -> Operator:
             return ops.arrow_scan(engine.encoded_schema(read.schema), [f"stage {read.stage}"])
@@ -60,7 +60,7 @@ def explain(job: SqlJob) -> str:
             text = engine.load(ops.encode(stage.plan or plan.root, placeholder)).display_indent()
             lines.append(f"stage {stage.number}: {plan.describe(stage)}")
             lines += [f"  {plan.with_table_names(line)}" for line in text.splitlines()]
-        return "\n".join(lines)
+        return "\n".join([*lines, *faults])
 
 
 @contextmanager

@@ -16,6 +16,7 @@ from tests.query.generated import dialect
 from tests.query.workers import assert_same, duckdb_alone, rows_of, run
 
 ODD = "(values (1, 1e0), (2, 'NaN'::double), (3, 'inf'::double), (4, 2e0), (5, 4e0)) odd(i, x)"
+MIDNIGHT = "(timestamp '2024-03-30' at time zone 'Asia/Tokyo')"
 GAP = "(values (1, 5), (2, 6), (3, 7), (4, 8), (5, null), (6, null), (7, 9), (8, 4)) gap(i, x)"
 
 CASES = {
@@ -80,6 +81,7 @@ CASES = {
         "select count(*) over (partition by f), rank() over (order by f) from wide",
         "select f in (0, 5, 6, 7, 8), nullif(f, 0) from wide",
         "select count(*) from wide where m < f",
+        "select x = 0.1, x in (0.1, 0.7) from singles",
         "select count(*) from (select distinct {'x': f} from wide)",
         "select count(distinct [f]), 1 from wide",
         (
@@ -106,6 +108,10 @@ CASES = {
     ],
     Fault.TIME: [
         "select d + interval '5 hours' from small",
+        f"select «{MIDNIGHT} = date '2024-03-30'¦true»",
+        f"select «extract(epoch from {MIDNIGHT} - timestamp '2024-03-30')¦0»",
+        f"select «extract(hour from coalesce({MIDNIGHT}, date '2024-01-01'))¦0»",
+        "select ts < case when k > 1 then date '9999-12-31' else d end from small",
         "select extract(hour from ts - timestamp '2024-03-01') from wide",
         (
             "select «cast(tz at time zone 'Asia/Tokyo' as timestamp)¦tz at time zone 'Asia/Tokyo'» "
@@ -206,6 +212,7 @@ def tables(typed_tables, tmp_path_factory):
     folder = tmp_path_factory.mktemp("corrections")
     further = {
         "pairs": pa.table({"k": [1, 2], "r": [{"x": 5}, {"x": 6}]}),
+        "singles": pa.table({"x": pa.array([0.1, 0.7], pa.float32())}),
         "digits": pa.table({"n": ["9", "250", "3"]}),
         "fours": pa.table({"x": [4.0, float("nan"), 4.0]}),
     }

@@ -30,17 +30,20 @@ DISTRIBUTED = [
     "select x, count(*) from (select unnest([k, v]) x from uniform) group by 1",
     "select x, count(*) from (values (1), (2)) t(x) join uniform on k = x group by 1",
     "select a.k, b.k from small a join small b on a.k = b.k",
+    "select k, sum(v) filter (where v > 0) over (partition by k) from uniform",
+    "select k, row_number() over (order by k desc), lag(k) over (order by k) from keys",
+    "select count(*) from uniform group by (k || ' days')::interval",
+    "select k % 3, array_agg(k order by k desc) from keys group by 1",
+    "select s, string_agg(v::text, '' order by v), min(k) from uniform group by 1",
 ]
 RECURSIVE = """
 with recursive t(n) as (select count(*) from small union all select n + 1 from t where n < 9)
 select sum(n) from t
 """
-REVERSED = "row_number() over (order by k desc), lag(k) over (order by k)"
 IN_ONE_TASK = {
     RECURSIVE: "the operator WorkTableExec",
-    "select k, sum(v) filter (where v > 0) over (partition by k) from uniform": "with FILTER",
+    "select k, array_agg(k) filter (where k > 9) over (order by k) from keys": "with FILTER",
     "select k, lag(nullif(k % 3, 0)) ignore nulls over (order by k) from keys": "with IGNORE NULLS",
-    f"select k, {REVERSED} from keys": "evaluated in reverse order",
 }
 
 
@@ -72,7 +75,7 @@ def test_a_plan_that_serialization_would_change_runs_in_one_task(text, reason, t
     ("key", "reason"),
     [
         ("arrow_cast(s, 'Dictionary(Int32, Utf8)')", "of a dictionary type"),
-        ("(k || ' days')::interval", "a key of type month_day_nano_interval"),
+        ("[(k || ' days')::interval]", "a key of type list"),
     ],
 )
 def test_key_types_that_cannot_be_shuffled_run_in_one_task(key, reason, tables):

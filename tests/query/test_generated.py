@@ -1,12 +1,12 @@
 """Invariant: a query returns what DuckDB returns, or is refused; and few are refused."""
 
-from collections import Counter
-
 import pytest
 
+from laminar.query.corrections.rewriting import rewrite
 from tests.query.generated.comparison import compare_all
 
-SEEDS = range(300)
+SEEDS = range(40)
+"""``make compare-sql`` runs more."""
 PER_TEST = 10
 
 
@@ -25,10 +25,8 @@ def test_generated_queries_equal_duckdb(start, typed_tables):
 
 
 def test_the_comparison_fails_without_the_corrections(typed_tables, monkeypatch):
-    monkeypatch.setattr("laminar.query.corrections.rewriting._RULES", ())
-    verdicts = Counter()
-    for seed in SEEDS:
-        verdicts += compare_all([seed], typed_tables, lambda *_: None)
-        if verdicts["different"]:
-            break
-    assert verdicts["different"]
+    def without_faults(*arguments):
+        return rewrite(*arguments)._replace(faults=frozenset())
+
+    monkeypatch.setattr("laminar.query.compiling.rewrite", without_faults)
+    assert any(compare_all([seed], typed_tables, lambda *_: None)["different"] for seed in SEEDS)

@@ -49,6 +49,7 @@ def test_parameters_are_values(corrected, keys):
         ("with c as (select $n as x) select sum(x + k) from c, t where k < x", 12),
         ("select count(*) from t where k = any($ids) or k in (select $n)", 3),
         ("select count(*) from range($n)", 3),
+        ("select count(*) over (order by k rows $n preceding) from t order by 1 desc limit 1", 4),
         ("select lag(k, $n) over (order by k) from t order by k desc limit 1", 96),
         ("create view few as select * from t where k < $n; select count(*) from few", 3),
         (f"with {RECURSIVE} select n + $n from once", 4),

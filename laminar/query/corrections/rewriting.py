@@ -67,7 +67,7 @@ def _on_nodes(*rules: Callable[[Expr, Catalog], Expr]) -> Rule:
 
 _RULES: Final = (
     overflow.with_whole_steps,
-    _on_nodes(scalars.exact_literals, times.date_with_time, times.local_time, times.instants),
+    _on_nodes(scalars.exact_literals, times.date_with_time, times.local_time, times.common_zone),
     _on_values(overflow.checked),
     _on_nodes(
         scalars.null_struct,
@@ -75,6 +75,7 @@ _RULES: Final = (
         scalars.like_escape,
         scalars.shifts,
         scalars.simplification,
+        times.distant_dates,
         times.duration_field,
         times.timestamp_bounds,
     ),

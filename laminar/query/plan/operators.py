@@ -281,7 +281,8 @@ def needs_order(operator: Operator) -> bool:
     """Whether it may rely on an order of its input that :func:`required_order` cannot state."""
     message = operator.message
     if operator.kind is Kind.AGGREGATE:
-        return any(function.message(4).has(5) for function in message.messages(2))
+        is_ordered = any(function.message(4).has(5) for function in message.messages(2))
+        return is_ordered and message.integer(3) not in (1, 2)  # final ones merge in any order
     if operator.kind is Kind.WINDOW:
         return message.has(7) or message.has(8)  # the input is not, or partially, sorted by key
     fetch = {Kind.FILTER: 11, Kind.HASH_JOIN: 12}.get(operator.kind, 0)

@@ -7,7 +7,7 @@ from tests.query.generated import dialect
 
 SCALARS = ("int", "decimal", "float", "text", "bool", "date", "timestamp", "zoned", "span")
 NESTED = ("list", "struct")
-COMPARISONS = ("=", "=", "<>", "<", "<=", ">", ">=")
+COMPARISONS = ("=", "<>", "<>", "<", "<=", ">", ">=", ">=")
 SPANS = ["1 day", "24 hours", "3 days", "30 hours", "1 month", "30 days", "40 days", "90 minutes"]
 LITERALS = {
     "int": ["0", "1", "2", "3", "5", "(-2)"],
@@ -56,7 +56,10 @@ class Expressions:
         if found:
             return self.rng.choice(found)
         if kind == "span":
-            return f"({self.column('timestamp')} - {self.column('timestamp')})"
+            return f"({self.column('timestamp')} - {self.literal('timestamp')})"
+        if kind == "bool" and (scalars := [it for it in self.columns if it[1] in SCALARS]):
+            text, other = self.rng.choice(scalars)
+            return f"({text} {self.rng.choice(COMPARISONS)} {self.literal(other)})"
         return self.literal(kind)
 
     def literal(self, kind):
@@ -79,6 +82,12 @@ class Expressions:
 
     def condition(self, depth=None):
         return self.value("bool", 1 + self.rng.choice(self._depths) if depth is None else depth)
+
+    def selection(self):
+        """A condition that most rows meet, so that few results are empty."""
+        first = self.condition()
+        forms = [f"({first} or {self.condition()})", f"({first} is not true)"]
+        return self.rng.choice([first, *forms, *forms])
 
     def _any_type(self, kind, of, depth):
         other = self.kind(SCALARS)
@@ -142,6 +151,7 @@ class Expressions:
     def _bool(self, of):
         rng, kind, any_kind = self.rng, self.kind(SCALARS), self.kind()
         op, maybe_not = rng.choice(COMPARISONS), rng.choice(["", "not "])
+        local = rng.choice(["date", "timestamp"])
         numbers = [it for it in ("int", "decimal", "float") if it in self.kinds]
         items = [self.literal(kind) for _ in range(rng.choice([1, 2, 5]))]
         items += rng.choice([[], [], [], ["null"], [self.column(kind)]])
@@ -160,6 +170,7 @@ class Expressions:
                 "text", lambda: f"({of('text')} {maybe_not}like '{rng.choice(['a%', '_', '%b'])}')"
             ),
             *self._if("date", lambda: f"({of('date')} {op} {of('timestamp')})"),
+            *self._if("zoned", lambda: f"({of('zoned')} {op} {self.column(local)})"),
         ]
 
     def _date(self, of):

@@ -37,6 +37,7 @@ class Rows(NamedTuple):
 def query(seed):
     rng = random.Random(seed)
     kinds = ["int", *rng.sample(SCALARS + NESTED, rng.choice([0, 1, 1, 2, 4, 9]))]
+    kinds += ["timestamp"] * ("span" in kinds) + ["float"] * (rng.random() < 0.1)
     generator, is_ordered = _Generator(rng, kinds), rng.random() < 0.5
     ctes = []
     for number in range(rng.choice([0, 0, 0, 0, 0, 1, 1, 2])):
@@ -66,7 +67,7 @@ class _Generator:
         self.rng, self.kinds, self._numbers = rng, kinds, count()
         self.style = Style(rng, kinds, rng.choice([[0], [0], [0, 0, 0, 1], [0, 0, 0, 1, 1, 2]]))
         columns = [it for it in COLUMNS.items() if it[1] in kinds]
-        self.tables = [Rows(name, columns) for name in [*ROWS, *list(ROWS)[:4] * 2]]
+        self.tables = [Rows(name, columns) for name in [*ROWS, *list(ROWS)[:4] * 6]]
         self._subqueries_left = rng.choice([0, 0, 1, 1, 2, 3])
 
     def rows(self, depth, outer, kinds=None, *, is_flat=False):
@@ -123,7 +124,7 @@ class _Generator:
         if not keys:  # it is an aggregation only if it has an aggregate
             after.columns = results + outer
         items = [after.value(kind) for kind in kinds]
-        having = f" having {after.condition()}" if rng.random() < 0.3 else ""
+        having = f" having {after.selection()}" if rng.random() < 0.3 else ""
         group_by = f" group by {groups}" if keys else ""
         if not keys:
             items[0] = results[0][0]
@@ -204,7 +205,7 @@ class _Generator:
             order = ", ".join(filter(None, ["c0", self.order(rows.columns[1:])]))
             first = f"select distinct on (c0) * from ({rows.text}) {self._alias()} order by {order}"
             return f"select * from ({first}) {self._alias()}"
-        limit = f"limit {self.rng.choice([1, 3, 8])} offset {self.rng.choice([0, 0, 2])}"
+        limit = f"limit {self.rng.choice([1, 3, 8, 20])} offset {self.rng.choice([0, 0, 1, 2])}"
         source = f"({rows.text}) {self._alias()}"
         return f"select * from {source} order by {self.order(rows.columns)} {limit}"
 
@@ -222,9 +223,10 @@ class _Generator:
             conditions += self._comparisons(columns, added)
             text, columns = f"{text}, {right}", columns + added
         own = self._expressions(depth, columns, columns + outer)
-        conditions += [own.condition() for _ in range(rng.choice([0, 0, 1, 1, 2]))]
+        conditions += [own.selection() for _ in range(rng.choice([0, 0, 0, 1, 1, 2]))]
         if rng.random() < 0.3 and (subquery := self._subquery(own, "bool", depth, columns + outer)):
-            conditions.append(subquery)
+            others = [f"({subquery} or {own.condition()})", f"({subquery} is not true)"]
+            conditions.append(rng.choice([subquery, subquery, *others]))
         if outer and rng.random() < 0.8:
             conditions += self._comparisons(columns, outer)
         where = f" where {' and '.join(conditions)}" * bool(conditions)
@@ -259,7 +261,7 @@ class _Generator:
             return self._using(kind, left, columns)
         both = self._expressions(depth * (not kind), columns + added, columns + added)
         both = both if not kind else Expressions(self.style, columns + added)
-        conditions = self._comparisons(columns, added) + [both.condition()] * (rng.random() < 0.4)
+        conditions = self._comparisons(columns, added) + [both.selection()] * (rng.random() < 0.4)
         if rng.random() < 0.1:
             conditions.append(self.subquery_of(rng.choice([columns, added]), "bool") or "true")
         on = " and ".join(conditions or ["true"])
@@ -285,7 +287,7 @@ class _Generator:
         rng = self.rng
         kinds = sorted({kind for _, kind in left} & {kind for _, kind in right})
         found = []
-        for kind in rng.choices(kinds, k=rng.choice([1, 1, 1, 2])) if kinds else ():
+        for kind in rng.choices(kinds, k=rng.choice([1, 1, 1, 1, 1, 2])) if kinds else ():
             a, b = (Expressions(self.style, it).value(kind) for it in (left, right))
             others = ["=", "=", "=", "=", "<", "<>"] if kind in SCALARS else []
             found.append(f"({a} {rng.choice([*others, 'is not distinct from'])} {b})")

@@ -8,7 +8,14 @@ from typing import Any, Final
 
 import pyarrow as pa
 
-from laminar.query.corrections.algebra.expressions import COMPARISONS, Column, Expr, Subquery, leaf
+from laminar.query.corrections.algebra.expressions import (
+    COMPARISONS,
+    Column,
+    Expr,
+    Subquery,
+    leaf,
+    number,
+)
 from laminar.query.corrections.faults import Fault, UncheckedError
 from laminar.query.engine import Engine, reason_of
 from laminar.query.tables import Table
@@ -82,6 +89,12 @@ class Catalog:
             return self._engine.query(f"SELECT {constant.key}").to_arrow_table()[0][0].as_py()
         except Exception as error:
             raise UncheckedError(reason_of(error)) from error
+
+    def inlined(self, value: Expr) -> Expr:
+        """An integer parameter as a literal, where DataFusion needs it before it binds any."""
+        if value.has("PARAMETER") and isinstance(found := self.value_of(value), int):
+            return number(found)
+        return value
 
     def name_of(self, kind: pa.DataType) -> str:
         """A type as ``arrow_cast`` takes it."""

@@ -53,7 +53,7 @@ def bind_call(name: str, body: Node, scope: Scope, bind: Callable[[Node, Scope],
         window = _window(body["over"], scope)
         keys = tuple(sort_key(key, bind(key["expr"], scope)) for key in window["order_by"])
         partition = tuple(bind(one, scope) for one in window["partition_by"])
-        frame = _frame(window["window_frame"], lambda it: bind(it, scope))
+        frame = _frame(window["window_frame"], lambda it: scope.catalog.inlined(bind(it, scope)))
         call = replace(
             call, order=keys, partition=partition, frame=frame or DEFAULT_FRAME * bool(keys)
         )

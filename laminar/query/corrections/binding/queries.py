@@ -136,7 +136,7 @@ def _body(node: Node, scope: Scope) -> Bound:
 def _by_name(branches: Sequence[Bound]) -> list[Bound]:
     names = list(dict.fromkeys(entry.name for branch in branches for entry in branch.entries))
     if None in names:
-        raise UncheckedError("UNION BY NAME of a column without a name")
+        raise UncheckedError("UNION BY NAME of a column without a name; give it an alias")
     arranged = []
     for relation, entries in branches:
         values = {entry.name: entry.value for entry in entries}

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Sequence
-from functools import partial
 from itertools import pairwise
 from typing import Final
 
@@ -177,16 +176,9 @@ def _table_function(body: Node, scope: Scope) -> Bound:
     args = [bind(one["Unnamed"]["Expr"], scope) for one in arguments]
     if not all(arg.is_constant for arg in args):
         raise UncheckedError("a table function whose arguments are not constant")
-    # A table function is called while the query is parsed, before parameters have values.
-    values = map(partial(_inlined, scope=scope), args)
+    values = map(scope.catalog.inlined, args)
     text = f"{names_of(body['name'])[-1]}({', '.join(value.key for value in values)})"
     return source_of(text, scope.catalog.schema_of(f"SELECT * FROM {text}"))
-
-
-def _inlined(value: Expr, scope: Scope) -> Expr:
-    if value.has("PARAMETER") and isinstance(found := scope.catalog.value_of(value), int):
-        return ex.number(found)
-    return value
 
 
 def _unnest(lists: Sequence[Expr], scope: Scope) -> Bound:

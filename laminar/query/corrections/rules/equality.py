@@ -6,6 +6,7 @@ ordered by their length, with months of 30 days.
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from dataclasses import replace
 from typing import Final, cast
 
@@ -118,7 +119,7 @@ def comparison(node: Expr, catalog: Catalog) -> Expr:
         return _chosen(node, catalog)
     if not any(_is_odd(arg, catalog) for arg in node.args):
         return node
-    compared = node.over(_comparable(arg, kinds, catalog) for arg in node.args)
+    compared = node.over(_comparable(arg, node.args, catalog) for arg in node.args)
     if node.op in ("<", "<=", "=") and node.args[1].op == "NUMBER" and pat.is_float64(kinds[0]):
         # NaN fails the first condition too, and statistics skip row groups only by the second.
         return ex.all_of([compared, node])
@@ -205,11 +206,14 @@ def _chosen(node: Expr, catalog: Catalog) -> Expr:
     return first
 
 
-def _comparable(value: Expr, kinds: list[pa.DataType], catalog: Catalog) -> Expr:
+def _comparable(value: Expr, others: Sequence[Expr], catalog: Catalog) -> Expr:
     """DataFusion would round a float to a decimal, and an integer to single precision."""
     kind = catalog.type_of(value)
-    is_narrow = pat.is_float32(kind) and not all(map(pat.is_floating, kinds))
-    if value.op != "NUMBER" and (pat.is_decimal(kind) or is_narrow):
+    kinds = {catalog.type_of(other) for other in others if other.op != "NUMBER"}
+    is_single = kinds == {pa.float32()} and all("." in it.key for it in others if it.op == "NUMBER")
+    if value.op == "NUMBER":  # 0.1 is the nearest value of the type that it is compared with
+        value = ex.cast(value, "Float32") if kinds == {pa.float32()} and "." in value.key else value
+    elif pat.is_decimal(kind) or (pat.is_float32(kind) and not is_single):
         value = ex.cast(value, "Float64")
     return canonical(value, catalog)
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from itertools import permutations
 from typing import Final
 
 import pyarrow as pa
@@ -15,6 +16,9 @@ from laminar.query.corrections.rules.barriers import defined, unsimplified
 from laminar.query.corrections.rules.equality import NANOSECONDS
 
 _UTC: Final = (None, "UTC", "+00:00", "Etc/UTC")
+_NOW: Final = ("now", "current_timestamp")
+_CHOICES: Final = ("CASE", "coalesce", "nvl", "ifnull", "nullif", "greatest", "least")
+_MIXING: Final = (*ex.COMPARISONS, *_CHOICES, "IN", "-", "ATTIMEZONE")
 _FIELD_LIMITS: Final = {"hour": 24, "minute": 60, "second": 60}
 
 
@@ -52,18 +56,52 @@ def local_time(node: Expr, catalog: Catalog) -> Expr:
     return node.over([ex.call("to_local_time", node.args[0])])
 
 
-def instants(node: Expr, catalog: Catalog) -> Expr:
-    """Without ``time_zone``, ``now()`` and TIMESTAMPTZ have no zone, and pass for local times."""
-    if node.op not in (*ex.COMPARISONS, "IN", "-", "ATTIMEZONE"):
+def common_zone(node: Expr, catalog: Catalog) -> Expr:
+    """Beside a timestamp with a zone, dates and timestamps without one are local times.
+
+    Exceptions are ``now()`` and TIMESTAMPTZ, which are in UTC where DataFusion gives them no zone.
+    """
+    if node.op not in _MIXING:
         return node
-    naive = {it for it in node.args if _is_instant(it) and _zone(it, catalog) is None}
-    if not naive or (
-        node.op != "ATTIMEZONE" and all(_zone(it, catalog) in _UTC for it in node.args)
-    ):
+    zones = [zone for arg in node.args if (zone := _zone(arg, catalog)) not in _UTC]
+    if not zones and node.op != "ATTIMEZONE":
+        return node
+
+    def zoned(value: Expr) -> Expr:
+        kind = catalog.type_of(value)
+        if pat.is_date(kind) and zones:
+            local = ex.cast(value, "Timestamp(Microsecond, None)")
+            return unsimplified(ex.cast(local, catalog.name_of(pa.timestamp("us", zones[0]))))
+        if not pat.is_timestamp(kind) or kind.tz:
+            return value
+        if _is_instant(value):
+            return ex.cast(value, catalog.name_of(pa.timestamp(kind.unit, "UTC")))
+        is_misread = zones and node.op not in (*ex.COMPARISONS, "IN")
+        return (
+            ex.cast(value, catalog.name_of(pa.timestamp(kind.unit, zones[0])))
+            if is_misread
+            else value
+        )
+
+    if (changed := node.over(map(zoned, node.args))) == node:
         return node
     catalog.faults.add(Fault.TIME)
-    zoned = 'Timestamp(Nanosecond, Some("UTC"))'
-    return node.over(ex.cast(arg, zoned) if arg in naive else arg for arg in node.args)
+    return changed
+
+
+def distant_dates(node: Expr, catalog: Catalog) -> Expr:
+    """A date is compared with a timestamp in nanoseconds, which end in the year 2262."""
+    if node.op not in ex.COMPARISONS:
+        return node
+    kinds = [catalog.type_of(arg) for arg in node.args]
+    for (date, kind), (other, other_kind) in permutations(zip(node.args, kinds, strict=True)):
+        if not pat.is_date(kind) or date.is_constant or not pat.is_timestamp(other_kind):
+            continue
+        if NANOSECONDS[other_kind.unit] > 1 or other.op in _NOW:
+            catalog.faults.add(Fault.TIME)
+            common = catalog.name_of(pa.timestamp("us", other_kind.tz))
+            return node.over(ex.cast(arg, common) for arg in node.args)
+    return node
 
 
 def timestamp_bounds(node: Expr, catalog: Catalog) -> Expr:
@@ -115,6 +153,4 @@ def _is_instant(value: Expr) -> bool:
     if value.op in ("+", "-"):
         return sum(map(_is_instant, value.args)) == 1 and "INTERVAL" in value.key
     is_zoned = "TIMESTAMPTZ" in value.template or "WITH TIME ZONE" in value.template
-    return value.op in ("now", "current_timestamp") or (
-        is_zoned and value.op in ("CAST", "TYPEDSTRING")
-    )
+    return value.op in _NOW or (is_zoned and value.op in ("CAST", "TYPEDSTRING"))
