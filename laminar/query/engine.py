@@ -28,8 +28,9 @@ SETTINGS: Final = {
     # These share state between partitions, which run in different processes here.
     "execution.enable_file_stream_work_stealing": "false",
     "optimizer.enable_dynamic_filter_pushdown": "false",
-    # These give wrong results.
+    # These give wrong results, or fail.
     "optimizer.enable_leaf_expression_pushdown": "false",
+    "optimizer.enable_topk_aggregation": "false",
     "optimizer.enable_window_limits": "false",
     # It fails valid queries, for which only the logical plan knows that a column is not null.
     "execution.skip_physical_aggregate_schema_check": "true",
@@ -121,14 +122,17 @@ class Engine:
 
     def query(self, text: str) -> Any:
         """The data frame of a query; statements with side effects are refused."""
-        from datafusion import SQLOptions
-
-        options = SQLOptions().with_allow_ddl(False).with_allow_dml(False)
-        return self.context.sql(text, options.with_allow_statements(False), dict(self.parameters))
+        return self._statement(text, dict(self.parameters), is_definition=False)
 
     def create_view(self, statement: str) -> None:
         """Run what the parser has identified as ``CREATE VIEW``."""
-        self.context.sql(statement)
+        self._statement(statement, {}, is_definition=True)
+
+    def _statement(self, text: str, parameters: dict[str, Any], *, is_definition: bool) -> Any:
+        from datafusion import SQLOptions
+
+        options = SQLOptions().with_allow_ddl(is_definition).with_allow_dml(False)
+        return self.context.sql(text, options.with_allow_statements(False), parameters)
 
     def result_schema(self, frame: Any) -> pa.Schema:
         """The schema of a data frame after coercion, with all columns nullable."""

@@ -47,9 +47,8 @@ def explain(job: SqlJob) -> str:
         lines = [f"note: {note}" for note in plan.notes]
         faults = [f"corrected: {fault.value}" for fault in Fault if fault in (plan.faults or ())]
         if plan.root is None:
-            plans = (
-                engine.query(it).execution_plan() for it in [*plan.script.shared, plan.script.text]
-            )
+            texts = [*plan.script.shared, plan.script.text]
+            plans = [engine.query(text).execution_plan() for text in texts]
             return "\n".join([*lines, *(one.display_indent() for one in plans), *faults])
 
         def placeholder(read: Any) -> Operator:

@@ -100,12 +100,9 @@ class Table:
         """The columns, without dictionary encoding."""
 
         def in_zone(_: object, field: pa.Field[Any]) -> pa.Field[Any]:
-            is_moved = self.time_zone and pat.is_timestamp(field.type) and field.type.tz
-            return (
-                field.with_type(pa.timestamp(field.type.unit, self.time_zone))
-                if is_moved
-                else field
-            )
+            if self.time_zone and pat.is_timestamp(field.type) and field.type.tz:
+                return field.with_type(pa.timestamp(field.type.unit, self.time_zone))
+            return field
 
         stored = selected(unpack_schema(self.plan.layout.schema), self.spec.reading.select)
         return map_fields(_decoded(stored), in_zone)
@@ -128,7 +125,7 @@ class Table:
     def share_max(self, columns: Sequence[str]) -> float:
         """The largest share of its size that ``columns`` can have: any one may hold all text."""
         widths = {field.name: fixed_bytes(field.type) for field in self.schema}
-        if all(widths[name] for name in columns):
+        if all(map(widths.get, columns)):
             size = float(sum(widths[name] or 0 for name in columns))
         else:
             others = sum(width or 0 for name, width in widths.items() if name not in columns)
@@ -197,11 +194,8 @@ class Table:
 
     def register(self, engine: Engine, parts: Sequence[Sequence[Split]]) -> None:
         """Make the table known to the planner; if it is not plain, with a file for each part."""
-        context, url, private = (
-            engine.context,
-            f"{ops.STORE}/{self.folder}/",
-            f'"{self.private_name}"',
-        )
+        context, url = engine.context, f"{ops.STORE}/{self.folder}/"
+        private = f'"{self.private_name}"'
         if self.is_plain:
             folders = [name for name, _ in self.files[0].constants]
             views = engine.memory.has_room_for_views  # they are faster to scan and compare
@@ -290,8 +284,9 @@ def table_of(scan: ops.Operator, tables: Sequence[Table]) -> Table | None:
 
 def shared_number(plan: ops.Plan) -> int | None:
     """The shared query whose result an operator scans."""
-    is_scan = isinstance(plan, ops.Operator) and plan.kind is ops.Kind.ARROW_SCAN
-    return _number_of(plan, _SHARED) if is_scan else None  # type: ignore[arg-type]
+    if isinstance(plan, ops.Operator) and plan.kind is ops.Kind.ARROW_SCAN:
+        return _number_of(plan, _SHARED)
+    return None
 
 
 def _number_of(scan: ops.Operator, kind: str) -> int | None:

@@ -108,6 +108,10 @@ CASES = {
     ],
     Fault.TIME: [
         "select d + interval '5 hours' from small",
+        (
+            "select a - b > interval '4 hours' from "
+            "(select d + interval '6 hours' a, d + interval '1 hour' b from small)"
+        ),
         f"select «{MIDNIGHT} = date '2024-03-30'¦true»",
         f"select «extract(epoch from {MIDNIGHT} - timestamp '2024-03-30')¦0»",
         f"select «extract(hour from coalesce({MIDNIGHT}, date '2024-01-01'))¦0»",
@@ -280,6 +284,13 @@ def test_a_refusal_names_the_remedy(text, message, tables):
             "select k, r['x'] from (select -k as k, r from pairs where k > 1) q",
         ),
         (
+            "optimizer.enable_topk_aggregation",
+            (
+                "select max(i) m from (values (1, 'NaN'::double), (2, 1e0), (3, 2e0)) t(i, x) "
+                "group by x order by m desc limit 1"
+            ),
+        ),
+        (
             "optimizer.enable_window_limits",
             (
                 f"select i, lag(i, -2) over (order by i rows unbounded preceding) from {GAP} "
@@ -336,6 +347,8 @@ def test_a_query_that_needs_no_correction_is_not_changed(text, tables):
         "select * from (select a.k, b.k, a.k * 2, a.f from small a, small b) x order by f",
         "select r['x'], r.y, unnest(l), 'it''s {0}', [k, 1], -k from small",
         "select unnest(r), k * k from small",
+        "select distinct arrow_cast([x], 'FixedSizeList(1, Float32)'), greatest(x, 0) from singles",
+        "select arrow_cast(x, 'Float16') h, count(*) from singles group by 1 order by 1",
         (
             "select trim(both 'a' from s), position('b' in s), substring(s from 2 for 1), k * k, "
             "overlay(s placing 'x' from 1), ts at time zone 'UTC', l[1:2], struct(k as x), "

@@ -133,6 +133,7 @@ def test_a_view_can_replace_the_input_that_it_reads(keys):
         ),
         ("create view t as select 1; select 1", "t already exists"),
         ("drop table t; select 1", "only CREATE VIEW"),
+        ("drop table t; select from where", "only CREATE VIEW"),
         ("create view a as select 1", "DDL not supported"),
         ("select " + "(" * 60 + "1" + ")" * 60, "nested too deeply"),
         (
@@ -195,7 +196,7 @@ def test_input_file_name_is_the_path_of_the_user(suffix, tmp_path):
         else:
             pq.write_table(pa.table({"n": [number]}), path)
     text = "select *, input_file_name() as file from t where input_file_name() <> '' order by n"
-    result = run(text, {"t": tmp_path}).table
+    result = laminar.sql(text, {"t": tmp_path}, workers=2).read_all()
     assert result.to_pylist() == [{"n": n, "file": str(path)} for n, path in enumerate(paths)]
 
 

@@ -65,9 +65,25 @@ def _on_nodes(*rules: Callable[[Expr, Catalog], Expr]) -> Rule:
     return _on_values(lambda value, catalog: value.mapped(partial(on_node, catalog=catalog)))
 
 
+def _retyping(rule: Rule) -> Rule:
+    """For a rule that can change the type of a column."""
+
+    def on_operator(rows: Relation, catalog: Catalog) -> Relation:
+        changed = rule(rows, catalog)
+        if isinstance(changed, Project):
+            for (column, value), before in zip(changed.items, rows.expressions, strict=True):
+                if value != before:
+                    catalog.redefine(column, value)
+        return changed
+
+    return on_operator
+
+
 _RULES: Final = (
     overflow.with_whole_steps,
-    _on_nodes(scalars.exact_literals, times.date_with_time, times.local_time, times.common_zone),
+    _retyping(
+        _on_nodes(scalars.exact_literals, times.date_with_time, times.local_time, times.common_zone)
+    ),
     _on_values(overflow.checked),
     _on_nodes(
         scalars.null_struct,
@@ -91,6 +107,10 @@ _RULES: Final = (
 )
 
 
+def _parsed(statement: str) -> tuple[str, syntax.Node]:
+    return syntax.variant(next(iter(syntax.parse(statement)), ""))
+
+
 def rewrite(
     statements: Sequence[str],
     engine: Engine,
@@ -102,9 +122,10 @@ def rewrite(
     Raises :class:`~.faults.UncheckedError`, and :class:`~laminar.errors.QueryError` for a refusal.
     """
     catalog = Catalog(engine, tables, user_functions, "".join(statements).lower())
-    *views, query = (syntax.variant(next(iter(syntax.parse(it)), "")) for it in statements)
+    views = [_parsed(statement) for statement in statements[:-1]]
     if any(kind != "CreateView" for kind, _ in views):
         raise QueryError("invalid query: only CREATE VIEW statements can precede the query")
+    query = _parsed(statements[-1])
     if query[0] != "Query":
         raise UncheckedError("a statement that is not a query")
     try:

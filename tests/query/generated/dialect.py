@@ -32,6 +32,12 @@ def plus_days(date, interval):
     return f"({date} + {interval}){_either('', '::date')}"
 
 
+def extreme(name, a, b):
+    """Not dialect: in DuckDB, ``least`` and ``greatest`` of intervals contradict ``<``."""
+    function = {"least": "list_min", "greatest": "list_max"}[name]
+    return f"{_either(f'{name}(', f'{function}([')}{a}, {b}{_either(')', '])')}"
+
+
 def texts(query):
     """For Laminar, and for DuckDB."""
     return tuple(re.sub("«(.*?)¦(.*?)»", side, query) for side in (r"\1", r"\2"))

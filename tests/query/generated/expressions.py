@@ -94,7 +94,7 @@ class Expressions:
         return [
             lambda: f"coalesce({of()}, {of()})",
             lambda: f"nullif({of()}, {self.literal(kind)})",
-            lambda: f"{self.rng.choice(['greatest', 'least'])}({of()}, {of()})",
+            lambda: dialect.extreme(self.rng.choice(["greatest", "least"]), of(), of()),
             lambda: f"case when {self.condition(depth)} then {of()} end",
             lambda: f"case when {self.condition(depth)} then {of()} else {of()} end",
             lambda: f"case {of(other)} when {self.literal(other)} then {of()} else {of()} end",

@@ -70,6 +70,11 @@ class Catalog:
             self._types[value] = self._inferred(value)
         return self._types[value]
 
+    def redefine(self, column: Column, value: Expr) -> None:
+        """Take the type of a column, and of all that is computed from it, from ``value``."""
+        column.origin = value
+        self._types.clear()
+
     def schema_of(self, text: str) -> pa.Schema:
         """The columns of a query, after coercion. Raises :class:`UncheckedError`."""
         if text not in self._schemas:

@@ -7,6 +7,7 @@ from dataclasses import replace
 from decimal import Decimal
 from typing import Final, TypeAlias
 
+import pyarrow as pa
 import pyarrow.types as pat
 
 from laminar.errors import QueryError
@@ -117,6 +118,9 @@ def _extreme(call: Call, is_grouped: bool, compute: Compute, catalog: Catalog) -
             ex.postfix("IS NOT NULL", value), ex.call("struct", canonical(value, catalog), value)
         )
         return ex.call("get_field", compute(replace(call, args=(keyed,))), ex.string("c1"))
+    if kind == pa.float16():
+        single = replace(call, args=(ex.cast(value, "Float32"),))
+        return ex.cast(_extreme(single, is_grouped, compute, catalog), "Float16")
     if not pat.is_floating(kind):
         is_cast = any(it.op in ("CAST", "arrow_cast") for it in lineage(value))
         if is_grouped or call.frame is not None or not is_cast:

@@ -6,7 +6,7 @@ ordered by their length, with months of 30 days.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from dataclasses import replace
 from typing import Final, cast
 
@@ -42,27 +42,10 @@ _INTERVAL_PARTS: Final = {
     "minute": 60 * 10**9,
     "microsecond": 1000,
 }
-_FINITE: Final = (
-    "COLUMN",
-    "NUMBER",
-    "SUBQUERY",
-    "RANDOM",
-    "UNION",
-    "CASE",
-    "+",
-    "-",
-    "*",
-    "avg",
-    "sum",
-)
+_PASSING: Final = ("COLUMN", "NUMBER", "SUBQUERY", "UNION", "CASE")
+_FINITE: Final = (*_PASSING, "+", "-", "*", "avg", "sum")
 """Without an odd argument, these give no NaN."""
-_BY_VALUE: Final = (
-    "median",
-    "approx_distinct",
-    "approx_median",
-    "percentile_cont",
-    "quantile_cont",
-)
+_BY_VALUE: Final = ("median", "approx_distinct", "percentile_cont", "quantile_cont")
 
 
 def float_literal(text: str, kind: pa.DataType) -> Expr:
@@ -73,6 +56,8 @@ def float_literal(text: str, kind: pa.DataType) -> Expr:
 def canonical(value: Expr, catalog: Catalog) -> Expr:
     """A value whose representation is ordered as ``value`` is; for floats, an equal one."""
     kind = catalog.type_of(value)
+    if kind == pa.float16():  # it has no arithmetic
+        return canonical(ex.cast(value, "Float32"), catalog)
     if pat.is_floating(kind):
         if value.op == "NUMBER" and float(value.key.strip("()")):
             return value
@@ -109,17 +94,16 @@ def comparison(node: Expr, catalog: Catalog) -> Expr:
     kinds = [catalog.type_of(arg) for arg in node.args]
     if not any(pat.is_floating(it) or pat.is_interval(it) or _has_odd_fields(it) for it in kinds):
         return node
-    if any(map(pat.is_interval, kinds)):
-        return (
-            _chosen(node, catalog)
-            if is_choice
-            else node.over(_length(it, catalog) for it in node.args)
-        )
-    if node.op == "nullif":
+    has_interval = any(map(pat.is_interval, kinds))
+    if node.op == "nullif" or (is_choice and has_interval):
         return _chosen(node, catalog)
+    if has_interval:
+        return node.over(_length(arg, catalog) for arg in node.args)
     if not any(_is_odd(arg, catalog) for arg in node.args):
         return node
-    compared = node.over(_comparable(arg, node.args, catalog) for arg in node.args)
+    compared = node.over(_comparable(node.args, catalog))
+    if is_choice and catalog.type_of(compared) != catalog.type_of(node):
+        return ex.cast(compared, catalog.name_of(catalog.type_of(node)))
     if node.op in ("<", "<=", "=") and node.args[1].op == "NUMBER" and pat.is_float64(kinds[0]):
         # NaN fails the first condition too, and statistics skip row groups only by the second.
         return ex.all_of([compared, node])
@@ -195,27 +179,27 @@ def _chosen(node: Expr, catalog: Catalog) -> Expr:
     first, *others = node.args
     if node.op == "nullif":
         equal = comparison(plain := ex.infix("=", *node.args), catalog)
-        return (
-            node
-            if equal == plain
-            else ex.case(equal, ex.NULL, ex.call("coalesce", first, ex.case(ex.FALSE, others[0])))
-        )
+        common = ex.call("coalesce", first, ex.case(ex.FALSE, others[0]))  # for the type
+        return node if equal == plain else ex.case(equal, ex.NULL, common)
     for other in others:
         wins = comparison(ex.infix(">" if node.op == "greatest" else "<", other, first), catalog)
         first = ex.case(wins, other, ex.call("coalesce", first, other))
     return first
 
 
-def _comparable(value: Expr, others: Sequence[Expr], catalog: Catalog) -> Expr:
+def _comparable(values: Sequence[Expr], catalog: Catalog) -> Iterator[Expr]:
     """DataFusion would round a float to a decimal, and an integer to single precision."""
-    kind = catalog.type_of(value)
-    kinds = {catalog.type_of(other) for other in others if other.op != "NUMBER"}
-    is_single = kinds == {pa.float32()} and all("." in it.key for it in others if it.op == "NUMBER")
-    if value.op == "NUMBER":  # 0.1 is the nearest value of the type that it is compared with
-        value = ex.cast(value, "Float32") if kinds == {pa.float32()} and "." in value.key else value
-    elif pat.is_decimal(kind) or (pat.is_float32(kind) and not is_single):
-        value = ex.cast(value, "Float64")
-    return canonical(value, catalog)
+    kinds = {catalog.type_of(value) for value in values if value.op != "NUMBER"}
+    # 0.1 is the nearest value of the type that it is compared with.
+    is_single = kinds == {pa.float32()} and all("." in it.key for it in values if it.op == "NUMBER")
+    for value in values:
+        kind = catalog.type_of(value)
+        if is_single:
+            yield canonical(ex.cast(value, "Float32") if value.op == "NUMBER" else value, catalog)
+        elif pat.is_decimal(kind) or pat.is_float32(kind):
+            yield canonical(ex.cast(value, "Float64"), catalog)
+        else:
+            yield canonical(value, catalog)
 
 
 def _has_odd_fields(kind: pa.DataType) -> bool:
@@ -225,7 +209,7 @@ def _has_odd_fields(kind: pa.DataType) -> bool:
 
 def _is_float_list(kind: pa.DataType) -> bool:
     is_list = pat.is_list(kind) or pat.is_large_list(kind) or pat.is_fixed_size_list(kind)
-    return is_list and pat.is_floating(kind.field(0).type)
+    return is_list and kind.field(0).type in (pa.float32(), pa.float64())
 
 
 def _is_odd(value: Expr, catalog: Catalog) -> bool:
@@ -248,7 +232,7 @@ def _ordered(value: Expr, catalog: Catalog) -> Expr:
 
 def _call(call: Call, catalog: Catalog) -> Call:
     def by_value(value: Expr) -> Expr:
-        return value if pat.is_interval(catalog.type_of(value)) else canonical(value, catalog)
+        return canonical(value, catalog) if pat.is_floating(catalog.type_of(value)) else value
 
     has_offset = call.frame and call.frame.startswith("RANGE") and any(map(str.isdigit, call.frame))
     # These keys are also values: of the aggregate, or of the bounds of the frame.
@@ -274,7 +258,7 @@ def _grouped(rows: Aggregate, catalog: Catalog) -> Relation:
     values: dict[Column, Expr] = dict(keys)
     calls = list(regrouped.calls)
     for key in rows.keys:
-        if pat.is_interval(catalog.type_of(key)):  # its length does not tell its parts
+        if catalog.type_of(keys[key]) != catalog.type_of(key):
             calls.append(first := Call("first_value", (key,)).named())
             values[key] = ex.case(ex.postfix("IS NOT NULL", keys[key]), first[0])
     if all(key is column for key, column in keys.items()):

@@ -37,7 +37,7 @@ def date_with_time(node: Expr, catalog: Catalog) -> Expr:
 
 def duration_field(node: Expr, catalog: Catalog) -> Expr:
     """The hours of a difference of timestamps include its days in DataFusion."""
-    if node.op not in ("date_part", "datepart") or len(node.args) != len(("field", "value")):
+    if node.op not in ("date_part", "datepart") or not node.args[1:]:
         return node
     limit = _FIELD_LIMITS.get((ex.string_of(node.args[0]) or "").lower().removesuffix("s"))
     if limit is None or not pat.is_duration(catalog.type_of(node.args[1])):
