@@ -114,9 +114,9 @@ class Engine:
         self.context.sql("set datafusion.runtime.max_temp_directory_size = '1000000G'")
         self.context.sql(f"set datafusion.runtime.max_spill_merge_fan_in = '{MERGED_RUNS_MAX}'")
         # Operators that can spill divide the whole pool, but a join or a merge cannot make them
-        # spill, and an aggregation takes more than twice what it reserves. Sorts that are opened
-        # but never read keep half of the pool free.
-        for _ in range(2 * self.memory.threads - 1):
+        # spill, and an aggregation takes up to three times what it reserves. Sorts that are opened
+        # but never read keep two thirds of the pool free.
+        for _ in range(3 * self.memory.threads - 1):
             sort = self.context.sql("select * from range(2) order by value % 2").execution_plan()
             self._idle_sorts.append(self.context.execute(sort, 0))
 
