@@ -12,6 +12,7 @@ from datafusion import SessionConfig, SessionContext
 from laminar.errors import QueryError
 from laminar.query.corrections.faults import Fault
 from laminar.query.engine import SETTINGS
+from laminar.query.plan import operators
 from tests.query.generated import dialect
 from tests.query.workers import assert_same, duckdb_alone, rows_of, run
 
@@ -365,6 +366,34 @@ def test_a_correction_keeps_the_names_and_types_of_the_result(text, tables):
     for ours, theirs in zip(outcome.table.schema.types, expected.schema.types, strict=True):
         assert ours == theirs or (ours, theirs) == (pa.string(), pa.string_view())
     assert_same(outcome.table, expected, ordered=False)
+
+
+def test_percentile_cont_still_merges_only_the_first_state_of_a_batch(tables, monkeypatch):
+    text = "select percentile_cont(0.5) within group (order by value) from "
+    text += "(select * from range(250) union all select * from range(250, 1000))"
+    assert rows_of(run(text, tables, workers=2).table) == [(499.5,)]
+    monkeypatch.setattr(operators, "merges_totals", lambda _: False)
+    assert rows_of(run(text, tables, workers=2).table) != [(499.5,)]
+
+
+def test_a_counted_series_still_loses_its_projection(monkeypatch):
+    text = "select count(*) from range(9) where random() < 2"
+    assert rows_of(run(text, {}).table) == [(9,)]
+    monkeypatch.setattr("laminar.query.plan.cutting.corrected_leaf", lambda leaf: leaf)
+    with pytest.raises(QueryError, match="number of columns"):
+        run(text, {})
+
+
+def test_input_file_name_is_still_a_path_in_the_object_store(tables):
+    text = "select distinct input_file_name() from small"
+    path = str(tables["small"] / "0.parquet")
+    assert rows_of(run(text, tables).table) == [(path,)] != rows_of(alone(text, tables))
+
+
+def test_the_check_of_an_aggregate_schema_still_fails_valid_queries(tables):
+    text = "select count(*) from (select (v <> k) is not true x from wide limit 99) group by x"
+    setting = {"execution.skip_physical_aggregate_schema_check": "false"}
+    assert differs(text, alone(text, tables), tables, **setting)
 
 
 def test_a_construct_that_the_corrections_lack_runs_with_a_note(tables):

@@ -134,7 +134,7 @@ def test_a_view_can_replace_the_input_that_it_reads(keys):
         ("create view t as select 1; select 1", "t already exists"),
         ("drop table t; select 1", "only CREATE VIEW"),
         ("drop table t; select from where", "only CREATE VIEW"),
-        ("create view a as select 1", "DDL not supported"),
+        ("create view a as select 1", "a query must follow CREATE VIEW"),
         ("select " + "(" * 60 + "1" + ")" * 60, "nested too deeply"),
         (
             "select k + k,\n sqr(k) from t left join t u using (k)",

@@ -126,6 +126,8 @@ def rewrite(
     if any(kind != "CreateView" for kind, _ in views):
         raise QueryError("invalid query: only CREATE VIEW statements can precede the query")
     query = _parsed(statements[-1])
+    if query[0] == "CreateView":
+        raise QueryError("invalid query: a query must follow CREATE VIEW, after a semicolon")
     if query[0] != "Query":
         raise UncheckedError("a statement that is not a query")
     try:
