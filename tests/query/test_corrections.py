@@ -154,6 +154,14 @@ CASES = {
     Fault.NULL_STRUCT: ["select nullif(r, r)['x'] from small"],
     Fault.KEYS: [
         (
+            "select count(*) from (select distinct k, v from (select a.k, v, count(*) "
+            "from (select distinct k from small) a join wide w on a.k = w.k group by 1, 2))"
+        ),
+        (
+            "select a.k, v, count(*) from (select distinct k from small) a, wide w "
+            "group by 1, 2 order by 1, 2 desc"
+        ),
+        (
             "select a.k, b.k from wide a left join small b on a.k = b.k and b.k = (1 + 0) "
             "order by b.k nulls first, a.k"
         ),

@@ -149,7 +149,9 @@ class _Generator:
         call = rng.choice([*calls * 2, f"min({value})", f"max({value})"]) + end
         if call.startswith("avg"):  # so that sums of averages are exact
             return f"floor({call} * 4 + {dialect.double('0.001')})"
-        return f"cast({call} as bigint)" if kind == "int" and call.startswith("sum") else call
+        # DuckDB's sums have 38 digits, and it drops decimals to give them a common type.
+        narrower = {"int": "bigint", "decimal": "decimal(20, 2)"}.get(kind)
+        return f"cast({call} as {narrower})" if narrower and call.startswith("sum") else call
 
     def _using_column(self, values, kind):
         """An aggregate of constants and outer columns would belong to another query."""

@@ -69,10 +69,15 @@ def _unordered(rows: Relation) -> tuple[Column, ...]:
 
 
 class _Doubts(NamedTuple):
-    """Columns of a relation that may be taken for constant; and also for sorted."""
+    """Columns of a relation, by what DataFusion may take them for."""
 
     constant: frozenset[Column]
     sorted: frozenset[Column]
+    """Includes ``constant``."""
+    unique: frozenset[Column]
+    """The keys of an aggregation."""
+    repeated: frozenset[Column]
+    """Those keys after a join. Groups by them and others pass for unique by them alone."""
 
 
 def _uses(value: Expr, columns: frozenset[Column]) -> bool:
@@ -108,7 +113,8 @@ class _Keys:
         changed = replace(rows, input=below, calls=calls)
         if not isinstance(changed, Aggregate):
             return rel.selected(changed, rows.columns)
-        values = [self._hidden([key], doubts.constant)[0] for key in changed.keys]
+        doubtful = doubts.constant | doubts.repeated if changed.keys[1:] else doubts.constant
+        values = [self._hidden([key], doubtful)[0] for key in changed.keys]
         below, columns = rel.extended(below, values)
         keys = dict(zip(changed.keys, columns, strict=True))
         regrouped = rel.regrouped(changed, below, keys)
@@ -120,10 +126,17 @@ class _Keys:
         for rows in rel.walk(root):
             if rows not in self._known:
                 below = [self._known[one] for one in rows.inputs]
-                constant = _passed(rows, frozenset().union(*(it.constant for it in below)))
+                constant, ordered, unique, repeated = (
+                    _passed(rows, frozenset().union(*(it[field] for it in below)))
+                    for field in range(len(_Doubts._fields))
+                )
                 constant = constant.union(_padded(rows), self._narrowed.intersection(rows.columns))
-                ordered = _passed(rows, frozenset().union(*(it.sorted for it in below)))
-                self._known[rows] = _Doubts(constant, ordered.union(constant, _unordered(rows)))
+                ordered = ordered.union(constant, _unordered(rows))
+                if isinstance(rows, Aggregate):
+                    unique, repeated = frozenset(rows.keys), frozenset()
+                elif isinstance(rows, Join) and rows.kind not in ("semi", "anti"):
+                    repeated = unique
+                self._known[rows] = _Doubts(constant, ordered, unique, repeated)
         return self._known[root]
 
     def _hidden(self, keys: Sequence[Expr], doubtful: frozenset[Column]) -> Sequence[Expr]:
