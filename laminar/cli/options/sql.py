@@ -41,6 +41,7 @@ def register(add_parser: Adder) -> None:
         metavar="QUERY",
         help="the query, after any CREATE VIEW statements; each input is a table",
     )
+    add_named_inputs(parser, with_keys=False)
     parser.add_argument(
         "--param",
         action="append",
@@ -53,7 +54,6 @@ def register(add_parser: Adder) -> None:
         metavar="ZONE",
         help="the zone of all timestamps that have one, like Europe/Berlin (default: their own)",
     )
-    add_named_inputs(parser, with_keys=False)
     add_job_options(parser, requires_out=False)
     parser.add_argument("--explain", action="store_true", help="print the stages; run nothing")
     add_output_options(parser, size)

@@ -4,12 +4,12 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from itertools import count
-from typing import TYPE_CHECKING, Final, Literal
+from typing import Any, Final, Literal, TypeAlias
 
 import pyarrow as pa
 
-if TYPE_CHECKING:
-    from laminar.query.corrections.algebra.relations import Relation
+Relation: TypeAlias = Any
+"""A :class:`~.relations.Relation`, whose module imports this one."""
 
 COMPARISONS: Final = ("=", "<>", "<", "<=", ">", ">=", "IS DISTINCT FROM", "IS NOT DISTINCT FROM")
 
