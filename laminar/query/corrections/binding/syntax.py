@@ -8,8 +8,6 @@ from copy import deepcopy
 from functools import cache
 from typing import Any, Final, NoReturn, TypeAlias
 
-import sqloxide
-
 from laminar.errors import QueryError
 from laminar.query.corrections.algebra.expressions import Expr, escaped
 from laminar.query.corrections.faults import UncheckedError
@@ -29,6 +27,8 @@ _NOT_EXPRESSIONS: Final = ("name", "data_type", "field_type", "collation", "span
 
 def parse(text: str) -> list[Node]:
     """The statements. Raises :class:`UncheckedError`."""
+    import sqloxide  # part of an extra, whose absence has its own error
+
     try:
         statements: list[Node] = sqloxide.parse_sql(text, "generic")
     except ValueError as error:
@@ -100,6 +100,8 @@ def refuse(tree: Node, reason: str) -> NoReturn:
 
 def text_of(expression: Node) -> str:
     """An expression as SQL."""
+    import sqloxide
+
     statement = deepcopy(_select())
     statement["Query"]["body"]["Select"]["projection"] = [{"UnnamedExpr": expression}]
     text: str = sqloxide.restore_ast([statement])[0]
