@@ -49,6 +49,7 @@ class Catalog:
         self._types: dict[Expr, pa.DataType] = {}
         self._schemas: dict[str, pa.Schema] = {}
         self._samples: dict[pa.DataType, str] = {}
+        self._names: dict[pa.DataType, str] = {}
 
     @cached_property
     def aggregates(self) -> frozenset[str]:
@@ -103,9 +104,10 @@ class Catalog:
 
     def name_of(self, kind: pa.DataType) -> str:
         """A type as ``arrow_cast`` takes it."""
-        sample = f'(SELECT {self._sample(kind)} FROM "{_TYPES}")'
-        name: str = self.value_of(leaf("TYPE", f"arrow_typeof({sample})"))
-        return name
+        if kind not in self._names:
+            sample = f'(SELECT {self._sample(kind)} FROM "{_TYPES}")'
+            self._names[kind] = self.value_of(leaf("TYPE", f"arrow_typeof({sample})"))
+        return self._names[kind]
 
     def is_volatile(self, call: Expr) -> bool:
         """Python has no accessor for it, but equal calls of any other function are merged."""

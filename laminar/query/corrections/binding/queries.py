@@ -82,16 +82,12 @@ def _recursive(name: str, cte: Node, operation: Node, scope: Scope) -> Bound | N
     query = cte["query"]
     for inner in query["with"]["cte_tables"] if query["with"] else ():
         scope = _with(inner, scope, is_recursive=query["with"]["recursive"])
-    first, entries = aliased(_body(operation["left"], scope), name, cte["alias"]["columns"])
+    start = aliased(_body(operation["left"], scope), name, cte["alias"]["columns"])
+    first = start.relation
     types = map(scope.catalog.type_of, first.columns)  # later values can be any of their type
     fields = tuple((Column("value", kind), f"c{number}") for number, kind in enumerate(types))
     work = Source(quoted(f"recursion {fields[0][0].number}"), fields, is_work_table=True)
-
-    def named(relation: Relation) -> Bound:
-        pairs = zip(entries, relation.columns, strict=True)
-        return Bound(relation, [entry._replace(value=column) for entry, column in pairs])
-
-    step = _body(operation["right"], scope.with_relation(name, partial(named, work))).relation
+    step = _body(operation["right"], scope.with_relation(name, partial(start.over, work))).relation
     if work not in rel.walk(step):
         return None
     if query["order_by"] or query["limit_clause"] or query["fetch"]:
@@ -99,7 +95,7 @@ def _recursive(name: str, cte: Node, operation: Node, scope: Scope) -> Bound | N
     if len(step.columns) != len(fields):
         raise UncheckedError("a UNION of queries with different numbers of columns")
     outputs = tuple(column.renamed() for column in work.columns)
-    return named(rel.Union((first, step), outputs, work, operation["set_quantifier"] != "All"))
+    return start.over(rel.Union((first, step), outputs, work, operation["set_quantifier"] != "All"))
 
 
 def _body(node: Node, scope: Scope) -> Bound:
@@ -129,8 +125,7 @@ def _body(node: Node, scope: Scope) -> Bound:
         result = rel.union(relations) if is_all else rel.distinct(rel.union(relations))
     else:
         result = _matched("semi" if op == "Intersect" else "anti", relations, is_all, scope)
-    pairs = zip(branches[0].entries, result.columns, strict=True)
-    return Bound(result, [Entry(None, entry.name, column) for entry, column in pairs])
+    return branches[0].over(result)
 
 
 def _by_name(branches: Sequence[Bound]) -> list[Bound]:

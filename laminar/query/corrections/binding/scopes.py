@@ -34,6 +34,11 @@ class Bound(NamedTuple):
     relation: Relation
     entries: Sequence[Entry]
 
+    def over(self, relation: Relation) -> Bound:
+        """These names for the columns of another relation, by position."""
+        pairs = zip(self.entries, relation.columns, strict=True)
+        return Bound(relation, [entry._replace(value=column) for entry, column in pairs])
+
 
 @dataclass(frozen=True, slots=True)
 class Scope:

@@ -145,10 +145,8 @@ def _factor(factor: Node, scope: Scope, before: Sequence[Entry]) -> Bound:
 def _named(parts: Sequence[str], scope: Scope) -> Bound:
     name, tables = parts[-1], scope.catalog.tables
     if name in scope.relations and len(parts) == 1:
-        relation, entries = scope.relations[name]()
-        copy = rel.renamed(relation, [entry.value for entry in entries])
-        pairs = zip(entries, copy.columns, strict=True)
-        return Bound(copy, [entry._replace(value=column) for entry, column in pairs])
+        rows = scope.relations[name]()
+        return rows.over(rel.renamed(rows.relation, [entry.value for entry in rows.entries]))
     if name not in tables or tuple(parts[:-1]) not in ((), ("public",), ("datafusion", "public")):
         raise UncheckedError(f"no table named {'.'.join(parts)}")
     return _scan(tables[name], scope)
