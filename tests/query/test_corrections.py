@@ -66,6 +66,7 @@ CASES = {
         ),
     ],
     Fault.AGGREGATE: [
+        "select array_agg(a order by a, a) from dense",
         "select min(cast(n as int)), max(cast(n as int)) from digits",
         "select k is null, round(corr(k + 1e9, v + 1e9), 3) from wide where k > 0 group by 1",
     ],
@@ -172,6 +173,17 @@ CASES = {
             "group by k))"
         ),
         f"select row_number() over (order by i desc), array_agg(i) over (order by i) from {GAP}",
+        (
+            "select x.a, y.a from dense x join lookup y on x.a = y.a group by rollup (x.a, y.a) "
+            "order by 1 desc, 2 desc"
+        ),
+        (
+            "select one from (select 1 one, x.d from stepped x left join stepped y on x.a = y.a) z "
+            "join lookup on z.d = lookup.d order by one"
+        ),
+    ],
+    Fault.OFFSET: [
+        "select b, count(*) from (select a, b from lookup order by a desc offset 3) group by b"
     ],
     Fault.TOTAL: [
         "select count(*) from wide having (select max(k) from small) > 99",

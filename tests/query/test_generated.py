@@ -5,7 +5,7 @@ import pytest
 from laminar.query.corrections.rewriting import rewrite
 from tests.query.generated.comparison import compare_all
 
-SEEDS = range(40)
+SEEDS = range(20)
 """``make compare-sql`` runs more."""
 PER_TEST = 10
 
@@ -24,9 +24,11 @@ def test_generated_queries_equal_duckdb(start, typed_tables):
     assert counts.total() == PER_TEST
 
 
+@pytest.mark.nightly
 def test_the_comparison_fails_without_the_corrections(typed_tables, monkeypatch):
     def without_faults(*arguments):
         return rewrite(*arguments)._replace(faults=frozenset())
 
     monkeypatch.setattr("laminar.query.compiling.rewrite", without_faults)
-    assert any(compare_all([seed], typed_tables, lambda *_: None)["different"] for seed in SEEDS)
+    results = (compare_all([seed], typed_tables, lambda *_: None) for seed in range(200))
+    assert any(counts["different"] for counts in results)

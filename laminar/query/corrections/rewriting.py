@@ -18,6 +18,7 @@ from laminar.query.corrections.rules import (
     aggregates,
     equality,
     keys,
+    offsets,
     overflow,
     scalars,
     splitting,
@@ -105,6 +106,13 @@ _RULES: Final = (
     # Any rule may have repeated an operand.
     volatility.with_random_columns,
 )
+"""Each is applied to every operator."""
+
+_QUERY_RULES: Final = (
+    offsets.with_numbered_offsets,
+    totals.with_guarded_totals,
+    keys.with_unknown_keys,
+)
 
 
 def _parsed(statement: str) -> tuple[str, syntax.Node]:
@@ -134,7 +142,8 @@ def rewrite(
         root, entries = bind_statements([view for _, view in views], query[1], catalog)
         for rule in _RULES:
             root = transformed(root, partial(_applied, rule, catalog))
-        root = keys.with_unknown_keys(totals.with_guarded_totals(root, catalog), catalog)
+        for rule in _QUERY_RULES:
+            root = rule(root, catalog)
         *shared, result = text.queries(root, volatility.shared_relations(root, catalog))
     except (UncheckedError, RecursionError) as error:
         reason = "too many levels of nesting" if isinstance(error, RecursionError) else str(error)

@@ -9,15 +9,8 @@ from typing import NamedTuple
 
 from tests.query.generated import dialect
 from tests.query.generated.expressions import COMPARISONS, NESTED, SCALARS, Expressions, Style
+from tests.query.generated.operators import DIRECTIONS, FRAMES, stacked_query
 from tests.query.generated.tables import COLUMNS, ROWS
-
-DIRECTIONS = ("", "", " desc", " nulls first", " desc nulls last")
-FRAMES = (
-    "1 preceding and 1 following",
-    "2 preceding and 1 preceding",
-    "current row and unbounded following",
-    "unbounded preceding and current row",
-)
 
 
 class Query(NamedTuple):
@@ -36,6 +29,9 @@ class Rows(NamedTuple):
 
 def query(seed):
     rng = random.Random(seed)
+    if seed % 4 == 3:
+        text, is_ordered = stacked_query(rng)
+        return Query(text, text, is_ordered, None)
     kinds = ["int", *rng.sample(SCALARS + NESTED, rng.choice([0, 1, 1, 2, 4, 9]))]
     kinds += ["timestamp"] * ("span" in kinds) + ["float"] * (rng.random() < 0.1)
     generator, is_ordered = _Generator(rng, kinds), rng.random() < 0.5

@@ -47,6 +47,28 @@ VALUES = {
     ),
 }
 
+INTEGER_COLUMNS = "abcd"
+INTEGER_TABLES = ("dense", "holes", "stepped", "lookup")
+
+
+def _integer_tables(rng):
+    """The files of each. The optimizer reads their statistics, and that a column is required."""
+
+    def file(*columns, nullable=True):
+        fields = (pa.field(name, pa.int64(), nullable) for name in INTEGER_COLUMNS)
+        return pa.table(list(map(list, columns)), pa.schema(fields))
+
+    def drawn(*more):
+        return (rng.choices([*range(size), *more], k=6) for size in (4, 3, 6, 2))
+
+    steps = [[part // 2, part, part, part + 1] for part in range(3)]
+    return {
+        "dense": [file(*drawn(), nullable=False) for _ in range(3)],
+        "holes": [file(*drawn(None)) for _ in range(3)],
+        "stepped": [file([n] * 4, it, [1] * 4, [n or None] * 4) for n, it in enumerate(steps)],
+        "lookup": [file(range(5), [2, 1, 1, 0, None], [1, 1, 2, 3, 3], [0, 1, 0, 1, 1])],
+    }
+
 
 def write_tables(folder):
     """The paths by name."""
@@ -65,4 +87,8 @@ def write_tables(folder):
         for part in range(parts):
             own = table.slice(part * rows // parts, rows // parts)
             pq.write_table(own, folder / name / f"{part}.parquet", row_group_size=4)
-    return {name: folder / name for name in ROWS}
+    for name, files in _integer_tables(rng).items():
+        (folder / name).mkdir()
+        for part, table in enumerate(files):
+            pq.write_table(table, folder / name / f"{part}.parquet", row_group_size=4)
+    return {name: folder / name for name in [*ROWS, *INTEGER_TABLES]}

@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager
 from functools import cached_property
 from typing import Any, Final
 
@@ -31,6 +32,14 @@ _KNOWN: Final[dict[str, pa.DataType]] = {
 }
 _TYPES: Final = "types of the query"
 """A table without rows that has a column of each type."""
+
+
+@contextmanager
+def _unchecked_errors() -> Iterator[None]:
+    try:
+        yield
+    except Exception as error:
+        raise UncheckedError(reason_of(error)) from error
 
 
 class Catalog:
@@ -79,10 +88,8 @@ class Catalog:
     def schema_of(self, text: str) -> pa.Schema:
         """The columns of a query, after coercion. Raises :class:`UncheckedError`."""
         if text not in self._schemas:
-            try:
+            with _unchecked_errors():
                 self._schemas[text] = self._engine.result_schema(self._engine.query(text))
-            except Exception as error:
-                raise UncheckedError(reason_of(error)) from error
         return self._schemas[text]
 
     def value_of(self, constant: Expr) -> Any:
@@ -91,10 +98,8 @@ class Catalog:
             return int(constant.key)
         if not constant.is_constant:
             raise UncheckedError("an expression that must be constant")
-        try:
+        with _unchecked_errors():
             return self._engine.query(f"SELECT {constant.key}").to_arrow_table()[0][0].as_py()
-        except Exception as error:
-            raise UncheckedError(reason_of(error)) from error
 
     def inlined(self, value: Expr) -> Expr:
         """An integer parameter as a literal, where DataFusion needs it before it binds any."""
@@ -114,10 +119,8 @@ class Catalog:
         self._sample(pa.bool_())
         text = call.template.format(*(self._sample(self.type_of(arg)) for arg in call.args))
         probe = f'SELECT {text} IS NULL AS a, {text} IS NOT NULL AS b FROM "{_TYPES}"'
-        try:
+        with _unchecked_errors():
             plan = self._engine.query(probe).optimized_logical_plan()
-        except Exception as error:
-            raise UncheckedError(reason_of(error)) from error
         return bool(plan.display_indent().count(f"{call.op}(") > 1)
 
     def _inferred(self, value: Expr) -> pa.DataType:

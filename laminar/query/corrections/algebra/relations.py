@@ -23,6 +23,7 @@ Change: TypeAlias = Callable[[Expr], Expr]
 JoinKind: TypeAlias = Literal["inner", "left", "right", "full", "semi", "anti"]
 R = TypeVar("R", bound="Relation")
 
+SUMS: Final = ("sum", "avg", "mean")
 _COUNTS: Final = ("count", "approx_distinct", "regr_count")
 
 
@@ -387,6 +388,14 @@ def resorted(rows: Sort, values: Iterable[Expr]) -> Relation:
     below, columns = extended(rows.input, values)
     keys = (key._replace(value=column) for key, column in zip(rows.keys, columns, strict=True))
     return selected(replace(rows, input=below, keys=tuple(keys)), rows.columns)
+
+
+def without_repetitions(keys: Iterable[Key]) -> tuple[Key, ...]:
+    """A later key on the same value has no effect."""
+    first: dict[Expr, Key] = {}
+    for key in keys:
+        first.setdefault(key.value, key)
+    return tuple(first.values())
 
 
 def distinct(rows: Relation) -> Aggregate:

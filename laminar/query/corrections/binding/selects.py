@@ -87,10 +87,8 @@ def order_result(rows: Bound, order_by: Sequence[Node], outer: Scope) -> Bound:
 
 
 def sorted_by(rows: Relation, keys: Sequence[Key]) -> Relation:
-    """A later key on the same column has no effect."""
-    first = {key.value: key for key in reversed(keys)}
-    unique = tuple(first[value] for value in dict.fromkeys(key.value for key in keys))
-    return rel.Sort(rows, unique) if keys else rows
+    """The rows themselves if there is no key."""
+    return rel.Sort(rows, rel.without_repetitions(keys)) if keys else rows
 
 
 def _check_counts(select: Node) -> None:

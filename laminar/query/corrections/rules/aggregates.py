@@ -33,9 +33,8 @@ Compute: TypeAlias = Callable[[Call], Expr]
 
 _IDEMPOTENT: Final = ("min", "max", "bool_and", "bool_or", "bit_and", "bit_or")
 _SHORT_FRAME_ROWS: Final = 100
-_SUMS: Final = ("sum", "avg", "mean")
 _MOMENTS: Final = ("var", "stddev", "covar", "corr", "regr_")
-_IGNORING_NULLS: Final = (*_IDEMPOTENT, *_SUMS, *_MOMENTS, "count", "bit_xor", "median")
+_IGNORING_NULLS: Final = (*_IDEMPOTENT, *rel.SUMS, *_MOMENTS, "count", "bit_xor", "median")
 
 
 def with_right_calls(rows: Relation, catalog: Catalog) -> Relation:
@@ -61,6 +60,9 @@ def _result(call: Call, is_grouped: bool, compute: Compute, catalog: Catalog) ->
         return compute(call)
     if call.frame is not None:
         call = _window_call(call, catalog)
+    elif (order := rel.without_repetitions(call.order)) != call.order:
+        catalog.faults.add(Fault.AGGREGATE)  # its state would lack the repeated key
+        call = replace(call, order=order)
     if call.name in ("min", "max") and len(call.args) == 1:
         return _extreme(call, is_grouped, compute, catalog)
     if (
@@ -154,10 +156,12 @@ def _sliding(call: Call, compute: Compute, catalog: Catalog) -> Expr:
         has_values = ex.infix(">", compute(replace(call, name="count")), ex.number(0))
         return ex.case(has_values, compute(call))
     floats = [it for it in call.args if pat.is_floating(catalog.type_of(it))]
-    if not floats or not call.name.startswith((*_SUMS, *_MOMENTS)) or call.name == "regr_count":
+    if not floats or not call.name.startswith((*rel.SUMS, *_MOMENTS)) or call.name == "regr_count":
         return compute(call)
     catalog.faults.add(Fault.FLOATS)
-    if call.name in _SUMS and _is_short(call.frame or ""):  # nor the rounding after a large value
+    if call.name in rel.SUMS and _is_short(
+        call.frame or ""
+    ):  # nor the rounding after a large value
         values = compute(replace(call, name="array_agg"))
         return ex.call("array_sum" if call.name == "sum" else "array_avg", values)
     is_odd = {it: ex.call("isnan", ex.infix("-", it, unsimplified(it))) for it in floats}
@@ -170,7 +174,9 @@ def _sliding(call: Call, compute: Compute, catalog: Catalog) -> Expr:
     )
     result = compute(replace(call, args=tuple(finite)))
     spoiled = ex.infix(
-        "+" if call.name in _SUMS else "-", low if call.name in _SUMS else high, unsimplified(high)
+        "+" if call.name in rel.SUMS else "-",
+        low if call.name in rel.SUMS else high,
+        unsimplified(high),
     )
     return ex.case(ex.postfix("IS NOT NULL", result), ex.call("coalesce", spoiled, result))
 

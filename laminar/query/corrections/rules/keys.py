@@ -1,4 +1,4 @@
-"""Keys about which DataFusion derives something wrong: that they are constant, sorted or unique.
+"""Keys that DataFusion may wrongly take for constant, equal, sorted or unique.
 
 It omits sorts and groupings by such knowledge, so these keys are made unknown to it.
 """
@@ -27,11 +27,11 @@ from laminar.query.corrections.algebra.relations import (
     Window,
 )
 from laminar.query.corrections.faults import Fault
-from laminar.query.corrections.rules.barriers import lineage, unknown
+from laminar.query.corrections.rules.barriers import defined, lineage, unknown
 
 _MANY_TO_ONE: Final = ("CAST", "arrow_cast", "/", "*")
 """From ``f(x) = 1``, DataFusion concludes that ``x`` is constant."""
-_RANKS: Final = ("row_number", "rank", "dense_rank")
+_ASCENDING: Final = ("row_number", "rank", "dense_rank")
 
 
 def with_unknown_keys(root: Relation, catalog: Catalog) -> Relation:
@@ -51,21 +51,33 @@ def _narrowed(root: Relation) -> set[Column]:
     return {it for it in found if isinstance(it, Column)}
 
 
-def _padded(rows: Relation) -> tuple[Column, ...]:
-    """The columns to which an operator adds nulls; DataFusion keeps them constant."""
+def _not_constant(rows: Relation) -> tuple[Column, ...]:
+    """The columns to which an operator adds nulls; DataFusion keeps them constant.
+
+    Also the literals below a join: it omits a sort by them, and then rejects its own plan.
+    """
     if isinstance(rows, Join):
         left, right = rows.kind in ("right", "full"), rows.kind in ("left", "full")
-        return rows.left.columns * left + rows.right.columns * right
+        literals = tuple(it for it in rows.columns if defined(it).is_constant)
+        return rows.left.columns * left + rows.right.columns * right + literals
     return rows.keys if isinstance(rows, Aggregate) and rows.sets else ()
 
 
 def _unordered(rows: Relation) -> tuple[Column, ...]:
     """The columns by which the output of an operator cannot be sorted safely."""
     if isinstance(rows, Window):  # a running minimum is sorted, but for its nulls
-        return tuple(out for out, call in rows.calls if call.name not in _RANKS)
+        return tuple(out for out, call in rows.calls if call.name not in _ASCENDING)
     # A sort is pushed into each branch without its constants, and below an offset with its limit.
     is_passed = isinstance(rows, Union) or (isinstance(rows, Sort) and rows.offset > 0)
     return rows.columns * is_passed
+
+
+def _may_be_equal(keys: Sequence[Column], rows: Relation) -> bool:
+    """DataFusion keeps keys equal after a grouping set has replaced one of them with null."""
+    sources = set(map(defined, keys))
+    are_distinct = len(sources) == len(keys) and all(isinstance(it, Column) for it in sources)
+    is_narrowed = any(isinstance(it, Filter | Join) for it in rel.walk(rows))
+    return len(keys) > 1 and (is_narrowed or not are_distinct)
 
 
 class _Doubts(NamedTuple):
@@ -114,7 +126,12 @@ class _Keys:
         if not isinstance(changed, Aggregate):
             return rel.selected(changed, rows.columns)
         doubtful = doubts.constant | doubts.repeated if changed.keys[1:] else doubts.constant
-        values = [self._hidden([key], doubtful)[0] for key in changed.keys]
+        if changed.sets and _may_be_equal(changed.keys, below):
+            doubtful = frozenset(changed.keys)
+        hidden = self._hidden(changed.keys, doubtful)
+        values = [
+            new if old in doubtful else old for old, new in zip(changed.keys, hidden, strict=True)
+        ]
         below, columns = rel.extended(below, values)
         keys = dict(zip(changed.keys, columns, strict=True))
         regrouped = rel.regrouped(changed, below, keys)
@@ -130,7 +147,9 @@ class _Keys:
                     _passed(rows, frozenset().union(*(it[field] for it in below)))
                     for field in range(len(_Doubts._fields))
                 )
-                constant = constant.union(_padded(rows), self._narrowed.intersection(rows.columns))
+                constant = constant.union(
+                    _not_constant(rows), self._narrowed.intersection(rows.columns)
+                )
                 ordered = ordered.union(constant, _unordered(rows))
                 if isinstance(rows, Aggregate):
                     unique, repeated = frozenset(rows.keys), frozenset()
@@ -140,11 +159,11 @@ class _Keys:
         return self._known[root]
 
     def _hidden(self, keys: Sequence[Expr], doubtful: frozenset[Column]) -> Sequence[Expr]:
-        """All keys, if one is doubtful."""
+        """All keys, if one is doubtful; each in its own way, since they may pass for equal."""
         if doubtful.isdisjoint(keys):
             return keys
         self._catalog.faults.add(Fault.KEYS)
-        return [unknown(key) for key in keys]
+        return [unknown(key, position) for position, key in enumerate(keys)]
 
     def _calls(self, rows: Computing, doubtful: frozenset[Column]) -> list[tuple[Column, Call]]:
         orders = list(dict.fromkeys(call.order for _, call in rows.calls if call.order))
@@ -158,8 +177,8 @@ class _Keys:
             if is_argument or not (call.order and is_doubtful):
                 return call.order
             self._catalog.faults.add(Fault.KEYS)
-            variant = orders.index(call.order)
-            return tuple(key._replace(value=unknown(key.value, variant)) for key in call.order)
+            keys = enumerate(call.order, sum(map(len, orders[: orders.index(call.order)])))
+            return tuple(key._replace(value=unknown(key.value, variant)) for variant, key in keys)
 
         return [
             (

@@ -23,9 +23,8 @@ from laminar.query.corrections.algebra.relations import (
 from laminar.query.corrections.faults import Fault
 
 _EXACT: Final = ("count", "min", "max", "grouping", "bool_and", "bool_or")
-_RANKS: Final = ("rank", "dense_rank", "percent_rank", "cume_dist")
+_EQUAL_FOR_TIES: Final = ("rank", "dense_rank", "percent_rank", "cume_dist")
 _REPEATING: Final = ("IN", "coalesce", "nvl", "ifnull")
-_SUMS: Final = ("sum", "avg", "mean")
 
 
 def with_random_columns(rows: Relation, catalog: Catalog) -> Relation:
@@ -78,6 +77,6 @@ def _is_repeatable(call: Call, catalog: Catalog) -> bool:
     """Others depend on the order of ties, or of floating-point additions."""
     if call.frame and call.frame.startswith("ROWS"):
         return False
-    if call.name in _SUMS:
+    if call.name in rel.SUMS:
         return not any(pat.is_floating(catalog.type_of(it)) for it in (*call.args, call.expression))
-    return call.name in (*_EXACT, *_RANKS)
+    return call.name in (*_EXACT, *_EQUAL_FOR_TIES)
