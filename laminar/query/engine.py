@@ -205,6 +205,10 @@ def reason_of(error: BaseException) -> str:
     if raised := re.search(r'PyErr \{ type: .*?, value: (.*), traceback: Some\("(.*)"\) }', text):
         frames = raised[2].replace("\\n", "\n").replace('\\"', '"')
         return f"a function raised {raised[1]}\n{frames}".rstrip()
+    if unmet := re.search(r'Plan: \[".*"\] (does not satisfy \w+ requirements)', text):
+        text = f"Internal error: a plan that {unmet[1]}"
+    if "Internal error: " in text:
+        text = f"{text.rstrip('.')}; store the result of a subquery, and make it an input"
     text = re.sub(r",? or (?:disable|set) the datafusion\.\S+ configuration", "", text)
     prefixes = "DataFusion error|Error during planning|Schema error|SQL error|External error"
     text = re.sub(rf"^(?:(?:{prefixes}|Execution error|Arrow error): )+", "", text)

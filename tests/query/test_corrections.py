@@ -66,6 +66,7 @@ CASES = {
         ),
     ],
     Fault.AGGREGATE: [
+        "select max(b) filter (where b > 99) from (select max(c) b from dense) t",
         "select array_agg(a order by a, a) from dense",
         "select min(cast(n as int)), max(cast(n as int)) from digits",
         "select k is null, round(corr(k + 1e9, v + 1e9), 3) from wide where k > 0 group by 1",
@@ -183,7 +184,7 @@ CASES = {
         ),
     ],
     Fault.OFFSET: [
-        "select b, count(*) from (select a, b from lookup order by a desc offset 3) group by b"
+        "select distinct a, b, d from (select * from dense order by c, a, b, d offset 12) t"
     ],
     Fault.TOTAL: [
         "select count(*) from wide having (select max(k) from small) > 99",

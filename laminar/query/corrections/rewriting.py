@@ -101,6 +101,7 @@ _RULES: Final = (
     splitting.with_separate_aggregates,
     _on_nodes(equality.comparison),
     aggregates.with_right_calls,
+    totals.with_own_statistics,
     equality.with_canonical_keys,
     equality.with_plain_join_keys,
     # Any rule may have repeated an operand.

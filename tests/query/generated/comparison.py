@@ -17,6 +17,7 @@ from tests.query.workers import assert_same, run, without_memory
 def oracle(tables):
     """With the tables in memory, since DuckDB also skips NaN by the statistics of a file."""
     connection = duckdb.connect(config={"threads": 1})
+    connection.sql("pragma disable_optimizer")  # it drops a limit above CUBE, for example
     for statement in dialect.SETTINGS:
         connection.sql(statement)
     for name, path in tables.items():

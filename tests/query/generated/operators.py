@@ -48,6 +48,8 @@ class _Stack:
         makers = [self._projected, self._grouped, self._grouped, self._windowed, self._combined]
         self._makers = [self._projected, self._grouped, *rng.sample(makers, rng.choice([0, 1, 3]))]
         self._limits = rng.choice([0, 0.2, 0.5])
+        self._key_counts = rng.choice([[0, 0, 1], [1, 2], [0, 1, 1, 2, 2, 3, 4], [2, 3, 4]])
+        self._modifiers, self._sets = rng.choice([0, 0.1, 0.5]), rng.choice([0, 0, 0.1, 0.5])
         self._joins = rng.choice([[""], ["", "left "], ["", "left ", "right ", "full "]])
 
     def rows(self, depth, width, *, is_ordered=False):
@@ -95,17 +97,18 @@ class _Stack:
             first = f"{self._value(names)}, " * (rng.random() < 0.3)
             page = f"order by {first}{self._order(names)} {rng.choice(PAGES)}"
             listed, keyed = ", ".join(NAMES[:width]), f"select {items}, {keys} from {source}"
-            return f"select * from (select {listed} from ({keyed}) {page})"
+            return f"select * from (select {listed} from ({keyed}) keyed {page}) page"
         return f"select {'distinct ' * (rng.random() < 0.3)}{items} from {source}"
 
     def _grouped(self, depth, width):
         rng, (source, columns) = self.rng, self._source(depth)
-        keys = rng.sample(columns, min(len(columns), rng.choice([0, 1, 1, 1, 2, 2, 2, 3, 3, 4])))
+        keys = rng.sample(columns, min(len(columns), rng.choice(self._key_counts)))
         if keys and rng.random() < 0.1:
             keys[-1] = self._value(columns)
         results = [self._aggregate(columns) for _ in range(rng.choice([0, 1, 1, 2]) or not keys)]
         groups = ", ".join(keys)
-        groups = rng.choice([groups] * 20 + [f"rollup ({groups})", f"cube ({groups})"])
+        if rng.random() < self._sets:
+            groups = f"{rng.choice(['rollup', 'cube'])} ({groups})"
         having = f" having {self._condition(keys + results)}" * (rng.random() < 0.15)
         items, group_by = self._items(keys + results, width), f" group by {groups}" * bool(keys)
         return f"select {'distinct ' * (rng.random() < 0.1)}{items} from {source}{group_by}{having}"
@@ -113,10 +116,10 @@ class _Stack:
     def _aggregate(self, columns, over=""):
         a = self.rng.choice(columns)
         calls = ["count(*)", f"count({a})", f"min({a})", f"max({a})", f"sum({a})"]
-        if not over and self.rng.random() < 0.15:
+        if not over and self.rng.random() < self._modifiers:
             order, where = self._order([a, self.rng.choice(columns)]), self._condition(columns)
             calls = [f"(array_agg({a} order by {order}))[1]"]
-            calls += [f"{name}({a}) filter (where {where})" for name in ("count", "max")]
+            calls += [f"{name}({a}) filter (where {where})" for name in ("count", "max", "min")]
         call = self.rng.choice(calls * 2 + [f"count(distinct {a})"] * (not over)) + over
         return f"cast({call} as bigint)" if call.startswith("sum") else call
 

@@ -1,7 +1,4 @@
-"""An aggregation without keys emits a row even for no input, so no condition may pass it.
-
-DataFusion pushes one below it that has no columns, or whose columns turn out to be constants.
-"""
+"""Aggregations without keys."""
 
 from __future__ import annotations
 
@@ -20,8 +17,27 @@ from laminar.query.corrections.faults import Fault
 from laminar.query.corrections.rules.barriers import unknown
 
 
+def _behind_join(rows: Relation) -> Relation:
+    """The same rows, as the right side of a join that DataFusion keeps."""
+    return Join("inner", Sort(rel.renamed(rel.ONE_ROW, [ex.TRUE]), limit=1), rows)
+
+
+def with_own_statistics(rows: Relation, catalog: Catalog) -> Relation:
+    """With ``FILTER``, it would get the results that statistics give for an aggregation below."""
+    if not isinstance(rows, Aggregate) or rows.keys:
+        return rows
+    below = (it for it in rel.walk(rows.input) if isinstance(it, Aggregate) and not it.keys)
+    if all(call.condition == ex.TRUE for _, call in rows.calls) or not any(below):
+        return rows
+    catalog.faults.add(Fault.AGGREGATE)
+    return rows.over(_behind_join(rows.input))
+
+
 def with_guarded_totals(root: Relation, catalog: Catalog) -> Relation:
-    """A rule for the whole query."""
+    """A rule for the whole query. Each emits a row even for no input, so no condition may pass it.
+
+    DataFusion pushes one below it that has no columns, or whose columns turn out to be constants.
+    """
     filtered: set[Relation] = set()
     for relation in reversed(list(rel.walk(root))):
         if relation in filtered or isinstance(relation, Filter | Join):
@@ -39,8 +55,7 @@ def with_guarded_totals(root: Relation, catalog: Catalog) -> Relation:
         if not rows.keys:
             return Sort(rows, limit=1)
         # A limit would gather the groups. Such a condition goes to the left side of a join.
-        decoy = Sort(rel.renamed(rel.ONE_ROW, [ex.TRUE]), limit=1)
-        hidden = rel.renamed(Join("inner", decoy, rows), map(unknown, rows.columns))
+        hidden = rel.renamed(_behind_join(rows), map(unknown, rows.columns))
         return Project(hidden, tuple(zip(rows.columns, hidden.columns, strict=True)))
 
     return rel.transformed(root, guarded)
