@@ -20,6 +20,7 @@ from laminar.query.tables import Table, register_shared
 _CORRECTABLE: Final = (
     "does not support logical expression",
     "Correlated",
+    "null_aware anti join",
     "Unsupported JOIN",
     "Internal error",
     "FETCH clause",

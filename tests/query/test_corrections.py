@@ -11,7 +11,7 @@ from datafusion import SessionConfig, SessionContext
 
 from laminar.errors import QueryError
 from laminar.query.corrections.faults import Fault
-from laminar.query.engine import SETTINGS
+from laminar.query.engine import SETTINGS, reason_of
 from laminar.query.plan import operators
 from tests.query.generated import dialect
 from tests.query.workers import assert_same, duckdb_alone, rows_of, run
@@ -168,6 +168,14 @@ CASES = {
             "order by b.k nulls first, a.k"
         ),
         f"select * from (select * from {GAP} order by i limit 3 offset 2) order by i, x",
+        (
+            "select * from (select max(d) m, c from holes group by c order by m limit 99) t "
+            "order by m, c desc"
+        ),
+        (
+            "select n, x from (select n, unnest([a, 9]) x from (select row_number() over "
+            "(order by a) n, a from lookup) t) u order by n, x desc"
+        ),
         "select v from wide where v «/¦//» 2 = 1 order by v desc",
         (
             "select distinct k from (select k, unnest(a) from (select k, array_agg(v) a from wide "
@@ -181,6 +189,10 @@ CASES = {
         (
             "select one from (select 1 one, x.d from stepped x left join stepped y on x.a = y.a) z "
             "join lookup on z.d = lookup.d order by one"
+        ),
+        (
+            "select n, a, rank() over (order by n) from (select count(*) n, a from lookup "
+            "group by a) t order by n, a desc"
         ),
     ],
     Fault.OFFSET: [
@@ -296,6 +308,16 @@ def test_an_overflow_is_an_error(text, tables):
 def test_a_refusal_names_the_remedy(text, message, tables):
     with pytest.raises(QueryError, match=message):
         run(text, tables, workers=2)
+
+
+def test_a_plan_that_datafusion_rejects_is_summarized_with_a_remedy(tables):
+    [text] = [it for it in CASES[Fault.KEYS] if "select 1 one" in it]
+    with pytest.raises(Exception, match="SortPreservingMergeExec") as raised:
+        alone(text, tables)
+    assert reason_of(raised.value) == (
+        "Internal error: a plan that does not satisfy order requirements; "
+        "store the result of a subquery, and make it an input"
+    )
 
 
 @pytest.mark.parametrize(

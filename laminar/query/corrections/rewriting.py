@@ -113,6 +113,7 @@ _QUERY_RULES: Final = (
     offsets.with_numbered_offsets,
     totals.with_guarded_totals,
     keys.with_unknown_keys,
+    keys.with_unconstrained_groups,
 )
 
 

@@ -2,6 +2,7 @@
 
 import sys
 from collections import Counter
+from contextlib import ExitStack
 
 import duckdb
 import pyarrow.parquet as pq
@@ -55,12 +56,15 @@ def compare(seed, tables, connection):
 def compare_all(seeds, tables, report):
     """The number of queries by what became of them; ``report`` gets the seed and its details."""
     counts = Counter()
-    with oracle(tables) as connection:
+    with ExitStack() as stack:
+        connection = stack.enter_context(oracle(tables))
         for seed in seeds:
             try:
                 verdict, details = compare(seed, tables, connection)
             except AssertionError as error:
                 verdict, details = "different", str(error)
+            if verdict == "not run by DuckDB":  # an internal error invalidates its database
+                connection = stack.enter_context(oracle(tables))
             counts[verdict] += 1
             report(seed, verdict, details)
     return counts

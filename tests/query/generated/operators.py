@@ -46,8 +46,11 @@ class _Stack:
         self._subqueries_left = rng.choice([0, 0, 0, 1, 2])
         # A correction hides a key from the optimizer, so most queries have few kinds of operator.
         makers = [self._projected, self._grouped, self._grouped, self._windowed, self._combined]
+        makers += [self._windowed, self._unnested, self._counted]
         self._makers = [self._projected, self._grouped, *rng.sample(makers, rng.choice([0, 1, 3]))]
-        self._limits = rng.choice([0, 0.2, 0.5])
+        self._limits, self._prefixes = rng.choice([0, 0.2, 0.5]), rng.choice([0, 0, 0.5])
+        self._shuffles = rng.choice([0.1, 0.6])
+        self._directions = rng.choice([DIRECTIONS, [""], [""], [" desc"], ["", " desc"]])
         self._key_counts = rng.choice([[0, 0, 1], [1, 2], [0, 1, 1, 2, 2, 3, 4], [2, 3, 4]])
         self._modifiers, self._sets = rng.choice([0, 0.1, 0.5]), rng.choice([0, 0, 0.1, 0.5])
         self._joins = rng.choice([[""], ["", "left "], ["", "left ", "right ", "full "]])
@@ -57,6 +60,8 @@ class _Stack:
         rng, names = self.rng, NAMES[:width]
         text = rng.choice(self._makers)(depth, width)
         is_limited = rng.random() < self._limits
+        if not is_ordered and rng.random() < self._prefixes:  # a limit that no result reaches
+            return f"{text} order by {self._order(names[: rng.choice([1, 1, 2])])} limit 1000000"
         if is_ordered or is_limited or rng.random() < 0.1:
             text += f" order by {self._order(names)}"
         if is_limited:
@@ -65,15 +70,16 @@ class _Stack:
 
     def _order(self, columns):
         rng = self.rng
-        keys = rng.sample(columns, len(columns)) if rng.random() < 0.5 else columns
-        directions = rng.choice([DIRECTIONS, [""], [" desc"]])
-        return ", ".join(f"{key}{rng.choice(directions)}" for key in keys)
+        return ", ".join(f"{key}{rng.choice(self._directions)}" for key in self._mixed(columns))
+
+    def _mixed(self, values):
+        """Operators often agree in the order of columns, as they do in queries by people."""
+        rng = self.rng
+        return rng.sample(values, len(values)) if rng.random() < self._shuffles else list(values)
 
     def _items(self, values, width):
-        """Mostly distinct ones, in their order."""
-        rng = self.rng
-        chosen = values[:width] if rng.random() < 0.4 else rng.sample(values, len(values))[:width]
-        chosen += rng.choices(values, k=width - len(chosen))
+        chosen = self._mixed(values)[:width]
+        chosen += self.rng.choices(values, k=width - len(chosen))
         return ", ".join(f"{it} as {name}" for it, name in zip(chosen, NAMES, strict=False))
 
     def _value(self, columns):
@@ -110,7 +116,8 @@ class _Stack:
         if rng.random() < self._sets:
             groups = f"{rng.choice(['rollup', 'cube'])} ({groups})"
         having = f" having {self._condition(keys + results)}" * (rng.random() < 0.15)
-        items, group_by = self._items(keys + results, width), f" group by {groups}" * bool(keys)
+        items = self._items(rng.choice([keys + results, results + keys]), width)
+        group_by = f" group by {groups}" * bool(keys)
         return f"select {'distinct ' * (rng.random() < 0.1)}{items} from {source}{group_by}{having}"
 
     def _aggregate(self, columns, over=""):
@@ -127,9 +134,9 @@ class _Stack:
         rng, (source, columns) = self.rng, self._factor(depth)
         windows = []
         for _ in range(rng.choice([1, 1, 2])):
-            keys = rng.sample(columns, rng.choice([0, 1, 1, min(2, len(columns))]))
+            keys = self._mixed(columns)[: rng.choice([0, 0, 1, 1, 2])]
             partition = f"partition by {', '.join(keys)} " * bool(keys)
-            by = f"{partition}order by {self._order(rng.sample(columns, 1))}"
+            by = f"{partition}order by {self._order(self._mixed(columns)[len(keys) :][:1] or keys)}"
             calls = [f"cast({name}() over ({by}) as bigint)" for name in ("rank", "dense_rank")]
             calls += [self._aggregate(columns, f" over ({it})") for it in (partition, by)]
             if not windows:  # two numberings of equal rows could be paired in any way
@@ -139,7 +146,23 @@ class _Stack:
                 calls += [self._aggregate(columns, frame)]
             windows.append(rng.choice(calls))
         qualify = f" qualify {windows[0]} <= {rng.choice('123')}" * (rng.random() < 0.2)
-        return f"select {self._items(windows + columns, width)} from {source}{qualify}"
+        values = rng.choice([windows + columns, columns[: width - 1] + windows])
+        return f"select {self._items(values, width)} from {source}{qualify}"
+
+    def _unnested(self, depth, width):
+        rng, (source, columns) = self.rng, self._factor(depth)
+        values = [*columns[: width - 1], f"unnest([{', '.join(rng.choices(columns, k=2))}, 1])"]
+        return f"select {self._items(values, width)} from {source}"
+
+    def _counted(self, depth, width):
+        """Only their number is defined for the rows of a limit without an order."""
+        rng, rows = self.rng, self._projected(depth, len(NAMES))
+        for _ in range(rng.choice([1, 1, 2])):
+            rows = f"select * from ({rows}) limited {rng.choice([*PAGES, 'limit 0'])}"
+            if rng.random() < 0.3:
+                rows = f"({rows}) union all ({self.rows(max(0, depth - 1), len(NAMES))})"
+        count = rng.choice(["count(*)", "count(coalesce(a, b, 0))"])
+        return f"select {self._items([count], width)} from ({rows}) counted"
 
     def _combined(self, depth, width):
         left, right = (self.rows(max(0, depth - it), width) for it in (1, 2))
@@ -196,5 +219,7 @@ class _Stack:
         a, b = rng.choices(columns, k=2)
         forms = [f"{a} = 1", f"{a} = {b}", f"{a} <= {b}", f"{a} > 0", f"{a} < 3", f"{a} <> 2"]
         forms += [f"{a} is not null", f"{a} in (0, 1, 2)", f"{self._value(columns)} <= 1"]
+        if rng.random() < 0.03:
+            return rng.choice(["false", "true", f"{a} = null", f"{a} > 99"])
         either = f"({rng.choice(forms)} or {rng.choice([*forms, f'{b} is null', f'{b} = 2'])})"
         return rng.choice([*forms, *[either] * 7, f"({a} is distinct from {b})"])

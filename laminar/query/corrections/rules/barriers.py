@@ -1,9 +1,10 @@
-"""Expressions that keep their argument's value, but hide something from DataFusion."""
+"""Expressions and operators that keep their argument, but hide something from DataFusion."""
 
 from __future__ import annotations
 
 from laminar.query.corrections.algebra import expressions as ex
 from laminar.query.corrections.algebra.expressions import Column, Expr
+from laminar.query.corrections.algebra.relations import ONE_ROW, Join, Relation, Sort, renamed
 from laminar.query.engine import RAISED
 
 
@@ -15,6 +16,11 @@ def unsimplified(value: Expr) -> Expr:
 def unknown(value: Expr, variant: int = 0) -> Expr:
     """Never constant, sorted, unique or non-null. Filters are not pushed below it."""
     return Expr("UNKNOWN", f"(CASE WHEN random() < {2 + variant} THEN {{0}} END)", [value])
+
+
+def behind_join(rows: Relation) -> Relation:
+    """The same rows, as the right side of a join that DataFusion keeps."""
+    return Join("inner", Sort(renamed(ONE_ROW, [ex.TRUE]), limit=1), rows)
 
 
 def failing(condition: Expr, message: str, value: Expr) -> Expr:

@@ -5,6 +5,7 @@ It omits sorts and groupings by such knowledge, so these keys are made unknown t
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Sequence
 from dataclasses import replace
 from typing import Final, NamedTuple
@@ -27,7 +28,7 @@ from laminar.query.corrections.algebra.relations import (
     Window,
 )
 from laminar.query.corrections.faults import Fault
-from laminar.query.corrections.rules.barriers import defined, lineage, unknown
+from laminar.query.corrections.rules.barriers import behind_join, defined, lineage, unknown
 
 _MANY_TO_ONE: Final = ("CAST", "arrow_cast", "/", "*")
 """From ``f(x) = 1``, DataFusion concludes that ``x`` is constant."""
@@ -37,6 +38,42 @@ _ASCENDING: Final = ("row_number", "rank", "dense_rank")
 def with_unknown_keys(root: Relation, catalog: Catalog) -> Relation:
     """A rule for the whole query."""
     return rel.transformed(root, _Keys(_narrowed(root), catalog).corrected)
+
+
+def with_unconstrained_groups(root: Relation, catalog: Catalog) -> Relation:
+    """A rule for the whole query. A join drops the physical constraint that groups are unique.
+
+    DataFusion moves it to the first columns of any projection. Once rows are sorted by those, it
+    omits a sort by further keys; so it takes two orders above an aggregation.
+    """
+    orders_above: Counter[Relation] = Counter()
+    for relation in reversed(list(rel.walk(root))):
+        count = orders_above[relation] + _order_count(relation)
+        orders_above |= Counter(dict.fromkeys(relation.inputs, count))
+    exposed = {it.columns for it, count in orders_above.items() if count > 1 and _has_groups(it)}
+
+    def hidden(rows: Relation) -> Relation:
+        if not (_has_groups(rows) and rows.columns in exposed):
+            return rows
+        catalog.faults.add(Fault.KEYS)
+        return rel.selected(behind_join(rows), rows.columns)
+
+    return rel.transformed(root, hidden)
+
+
+def _has_groups(rows: Relation) -> bool:
+    return isinstance(rows, Aggregate) and bool(rows.keys)
+
+
+def _row_numbers(rows: Relation) -> frozenset[Column]:
+    calls = rows.calls if isinstance(rows, Window) else ()
+    return frozenset(out for out, it in calls if it.name == "row_number" and not it.partition)
+
+
+def _order_count(rows: Relation) -> int:
+    if isinstance(rows, Computing):
+        return len({(it.partition, it.order) for _, it in rows.calls if it.partition or it.order})
+    return isinstance(rows, Sort) and bool(rows.keys)
 
 
 def _narrowed(root: Relation) -> set[Column]:
@@ -67,8 +104,10 @@ def _unordered(rows: Relation) -> tuple[Column, ...]:
     """The columns by which the output of an operator cannot be sorted safely."""
     if isinstance(rows, Window):  # a running minimum is sorted, but for its nulls
         return tuple(out for out, call in rows.calls if call.name not in _ASCENDING)
-    # A sort is pushed into each branch without its constants, and below an offset with its limit.
-    is_passed = isinstance(rows, Union) or (isinstance(rows, Sort) and rows.offset > 0)
+    # A sort is pushed into each branch without its constants, below an offset with its limit, and
+    # below the merge of a limit, which ignores its further keys.
+    is_limited = isinstance(rows, Sort) and (rows.offset > 0 or (rows.drops_rows and rows.keys))
+    is_passed = isinstance(rows, Union) or bool(is_limited)
     return rows.columns * is_passed
 
 
@@ -87,7 +126,7 @@ class _Doubts(NamedTuple):
     sorted: frozenset[Column]
     """Includes ``constant``."""
     unique: frozenset[Column]
-    """The keys of an aggregation."""
+    """The keys of an aggregation, and row numbers."""
     repeated: frozenset[Column]
     """Those keys after a join. Groups by them and others pass for unique by them alone."""
 
@@ -155,7 +194,9 @@ class _Keys:
                     unique, repeated = frozenset(rows.keys), frozenset()
                 elif isinstance(rows, Join) and rows.kind not in ("semi", "anti"):
                     repeated = unique
-                self._known[rows] = _Doubts(constant, ordered, unique, repeated)
+                self._known[rows] = _Doubts(
+                    constant, ordered, unique | _row_numbers(rows), repeated
+                )
         return self._known[root]
 
     def _hidden(self, keys: Sequence[Expr], doubtful: frozenset[Column]) -> Sequence[Expr]:
@@ -189,8 +230,8 @@ class _Keys:
         ]
 
     def _unnest(self, rows: Project) -> Relation:
-        """The keys of an aggregation are not unique any more."""
-        if not any(isinstance(it, Aggregate) and it.keys for it in rel.walk(rows.input)):
+        """The keys of an aggregation, and row numbers, are not unique any more."""
+        if not any(_has_groups(it) or _row_numbers(it) for it in rel.walk(rows.input)):
             return rows
         self._catalog.faults.add(Fault.KEYS)
         below = rel.renamed(rows.input, map(unknown, rows.input.columns))

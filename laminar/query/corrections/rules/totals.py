@@ -14,12 +14,7 @@ from laminar.query.corrections.algebra.relations import (
     Sort,
 )
 from laminar.query.corrections.faults import Fault
-from laminar.query.corrections.rules.barriers import unknown
-
-
-def _behind_join(rows: Relation) -> Relation:
-    """The same rows, as the right side of a join that DataFusion keeps."""
-    return Join("inner", Sort(rel.renamed(rel.ONE_ROW, [ex.TRUE]), limit=1), rows)
+from laminar.query.corrections.rules.barriers import behind_join, unknown
 
 
 def with_own_statistics(rows: Relation, catalog: Catalog) -> Relation:
@@ -30,7 +25,7 @@ def with_own_statistics(rows: Relation, catalog: Catalog) -> Relation:
     if all(call.condition == ex.TRUE for _, call in rows.calls) or not any(below):
         return rows
     catalog.faults.add(Fault.AGGREGATE)
-    return rows.over(_behind_join(rows.input))
+    return rows.over(behind_join(rows.input))
 
 
 def with_guarded_totals(root: Relation, catalog: Catalog) -> Relation:
@@ -55,7 +50,7 @@ def with_guarded_totals(root: Relation, catalog: Catalog) -> Relation:
         if not rows.keys:
             return Sort(rows, limit=1)
         # A limit would gather the groups. Such a condition goes to the left side of a join.
-        hidden = rel.renamed(_behind_join(rows), map(unknown, rows.columns))
+        hidden = rel.renamed(behind_join(rows), map(unknown, rows.columns))
         return Project(hidden, tuple(zip(rows.columns, hidden.columns, strict=True)))
 
     return rel.transformed(root, guarded)
