@@ -159,9 +159,8 @@ def _sliding(call: Call, compute: Compute, catalog: Catalog) -> Expr:
     if not floats or not call.name.startswith((*rel.SUMS, *_MOMENTS)) or call.name == "regr_count":
         return compute(call)
     catalog.faults.add(Fault.FLOATS)
-    if call.name in rel.SUMS and _is_short(
-        call.frame or ""
-    ):  # nor the rounding after a large value
+    is_sum = call.name in rel.SUMS
+    if is_sum and _is_short(call.frame or ""):  # nor the rounding after a large value
         values = compute(replace(call, name="array_agg"))
         return ex.call("array_sum" if call.name == "sum" else "array_avg", values)
     is_odd = {it: ex.call("isnan", ex.infix("-", it, unsimplified(it))) for it in floats}
@@ -173,11 +172,7 @@ def _sliding(call: Call, compute: Compute, catalog: Catalog) -> Expr:
         for name in ("min", "max")
     )
     result = compute(replace(call, args=tuple(finite)))
-    spoiled = ex.infix(
-        "+" if call.name in rel.SUMS else "-",
-        low if call.name in rel.SUMS else high,
-        unsimplified(high),
-    )
+    spoiled = ex.infix("+" if is_sum else "-", low if is_sum else high, unsimplified(high))
     return ex.case(ex.postfix("IS NOT NULL", result), ex.call("coalesce", spoiled, result))
 
 

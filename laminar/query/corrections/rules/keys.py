@@ -49,7 +49,8 @@ def with_unconstrained_groups(root: Relation, catalog: Catalog) -> Relation:
     orders_above: Counter[Relation] = Counter()
     for relation in reversed(list(rel.walk(root))):
         count = orders_above[relation] + _order_count(relation)
-        orders_above |= Counter(dict.fromkeys(relation.inputs, count))
+        for below in relation.inputs:
+            orders_above[below] = max(orders_above[below], count)
     exposed = {it.columns for it, count in orders_above.items() if count > 1 and _has_groups(it)}
 
     def hidden(rows: Relation) -> Relation:
@@ -88,7 +89,7 @@ def _narrowed(root: Relation) -> set[Column]:
     return {it for it in found if isinstance(it, Column)}
 
 
-def _not_constant(rows: Relation) -> tuple[Column, ...]:
+def _doubtful_constants(rows: Relation) -> tuple[Column, ...]:
     """The columns to which an operator adds nulls; DataFusion keeps them constant.
 
     Also the literals below a join: it omits a sort by them, and then rejects its own plan.
@@ -106,9 +107,9 @@ def _unordered(rows: Relation) -> tuple[Column, ...]:
         return tuple(out for out, call in rows.calls if call.name not in _ASCENDING)
     # A sort is pushed into each branch without its constants, below an offset with its limit, and
     # below the merge of a limit, which ignores its further keys.
-    is_limited = isinstance(rows, Sort) and (rows.offset > 0 or (rows.drops_rows and rows.keys))
-    is_passed = isinstance(rows, Union) or bool(is_limited)
-    return rows.columns * is_passed
+    if isinstance(rows, Sort):
+        return rows.columns if rows.offset or (rows.keys and rows.limit is not None) else ()
+    return rows.columns if isinstance(rows, Union) else ()
 
 
 def _may_be_equal(keys: Sequence[Column], rows: Relation) -> bool:
@@ -187,7 +188,7 @@ class _Keys:
                     for field in range(len(_Doubts._fields))
                 )
                 constant = constant.union(
-                    _not_constant(rows), self._narrowed.intersection(rows.columns)
+                    _doubtful_constants(rows), self._narrowed.intersection(rows.columns)
                 )
                 ordered = ordered.union(constant, _unordered(rows))
                 if isinstance(rows, Aggregate):
