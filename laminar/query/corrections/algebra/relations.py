@@ -133,12 +133,12 @@ class Relation:
         used = used.union(*(one.free for one in self.inputs))
         return frozenset(used.difference(*(one.columns for one in self.inputs)))
 
-    @property
-    def below(self) -> list[Relation]:
+    @cached_property
+    def below(self) -> tuple[Relation, ...]:
         """Its inputs, and the relations of its subqueries."""
         nodes = (node for value in self.expressions for node in value.walk())
         subqueries = dict.fromkeys(node.relation for node in nodes if isinstance(node, Subquery))
-        return [*self.inputs, *subqueries]
+        return (*self.inputs, *subqueries)
 
 
 @dataclass(frozen=True, eq=False)
