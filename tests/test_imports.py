@@ -48,3 +48,12 @@ def test_workers_import_no_more_than_they_need() -> None:
         [sys.executable, "-c", IMPORT_A_WORKER], capture_output=True, text=True, check=True
     )
     assert run.stdout.strip() == "[]"
+
+
+def test_a_sql_worker_imports_no_planner() -> None:
+    """Each query starts its own workers, so it pays for their imports."""
+    code = "import sys, laminar.query.worker.process; print(*sys.modules)"
+    run = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=True)
+    modules = set(run.stdout.split())
+    assert "laminar.query.worker.runner" in modules
+    assert not modules & {"laminar.query.compiling", "laminar.repartition.planner.planning"}

@@ -25,8 +25,8 @@ from laminar.repartition.scheduler import Read
 from laminar.repartition.spec import JobSpec
 from laminar.repartition.worker.collector import Collector
 from laminar.repartition.worker.deliveries import decode, encode_rows
+from laminar.repartition.worker.environment import FRAME_BYTES_MAX
 from laminar.repartition.worker.fabric import node_name
-from laminar.repartition.worker.process import FRAME_BYTES_MAX
 from laminar.repartition.worker.router import Router, Routes
 from laminar.shuffle.arrow.codec import BatchDecoder, BatchEncoder, concat, size_of, split_rows
 

@@ -31,14 +31,13 @@ from laminar.io.nested import leaves, map_fields
 from laminar.io.read import checksums
 from laminar.io.read.file_facts import fixed_bytes
 from laminar.io.read.inspection import INSPECTION_THREADS
-from laminar.io.read.plan import Plan, Split
+from laminar.io.read.plan import Plan, Split, estimated_bytes
 from laminar.io.read.sources import S3_REASONS, local_path, locate
 from laminar.io.schema import conform, physical_schema, selected, unpack_schema
 from laminar.query.engine import Engine
 from laminar.query.memory import divided
 from laminar.query.plan import operators as ops
 from laminar.query.script import shared_name
-from laminar.repartition.planner.compute_plan import estimated_bytes
 from laminar.repartition.planner.split_reader import SplitReader
 from laminar.repartition.spec import JobSpec
 from laminar.storage.cloud.clients import s3_settings

@@ -12,7 +12,7 @@ from laminar.hosting import supervisor
 from laminar.hosting.remote import RemoteHost
 from laminar.repartition.coordinator.job import run_job
 from laminar.repartition.spec import JobSpec
-from laminar.repartition.worker.process import check_shared
+from laminar.repartition.worker.environment import check_shared
 from tests.hosting.processes import ProcessCluster
 from tests.wiring import limited
 

@@ -15,7 +15,7 @@ from laminar.io.memory_budget import (
     readers_max,
 )
 from laminar.repartition.sizing import MEMORY_LIMIT_BYTES_MIN, PEER_BYTES_MIN, SHUFFLE_WORKERS_MAX
-from laminar.repartition.worker.process import shuffle_config
+from laminar.repartition.worker.environment import shuffle_config
 
 
 @given(st.integers(MEMORY_LIMIT_BYTES_MIN, 1 << 40), st.integers(1, 32), st.integers(0, 1 << 38))

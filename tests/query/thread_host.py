@@ -17,7 +17,7 @@ from laminar.io.memory_budget import divide
 from laminar.io.write.temporary_folder import temporary_folder
 from laminar.node.config import NodeConfig
 from laminar.query.worker import process
-from laminar.repartition.worker.process import shuffle_config
+from laminar.repartition.worker.environment import shuffle_config
 
 
 class ThreadHost(LocalHost):

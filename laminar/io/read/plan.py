@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from enum import IntEnum
 from typing import Final, Literal, TypeAlias
@@ -28,6 +28,9 @@ SPLITS_PER_READER: Final = 12
 
 PACKED_MAX: Final = 256
 """The maximum number of small splits that are assigned together."""
+
+EXPANSION: Final = 4
+"""Assumed ratio of memory to file size, for files without a row count."""
 
 
 class Rules(IntEnum):
@@ -149,3 +152,11 @@ def pack(splits: Sequence[Split], readers: int) -> Iterator[tuple[Split, ...]]:
         size += split.size_bytes
     if held:
         yield tuple(held)
+
+
+def estimated_bytes(splits: Iterable[Split], layout: Layout) -> float:
+    """The size of these splits in memory, before any filter."""
+    return sum(
+        split.size_bytes * EXPANSION if split.rows is None else split.rows * layout.row_bytes
+        for split in splits
+    )

@@ -35,7 +35,7 @@ from laminar.query.protocol import Assignment, Failure, FromWorker, LinkFailure,
 from laminar.query.worker.freed_memory import release_above
 from laminar.query.worker.runner import StageOutput, StageRunner
 from laminar.repartition.protocol import Ready, WorkerProgress
-from laminar.repartition.worker.process import HEAP_BLOCK_BYTES, leave, shuffle_config
+from laminar.repartition.worker.environment import HEAP_BLOCK_BYTES, leave, shuffle_config
 from laminar.repartition.worker.process_memory import peak_rss_bytes, rss_bytes
 
 REPORT_INTERVAL_S: Final = 0.25

@@ -13,7 +13,7 @@ from laminar.io.memory_budget import divide
 from laminar.io.write.part_files import part_files
 from laminar.query.protocol import Assignment, FromWorker, Rows, StageDone
 from laminar.repartition.protocol import Computed
-from laminar.repartition.worker.process import check_shared
+from laminar.repartition.worker.environment import check_shared
 from laminar.repartition.worker.result_writer import ResultWriter
 from laminar.shuffle.arrow.codec import empty_batch
 

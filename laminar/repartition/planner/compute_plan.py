@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Iterable
 from contextlib import closing
 from dataclasses import replace
 from itertools import chain
@@ -16,7 +15,7 @@ from laminar.io.memory_budget import MIB
 from laminar.io.naming import hash_of, partition_of
 from laminar.io.read.discovery import find_sources
 from laminar.io.read.inspection import check_report_path
-from laminar.io.read.plan import Layout, Plan, Split
+from laminar.io.read.plan import Plan, estimated_bytes
 from laminar.io.read.sources import Kinds
 from laminar.io.schema import pack_schema, physical_schema, selected, unpack_schema
 from laminar.partition.hash_names import HashName
@@ -35,8 +34,6 @@ PARTITIONS_IN_MEMORY: Final = 8
 """This many partitions must fit the memory limit: an engine needs a multiple of its input."""
 
 PARTITION_BYTES_MAX: Final = 64 * MIB
-EXPANSION: Final = 4
-"""Assumed ratio of memory to file size, for files without a row count."""
 
 SAMPLED_SPLITS: Final = 8
 
@@ -114,14 +111,6 @@ def plan_compute(spec: JobSpec, compute: Compute, *, cautious: bool = False) -> 
 def with_select(spec: JobSpec, columns: tuple[str, ...] | None) -> JobSpec:
     """The spec of an input that reads only ``columns``, if there are any."""
     return replace(spec, reading=replace(spec.reading, select=columns)) if columns else spec
-
-
-def estimated_bytes(splits: Iterable[Split], layout: Layout) -> float:
-    """The size of these splits in memory, before any filter."""
-    return sum(
-        split.size_bytes * EXPANSION if split.rows is None else split.rows * layout.row_bytes
-        for split in splits
-    )
 
 
 def default_partitions(size_bytes: float, workers: int, memory_limit_bytes: int) -> int:

@@ -8,11 +8,9 @@ from __future__ import annotations
 
 import logging
 import os
-import platform
 import sys
 import threading
 import traceback
-from contextlib import suppress
 from functools import partial
 from pathlib import Path
 from typing import BinaryIO, NoReturn
@@ -23,9 +21,8 @@ import pyarrow as pa
 from anyio.from_thread import BlockingPortal
 from anyio.streams.memory import MemoryObjectReceiveStream, MemoryObjectSendStream
 
-from laminar.config import ShuffleConfig
 from laminar.error_groups import root_cause
-from laminar.errors import InputError, LaminarError, OutputError, WorkerError
+from laminar.errors import InputError, LaminarError, WorkerError
 from laminar.hosting.host import raise_file_limit, take_stdin
 from laminar.hosting.link_reports import report_links
 from laminar.hosting.network import WorkerNetwork
@@ -48,29 +45,16 @@ from laminar.repartition.protocol import (
     encode,
     failure_of,
 )
+from laminar.repartition.worker.environment import (
+    HEAP_BLOCK_BYTES,
+    check_shared,
+    leave,
+    shuffle_config,
+)
 from laminar.repartition.worker.fabric import node_name, worker_number
 from laminar.repartition.worker.tasks import ShuffleWorker
 from laminar.shuffle.receiver import ShuffleReceiver
 from laminar.shuffle.sender import ShuffleSender
-
-FRAME_BYTES_MAX = 2**31 - 1
-"""The maximum frame size. A row must fit in one frame, and can be as large as Arrow allows."""
-
-HEAP_BLOCK_BYTES = 8 << 20
-"""Once it has freed a block of this size, glibc reuses smaller ones instead of unmapping them: see
-M_MMAP_THRESHOLD in mallopt(3). That saves the page faults of numpy's temporary arrays."""
-
-
-def shuffle_config(run_id: str, key: str, budget: Budget) -> ShuffleConfig:
-    """The shuffle configuration; the key admits only the workers of this run."""
-    return ShuffleConfig(
-        cluster=f"laminar-shuffle-{run_id}",
-        keys=(bytes.fromhex(key),),
-        window_bytes=budget.window_bytes,
-        target_frame_bytes=budget.frame_bytes,
-        coalesce_bytes=min(ShuffleConfig().coalesce_bytes, budget.frame_bytes),
-        max_frame_bytes=FRAME_BYTES_MAX,
-    )
 
 
 def admitted(source: BinaryIO) -> Identity:
@@ -164,18 +148,6 @@ async def work(
             )
 
 
-def check_shared(folder: Path) -> None:
-    """Raise :class:`~laminar.errors.OutputError` unless this machine has the job's output folder.
-
-    The coordinator has just created it under a unique name, so finding it proves it is shared.
-    """
-    if not os.access(folder, os.W_OK):
-        raise OutputError(
-            f"the worker on {platform.node()} cannot write to {folder.parent}: workers on several "
-            "machines require a shared output folder"
-        )
-
-
 def fail(error: BaseException, out: BinaryIO) -> NoReturn:
     """Report the error and exit. Threads may still be reading or writing."""
     cause = root_cause(error)
@@ -187,14 +159,6 @@ def fail(error: BaseException, out: BinaryIO) -> NoReturn:
     else:
         traceback.print_exception(cause)  # a bug: the traceback is the only report
     leave(1)
-
-
-def leave(code: int) -> NoReturn:
-    """Exit immediately, without waiting for threads."""
-    with suppress(OSError, ValueError):  # the driver is gone, or user code has closed the stream
-        sys.stdout.flush()
-    sys.stderr.flush()
-    os._exit(code)
 
 
 def main() -> None:

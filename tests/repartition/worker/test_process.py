@@ -21,7 +21,7 @@ from laminar.repartition.protocol import (
     encode,
 )
 from laminar.repartition.spec import JobSpec
-from laminar.repartition.worker.process import shuffle_config
+from laminar.repartition.worker.environment import shuffle_config
 
 BROKEN = """
 import sys
