@@ -12,6 +12,7 @@
 #   make simulate-gossip  run 10,000 seeds of the gossip simulator
 #   make simulate-jobs  run 5,000 seeds of the job simulator
 #   make simulate-consensus  run 50,000 seeds of the Raft simulator
+#   make simulate-tasks  run 20,000 seeds of the task simulator
 #   make compare-sql  compare 20,000 generated queries with DuckDB
 #   make verify    check the Raft log with porcupine (Go) and stateright (Rust)
 #   make check     format, lint, types, layers
@@ -44,6 +45,7 @@ FETCH_SEEDS ?= 0 5000
 GOSSIP_SEEDS ?= 0 10000
 JOB_SEEDS ?= 0 5000
 CONSENSUS_SEEDS ?= 0 50000
+TASK_SEEDS ?= 0 20000
 SQL_SEEDS ?= 0 20000
 JOBS ?= 2
 # Seconds for each target; more of its options in FUZZ_ARGS.
@@ -66,8 +68,8 @@ WHEEL_DIR := $(BUILD)/wheel
 .DEFAULT_GOAL := help
 .DELETE_ON_ERROR:
 .PHONY: help demo test test-wheel test-clusters test-tpc test-interop test-lowest test-latest \
-    nightly simulate simulate-gossip simulate-jobs simulate-consensus compare-sql verify check \
-    docs bench fuzz fmt requirements clean
+    nightly simulate simulate-gossip simulate-jobs simulate-consensus simulate-tasks compare-sql \
+    verify check docs bench fuzz fmt requirements clean
 
 help:
 	@sed -n 's/^#   //p' Makefile
@@ -204,7 +206,7 @@ nightly: $(VENV)/dev/.ready
 	@$(MAKE) test-latest test-tpc
 	@$(MAKE) test-clusters PYTEST_ARGS="-m nightly"
 	@$(MAKE) test-interop PYTEST_ARGS="-m 'interop and nightly'"
-	@$(MAKE) simulate simulate-gossip simulate-jobs simulate-consensus compare-sql
+	@$(MAKE) simulate simulate-gossip simulate-jobs simulate-consensus simulate-tasks compare-sql
 
 simulate: $(VENV)/dev/.ready
 	$(DEV)/python -m tests.simulation $(SEEDS) --jobs $(JOBS)
@@ -220,6 +222,9 @@ simulate-jobs: $(VENV)/dev/.ready
 
 simulate-consensus: $(VENV)/dev/.ready
 	$(DEV)/python -m tests.consensus_simulation $(CONSENSUS_SEEDS) --jobs $(JOBS)
+
+simulate-tasks: $(VENV)/dev/.ready
+	$(DEV)/python -m tests.task_simulation $(TASK_SEEDS)
 
 compare-sql: $(VENV)/dev/.ready
 	$(DEV)/python -m tests.query.generated $(SQL_SEEDS) --jobs $(JOBS)

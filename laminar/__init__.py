@@ -11,6 +11,7 @@ Package layout; each layer imports only from the layers below it::
     laminar.query         ``laminar sql``: DataFusion's plans, run in stages across workers
     laminar.flow          exactly-once streaming jobs: sources, keyed state, windows, sinks
     laminar.repartition   the job behind ``laminar shuffle``: planner, coordinator, workers
+    laminar.batch         the scheduler for stages of tasks
     laminar.sharding      several processes behind the address of one node
     laminar.hosting       worker launchers: local, Ray, Dask and Kubernetes
     laminar.blocking      the synchronous API, with the event loop in a background thread

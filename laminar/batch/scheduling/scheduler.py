@@ -1,0 +1,252 @@
+"""``Scheduler``: takes the events of workers and attempts, and returns orders."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Hashable, Iterable
+from typing import Final, Generic
+
+from laminar.batch.scheduling.attempts import Attempts
+from laminar.batch.scheduling.durations import Durations, is_slow
+from laminar.batch.scheduling.holders import Holders
+from laminar.batch.scheduling.lineage import Lineage
+from laminar.batch.scheduling.orders import Complete, Drop, Exclude, H, Order, Retire
+from laminar.batch.scheduling.retries import Retries
+from laminar.batch.scheduling.stages import Input, StageSpec
+from laminar.batch.scheduling.workers import Worker, Workers
+
+CHECK_INTERVAL_S: Final = 0.05
+"""How often to look for slow attempts, and for outputs to move."""
+
+
+class Scheduler(Generic[H]):
+    """Runs one job after another on the same workers.
+
+    Call :meth:`orders` after any events, and at least every ``CHECK_INTERVAL_S``. An event of a
+    worker, attempt or output that is no longer known is ignored, so events may be late or repeated.
+    """
+
+    def __init__(self) -> None:
+        self._orders: list[Order[H]] = []
+        self._workers: Workers[H] = Workers()
+        self._attempts = Attempts(self._workers, self._orders.append)
+        self._holders = Holders(self._workers, self._orders.append)
+        self._next_check = -math.inf
+        self._begin_job()
+
+    def _begin_job(self) -> None:
+        self._lineage: Lineage[H] = Lineage()
+        self._retries = Retries()
+        self._durations: dict[int, Durations] = {}
+        self._incomplete: dict[int, None] = {}
+        self._has_failed = False
+
+    # -- the job -----------------------------------------------------------------------------
+
+    def add_stage(self, number: int, stage: StageSpec) -> None:
+        """Its inputs must be held. It is held itself until :meth:`release`."""
+        self._lineage.add(number, stage)
+        self._incomplete[number] = None
+        self._durations[number] = Durations([task.size_bytes for task in stage.tasks])
+
+    def release(self, stage: int) -> None:
+        """No further stage will read ``stage``."""
+        self._lineage.release(stage)
+        self._incomplete.pop(stage, None)
+
+    def outputs(self, wanted: Input) -> list[H]:
+        """The current outputs of these tasks, which must all have one."""
+        tasks = self._lineage.tasks[wanted.stage]
+        outputs = [it for index in wanted.tasks if (it := tasks[index].output) is not None]
+        if len(outputs) < len(wanted.tasks):
+            raise LookupError(f"stage {wanted.stage} lacks an output")
+        return outputs
+
+    def end_job(self) -> None:
+        """Cancel all attempts. The caller frees the outputs that have been reported so far."""
+        for task in self._attempts.by_task:
+            self._attempts.cancel(task)
+        self._holders.clear()
+        for worker in self._workers:
+            worker.is_full = False
+            self._workers.changed(worker)
+        self._begin_job()
+
+    # -- workers -----------------------------------------------------------------------------
+
+    @property
+    def usable_workers(self) -> int:
+        """Without one, the job waits for an arrival. The deadline is the caller's."""
+        return sum(worker.is_usable for worker in self._workers)
+
+    def worker_arrived(self, name: str, slots: int) -> None:
+        """It runs ``slots`` tasks at a time."""
+        self._workers.add(name, slots)
+
+    def worker_lost(self, name: str, reason: str, *, crashed: bool) -> None:
+        """``crashed`` if the process died by itself, and not with its machine or by an order."""
+        if worker := self._workers.by_name.get(name):
+            for number in list(worker.attempts):
+                self._fail(number, reason, crashed=crashed)
+            self.outputs_lost(list(worker.outputs), reason)
+            self._holders.forget_target(worker)
+            self._workers.remove(worker)
+            self._next_check = -math.inf
+
+    def worker_draining(self, name: str) -> None:
+        """Its machine goes soon: it takes no new task, and its outputs move to others."""
+        if worker := self._workers.by_name.get(name):
+            worker.is_draining, self._next_check = True, -math.inf
+            self._workers.changed(worker)
+
+    def worker_stalled(self, name: str, now: float) -> None:
+        """It has been silent for too long: its tasks get second attempts, and it gets no more."""
+        if worker := self._workers.by_name.get(name):
+            self._pause(worker, now)
+
+    # -- attempts and outputs ----------------------------------------------------------------
+
+    def attempt_finished(self, number: int, output: H, digest: Hashable, now: float) -> None:
+        """Outputs of one task may have equal digests only if they have the same rows."""
+        if (attempt := self._attempts.end(number)) is None:
+            return
+        task, seconds = attempt.task, now - attempt.started_at
+        if attempt.is_cancelled:
+            self._orders.append(
+                Drop(None if task.stage.is_durable else attempt.worker.name, output)
+            )
+            return
+        for other in self._attempts.cancel(task):
+            if is_slow(now - other.started_at, seconds):
+                self._pause(other.worker, now)
+        self._durations[task.id.stage].add(task.size_bytes, seconds)
+        self._holders.keep(task, output, attempt.worker)
+        stale = self._lineage.finish(task, output, digest)
+        for reader in stale:
+            self._attempts.cancel(reader)
+            if reader.output is not None:
+                self._holders.drop(reader.output)
+        self._lineage.reset(stale)
+        self._retries.finished(task.id, self._lineage.finished)
+
+    def attempt_failed(self, number: int, reason: str) -> bool:
+        """It has ended without an output, and is repeated if need be.
+
+        Returns False if it was cancelled: then its error is not the job's.
+        """
+        return self._fail(number, reason)
+
+    def disk_full(self, number: int, reason: str) -> None:
+        """An attempt has failed for lack of space. Its worker frees some, or is excluded."""
+        attempt = self._attempts.by_number.get(number)
+        if attempt is None or not self._fail(number, reason):
+            return
+        worker = attempt.worker
+        if number >= worker.evicted_before and not self._evict(worker) and not worker.is_full:
+            worker.is_full, self._next_check = True, -math.inf
+            self._workers.changed(worker)
+            self._orders.append(Exclude(worker.name))
+
+    def outputs_lost(self, outputs: Iterable[H], reason: str) -> None:
+        """They cannot be read."""
+        for output in outputs:
+            if task := self._holders.tasks.get(output):
+                self._retries.set_back(task.id, reason)
+                self._holders.drop(output)
+                self._lineage.set_output(task, None)
+
+    def copy_ended(self, number: int, copy: H | None) -> None:
+        """``copy`` is None if it has failed."""
+        if task := self._holders.end_copy(number, copy, self._attempts.next_number):
+            self._lineage.set_output(task, copy)
+
+    # -- decisions ---------------------------------------------------------------------------
+
+    def orders(self, now: float) -> list[Order[H]]:
+        """What to do about the events so far. Skip the orders for a worker that is gone."""
+        while self._lineage.needless:
+            task = self._lineage.needless.pop()
+            if task.is_running and not task.is_needed:
+                self._attempts.cancel(task)
+                self._lineage.set_running(task, False)
+        if is_due := now >= self._next_check:
+            self._next_check = now + CHECK_INTERVAL_S
+            self._readmit()
+            self._workers.resume(now)
+            self._drain()
+        self._holders.start_copies()
+        if not self._has_failed and self._start_waiting(now) and is_due:
+            self._start_second_attempts(now)
+        for stage in [it for it in self._incomplete if self._lineage.is_complete(it)]:
+            del self._incomplete[stage]
+            every_task = Input(stage, range(len(self._lineage.tasks[stage])))
+            self._orders.append(Complete(stage, tuple(self.outputs(every_task))))
+        orders, self._orders[:] = self._orders.copy(), []
+        return orders
+
+    def _start_waiting(self, now: float) -> bool:
+        """Returns whether no task is left that waits for a slot."""
+        while task := self._lineage.next_startable():
+            if refusal := self._retries.refusal(task.id):
+                self._orders.append(refusal)
+                self._has_failed = True
+                return False
+            if task.stage.is_exclusive and task in self._attempts.by_task:
+                return False  # until its cancelled attempt has ended
+            alone = self._retries.runs_alone(task.id)
+            worker = self._workers.newest_idle() if alone else self._workers.least_busy()
+            if worker is None:
+                return False
+            self._attempts.start(task, worker, now, alone=alone)
+            self._lineage.set_running(task, True)
+        return True
+
+    def _start_second_attempts(self, now: float) -> None:
+        for task, attempts in self._attempts.by_task.items():
+            live = self._attempts.live(task)
+            if len(live) != 1 or task.stage.is_exclusive or self._retries.runs_alone(task.id):
+                continue
+            expected_s = self._durations[task.id.stage].expected_s(task.size_bytes)
+            if live[0].worker.paused_until is not None:
+                expected_s = 0
+            if task.has_inputs and is_slow(now - live[0].started_at, expected_s):
+                worker = self._workers.least_busy([attempt.worker for attempt in attempts])
+                if worker is not None:
+                    self._attempts.start(task, worker, now)
+
+    def _drain(self) -> None:
+        for worker in [worker for worker in self._workers if worker.is_draining]:
+            if outputs := self._holders.unconsumed(worker):
+                self._holders.move(outputs)
+            elif not worker.attempts and self._attempts.have_ended_before(worker.moved_before):
+                self._orders.append(Retire(worker.name))
+                self.worker_lost(worker.name, f"{worker.name} was drained", crashed=False)
+
+    def _readmit(self) -> None:
+        """As a last resort, use the excluded workers whose outputs have been consumed since."""
+        for worker in () if self.usable_workers else self._workers:
+            if worker.is_full and self._evict(worker):
+                worker.is_full = False
+                self._workers.changed(worker)
+
+    def _fail(self, number: int, reason: str, *, crashed: bool = False) -> bool:
+        attempt = self._attempts.end(number)
+        if attempt is None or attempt.is_cancelled:
+            return False
+        self._retries.set_back(attempt.task.id, reason, crashed=crashed)
+        self._lineage.set_running(attempt.task, bool(self._attempts.live(attempt.task)))
+        return True
+
+    def _pause(self, worker: Worker[H], now: float) -> None:
+        self._workers.pause(worker, now)
+        self._next_check = -math.inf
+
+    def _evict(self, worker: Worker[H]) -> bool:
+        """Drop its consumed outputs; returns whether it had any."""
+        consumed = [it for it in worker.outputs if self._holders.tasks[it].is_consumed]
+        for output in consumed:
+            task = self._holders.tasks[output]
+            self._holders.drop(output)
+            self._lineage.set_output(task, None)
+            worker.evicted_before = self._attempts.next_number
+        return bool(consumed)

@@ -1,0 +1,177 @@
+"""Checks each order against the events that the scheduler has been told, by brute force."""
+
+from collections import Counter
+from dataclasses import dataclass
+
+from laminar.batch.scheduling.retries import CRASHES_MAX, SETBACKS_MAX
+
+
+class Violation(AssertionError):
+    def __init__(self, invariant, details):
+        super().__init__(f"{invariant}: {details}")
+        self.invariant = invariant
+
+
+def require(condition, invariant, details):
+    if not condition:
+        raise Violation(invariant, details)
+
+
+@dataclass(frozen=True, eq=False)
+class Output:
+    attempt: int | None
+    task: object
+    worker: str | None
+    rows: int
+    choices: frozenset
+    """What each volatile task that it depends on drew, as ``(task, number)``."""
+
+    def __repr__(self):
+        return f"<output of {tuple(self.task)} on {self.worker}>"
+
+
+def rows_of(task, choice, inputs):
+    return hash((*task, choice, *inputs))
+
+
+def undisturbed(job, choices):
+    """The rows of the result, if each task runs once and draws its number in ``choices``."""
+    rows = {}
+    for stage in range(len(job.stages)):
+        for task in job.tasks(stage):
+            rows[task] = rows_of(task, choices.get(task, 0), [rows[it] for it in job.inputs(task)])
+    return [rows[task] for task in job.tasks(len(job.stages) - 1)]
+
+
+@dataclass
+class Attempt:
+    job: object
+    task: object
+    worker: str
+    inputs: list
+    is_live: bool = True
+
+
+class Ledger:
+    def __init__(self):
+        self.slots, self.attempts = {}, {}
+        self.draining, self.ever_full = set(), set()
+        self.kept = {}
+        """The outputs that are neither dropped nor moved."""
+        self.worthless = set()
+        """Outputs that are lost, or came from a cancelled attempt or a needless copy."""
+        self._dropped = []
+
+    def begin(self, job):
+        self.job, self.added, self.held = job, [], set()
+        self.crashes, self.setbacks = Counter(), Counter()
+        self.kept.clear()
+
+    # -- events ------------------------------------------------------------------------------
+
+    def ended(self, number, output=None):
+        if attempt := self.attempts.pop(number, None):
+            self.setbacks[attempt.task] += output is None
+            if output is not None:
+                self.kept[output] = None
+                if not attempt.is_live:
+                    self.worthless.add(output)
+
+    def lost(self, outputs):
+        self.worthless.update(outputs)
+        self.setbacks.update(output.task for output in outputs)
+
+    def worker_lost(self, name, crashed):
+        self.slots.pop(name, None)
+        for number, attempt in list(self.attempts.items()):
+            if attempt.worker == name:
+                self.crashes[attempt.task] += crashed
+                self.ended(number)
+        self.lost([output for output in self.kept if output.worker == name])
+
+    def copied(self, source, copy):
+        if source not in self.kept or source in self.worthless:
+            self.worthless.add(copy)
+        else:
+            del self.kept[source]
+        self.kept[copy] = None
+
+    # -- orders ------------------------------------------------------------------------------
+
+    def run(self, order, inputs):
+        task, worker = order.task, order.worker
+        busy = sum(attempt.worker == worker for attempt in self.attempts.values())
+        require(busy < self.slots[worker] and worker not in self.draining, "slots", order)
+        require([output.task for output in inputs] == self.job.inputs(task), "inputs", order)
+        require(all(it in self.kept and it not in self.worthless for it in inputs), "inputs", order)
+        require(task in self.needed(), "needless", order)
+        others = [it for it in self.attempts.values() if it.job is self.job and it.task == task]
+        require(not (others and self.job.stages[task.stage].is_exclusive), "exclusive", order)
+        require(sum(other.is_live for other in others) < 2, "attempts", order)
+        self.attempts[order.attempt] = Attempt(self.job, task, worker, inputs)
+
+    def cancel(self, order):
+        if attempt := self.attempts.get(order.attempt):
+            attempt.is_live = False
+        else:  # it ended before the order was taken
+            self.worthless.update(it for it in self.kept if it.attempt == order.attempt)
+
+    def drop(self, order):
+        output = order.output
+        require(output in self.kept and output.worker == order.worker, "drop", order)
+        del self.kept[output]
+        if output not in self.worthless:
+            self._dropped.append(output)
+
+    def retire(self, order):
+        name = order.worker
+        require(name in self.draining, "retire", order)
+        for attempt in self.attempts.values():
+            reads = any(it.worker == name and it not in self.worthless for it in attempt.inputs)
+            require(attempt.worker != name and not (reads and attempt.is_live), "retire", order)
+        needed = self.needed(without=name)
+        require(needed == self.needed(), "retire", f"{order} loses an output of {needed}")
+        self.worker_lost(name, crashed=False)
+
+    def result(self, outputs):
+        require(all(it in self.kept and it not in self.worthless for it in outputs), "result", "")
+        choices = dict(sorted(pair for output in outputs for pair in output.choices))
+        expected = undisturbed(self.job, choices)
+        require([it.rows for it in outputs] == expected, "result", "no undisturbed run gives it")
+
+    def give_up(self, order, others_crash):
+        if order.kills_workers:
+            require(self.crashes[order.task] >= CRASHES_MAX, "give up", order)
+            require(others_crash or order.task == self.job.poison, "blame", order)
+        else:
+            require(self.setbacks[order.task] >= SETBACKS_MAX, "give up", order)
+
+    def settled(self, is_undisturbed):
+        """All orders have been given."""
+        tasks = Counter(output.task for output in self.kept)
+        require(max(tasks.values(), default=0) < 2, "leak", self.kept)
+        require(self.worthless.isdisjoint(self.kept), "leak", self.kept)
+        live = [attempt for attempt in self.attempts.values() if attempt.is_live]
+        for output in self._dropped:
+            require(all(output not in it.inputs for it in live), "drop", f"{output} is being read")
+            if output.worker not in self.ever_full:
+                require(self.job.volatile, "drop", f"{output} is still right")
+        self._dropped.clear()
+        if is_undisturbed and len(self.attempts) < sum(self.slots.values()):
+            for task in self.needed() - {attempt.task for attempt in live}:
+                lacks_input = not tasks.keys() >= set(self.job.inputs(task))
+                is_blocked = any(attempt.task == task for attempt in self.attempts.values())
+                require(lacks_input or is_blocked, "idle", task)
+
+    def needed(self, without=""):
+        """The tasks without an output whose stage is held, or that a waiting task reads."""
+        present = {output.task for output in self.kept if output.worker != without}
+        running = {attempt.task for attempt in self.attempts.values() if attempt.is_live}
+        needed, read = set(), set()
+        for stage in sorted(self.added, reverse=True):
+            for task in self.job.tasks(stage):
+                if task not in present and (stage in self.held or task in read):
+                    needed.add(task)
+                    if task not in running:
+                        read.update(self.job.inputs(task))
+        return needed

@@ -1,0 +1,71 @@
+"""The task simulator detects bugs planted in the scheduler."""
+
+import pytest
+
+from laminar.batch.scheduling.holders import Holders
+from laminar.batch.scheduling.lineage import Lineage
+from laminar.batch.scheduling.retries import Retries
+from laminar.batch.scheduling.scheduler import Scheduler
+from tests.simulation.test_planted_bugs import plant
+from tests.task_simulation.ledger import Violation
+from tests.task_simulation.world import run_seed
+
+SEEDS = range(3000)
+"""Each bug must be found within these seeds."""
+
+BUGS = {
+    "readers keep rows of an output that has changed": (
+        (Lineage.finish, "digest != task.digest", "False"),
+        {"result"},
+    ),
+    "a running reader of a changed output continues": (
+        (Scheduler.attempt_finished, "self._attempts.cancel(reader)", "pass"),
+        {"result", "needless", "exclusive", "drop", "leak"},
+    ),
+    "every rerun resets the readers": (
+        (Lineage.finish, "digest != task.digest", "True"),
+        {"drop"},
+    ),
+    "every lost output is computed again": (
+        (Lineage._update, "task.output is None and task.is_needed", "task.output is None"),
+        {"needless"},
+    ),
+    "a full disk drops outputs that are being read": (
+        (Scheduler._evict, "self._holders.tasks[it].is_consumed", "True"),
+        {"drop", "hang"},
+    ),
+    "a function starts while its cancelled attempt runs": (
+        (Scheduler._start_waiting, "task.stage.is_exclusive and", "False and"),
+        {"exclusive"},
+    ),
+    "a slow function gets a second attempt": (
+        (Scheduler._start_second_attempts, "or task.stage.is_exclusive", ""),
+        {"exclusive"},
+    ),
+    "a drained worker stops while its outputs are read": (
+        (Scheduler._drain, "self._attempts.have_ended_before(worker.moved_before)", "True"),
+        {"retire"},
+    ),
+    "a needless copy is kept": (
+        (Holders.end_copy, "self._emit(Drop(target.name, copy))", "pass"),
+        {"leak"},
+    ),
+    "a task is blamed for its neighbour's crashes": (
+        (Retries.runs_alone, "task in self._records and", "False and"),
+        {"blame"},
+    ),
+}
+
+
+@pytest.mark.parametrize(("patch", "_"), BUGS.values(), ids=BUGS.keys())
+def test_a_bug_can_still_be_planted(monkeypatch, patch, _):
+    plant(monkeypatch, *patch)
+
+
+@pytest.mark.nightly
+@pytest.mark.parametrize(("patch", "invariants"), BUGS.values(), ids=BUGS.keys())
+def test_a_planted_bug_is_found(monkeypatch, patch, invariants):
+    plant(monkeypatch, *patch)
+    with pytest.raises(Violation) as found:
+        list(map(run_seed, SEEDS))
+    assert found.value.invariant in invariants
