@@ -194,6 +194,7 @@ CASES = {
             "select n, a, rank() over (order by n) from (select count(*) n, a from lookup "
             "group by a) t order by n, a desc"
         ),
+        "select distinct k, count(*) over (partition by k) from wide limit 9999",
     ],
     Fault.OFFSET: [
         "select distinct a, b, d from (select * from dense order by c, a, b, d offset 12) t"

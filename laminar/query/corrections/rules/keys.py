@@ -37,7 +37,7 @@ _ASCENDING: Final = ("row_number", "rank", "dense_rank")
 
 def with_unknown_keys(root: Relation, catalog: Catalog) -> Relation:
     """A rule for the whole query."""
-    return rel.transformed(root, _Keys(_narrowed(root), catalog).corrected)
+    return rel.transformed(root, _Keys(_narrowed(root), _limited_groups(root), catalog).corrected)
 
 
 def with_unconstrained_groups(root: Relation, catalog: Catalog) -> Relation:
@@ -87,6 +87,20 @@ def _narrowed(root: Relation) -> set[Column]:
         if test.op == "=" and all(it.op == "COLUMN" for it in test.args) and found & {*test.args}:
             found.update(test.args)
     return {it for it in found if isinstance(it, Column)}
+
+
+def _limited_groups(root: Relation) -> set[tuple[Column, ...]]:
+    """The outputs of the aggregations that have a bare limit above them, and an order below.
+
+    DataFusion pushes the limit into one, then adds the sort below it, and fails on sorted groups.
+    """
+    limits = (it for it in rel.walk(root) if isinstance(it, Sort) and it.limit is not None)
+    bare = (it for it in limits if all(defined(key.value).is_constant for key in it.keys))
+    return {
+        groups.columns
+        for groups in {it for limit in bare for it in rel.walk(limit) if _has_groups(it)}
+        if any(isinstance(it, Computing) and _order_count(it) for it in rel.walk(groups.inputs[0]))
+    }
 
 
 def _doubtful_constants(rows: Relation) -> tuple[Column, ...]:
@@ -149,8 +163,10 @@ def _passed(rows: Relation, doubtful: frozenset[Column]) -> frozenset[Column]:
 
 
 class _Keys:
-    def __init__(self, narrowed: set[Column], catalog: Catalog) -> None:
-        self._narrowed, self._catalog = narrowed, catalog
+    def __init__(
+        self, narrowed: set[Column], limited: set[tuple[Column, ...]], catalog: Catalog
+    ) -> None:
+        self._narrowed, self._limited, self._catalog = narrowed, limited, catalog
         self._known: dict[Relation, _Doubts] = {}
 
     def corrected(self, rows: Relation) -> Relation:
@@ -166,7 +182,7 @@ class _Keys:
         if not isinstance(changed, Aggregate):
             return rel.selected(changed, rows.columns)
         doubtful = doubts.constant | doubts.repeated if changed.keys[1:] else doubts.constant
-        if changed.sets and _may_be_equal(changed.keys, below):
+        if rows.columns in self._limited or (changed.sets and _may_be_equal(changed.keys, below)):
             doubtful = frozenset(changed.keys)
         hidden = self._hidden(changed.keys, doubtful)
         values = [
