@@ -4,12 +4,7 @@ from collections import Counter
 from dataclasses import dataclass
 
 from laminar.batch.scheduling.retries import CRASHES_MAX, SETBACKS_MAX
-
-
-class Violation(AssertionError):
-    def __init__(self, invariant, details):
-        super().__init__(f"{invariant}: {details}")
-        self.invariant = invariant
+from tests.consensus_simulation.ledger import Violation
 
 
 def require(condition, invariant, details):

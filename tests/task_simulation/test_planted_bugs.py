@@ -6,8 +6,8 @@ from laminar.batch.scheduling.holders import Holders
 from laminar.batch.scheduling.lineage import Lineage
 from laminar.batch.scheduling.retries import Retries
 from laminar.batch.scheduling.scheduler import Scheduler
+from tests.consensus_simulation.ledger import Violation
 from tests.simulation.test_planted_bugs import plant
-from tests.task_simulation.ledger import Violation
 from tests.task_simulation.world import run_seed
 
 SEEDS = range(3000)

@@ -10,7 +10,7 @@ from laminar.batch.scheduling.attempts import Attempts
 from laminar.batch.scheduling.durations import Durations, is_slow
 from laminar.batch.scheduling.holders import Holders
 from laminar.batch.scheduling.lineage import Lineage
-from laminar.batch.scheduling.orders import Complete, Drop, Exclude, H, Order, Retire
+from laminar.batch.scheduling.orders import Complete, Exclude, H, Order, Retire
 from laminar.batch.scheduling.retries import Retries
 from laminar.batch.scheduling.stages import Input, StageSpec
 from laminar.batch.scheduling.workers import Worker, Workers
@@ -111,16 +111,14 @@ class Scheduler(Generic[H]):
         if (attempt := self._attempts.end(number)) is None:
             return
         task, seconds = attempt.task, now - attempt.started_at
+        self._holders.keep(task, output, attempt.worker)
         if attempt.is_cancelled:
-            self._orders.append(
-                Drop(None if task.stage.is_durable else attempt.worker.name, output)
-            )
+            self._holders.drop(output)
             return
         for other in self._attempts.cancel(task):
             if is_slow(now - other.started_at, seconds):
                 self._pause(other.worker, now)
         self._durations[task.id.stage].add(task.size_bytes, seconds)
-        self._holders.keep(task, output, attempt.worker)
         stale = self._lineage.finish(task, output, digest)
         for reader in stale:
             self._attempts.cancel(reader)
@@ -152,8 +150,7 @@ class Scheduler(Generic[H]):
         for output in outputs:
             if task := self._holders.tasks.get(output):
                 self._retries.set_back(task.id, reason)
-                self._holders.drop(output)
-                self._lineage.set_output(task, None)
+                self._drop(output)
 
     def copy_ended(self, number: int, copy: H | None) -> None:
         """``copy`` is None if it has failed."""
@@ -241,12 +238,14 @@ class Scheduler(Generic[H]):
         self._workers.pause(worker, now)
         self._next_check = -math.inf
 
+    def _drop(self, output: H) -> None:
+        self._lineage.set_output(self._holders.tasks[output], None)
+        self._holders.drop(output)
+
     def _evict(self, worker: Worker[H]) -> bool:
         """Drop its consumed outputs; returns whether it had any."""
         consumed = [it for it in worker.outputs if self._holders.tasks[it].is_consumed]
         for output in consumed:
-            task = self._holders.tasks[output]
-            self._holders.drop(output)
-            self._lineage.set_output(task, None)
+            self._drop(output)
             worker.evicted_before = self._attempts.next_number
         return bool(consumed)
