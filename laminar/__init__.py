@@ -8,10 +8,11 @@ Package layout; each layer imports only from the layers below it::
 
     laminar.testing       contract suites and fakes; imports all, imported by none
     laminar.cli           the command line
+    laminar.context       ``Context``, ``sql`` and ``map_partitions``
     laminar.query         ``laminar sql``: DataFusion's plans, run in stages across workers
     laminar.flow          exactly-once streaming jobs: sources, keyed state, windows, sinks
-    laminar.repartition   the job behind ``laminar shuffle``: planner, coordinator, workers
-    laminar.batch         the scheduler for stages of tasks
+    laminar.repartition   the pipelined job behind ``laminar shuffle``, and the stages of ``map``
+    laminar.batch         what batch jobs share; the scheduler, driver and worker for tasks
     laminar.sharding      several processes behind the address of one node
     laminar.hosting       worker launchers: local, Ray, Dask and Kubernetes
     laminar.blocking      the synchronous API, with the event loop in a background thread
@@ -33,6 +34,7 @@ Package layout; each layer imports only from the layers below it::
                           and superblock
     laminar.security      shared keys and datagram encryption
     laminar.net           streams, datagrams, TLS; the only place that touches a socket
+    laminar.control_groups  the CPU and memory limits of a container
     laminar.reloading     values that are reloaded when their files change
     laminar.config        limits and settings, each with its unit in its name
     laminar.model         core value types: NodeId, Epoch, CheckpointBarrier, ...

@@ -28,6 +28,9 @@ from laminar.config import MetadataConfig as MetadataConfig
 from laminar.config import ShardsConfig as ShardsConfig
 from laminar.config import ShuffleConfig as ShuffleConfig
 from laminar.config import TlsConfig as TlsConfig
+from laminar.context.context import Context as Context
+from laminar.context.functions import map_partitions as map_partitions
+from laminar.context.functions import sql as sql
 from laminar.errors import AdminRefusedError as AdminRefusedError
 from laminar.errors import AlreadyExistsError as AlreadyExistsError
 from laminar.errors import Backpressure as Backpressure
@@ -95,8 +98,6 @@ from laminar.partition.keyless_partitioners import SinglePartitioner as SinglePa
 from laminar.partition.partitioner import Partitioner as Partitioner
 from laminar.partition.range_partitioner import RangePartitioner as RangePartitioner
 from laminar.partition.range_partitioner import range_boundaries as range_boundaries
-from laminar.query.sql import sql as sql
-from laminar.repartition.map_partitions import map_partitions as map_partitions
 from laminar.repartition.run_shuffle import run_shuffle as run_shuffle
 from laminar.security.keyring import Keyring as Keyring
 from laminar.sharding.run_shards import run_shards as run_shards

@@ -26,15 +26,17 @@ def root_cause(error: BaseException) -> BaseException:
     return min(leaves_of(error), key=rank)
 
 
-def raise_most_relevant(group: BaseExceptionGroup[BaseException]) -> NoReturn:
-    """Raise the Laminar error that explains a failed job, or the group if it has any other error.
-
-    The error keeps its own cause. With the group as its cause, it would be printed twice.
-    """
-    leaves = list(leaves_of(group))
+def most_relevant(error: BaseException) -> BaseException:
+    """The Laminar error that explains a failed job, or ``error`` if it has any other error."""
+    leaves = list(leaves_of(error))
     if not all(isinstance(leaf, LaminarError) for leaf in leaves):
-        raise group
-    error = min(leaves, key=lambda leaf: isinstance(leaf, WorkerError))
+        return error
+    return min(leaves, key=lambda leaf: isinstance(leaf, WorkerError))
+
+
+def raise_most_relevant(group: BaseExceptionGroup[BaseException]) -> NoReturn:
+    """Raise :func:`most_relevant` with its own cause; with the group, it would be printed twice."""
+    error = most_relevant(group)
     raise error from error.__cause__
 
 

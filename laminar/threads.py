@@ -13,24 +13,34 @@ from anyio.from_thread import BlockingPortal, start_blocking_portal
 
 _T = TypeVar("_T")
 
-WAIT_S: Final = 1.0
+WAIT_S: Final = 0.2
 
 
-def result_of(task: Future[_T]) -> _T:
+def result_of(task: Future[_T], on_wait: Callable[[], None] | None = None) -> _T:
     """The result of a portal's task. An exception in this thread, such as Ctrl-C, cancels it."""
     try:
         # polars installs a SIGINT handler with SA_RESTART, which resumes an untimed wait.
         while not task.done():
-            with suppress(TimeoutError):
+            try:
                 task.exception(WAIT_S)
+            except TimeoutError:
+                if on_wait is not None:
+                    on_wait()
         return task.result()
     except BaseException:
         task.cancel()
         raise
 
 
-def call_in(portal: BlockingPortal, function: Callable[[], object]) -> object:
-    """Run ``function`` in the portal's thread. An exception in this thread cancels it."""
+def call_in(
+    portal: BlockingPortal,
+    function: Callable[[], object],
+    on_wait: Callable[[], None] | None = None,
+) -> object:
+    """Run ``function`` in the portal's thread. An exception in this thread cancels it.
+
+    ``on_wait`` is called in this thread, several times a second.
+    """
     scopes: list[anyio.CancelScope] = []
 
     async def run() -> object:
@@ -52,7 +62,7 @@ def call_in(portal: BlockingPortal, function: Callable[[], object]) -> object:
         with suppress(RuntimeError):  # the portal has stopped
             portal.start_task_soon(cancel)
         raise
-    return result_of(task)
+    return result_of(task, on_wait)
 
 
 def run_in_thread(work: Callable[[], Awaitable[_T]]) -> _T:

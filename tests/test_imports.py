@@ -51,9 +51,11 @@ def test_workers_import_no_more_than_they_need() -> None:
 
 
 def test_a_sql_worker_imports_no_planner() -> None:
-    """Each query starts its own workers, so it pays for their imports."""
-    code = "import sys, laminar.query.worker.process; print(*sys.modules)"
+    """A single call starts its own workers, so it pays for their imports."""
+    code = (
+        "import sys, laminar.batch.worker.process, laminar.query.worker.tasks; print(*sys.modules)"
+    )
     run = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=True)
     modules = set(run.stdout.split())
-    assert "laminar.query.worker.runner" in modules
-    assert not modules & {"laminar.query.compiling", "laminar.repartition.planner.planning"}
+    assert "laminar.query.worker.feeds" in modules
+    assert not modules & {"laminar.query.compiling", "laminar.batch.planner.planning"}

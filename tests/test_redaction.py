@@ -20,6 +20,9 @@ import pytest
 
 import laminar
 from laminar import flow
+from laminar.batch.planner.planning import make_plan
+from laminar.batch.planner.request import PlanRequest
+from laminar.batch.spec import JobSpec
 from laminar.cli.main import main
 from laminar.cluster.etcd.kv import EtcdKv
 from laminar.config import EtcdConfig
@@ -29,10 +32,7 @@ from laminar.io.location import display_name
 from laminar.io.naming import MANIFEST
 from laminar.repartition.coordinator.job import run_job
 from laminar.repartition.manifest import Manifest
-from laminar.repartition.planner.planning import make_plan
-from laminar.repartition.protocol import PlanRequest
 from laminar.repartition.scheduler import Received
-from laminar.repartition.spec import JobSpec
 from laminar.storage.opening import open_store
 from tests.iceberg_catalog import catalog
 from tests.repartition.stopping import stop_at_first_checkpoint

@@ -15,17 +15,17 @@ from benchmarks.contest import Contest, Contestant, Sample, Trial
 from benchmarks.parquet import KEY, scaled
 from benchmarks.process import ChildError
 from benchmarks.settings import Settings
+from laminar.batch.planner.planning import make_plan
+from laminar.batch.planner.split_reader import SplitReader
+from laminar.batch.spec import JobSpec
+from laminar.batch.worker.environment import FRAME_BYTES_MAX
 from laminar.io.memory_budget import divide
 from laminar.partition.hash_partitioner import HashPartitioner
 from laminar.partition.hashing import hash_columns
 from laminar.repartition.placement import owners
-from laminar.repartition.planner.planning import make_plan
-from laminar.repartition.planner.split_reader import SplitReader
 from laminar.repartition.scheduler import Read
-from laminar.repartition.spec import JobSpec
 from laminar.repartition.worker.collector import Collector
 from laminar.repartition.worker.deliveries import decode, encode_rows
-from laminar.repartition.worker.environment import FRAME_BYTES_MAX
 from laminar.repartition.worker.fabric import node_name
 from laminar.repartition.worker.router import Router, Routes
 from laminar.shuffle.arrow.codec import BatchDecoder, BatchEncoder, concat, size_of, split_rows

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 from collections.abc import (
+    Awaitable,
+    Callable,
     Iterable,
     Iterator,
     Mapping,
@@ -11,7 +13,7 @@ from collections.abc import (
 from contextlib import ExitStack, contextmanager
 from functools import partial
 from importlib.util import find_spec
-from typing import Any, Self
+from typing import Any, Self, TypeVar
 
 import anyio
 import pyarrow as pa
@@ -28,14 +30,15 @@ from laminar.model import NodeId, node_id
 from laminar.node.config import NodeConfig
 from laminar.node.node import Node
 from laminar.partition.hash_names import HashName
-from laminar.partition.numbered_partitioner import PartitionNumbers
 from laminar.partition.partitioner import Partitioner
 from laminar.partition.range_partitioner import Nulls
-from laminar.shuffle.buffer.collector import Rows
+from laminar.shuffle.buffer.collector import Placing, Rows
 from laminar.shuffle.buffer.partition_buffer import BufferPool, SpillFolders
 from laminar.shuffle.retained.handle import Partitions, ShuffleOutput
 from laminar.shuffle.retained.service import ReadOptions, RetainedOutputs, WriteOptions
 from laminar.shuffle.routing import Key
+
+_T = TypeVar("_T")
 
 
 def connect(config: NodeConfig, *, kv: ClusterKv | None = None) -> BlockingNode:
@@ -183,7 +186,7 @@ class BlockingNode:
         *,
         by: Key | None = None,
         partitions: int | None = None,
-        partition: PartitionNumbers | None = None,
+        partition: Placing | None = None,
         boundaries: pa.RecordBatch | pa.Table | None = None,
         nulls: Nulls = "at_end",
         hash: HashName = "laminar",  # noqa: A002
@@ -212,6 +215,10 @@ class BlockingNode:
     drop_shuffle = blocking(Node.drop_shuffle)
     drop_output = blocking(Node.drop_output)
     statistics = blocking(Node.statistics)
+
+    def call(self, function: Callable[[Node], Awaitable[_T]]) -> _T:
+        """Await ``function(node)`` in the event loop, for what only the async node offers."""
+        return self._thread.call(function, self._source)
 
     def flush(self) -> None:
         """Wait until the peers have received what was sent; see :meth:`ShuffleSender.flush`."""

@@ -4,10 +4,9 @@ from __future__ import annotations
 
 from typing import Final, TextIO
 
+from laminar.batch.summary import Snapshot, WorkerProgress
 from laminar.cli.text import count, duration, plural, rate, size, stage_line
 from laminar.hosting.progress_writer import ProgressWriter
-from laminar.repartition.protocol import WorkerProgress
-from laminar.repartition.summary import Snapshot
 
 LINE_INTERVAL_S: Final = 2.0
 BAR_WIDTH: Final = 24

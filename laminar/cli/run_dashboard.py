@@ -8,14 +8,14 @@ from contextlib import AsyncExitStack
 from laminar.admin.dashboard import INTERVAL_S, Dashboard
 from laminar.admin.overview import Activity
 from laminar.admin.server import HttpServer
+from laminar.batch.activity import run_activity
+from laminar.batch.spec import JobSpec
+from laminar.batch.summary import Snapshot
 from laminar.cli.display import Display
 from laminar.cli.signals import EXIT_SIGNAL
 from laminar.cli.streams import print_error
 from laminar.config import AdminConfig
 from laminar.errors import ConfigError, StreamBrokenError
-from laminar.repartition.coordinator.activity import run_activity
-from laminar.repartition.spec import JobSpec
-from laminar.repartition.summary import Snapshot
 
 
 async def with_dashboard(

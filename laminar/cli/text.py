@@ -8,8 +8,8 @@ from typing import TYPE_CHECKING, Final
 from laminar.redaction import without_secrets
 
 if TYPE_CHECKING:
+    from laminar.batch.summary import StageProgress, Summary
     from laminar.repartition.planner.preview import Preview
-    from laminar.repartition.summary import StageProgress, Summary
 
 _UNITS: Final = ("KiB", "MiB", "GiB", "TiB")
 

@@ -5,12 +5,15 @@ Invariant: its worker exits with it, and before the driver declares the agent lo
 
 from __future__ import annotations
 
+import os
 import platform
 import secrets
+import signal
 import time
-from collections.abc import Mapping
+from collections.abc import AsyncIterator, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field
+from functools import partial
 from math import inf
 from typing import Any, Final
 
@@ -86,12 +89,47 @@ def new_agent() -> str:
     return f"agent-{secrets.token_hex(8)}"
 
 
-def run(ticket: Ticket) -> None:
-    """Run an agent until the driver releases it; see :func:`serve`."""
-    anyio.run(serve, ticket)
+def run(ticket: Ticket, *, forwards_sigterm: bool = False) -> None:
+    """Run an agent until the driver releases it; see :func:`serve`.
+
+    With ``forwards_sigterm``, that signal goes to the worker, and ends this process after it.
+    """
+    current = _Current()
+
+    async def until_terminated() -> None:
+        failure: Exception | None = None
+        with anyio.open_signal_receiver(signal.SIGTERM) as signals:
+            async with anyio.create_task_group() as tasks:
+                tasks.start_soon(current.terminate_at, signals, tasks.cancel_scope)
+                try:
+                    await serve(ticket, current)
+                except Exception as error:  # noqa: BLE001 - raised below, outside the group
+                    failure = error
+                tasks.cancel_scope.cancel()
+        if failure is not None and not current.is_terminated:
+            raise failure
+
+    anyio.run(until_terminated if forwards_sigterm else partial(serve, ticket, current))
+    if current.is_terminated:  # Kubernetes would not replace a pod that has succeeded
+        raise SystemExit(128 + signal.SIGTERM)
 
 
-async def serve(ticket: Ticket) -> None:
+class _Current:
+    """The worker that an agent runs."""
+
+    def __init__(self) -> None:
+        self.worker: _RelayedProcess | None = None
+        self.is_terminated = False
+
+    async def terminate_at(self, signals: AsyncIterator[int], agent: anyio.CancelScope) -> None:
+        await anext(signals)
+        self.is_terminated = True
+        if self.worker is not None:
+            await self.worker.terminate()
+        agent.cancel()
+
+
+async def serve(ticket: Ticket, current: _Current) -> None:
     """Run an agent until the driver releases it.
 
     Raises :class:`~laminar.errors.PeerUnreachableError` if the driver is unreachable, and
@@ -116,7 +154,7 @@ async def serve(ticket: Ticket) -> None:
         conversation, checked, lost = Conversation(bus, JOB), anyio.Event(), None
         async with anyio.create_task_group() as tasks:
             tasks.start_soon(conversation.repeat)
-            tasks.start_soon(_listen, packets, conversation, network, checked, tasks)
+            tasks.start_soon(_listen, packets, conversation, network, checked, tasks, current)
             await conversation.send(LinkCheck())
             with anyio.move_on_after(reach_s):
                 await checked.wait()
@@ -200,9 +238,9 @@ async def _listen(
     network: WorkerNetwork,
     checked: anyio.Event,
     tasks: TaskGroup,
+    current: _Current,
 ) -> None:
     """Execute the driver's orders, running one worker at a time."""
-    worker: _RelayedProcess | None = None
     async for _, packet in packets:
         if (message := conversation.receive(packet)) is None:
             continue
@@ -210,10 +248,10 @@ async def _listen(
         if isinstance(order, LinkCheck):
             checked.set()
         elif isinstance(order, Start):
-            worker = _RelayedProcess(conversation)
-            tasks.start_soon(worker.run, order, network)
-        elif worker is not None:
-            worker.apply(order)
+            current.worker = _RelayedProcess(conversation)
+            tasks.start_soon(current.worker.run, order, network)
+        elif current.worker is not None:
+            current.worker.apply(order)
 
 
 class _RelayedProcess:
@@ -236,6 +274,13 @@ class _RelayedProcess:
             self._killed = True
             if self._process is not None:
                 kill(self._process)
+
+    async def terminate(self) -> None:
+        """Send SIGTERM, and wait until the process has exited."""
+        if self._process is not None and self._process.returncode is None:
+            with suppress(ProcessLookupError):  # it has just exited
+                os.kill(self._process.pid, signal.SIGTERM)
+            await self._process.wait()
 
     async def run(self, order: Start, network: WorkerNetwork) -> None:
         """Start the process, and forward its output and exit code to the driver."""

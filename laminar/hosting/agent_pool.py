@@ -48,6 +48,11 @@ class AgentPool(Generic[P]):
         """The number of processes that have an agent."""
         return sum(agent.process is not None for agent in self._agents.values())
 
+    @property
+    def starting(self) -> frozenset[str]:
+        """The agents that were launched, and have not registered."""
+        return frozenset(self._launched)
+
     def launched(self, agent: str) -> None:
         """Record that ``agent`` was launched and is expected to register."""
         self._launched.add(agent)

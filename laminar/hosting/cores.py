@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import math
 import os
 from collections.abc import Callable, Sequence
 from typing import Final, NamedTuple, TypeAlias
 
 from laminar.config import WORKERS_MAX
+from laminar.control_groups import cpu_limit
 
 THREADS_TYPICAL: Final = 4
 """More threads per process save little more CPU time, and make the loss of a worker costlier."""
@@ -25,15 +27,14 @@ class WorkerSize(NamedTuple):
     """The limit for row data per worker; 0 if the job has none."""
 
 
-Sizer: TypeAlias = Callable[[Sequence[int]], WorkerSize]
-"""Sizes a job's workers, given the free cores of each machine."""
+Sizer: TypeAlias = Callable[[Sequence[int], float], WorkerSize]
+"""Sizes a job's workers, given the free cores of each machine, and the bytes of memory per core."""
 
 
 def default_workers() -> int:
-    """The number of cores this process may run on."""
-    if hasattr(os, "sched_getaffinity"):
-        return min(WORKERS_MAX, len(os.sched_getaffinity(0)))
-    return min(WORKERS_MAX, os.cpu_count() or 1)
+    """The number of cores this process may run on, within the CPU quota of its container."""
+    cores = len(os.sched_getaffinity(0)) if hasattr(os, "sched_getaffinity") else os.cpu_count()
+    return math.ceil(min(WORKERS_MAX, cores or 1, cpu_limit()))
 
 
 def workers_for(cores: Sequence[int], threads: int) -> int:
@@ -43,7 +44,7 @@ def workers_for(cores: Sequence[int], threads: int) -> int:
 
 def one_per_core(workers: int | None) -> Sizer:
     """Single-threaded workers: as many as requested, or else one per free core."""
-    return lambda cores: WorkerSize(workers or workers_for(cores, 1))
+    return lambda cores, _: WorkerSize(workers or workers_for(cores, 1))
 
 
 def choose_threads(cores: Sequence[int], fits: Callable[[int], bool]) -> int:

@@ -2,21 +2,33 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+import math
+import secrets
+import time
+from collections import deque
+from collections.abc import Collection, Iterator, Mapping
 from contextlib import ExitStack, contextmanager
 from typing import Any, Final
 
 import dask
+from dask.utils import parse_timedelta
 from distributed import Client, Future, secede
 
 from laminar.errors import ConfigError, WorkerError
 from laminar.hosting import agent
 from laminar.hosting.agent import Ticket
+from laminar.hosting.capacity import IMPATIENT, Patience, Review
 from laminar.hosting.cores import Sizer
 
 CONNECT_S: Final = 10.0
 RETURN_S: Final = 30.0
 """How long a cluster may be without any worker: nannies and autoscalers start others."""
+
+FROZEN_S: Final = 15.0
+"""A Dask worker without a heartbeat for this long gets no agent. Dask waits five minutes."""
+
+NOWHERE: Final = "laminar-waits-for-capacity"
+"""The name of a Dask worker that does not exist."""
 
 
 def _run(ticket: Ticket) -> None:
@@ -59,45 +71,99 @@ class DaskCluster:
 
     start_max_s = 20.0
 
-    def __init__(self, address: str | None, sizer: Sizer) -> None:
+    def __init__(self, address: str | None, sizer: Sizer, patience: Patience = IMPATIENT) -> None:
         """``sizer`` is given the free threads of each Dask worker, which may have its own CPUs.
 
         Raises :class:`~laminar.errors.ConfigError` if there is no scheduler, and
         :class:`~laminar.errors.WorkerError` if the cluster lacks capacity.
         """
         self._client = _connect(address)
+        self._sizer, self._patience = sizer, patience
         self.address: str = self._client.scheduler.address.rpartition("://")[2]
-        listening = (
-            name.rpartition("://")[2] for name in self._workers() if not name.startswith("inproc:")
-        )
-        by_host = {addr.rpartition(":")[0]: addr for addr in listening}
-        self.addresses = (self.address, *by_host.values())
         self._tasks: dict[str, tuple[str, Future]] = {}
         """The Dask worker and the future of each agent."""
-        cores = [max(0, free) for free in self._free_threads().values()]
-        self.size = workers, threads, _ = sizer(cores)
-        if not sum(cores) >= workers * threads > 0:
+        self._unplaced: deque[Ticket] = deque()
+        self._demand: list[Future] = []
+        self._heartbeats: dict[str, tuple[float, float]] = {}
+        """By Dask worker: its last one by the scheduler's clock, and when it was first seen."""
+        self._usable_at = time.monotonic()
+        try:
+            with self._connected():
+                if self._choose_size() and not patience.is_elastic:
+                    patience.wait_for(self._choose_size)
+                names = [it for it in self._workers() if not it.startswith("inproc:")]
+        except BaseException:
             self.close()
-            each = f" of {threads} threads" if threads > 1 else ""
-            lower = f", or lower --workers{' or --threads' if each else ''}" if any(cores) else ""
-            raise WorkerError(
-                f"the Dask cluster has no capacity for {workers or 'any'} workers{each}: "
-                f"{sum(cores)} of its threads are free. Add Dask workers{lower}"
-            )
+            raise
+        by_host = {it.rpartition(":")[0]: it for it in (name.split("://")[-1] for name in names)}
+        self.addresses = (self.address, *by_host.values())
 
-    def _free_threads(self) -> Mapping[str, int]:
+    def _choose_size(self) -> str:
+        """Size the job for the cluster as it is now; returns what that lacks."""
+        usable = self._usable(self._workers())
+        cores = [max(0, free) for free in self._free_threads(usable).values()]
+        limits = (
+            it["memory_limit"] / it["nthreads"] for it in usable.values() if it["memory_limit"]
+        )
+        size = self._sizer(cores if any(cores) else [1], min(limits, default=math.inf))
+        self.size = workers, threads, _ = size
+        if sum(cores) >= workers * threads > 0:
+            return ""
+        if self._patience.timeout_s:
+            self._request(workers, usable)
+        return self._shortage(workers, sum(cores))
+
+    def _shortage(self, workers: int, free: int) -> str:
+        each = f" of {self.size.threads} threads" if self.size.threads > 1 else ""
+        lower = f", or lower --workers{' or --threads' if each else ''}" if free else ""
+        return (
+            f"the Dask cluster has no capacity for {workers} worker{'s' * (workers != 1)}{each}: "
+            f"{free} of its threads are free. Add Dask workers{lower}"
+        )
+
+    def _request(self, workers: int, usable: Collection[str]) -> None:
+        """Make an adaptive cluster grow to fit ``workers``, by tasks that can run nowhere.
+
+        Dask asks for a thread per ``target-duration`` of waiting tasks, and does not count agents.
+        Without any Dask worker, it takes a thread to be a machine.
+        """
+        target_s, task_s = (
+            parse_timedelta(dask.config.get(f"distributed.{name}"))
+            for name in ("adaptive.target-duration", "scheduler.unknown-task-duration")
+        )
+        count = workers * (self.size.threads if usable else 1) * math.ceil(target_s / task_s)
+        if count != len(self._demand):
+            keys = [f"{NOWHERE}-{secrets.token_hex(16)}" for _ in range(count)]
+            self._demand = self._client.map(int, range(count), key=keys, workers=[NOWHERE])
+
+    def _workers(self) -> Mapping[str, Any]:
+        found: Mapping[str, Any] = self._client.scheduler_info(n_workers=-1)["workers"]
+        return found
+
+    def _usable(self, workers: Mapping[str, Any]) -> Mapping[str, Any]:
+        """Those that would start a task: neither paused, closing nor frozen."""
+        now, before = time.monotonic(), self._heartbeats
+        self._heartbeats = {
+            name: before[name]
+            if before.get(name, (0,))[0] == it["last_seen"]
+            else (it["last_seen"], now)
+            for name, it in workers.items()
+        }
+        return {
+            name: worker
+            for name, worker in workers.items()
+            if worker["status"] == "running" and now - self._heartbeats[name][1] < FROZEN_S
+        }
+
+    def _free_threads(self, usable: Mapping[str, Any]) -> dict[str, int]:
         """The number of free threads of each Dask worker; negative if tasks are queued."""
         tasks = {name: dict.fromkeys(keys, 1) for name, keys in self._client.processing().items()}
         for place, task in self._tasks.values():  # the scheduler may not know them yet
             tasks.setdefault(place, {})[task.key] = self.size.threads
         return {
             name: worker["nthreads"] - sum(tasks.get(name, {}).values())
-            for name, worker in self._workers().items()
+            for name, worker in usable.items()
         }
-
-    def _workers(self) -> Mapping[str, Any]:
-        found: Mapping[str, Any] = self._client.scheduler_info(n_workers=-1)["workers"]
-        return found
 
     @contextmanager
     def _connected(self) -> Iterator[None]:
@@ -111,27 +177,55 @@ class DaskCluster:
             ) from error
 
     def launch(self, ticket: Ticket) -> None:
-        with self._connected():
-            self._launch(ticket)
+        self._unplaced.append(ticket)
+        if len(self._unplaced) == 1:  # otherwise it waits for the next review, as the others do
+            with self._connected():
+                self._place(self._free_threads(self._usable(self._workers())))
 
-    def _launch(self, ticket: Ticket) -> None:
-        while not (free := self._free_threads()):
-            try:
-                self._client.wait_for_workers(1, RETURN_S)
-            except TimeoutError:
-                raise WorkerError(
-                    f"the Dask cluster has had no workers for {RETURN_S:g} s: start at least one"
-                ) from None
-        place = max(free, key=lambda name: free[name])
-        task = self._client.submit(
-            _run,
-            ticket,
-            key=f"laminar-{ticket.agent}",
-            workers=[place],
-            allow_other_workers=False,
-            pure=False,
-        )
-        self._tasks[ticket.agent] = place, task
+    def _place(self, free: dict[str, int]) -> None:
+        """A job that needs all its workers oversubscribes a machine rather than wait."""
+        threads = self.size.threads
+        while self._unplaced and free:
+            if self._patience.is_elastic and self._tasks and sum(free.values()) < threads:
+                break
+            place, ticket = max(free, key=free.__getitem__), self._unplaced.popleft()
+            free[place] -= threads
+            task = self._client.submit(
+                _run,
+                ticket,
+                key=f"laminar-{ticket.agent}",
+                workers=[place],
+                allow_other_workers=False,
+                pure=False,
+            )
+            self._tasks[ticket.agent] = place, task
+
+    def review(self, starting: Collection[str]) -> Review:
+        if not (starting or self._demand or self._patience.grows):
+            self._usable_at = time.monotonic()
+            return Review()
+        with self._connected():
+            usable = self._usable(self._workers())
+            placed = [name for name in starting if name in self._tasks]
+            withdrawn = [name for name in placed if self._tasks[name][0] not in usable]
+            for name in withdrawn:
+                self._tasks.pop(name)[1].cancel()
+            self._place(free := self._free_threads(usable))
+            wanted = len(self._tasks) + len(self._unplaced)
+            self._request(wanted if self._unplaced else 0, usable)
+        self._check_any_usable(usable)
+        cores = [max(0, threads) for threads in free.values()]
+        shortage = self._shortage(wanted, sum(cores)) if self._unplaced else ""
+        return Review(shortage, withdrawn, sum(it // self.size.threads for it in cores))
+
+    def _check_any_usable(self, usable: Collection[str]) -> None:
+        """For a job that has no timeout of its own."""
+        if usable or self._patience.timeout_s or self._patience.is_elastic:
+            self._usable_at = time.monotonic()
+        elif time.monotonic() - self._usable_at >= RETURN_S:
+            raise WorkerError(
+                f"the Dask cluster has had no workers for {RETURN_S:g} s: start at least one"
+            )
 
     def ended(self) -> Mapping[str, str]:
         with self._connected():

@@ -55,6 +55,7 @@ class WorkerProcess(ABC):
         """The process id; 0 until the process has started."""
         self.machine = ""
         """The IP address of its machine; empty for a child of this process."""
+        self.is_machine_lost = False
         self._why = ""
         self._stderr: deque[str] = deque(maxlen=STDERR_LINES_KEPT)
 
@@ -86,6 +87,11 @@ class WorkerProcess(ABC):
     @abstractmethod
     async def aclose(self) -> None:
         """Kill it if it still runs, and release its resources."""
+
+    @property
+    def has_crashed(self) -> bool:
+        """After an exit: whether it was neither killed for a reason nor lost with its machine."""
+        return not self._why
 
     def exit_reason(self, code: int) -> str:
         """Describe why the process exited with this code."""

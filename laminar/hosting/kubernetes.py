@@ -5,17 +5,21 @@ Pod 0 runs the driver and one worker; the other pods run agents.
 
 from __future__ import annotations
 
+import math
 import os
 import sys
 import threading
 import time
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from typing import Any, Final
 
+from laminar.control_groups import memory_limit_bytes
 from laminar.errors import ConfigError, PeerLostError, PeerUnreachableError, WorkerError
 from laminar.hosting import agent
 from laminar.hosting.agent import Ticket, new_agent
+from laminar.hosting.capacity import Review
 from laminar.hosting.cores import Sizer
+from laminar.io.memory_budget import FIXED_PART_BYTES
 from laminar.net.address import format_addr
 from laminar.net.link_failure import Symptom
 from laminar.security import keyring_file
@@ -38,7 +42,9 @@ class KubernetesCluster:
 
     def __init__(self, sizer: Sizer) -> None:
         """Raises :class:`~laminar.errors.ConfigError` outside of such a pod."""
-        self.size = sizer(())
+        threads = sizer((), math.inf).threads
+        # All pods have the limit of this one, which also runs the driver.
+        self.size = sizer((), (memory_limit_bytes() - FIXED_PART_BYTES) / threads)
         if not self.size.workers:
             raise ConfigError("specify the number of pods: --workers N")
         self.key = _key()
@@ -55,6 +61,9 @@ class KubernetesCluster:
         )
         own.daemon = True
         own.start()
+
+    def review(self, starting: Collection[str]) -> Review:
+        return Review()
 
     def ended(self) -> Mapping[str, str]:
         return {}
@@ -75,7 +84,8 @@ def serve(address: str, options: Mapping[str, Any]) -> None:
     key, unreachable_since = _key(), time.monotonic()
     while True:
         try:
-            agent.run(Ticket(new_agent(), address, key, options))
+            is_pod = threading.current_thread() is threading.main_thread()
+            agent.run(Ticket(new_agent(), address, key, options), forwards_sigterm=is_pod)
             return
         except (PeerLostError, PeerUnreachableError) as error:
             if isinstance(error, PeerLostError) or Symptom.UNRESOLVED.value[0] in str(error):

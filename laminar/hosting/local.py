@@ -14,6 +14,9 @@ import sys
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from dataclasses import replace
+from functools import cache
+from importlib import import_module
+from importlib.util import find_spec
 from pathlib import Path
 from typing import Final, Self, TypeAlias
 
@@ -32,8 +35,6 @@ DRAIN_BYTES_MAX: Final = 2 << 20
 """More than a pipe and its reader buffer, so any further output is from those children."""
 
 ENVIRONMENT: Final = {
-    # Of Arrow's allocators, jemalloc requests the fewest fresh pages for this workload.
-    "ARROW_DEFAULT_MEMORY_POOL": "jemalloc",
     # Rows move between threads; with one arena, each reuses the memory that the others free.
     "JE_ARROW_MALLOC_CONF": "narenas:1",
     # numpy's linear algebra is not used, but starts a thread per core that spins for work.
@@ -165,7 +166,22 @@ def environment() -> dict[str, str]:
     package = str(Path(laminar.__file__).parent.parent)
     path = os.pathsep.join(filter(None, [package, os.environ.get("PYTHONPATH")]))
     # Arrow treats file names as UTF-8, so the child's Python must too, whatever the locale.
-    return {**ENVIRONMENT, **os.environ, "PYTHONPATH": path, "PYTHONUTF8": "1"}
+    return {**library_settings(), **os.environ, "PYTHONPATH": path, "PYTHONUTF8": "1"}
+
+
+def library_settings() -> dict[str, str]:
+    """Of Arrow's allocators, jemalloc requests the fewest fresh pages; ARM wheels lack it."""
+    return ENVIRONMENT | ({"ARROW_DEFAULT_MEMORY_POOL": "jemalloc"} if _has_jemalloc() else {})
+
+
+@cache
+def _has_jemalloc() -> bool:
+    """By the headers of pyarrow, since importing it would already choose the allocator."""
+    if "pyarrow" in sys.modules:
+        return "jemalloc" in import_module("pyarrow").supported_memory_backends()
+    package = find_spec("pyarrow")
+    header = Path((package and package.origin) or "").parent / "include/arrow/util/config.h"
+    return header.is_file() and b"#define ARROW_JEMALLOC\n" in header.read_bytes()
 
 
 async def _forward(process: Process, stream: ByteReceiveStream | None, to: Piecewise) -> None:

@@ -6,6 +6,7 @@ from dataclasses import asdict
 from typing import TYPE_CHECKING, Final
 
 from laminar.errors import ConfigError
+from laminar.hosting.capacity import IMPATIENT, Patience
 from laminar.hosting.network import DEFAULT_OPTIONS, NetworkOptions
 
 if TYPE_CHECKING:
@@ -51,6 +52,7 @@ def cluster_host(
     scheduler: str | None = None,
     advertise: str | None = None,
     options: NetworkOptions = DEFAULT_OPTIONS,
+    patience: Patience = IMPATIENT,
 ) -> RemoteHost:
     """Run workers on a cluster of ``ray``, ``dask`` or ``kubernetes``.
 
@@ -68,20 +70,20 @@ def cluster_host(
         if on == "ray":
             from laminar.hosting.ray_cluster import RayCluster
 
-            cluster = RayCluster(scheduler, sizer)
+            cluster = RayCluster(scheduler, sizer, patience)
         elif on == "dask":
             from laminar.hosting.dask_cluster import DaskCluster
 
-            cluster = DaskCluster(scheduler, sizer)
+            cluster = DaskCluster(scheduler, sizer, patience)
         elif on == "kubernetes":
             from laminar.hosting.kubernetes import KubernetesCluster
 
             pods = KubernetesCluster(sizer)
-            return RemoteHost(pods, advertise, pods.key, options)
+            return RemoteHost(pods, advertise, pods.key, options, patience)
         else:
             raise ConfigError(f"--on must be one of {', '.join(KINDS)}, got {on!r}")
     except ImportError as error:
         raise ConfigError(
             f"{on} requires an extra (pip install 'laminar-fabric[{on}]'): {error}"
         ) from error
-    return RemoteHost(cluster, advertise, options=options)
+    return RemoteHost(cluster, advertise, options=options, patience=patience)

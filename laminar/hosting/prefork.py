@@ -23,7 +23,7 @@ from typing import Final, NoReturn, TextIO, cast
 import anyio
 from anyio.abc import ByteReceiveStream, ByteSendStream, Process
 
-from laminar.hosting.local import ENVIRONMENT, ChildProcess, LocalHost
+from laminar.hosting.local import ChildProcess, LocalHost, library_settings
 from laminar.hosting.network import DEFAULT_OPTIONS, NetworkOptions
 
 FILES_PER_WORKER: Final = 4
@@ -36,21 +36,24 @@ class PreforkHost(LocalHost):
     """Hands out forked workers first. Leaving the block kills those that were not used."""
 
     def __init__(
-        self, workers: int, module: str, options: NetworkOptions = DEFAULT_OPTIONS
+        self, workers: int, module: str, options: NetworkOptions = DEFAULT_OPTIONS, *further: str
     ) -> None:
-        """``module`` is a package whose ``__main__.load()`` returns the worker's entry point."""
+        """``module`` is a package whose ``__main__.load()`` returns the worker's entry point.
+
+        That also imports the ``further`` modules.
+        """
         super().__init__(workers, options)
         self._module = module
         self._idle: list[_Forked] = []
         if not can_fork(workers):
             return
-        os.environ.update({**ENVIRONMENT, **os.environ})
+        os.environ.update({**library_settings(), **os.environ})
         os.environ["JE_ARROW_MALLOC_CONF"] += ",background_thread:false"  # a fork has one thread
         # An interrupt in an extension module's import would surface as an unrelated error.
         mask = signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGINT])
         try:
             os.close(os.pidfd_open(os.getpid()))
-            main = import_module(f"{module}.__main__").load()
+            main = import_module(f"{module}.__main__").load(*further)
             while len(self._idle) < workers and _is_single_threaded():
                 self._idle.append(_fork(main, mask))
         except (OSError, ImportError, MemoryError) as error:

@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import logging
+import math
 import os
-from collections.abc import Mapping
+import sys
+from collections.abc import Collection, Mapping
 from itertools import starmap
 from typing import Any, Final
 
@@ -13,17 +15,18 @@ from ray.exceptions import RayActorError, RayError, RayTaskError
 from ray.util import placement_group, remove_placement_group
 from ray.util.scheduling_strategies import PlacementGroupSchedulingStrategy
 
-from laminar.errors import ConfigError, StreamBrokenError, WorkerError
+from laminar.errors import ConfigError, StreamBrokenError
 from laminar.hosting import agent
 from laminar.hosting.agent import Ticket
-from laminar.hosting.cores import Sizer, WorkerSize
+from laminar.hosting.capacity import IMPATIENT, Patience, Review
+from laminar.hosting.cores import Sizer, WorkerSize, workers_for
 from laminar.io.memory_budget import FIXED_PART_BYTES
 from laminar.net.address import format_addr
 from laminar.net.tcp import check_answers
 
 CONNECT_S: Final = 5.0
-RESERVATION_TIMEOUT_S: Final = 10.0
-"""Timeout for reserving resources for all workers."""
+RESERVATION_S: Final = 10.0
+"""How long a reservation may take on a cluster that has room for it."""
 
 
 class Agent:
@@ -39,8 +42,10 @@ class RayCluster:
 
     start_max_s = 60.0
 
-    def __init__(self, address: str | None, sizer: Sizer) -> None:
+    def __init__(self, address: str | None, sizer: Sizer, patience: Patience = IMPATIENT) -> None:
         """Reserve CPUs and memory for the workers that ``sizer`` asks for.
+
+        An elastic job reserves each with its actor. Ray's autoscaler responds to both.
 
         Raises :class:`~laminar.errors.ConfigError` if there is no cluster, and
         :class:`~laminar.errors.WorkerError` if it lacks capacity.
@@ -69,27 +74,54 @@ class RayCluster:
         self._actors: dict[str, tuple[Any, Any]] = {}
         """The actor and the result reference of each agent."""
         self.size = workers, threads, limit_bytes = _size(sizer)
-        memory_bytes = limit_bytes and limit_bytes + FIXED_PART_BYTES
-        bundle = {"CPU": float(threads), **({"memory": float(memory_bytes)} if limit_bytes else {})}
-        self._group = placement_group([bundle] * workers, strategy="SPREAD")
-        self._places = list(range(workers))
+        self._memory_bytes = limit_bytes and limit_bytes + FIXED_PART_BYTES
+        self._patience, self._group = patience, None
+        self._places: list[int] = []
         """The indices of the unused placement group bundles."""
-        if not self._group.wait(RESERVATION_TIMEOUT_S):
-            free = ray.available_resources()
+        if patience.is_elastic:
+            return
+        memory = {"memory": float(self._memory_bytes)} if limit_bytes else {}
+        self._group = group = placement_group(
+            [{"CPU": float(threads), **memory}] * workers, "SPREAD"
+        )
+        self._places += range(workers)
+        try:
+            if not group.wait(min(RESERVATION_S, patience.timeout_s / 2 or math.inf)):
+                patience.wait_for(lambda: "" if group.wait(0.1) else self._shortage(workers))
+        except BaseException:
             self.close()
-            raise WorkerError(
-                f"the Ray cluster has no capacity for {workers} workers with {threads} CPUs and "
-                f"{memory_bytes >> 20:,} MiB each: {free.get('CPU', 0):g} CPUs and "
-                f"{int(free.get('memory', 0)) >> 20:,} MiB are free. Lower --workers or "
-                "--memory-limit"
-            )
+            raise
+
+    def _shortage(self, workers: int) -> str:
+        free = ray.available_resources()
+        return (
+            f"the Ray cluster has no capacity for {workers} worker{'s' * (workers != 1)} with "
+            f"{self.size.threads} CPUs and {self._memory_bytes >> 20:,} MiB each: "
+            f"{free.get('CPU', 0):g} CPUs and {int(free.get('memory', 0)) >> 20:,} MiB are free. "
+            "Add nodes, or lower --workers or --memory-limit"
+        )
+
+    def review(self, starting: Collection[str]) -> Review:
+        if not (self._patience.is_elastic and (starting or self._patience.grows)):
+            return Review()
+        free, threads = ray.available_resources(), self.size.threads
+        room = min(free.get("CPU", 0) / threads, free.get("memory", 0) / self._memory_bytes)
+        # Free cores may be scattered, and an actor that fits no node would make the cluster grow.
+        fitting = workers_for([int(node.get("CPU", 0)) for node in _nodes()], threads)
+        spare = max(0, min(int(room), fitting - len(self._actors)))
+        return Review(
+            self._shortage(len(self._actors)) if starting and not spare else "", (), spare
+        )
 
     def launch(self, ticket: Ticket) -> None:
-        if self._places:
+        options: dict[str, Any] = {"num_cpus": self.size.threads, "scheduling_strategy": "SPREAD"}
+        if self._group is None:
+            options["memory"] = self._memory_bytes
+        elif self._places:
             place = PlacementGroupSchedulingStrategy(self._group, self._places.pop(0))
-            options: dict[str, Any] = {"num_cpus": self.size.threads, "scheduling_strategy": place}
+            options["scheduling_strategy"] = place
         else:  # replaces a lost agent: oversubscribe a machine rather than wait
-            options = {"num_cpus": 0, "scheduling_strategy": "SPREAD"}
+            options["num_cpus"] = 0
         actor = ray.remote(Agent).options(max_restarts=0, **options).remote()
         self._actors[ticket.agent] = actor, actor.run.remote(ticket)
 
@@ -106,19 +138,28 @@ class RayCluster:
     def close(self) -> None:
         for actor, _ in self._actors.values():
             ray.kill(actor)
-        remove_placement_group(self._group)
-        if self._connected_here:
+        if self._group is not None:
+            remove_placement_group(self._group)
+        # The program may have made datasets on this connection meanwhile.
+        if self._connected_here and "ray.data" not in sys.modules:
             ray.shutdown()
+
+
+def _nodes() -> list[Mapping[str, float]]:
+    return [node["Resources"] for node in ray.nodes() if node["Alive"]]
 
 
 def _size(sizer: Sizer) -> WorkerSize:
     """Ray tells the CPUs of each node, but of the free ones only the total."""
-    nodes = [int(node["Resources"].get("CPU", 0)) for node in ray.nodes() if node["Alive"]]
+    nodes = [node for node in _nodes() if node.get("CPU")]
+    cores = [int(node["CPU"]) for node in nodes]
+    core_bytes = min((node.get("memory", 0) / node["CPU"] for node in nodes), default=math.inf)
     free = max(1, int(ray.available_resources().get("CPU", 0)))
-    if free == sum(nodes):
-        return sizer(nodes)
-    scattered = sizer([1] * free)
-    return scattered if scattered.threads == 1 else sizer([free])  # unless threads were requested
+    if free == sum(cores):
+        return sizer(cores, core_bytes)
+    scattered = sizer([1] * free, core_bytes)
+    # Unless threads were requested.
+    return scattered if scattered.threads == 1 else sizer([free], core_bytes)
 
 
 def _reason(result: Any) -> str:

@@ -9,7 +9,7 @@ import logging
 import os
 import secrets
 import time
-from collections.abc import AsyncIterator, Callable, Mapping, Sequence
+from collections.abc import AsyncIterator, Callable, Collection, Mapping, Sequence
 from contextlib import asynccontextmanager, suppress
 from dataclasses import asdict, replace
 from functools import partial
@@ -21,10 +21,12 @@ import anyio.to_thread
 from anyio.abc import TaskStatus
 
 from laminar.bus.bus import Bus
+from laminar.config import WORKERS_MAX
 from laminar.errors import ProtocolError, WorkerError
 from laminar.hosting.addresses import driver_addresses
 from laminar.hosting.agent import Ticket, new_agent
 from laminar.hosting.agent_pool import AgentPool
+from laminar.hosting.capacity import IMPATIENT, Patience, Review
 from laminar.hosting.conversation import (
     JOB,
     TLS_REMEDY,
@@ -69,6 +71,9 @@ STARTUP_FAILURES_MAX: Final = 3
 WARNING_EVERY: Final = 10
 """Reconnect timeouts between warnings about workers that have not connected."""
 
+SHORTAGE_WARNING_S: Final = 3.0
+"""A cluster may take this long to notice that it has room."""
+
 T = TypeVar("T")
 
 _log = logging.getLogger(__name__)
@@ -90,6 +95,9 @@ class Cluster(Protocol):
         Raises :class:`~laminar.errors.WorkerError`.
         """
 
+    def review(self, starting: Collection[str]) -> Review:
+        """Called periodically with the launched agents that have not registered."""
+
     def ended(self) -> Mapping[str, str]:
         """The agents that have exited since the last call, each with the reason."""
 
@@ -109,6 +117,7 @@ class RemoteHost:
         advertise: str | None = None,
         key: str = "",
         options: NetworkOptions = DEFAULT_OPTIONS,
+        patience: Patience = IMPATIENT,
     ) -> None:
         """``advertise`` overrides the detected ``host:port`` at which agents reach this process.
 
@@ -120,6 +129,7 @@ class RemoteHost:
         self.on_warning: Callable[[str], None] = _log.warning
         self._cluster = cluster
         self._advertise = advertise
+        self._patience = patience
         self._pool: AgentPool[RemoteProcess] = AgentPool()
         self._conversations: dict[str, Conversation] = {}
         self._machines: dict[str, Greeting] = {}
@@ -314,37 +324,54 @@ class RemoteHost:
 
     async def _watch_agents(self) -> None:
         """Remove agents that have exited or are lost; fail if none registers in time."""
-        too_late = anyio.current_time() + self._cluster.start_max_s
-        timeout_s = self.network.options.reconnect_timeout_s
-        warn_at = anyio.current_time() + timeout_s
+        start_max_s = max(self._cluster.start_max_s, self._patience.timeout_s)
+        started = complete_at = anyio.current_time()
+        warned_at: float | None = None
         while True:
-            ended = await self._call_cluster(self._cluster.ended)
-            for agent, why in ended.items():
+            review = await self._call_cluster(partial(self._cluster.review, self._pool.starting))
+            for agent in review.withdrawn:
+                self._remove(agent, "is unavailable", is_to_blame=False)
+            for agent, why in (await self._call_cluster(self._cluster.ended)).items():
                 self._remove(agent, why)
             now = anyio.current_time()
             for agent in self._pool.lost(now):
                 self._remove(agent, f"stopped responding: {self._link_failures[agent]}")
             if self._pool.running >= self.workers or not self._pool.queued:
-                warn_at = now + timeout_s
-            elif now >= warn_at:
-                warn_at = now + WARNING_EVERY * timeout_s
+                complete_at, warned_at = now, None
+                if self._patience.grows and self._pool.running == self.workers:
+                    self.workers = min(WORKERS_MAX, self.workers + review.spare_workers)
+            elif self._is_warning_due(review, now - complete_at, warned_at and now - warned_at):
+                warned_at = now
                 self.on_warning(
-                    f"only {self._pool.running} of {self.workers} workers have connected to the "
-                    f"driver at {self._address}: check that the cluster has started the others, "
-                    f"and that firewalls allow that TCP port{self._tls_hint()}"
+                    f"waiting: {review.shortage}" if review.shortage else self._absent()
                 )
-            if not self._machines and now > too_late:
+            if not (self._machines or review.shortage) and now > started + start_max_s:
                 raise WorkerError(
-                    f"no worker connected to {self._address} within {self._cluster.start_max_s:g} s"
+                    f"no worker connected to {self._address} within {start_max_s:g} s"
                     + self._tls_hint()
                 )
+            if not self._patience.is_elastic and 0 < self._patience.timeout_s < now - complete_at:
+                raise self._patience.expired(review.shortage or self._absent())
             await anyio.sleep(POLL_INTERVAL_S)
+
+    def _is_warning_due(self, review: Review, waited_s: float, silent_s: float | None) -> bool:
+        timeout_s = self.network.options.reconnect_timeout_s
+        if silent_s is not None:
+            return silent_s >= WARNING_EVERY * timeout_s
+        return waited_s >= (SHORTAGE_WARNING_S if review.shortage else timeout_s)
+
+    def _absent(self) -> str:
+        return (
+            f"only {self._pool.running} of {self.workers} workers have connected to the "
+            f"driver at {self._address}: check that the cluster has started the others, "
+            f"and that firewalls allow that TCP port{self._tls_hint()}"
+        )
 
     def _tls_hint(self) -> str:
         mismatches = self._acceptor.drops["tls" if self.network.options.encryption else "magic"]
         return f". A process used other encryption settings: {TLS_REMEDY}" if mismatches else ""
 
-    def _remove(self, agent: str, why: str) -> None:
+    def _remove(self, agent: str, why: str, *, is_to_blame: bool = True) -> None:
         """Declare an agent and its worker lost."""
         if agent in self._gone:
             return
@@ -354,7 +381,7 @@ class RemoteHost:
         process = self._pool.remove(agent)
         if process is not None:
             process.lost(f"was lost: its agent on {self._machines[agent].host} {why}")
-        elif agent not in self._machines:
+        elif is_to_blame and agent not in self._machines:
             self._startup_failures += 1
             if self._startup_failures >= STARTUP_FAILURES_MAX:
                 raise WorkerError(f"workers cannot start: {why}{self._tls_hint()}")

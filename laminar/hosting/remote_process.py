@@ -99,5 +99,5 @@ class RemoteProcess(WorkerProcess):
 
     def lost(self, why: str) -> None:
         """Mark the process as lost; it is reported as killed."""
-        self._why = self._why or why
+        self._why, self.is_machine_lost = self._why or why, True
         self.handle_event(Exit(-signal.SIGKILL), "")

@@ -51,6 +51,11 @@ def pack_modules() -> str:
     return base64.b64encode(zlib.compress(json.dumps(modules).encode(), 1)).decode()
 
 
+def module_versions() -> dict[str, int]:
+    """A checksum of the source of each module that :func:`pack_modules` would send."""
+    return {name: zlib.crc32(module.source.encode("latin-1")) for name, module in _user_modules()}
+
+
 @cache
 def install_modules(packed: str) -> None:
     """Make the result of :func:`pack_modules` importable in this process."""

@@ -13,11 +13,10 @@ from laminar.errors import (
 )
 from laminar.model import NodeId
 from laminar.partition.hash_names import HashName
-from laminar.partition.numbered_partitioner import PartitionNumbers
 from laminar.partition.partitioner import Partitioner
 from laminar.partition.range_partitioner import Nulls
 from laminar.shuffle.arrow.codec import ArrowData
-from laminar.shuffle.buffer.collector import Rows
+from laminar.shuffle.buffer.collector import Placing, Rows
 from laminar.shuffle.buffer.partition_buffer import BufferPool, SpillFolders
 from laminar.shuffle.exchange import Exchange
 from laminar.shuffle.partitioned import PartitionedShuffle
@@ -120,7 +119,7 @@ class DataPlane:
         *,
         by: Key | None = None,
         partitions: int | None = None,
-        partition: PartitionNumbers | None = None,
+        partition: Placing | None = None,
         boundaries: pa.RecordBatch | pa.Table | None = None,
         nulls: Nulls = "at_end",
         hash: HashName = "laminar",  # noqa: A002
@@ -131,7 +130,8 @@ class DataPlane:
         """Partition one task's ``rows``, keep them on this node, and return their handle.
 
         Rows are placed as by :meth:`shuffle`: ``by`` key, by ranges, or in the given ``partition``,
-        which is one integer or one per row. With none of these there is a single partition.
+        which is one integer, one per row, or a function that returns either for each batch. With
+        none of these there is a single partition.
         Each call makes a new output; ``name`` groups them for :meth:`drop_shuffle`.
 
         All outputs with the same ``memory_limit`` and ``spill_dir`` share that limit. Streams are

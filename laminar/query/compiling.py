@@ -9,7 +9,6 @@ from typing import Any, Final
 import pyarrow as pa
 
 from laminar.errors import QueryError
-from laminar.query.corrections.binding.syntax import split
 from laminar.query.corrections.faults import Fault, UncheckedError
 from laminar.query.corrections.rewriting import Rewritten, rewrite
 from laminar.query.engine import Engine, engine_errors, reason_of
@@ -50,10 +49,13 @@ class _PlanningError(Exception):
 
 
 def compile_query(
-    engine: Engine, text: str, tables: Mapping[str, Table], user_functions: frozenset[str]
+    engine: Engine,
+    statements: Sequence[str],
+    tables: Mapping[str, Table],
+    user_functions: frozenset[str],
 ) -> Compiled:
-    """Raises :class:`~laminar.errors.QueryError`."""
-    *views, query = statements = split(text)
+    """``statements`` are views, then the query. Raises :class:`~laminar.errors.QueryError`."""
+    *views, query = statements
     check_supported(query)
     rewritten, obstacle, failure = None, "", None
     try:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+import threading
 from collections.abc import Iterator
 from contextlib import contextmanager
 from importlib import metadata
@@ -16,6 +17,7 @@ from laminar.io.memory_budget import MIB
 from laminar.io.schema import conform
 from laminar.query.memory import MERGED_RUNS_MAX, Memory
 from laminar.query.plan import operators as ops
+from laminar.query.plan import scans
 from laminar.query.plan.operators import Exchange, Plan, Read
 from laminar.query.plan.protobuf import Message
 from laminar.query.script import Session
@@ -84,7 +86,6 @@ class Engine:
     def __init__(
         self, folder: Path, memory: Memory, cores: int, batch_rows: int, session: Session
     ) -> None:
-        check_version()
         from datafusion import RuntimeEnvBuilder, SessionConfig, SessionContext
         from datafusion.object_store import LocalFileSystem
 
@@ -164,12 +165,13 @@ class Engine:
         if not len(schema):
             return Message()
         unique = pa.schema([field.with_name(str(number)) for number, field in enumerate(schema)])
-        self.context.register_record_batches("__schema", [[empty_batch(unique)]])
+        name = f"__schema_{threading.get_ident()}"
+        self.context.register_record_batches(name, [[empty_batch(unique)]])
         try:
-            scan = self.context.table("__schema").execution_plan().to_bytes(self.context)
+            scan = self.context.table(name).execution_plan().to_bytes(self.context)
         finally:
-            self.context.deregister_table("__schema")
-        return ops.renamed_schema(ops.decode(scan), schema.names)
+            self.context.deregister_table(name)
+        return scans.renamed_schema(ops.decode(scan), schema.names)
 
 
 def with_types(batch: pa.RecordBatch, schema: pa.Schema) -> pa.RecordBatch:

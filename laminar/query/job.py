@@ -3,18 +3,25 @@
 from __future__ import annotations
 
 import re
+from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import Any
 
 import pyarrow as pa
 
+from laminar.batch.inputs import check_table_names
+from laminar.batch.spec import JobSpec
+from laminar.errors import ConfigError
+from laminar.io.commit.tables import open_table
+from laminar.io.output_options import OutputOptions
 from laminar.query.corrections.faults import Fault
+from laminar.query.engine import check_version
 from laminar.query.plan import operators as ops
+from laminar.query.plan import scans
 from laminar.query.plan.operators import Exchange, Operator, Plan, Read
 from laminar.query.plan.stages import Stage
 from laminar.query.script import Script, Session
 from laminar.query.tables import Table, shared_number, table_of
-from laminar.repartition.spec import JobSpec
 
 
 @dataclass(frozen=True, slots=True)
@@ -25,17 +32,46 @@ class SqlJob:
     spec: JobSpec
     """The inputs, the output and the size of the workers."""
     writes_files: bool
-    """Otherwise the result is sent to the driver, which keeps it in the folder ``spec.out``."""
-    partitions: int | None = None
+    """Otherwise the result waits for the caller in the folder ``spec.out``."""
     functions: tuple[Any, ...] = ()
     session: Session = field(default_factory=Session)
+    views: tuple[str, ...] = ()
+    """Statements of earlier calls, which precede ``text``."""
+    is_idempotent: bool = False
+    """Whether two attempts of a task may call the functions at the same time."""
+
+    @classmethod
+    def of(cls, text: str, spec: JobSpec, *, writes_files: bool, **options: Any) -> SqlJob:
+        """The job for the table that ``spec`` writes to. Raises ``ConfigError``."""
+        check_version()
+        if not isinstance(text, str):
+            raise ConfigError(f"the query must be text, got {type(text).__name__}")
+        check_table_names([one.name for one in spec.named_inputs])
+        if not writes_files and spec.writing != OutputOptions():
+            raise ConfigError(
+                "options for output files and tables require out; to sort, use ORDER BY"
+            )
+        target = open_table(spec.target)
+        return cls(
+            text, spec.for_table(target.writing if target else None), writes_files, **options
+        )
+
+    @property
+    def partitions(self) -> int | None:
+        """Those of each hash exchange, if the user has chosen them."""
+        return (
+            None
+            if self.spec.compute and self.spec.compute.choose_partitions
+            else self.spec.partitions
+        )
 
 
 @dataclass(frozen=True, slots=True)
 class QueryPlan:
     """Everything that is decided before the workers start."""
 
-    tables: tuple[Table, ...]
+    tables: Mapping[int, Table]
+    """By their numbers."""
     root: Plan | None
     """None if the query runs in one task."""
     schema: pa.Schema
@@ -52,19 +88,27 @@ class QueryPlan:
     """For a script with functions that runs in one task: the logical plans of its queries."""
     faults: frozenset[Fault] | None = None
     """What the script corrects; None if it is the user's text."""
+    stored_partitions: int = 1
+    """Those of the tables that are read in place; ``partitions`` is a multiple."""
+
+    def inputs_of(self, stage: Stage) -> set[int]:
+        """The stages that ``stage`` reads."""
+        nodes = list(ops.walk(stage.plan)) if stage.plan else []
+        nodes += (stage.shared[it] for it in map(shared_number, nodes.copy()) if it is not None)
+        return {node.stage for node in nodes if isinstance(node, Read)}
 
     def scanned_bytes(self, plan: Plan) -> float:
         """The estimated size in memory of the columns that are scanned at or below ``plan``."""
-        return sum(it.size_bytes * len(names) / len(it.schema) for it, names in self.scans(plan))
+        return sum(it.size_bytes * len(names) / len(it.schema) for it, names in self.scanned(plan))
 
-    def scans(self, plan: Plan | None) -> list[tuple[Table, list[str]]]:
+    def scanned(self, plan: Plan | None) -> list[tuple[Table, list[str]]]:
         """The table and the columns of each scan at or below ``plan``."""
         found = []
         for node in ops.walk(plan, across=True) if plan else ():
             if isinstance(node, Operator) and (table := self._table(node)) is not None:
-                found.append((table, ops.scanned_columns(node)))
+                found.append((table, scans.scanned_columns(node)))
             elif (number := shared_number(node)) is not None:
-                found += self.scans(self.shared[number])
+                found += self.scanned(self.shared[number])
         return found
 
     def describe(self, stage: Stage) -> str:
@@ -79,6 +123,9 @@ class QueryPlan:
         ]
         keys = ", ".join(stage.schema.names[key] for key in stage.keys)
         output = f"hash by {keys}" if keys else stage.output or "result"
+        if stage.order:
+            keys = ", ".join(stage.schema.names[key.position] for key in stage.order)
+            output = f"{'ranges' if stage.output == 'range' else 'sample'} of {keys}"
         return f"{', '.join(dict.fromkeys(filter(None, sources))) or 'constants'} → {output}"
 
     def with_table_names(self, line: str) -> str:

@@ -15,6 +15,13 @@ MERGED_RUNS_MAX: Final = 8
 """The spilled runs that a task merges at a time; each takes four batches. By default DataFusion
 takes the whole pool for a merge, and the operators that run beside it fail."""
 
+HASH_TABLE_ROW_BYTES: Final = 32
+
+
+def hash_table_bytes(rows: float, size_bytes: float) -> float:
+    """The memory of a join's build side, whose batches are concatenated."""
+    return 2 * size_bytes + HASH_TABLE_ROW_BYTES * rows
+
 
 @dataclass(frozen=True, slots=True)
 class Memory:
@@ -40,8 +47,13 @@ class Memory:
 
     @property
     def task_bytes(self) -> int:
-        """Small partitions are combined into tasks that together read up to this size."""
-        return min(64 * MIB, self.engine_bytes // 8)
+        """Small partitions are combined into tasks that each read up to this size."""
+        return min(64 * MIB, self.engine_bytes // 8 // self.threads)
+
+    @property
+    def build_bytes(self) -> int:
+        """The part of DataFusion's pool for a task's partition of a build side."""
+        return self.engine_bytes // 2 // self.threads
 
     @property
     def row_group_bytes(self) -> int:

@@ -2,48 +2,59 @@
 
 from __future__ import annotations
 
+import functools
 import math
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import replace
-from itertools import chain
+from functools import partial
+from itertools import starmap
 from pathlib import Path
-from typing import Any
+from typing import Any, Final
 
 import pyarrow as pa
 
+from laminar.batch.planner.inputs import InputCache, input_files, partitioning, plan_input
+from laminar.batch.planner.replacing import replacement_notes
+from laminar.batch.planner.result_layout import result_layout
+from laminar.batch.sizing import PARTITIONS_MAX
+from laminar.batch.spec import JobSpec
+from laminar.batch.task_sizes import SCAN_TASK_BYTES
 from laminar.errors import ConfigError, QueryError
+from laminar.io.read.sources import SourceFile
 from laminar.io.schema import physical_schema
 from laminar.io.write.temporary_folder import temporary_folder
 from laminar.query.compiling import Compiled, compile_query
+from laminar.query.corrections.binding.syntax import split
 from laminar.query.corrections.faults import Fault
 from laminar.query.engine import Engine, engine_errors, reason_of
 from laminar.query.job import QueryPlan, SqlJob
 from laminar.query.memory import Memory
 from laminar.query.plan import operators as ops
+from laminar.query.plan import scans
 from laminar.query.plan.cutting import cut, spread
-from laminar.query.plan.operators import NotDistributableError, Operator, Plan
+from laminar.query.plan.in_place import marked, scanned_key
+from laminar.query.plan.operators import Exchange, Kind, NotDistributableError, Operator, Plan
 from laminar.query.plan.stages import StagePlanner
-from laminar.query.tables import Table
-from laminar.repartition.planner.compute_plan import input_files, plan_input
-from laminar.repartition.planner.replacing import replacement_notes
-from laminar.repartition.planner.result_layout import result_layout
-from laminar.repartition.sizing import PARTITIONS_MAX
+from laminar.query.tables import Table, table_of
 from laminar.shuffle.arrow.codec import empty_batch
 
+PARTITIONS_MIN: Final = 16
+"""Small partitions are merged, so spare ones cost little, and serve workers that come later."""
 
-def plan_query(job: SqlJob, *, whole_csv: bool = False) -> QueryPlan:
-    """Inspect the inputs and plan the query.
+
+def plan_query(job: SqlJob, cache: InputCache, *, cautious: bool = False) -> QueryPlan:
+    """Inspect the inputs and plan the query; if ``cautious``, conclude nothing from samples.
 
     Raises :class:`~laminar.errors.QueryError`, and the errors of a batch job's planner.
     """
-    with _planned(job, whole_csv) as (plan, _):
+    with _planned(job, cache, cautious) as (plan, _):
         return plan
 
 
-def explain(job: SqlJob) -> str:
+def explain(job: SqlJob, cache: InputCache) -> str:
     """The stages of a query with their operators, if no build side turns out to be small."""
-    with _planned(job, whole_csv=False) as (plan, engine):
+    with _planned(job, cache, cautious=False) as (plan, engine):
         lines = [f"note: {note}" for note in plan.notes]
         faults = [f"corrected: {fault.value}" for fault in Fault if fault in (plan.faults or ())]
         if plan.root is None:
@@ -52,10 +63,11 @@ def explain(job: SqlJob) -> str:
             return "\n".join([*lines, *(one.display_indent() for one in plans), *faults])
 
         def placeholder(read: Any) -> Operator:
-            return ops.arrow_scan(engine.encoded_schema(read.schema), [f"stage {read.stage}"])
+            return scans.arrow_scan(engine.encoded_schema(read.schema), [f"stage {read.stage}"])
 
-        planner = StagePlanner(1, 0, plan.scanned_bytes)
-        for stage in planner.stages(plan.root, plan.schema, plan.shared):
+        planner = StagePlanner(1, Memory(0), plan.scanned_bytes)
+        for stage in filter(None, planner.stages(plan.root, plan.schema, plan.shared)):
+            planner.sizes[stage.number] = None
             text = engine.load(ops.encode(stage.plan or plan.root, placeholder)).display_indent()
             lines.append(f"stage {stage.number}: {plan.describe(stage)}")
             lines += [f"  {plan.with_table_names(line)}" for line in text.splitlines()]
@@ -63,8 +75,10 @@ def explain(job: SqlJob) -> str:
 
 
 @contextmanager
-def _planned(job: SqlJob, whole_csv: bool) -> Iterator[tuple[QueryPlan, Engine]]:
-    tables = _tables(job, whole_csv)
+def _planned(job: SqlJob, cache: InputCache, cautious: bool) -> Iterator[tuple[QueryPlan, Engine]]:
+    specs = job.spec.input_specs
+    files = input_files(job.spec, specs)
+    tables = _tables(job, specs, files, cache, cautious)
     with temporary_folder() as folder:
         plan, engine = _plan(job, tables, folder)
         if converted := _not_scannable(plan, engine.memory):
@@ -73,17 +87,20 @@ def _planned(job: SqlJob, whole_csv: bool) -> Iterator[tuple[QueryPlan, Engine]]
             )
             (folder / "again").mkdir()
             plan, engine = _plan(job, tables, folder / "again")
-        yield plan, engine
+        if job.writes_files and job.spec.writing.replaces:
+            names = (file.name for found in files.values() for file in found)
+            plan = replace(plan, notes=(*plan.notes, *replacement_notes(job.spec, names)))
+        yield plan if cautious else _with_stored_partitions(job, plan, files), engine
 
 
 def _not_scannable(plan: QueryPlan, memory: Memory) -> set[str]:
     """The plain tables that Laminar must read after all."""
     if plan.root is None:
         # Scans are redirected to a bucket in the serialized plan, which this query lacks.
-        return {table.name for table in plan.tables if table.bucket}
+        return {table.name for table in plan.tables.values() if table.bucket}
     return {
         table.name
-        for table, columns in plan.scans(plan.root)
+        for table, columns in plan.scanned(plan.root)
         if table.is_plain
         and table.row_group_bytes * table.share_max(columns) > memory.row_group_bytes
     }
@@ -92,7 +109,8 @@ def _not_scannable(plan: QueryPlan, memory: Memory) -> set[str]:
 def _plan(job: SqlJob, tables: tuple[Table, ...], folder: Path) -> tuple[QueryPlan, Engine]:
     spec, memory = job.spec, Memory(job.spec.memory_limit_bytes, job.spec.threads)
     batch_rows = memory.batch_rows(max((it.plan.layout.row_bytes for it in tables), default=1))
-    engine = Engine(folder, memory, spec.cores, batch_rows, job.session)
+    # Any plan for several partitions will do: tasks are sized later, by their bytes.
+    engine = Engine(folder, memory, 2, batch_rows, job.session)
     functions = _register_functions(engine, job.functions)
     for table in tables:
         with engine_errors(f"input {table.name!r}"):
@@ -100,12 +118,20 @@ def _plan(job: SqlJob, tables: tuple[Table, ...], folder: Path) -> tuple[QueryPl
                 table.link(engine)
             table.register(engine, [()] * (engine.partitions if len(table.plan.splits) > 1 else 1))
     by_name = {name: table for table in tables for name in table.names}
-    compiled = compile_query(engine, job.text, by_name, functions)
+    compiled = compile_query(engine, [*job.views, *split(job.text)], by_name, functions)
     notes = [f"input {table.name!r}: {note}" for table in tables for note in table.plan.notes]
     notes += compiled.notes
     schema, script = compiled.schemas[-1], compiled.script
     plan = QueryPlan(
-        tables, None, schema, batch_rows, 1, (), script, job.session, faults=compiled.faults
+        {table.number: table for table in tables},
+        None,
+        schema,
+        batch_rows,
+        1,
+        (),
+        script,
+        job.session,
+        faults=compiled.faults,
     )
     try:
         plan = _distributed(plan, engine, compiled)
@@ -117,20 +143,27 @@ def _plan(job: SqlJob, tables: tuple[Table, ...], folder: Path) -> tuple[QueryPl
                 plan = replace(plan, logical=tuple(logical))
     if job.writes_files:
         result_layout(spec, empty_batch(physical_schema(plan.schema, ())))
-        if spec.writing.replaces:
-            notes += replacement_notes(spec, chain(*input_files(spec, spec.input_specs).values()))
-    count = job.partitions or _partition_count(plan, memory, spec.workers, spec.threads)
+    count = job.partitions or _partition_count(plan, memory, spec.cores)
     return replace(plan, partitions=count, notes=tuple(notes)), engine
 
 
-def _tables(job: SqlJob, whole_csv: bool) -> tuple[Table, ...]:
+def _tables(
+    job: SqlJob,
+    specs: Mapping[str, JobSpec],
+    files: Mapping[str, Sequence[SourceFile]],
+    cache: InputCache,
+    cautious: bool,
+) -> tuple[Table, ...]:
     """Inputs whose name does not occur in the query are listed, but not opened."""
-    specs, text = job.spec.input_specs, job.text.lower().replace('""', '"')
-    input_files(job.spec, specs)
-    used = [name for name in specs if name.lower() in text]
+
+    def inspected(name: str) -> Table:
+        return Table.of(name, specs[name], plan_input(name, specs[name], cautious))
+
+    text = "\n".join([*job.views, job.text]).lower().replace('""', '"')
     tables = (
-        Table.of(number, name, specs[name], plan_input(name, specs[name], whole_csv))
-        for number, name in enumerate(used)
+        cache.get(name, specs[name], files[name], cautious, partial(inspected, name))
+        for name in specs
+        if name.lower() in text
     )
     if "input_file_name" in text:  # DataFusion would give the path of a link
         tables = (replace(table, is_plain=False, has_file_column=True) for table in tables)
@@ -164,7 +197,13 @@ def _distributed(plan: QueryPlan, engine: Engine, compiled: Compiled) -> QueryPl
             raise NotDistributableError(str(error)) from error
 
     *shared, root = (
-        cut(_decoded(engine, it), schema_of, plan.batch_rows, is_ordered=it.partition_count == 1)
+        cut(
+            _decoded(engine, it),
+            schema_of,
+            plan.batch_rows,
+            is_ordered=it.partition_count == 1,
+            is_result=it is compiled.plans[-1],
+        )
         for it in compiled.plans
     )
     schema = pa.schema(map(pa.Field.with_name, schema_of(root), plan.schema.names))
@@ -188,8 +227,54 @@ def _decoded(engine: Engine, physical: Any) -> Operator:
         raise NotDistributableError(f"the operator {name}") from error
 
 
-def _partition_count(plan: QueryPlan, memory: Memory, workers: int, threads: int) -> int:
+def _scanned_bytes_max(plan: QueryPlan) -> float:
+    scanned = plan.scanned(plan.root)
+    return sum(table.size_bytes * table.share_max(columns) for table, columns in scanned)
+
+
+def _partition_count(plan: QueryPlan, memory: Memory, cores: int) -> int:
     """A partition is a fraction of a task's memory even if no filter removes a row."""
-    size = sum(it.size_bytes * it.share_max(columns) for it, columns in plan.scans(plan.root))
-    each = math.ceil(size / (memory.engine_bytes / 4 / threads) / workers)
-    return min(PARTITIONS_MAX, workers * max(threads, each))
+    fitting = math.ceil(_scanned_bytes_max(plan) / (memory.engine_bytes / 4 / memory.threads))
+    return min(PARTITIONS_MAX, max(PARTITIONS_MIN, cores * math.ceil(max(1, fitting) / cores)))
+
+
+def _with_stored_partitions(
+    job: SqlJob, plan: QueryPlan, files: Mapping[str, Sequence[SourceFile]]
+) -> QueryPlan:
+    """Use the partitions of the largest input that has suitable ones, and of inputs like it."""
+
+    @functools.cache
+    def stored(number: int, key: tuple[str, ...]) -> int | None:
+        table = plan.tables[number]
+        if table.time_zone or not set(key) <= set(table.schema.names):
+            return None
+        found = partitioning(replace(table.spec, by=key), table.plan, files[table.name])
+        return found[1] if found and found[0] == "laminar" and _suits(job, plan, found[1]) else None
+
+    def count_of(scan: Operator, key: tuple[str, ...]) -> int | None:
+        table = table_of(scan, plan.tables)
+        return stored(table.number, key) if table else None
+
+    if plan.root is None:
+        return plan
+    exchanges = (it for it in ops.walk(plan.root, across=True) if isinstance(it, Exchange))
+    keys = sorted(
+        filter(None, map(scanned_key, exchanges)), key=lambda it: -plan.scanned_bytes(it[0])
+    )
+    if (count := next(filter(None, starmap(count_of, keys)), None)) is None:
+        return plan
+    root = marked(plan.root, lambda scan, key: count_of(scan, key) == count)
+    partitions = min(math.ceil(plan.partitions / count), PARTITIONS_MAX // count) * count
+    return replace(plan, root=root, partitions=partitions, stored_partitions=count)
+
+
+def _suits(job: SqlJob, plan: QueryPlan, count: int) -> bool:
+    """Whether stored partitions fit in memory for a join, and occupy enough of the cores."""
+    size, memory = _scanned_bytes_max(plan), Memory(job.spec.memory_limit_bytes, job.spec.threads)
+    holds_rows = plan.root is not None and ops.contains(plan.root, Kind.HASH_JOIN, Kind.WINDOW)
+    return (
+        count > 1
+        and not (job.partitions or count) % count
+        and not (holds_rows and size / count > memory.build_bytes)
+        and 2 * count >= min(job.spec.cores, size / SCAN_TASK_BYTES)
+    )

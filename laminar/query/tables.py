@@ -9,12 +9,12 @@ from __future__ import annotations
 import os
 import re
 from collections import Counter
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 from dataclasses import dataclass, replace
 from functools import cached_property, partial
-from itertools import compress
+from itertools import compress, count
 from pathlib import Path
 from typing import Any, Final
 from urllib.parse import urlsplit
@@ -23,6 +23,8 @@ import pyarrow as pa
 import pyarrow.parquet as pq
 import pyarrow.types as pat
 
+from laminar.batch.planner.split_reader import SplitReader
+from laminar.batch.spec import JobSpec
 from laminar.errors import InputError, SpillError
 from laminar.io import hive
 from laminar.io.dialects import int96, spark
@@ -32,14 +34,13 @@ from laminar.io.read import checksums
 from laminar.io.read.file_facts import fixed_bytes
 from laminar.io.read.inspection import INSPECTION_THREADS
 from laminar.io.read.plan import Plan, Split, estimated_bytes
-from laminar.io.read.sources import S3_REASONS, local_path, locate
+from laminar.io.read.sources import local_path, locate
 from laminar.io.schema import conform, physical_schema, selected, unpack_schema
 from laminar.query.engine import Engine
 from laminar.query.memory import divided
 from laminar.query.plan import operators as ops
+from laminar.query.plan import scans
 from laminar.query.script import shared_name
-from laminar.repartition.planner.split_reader import SplitReader
-from laminar.repartition.spec import JobSpec
 from laminar.storage.cloud.clients import s3_settings
 
 _PLAIN_TYPES: Final = (
@@ -57,12 +58,15 @@ _S3: Final = ("s3", "s3a")
 _PLAIN_OBJECT: Final = re.compile(r"s3a?://([\w.-]+)(?:/\w[\w.=-]*)+", re.ASCII)
 _PLAIN_FOLDER: Final = re.compile(r"\w+=[\w.-]+", re.ASCII)
 
+_numbers = count()
+
 
 @dataclass(frozen=True)
 class Table:
     """An input, as planned by the batch job's planner."""
 
     number: int
+    """Unique to this version of its files, since a worker's engine keeps footers by their paths."""
     name: str
     spec: JobSpec
     plan: Plan
@@ -76,14 +80,14 @@ class Table:
     """Replaces the zones of its timestamps."""
 
     @classmethod
-    def of(cls, number: int, name: str, spec: JobSpec, plan: Plan) -> Table:
+    def of(cls, name: str, spec: JobSpec, plan: Plan) -> Table:
         """Inspect the files. Raises :class:`~laminar.errors.InputError`."""
         plan = replace(plan, layout=replace(plan.layout, dictionary_columns=()))
-        table = cls(number, name, spec, plan)
-        for column, count in Counter(table.schema.names).items():
-            if count > 1:
+        table = cls(next(_numbers), name, spec, plan)
+        for column, times in Counter(table.schema.names).items():
+            if times > 1:
                 raise InputError(
-                    f"input {name!r} has {count} columns named {column!r}: --select other columns"
+                    f"input {name!r} has {times} columns named {column!r}: --select other columns"
                 )
         if not table._has_plain_files():
             return table
@@ -171,25 +175,27 @@ class Table:
                 file.seek(remote.seek(start))
                 file.write(remote.read())
 
-    def verify(self, columns: Sequence[str], parts: Iterable[tuple[str, range | None]]) -> None:
-        """Check the pages that a scan may read. Raises :class:`~laminar.errors.InputError`."""
-        for path, offsets in parts:
-            if (name := self.files[int(Path(path).stem)].source) in self.checksummed:
-                checksums.verify(name, columns, offsets)
+    def file(self, path: str) -> Split:
+        """The file that a scan of a plain table names."""
+        return self.files[int(path.rpartition("/")[2].removesuffix(".parquet"))]
 
-    def in_bucket(self, engine: Engine, scan: ops.Operator) -> ops.Operator:
-        """A scan that was planned on footers, of the objects themselves."""
-        from datafusion.object_store import AmazonS3
+    def row_groups(self, path: str) -> int:
+        """Those of :meth:`file`."""
+        return self._row_groups[self.file(path).source]
 
-        files, bucket = self.files, urlsplit(self.files[0].source).netloc
-        if (settings := s3_settings(files[0].source)) is None:
-            raise InputError(f"{files[0].source}: {S3_REASONS['ACCESS_DENIED']}")
-        engine.context.register_object_store("s3://", AmazonS3(bucket, **settings), bucket)
+    @cached_property
+    def _row_groups(self) -> Counter[str]:
+        return Counter(split.source for split in self.plan.splits for _ in split.pieces)
 
-        def key(path: str) -> str:
-            return urlsplit(files[int(Path(path).stem)].source).path.removeprefix("/")
+    def object_key(self, path: str) -> str:
+        """The key in :attr:`bucket` of :meth:`file`."""
+        return urlsplit(self.file(path).source).path.removeprefix("/")
 
-        return ops.in_store(scan, f"s3://{bucket}", key)
+    def only(self, splits: Sequence[Split]) -> Table:
+        """What a task needs to read ``splits``."""
+        plan = replace(self.plan, splits=tuple(splits), notes=())
+        spec = replace(self.spec, inputs=self.spec.inputs[:1]).with_inputs(())
+        return replace(self, spec=spec, plan=plan, checksummed=frozenset())
 
     def register(self, engine: Engine, parts: Sequence[Sequence[Split]]) -> None:
         """Make the table known to the planner; if it is not plain, with a file for each part."""
@@ -218,7 +224,12 @@ class Table:
             context.catalog().schema().register_table(name, provider)
 
     def convert(
-        self, engine: Engine, splits: Sequence[Split], columns: Sequence[str], path: Path
+        self,
+        engine: Engine,
+        splits: Sequence[Split],
+        columns: Sequence[str],
+        path: Path,
+        checked: Callable[[Any], Iterable[Any]] = iter,
     ) -> None:
         """Write the rows of ``splits`` as Arrow IPC. Other columns only keep their positions."""
         stored = [name for name in columns if name != FILE_COLUMN]
@@ -243,7 +254,9 @@ class Table:
                         yield pa.RecordBatch.from_arrays(arrays, schema=schema)
 
         size = engine.memory.batch_bytes
-        write_arrow(path, schema, (piece for batch in batches() for piece in divided(batch, size)))
+        write_arrow(
+            path, schema, (piece for batch in checked(batches()) for piece in divided(batch, size))
+        )
 
     def _with_file_column(self, schema: pa.Schema) -> pa.Schema:
         return schema.append(pa.field(FILE_COLUMN, pa.string())) if self.has_file_column else schema
@@ -275,7 +288,7 @@ class Table:
         )
 
 
-def table_of(scan: ops.Operator, tables: Sequence[Table]) -> Table | None:
+def table_of(scan: ops.Operator, tables: Mapping[int, Table]) -> Table | None:
     """The input that a file scan reads; None for shared rows, or if all of its files are pruned."""
     number = _number_of(scan, "tables")
     return None if number is None else tables[number]
@@ -289,7 +302,7 @@ def shared_number(plan: ops.Plan) -> int | None:
 
 
 def _number_of(scan: ops.Operator, kind: str) -> int | None:
-    paths = (path.split("/") for group in ops.file_groups(scan) for path in group)
+    paths = (path.split("/") for group in scans.file_groups(scan) for path in group)
     found, number, *_ = next(paths, ("", ""))
     return int(number) if found == kind else None
 

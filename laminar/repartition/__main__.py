@@ -1,19 +1,10 @@
 """The entry point of a worker process: ``python -m laminar.repartition NUMBER …``."""
 
 import gc
-import os
 from collections.abc import Callable
 from importlib import import_module
 
-KEEP_FREED_PAGES = "dirty_decay_ms:-1"
-"""Row groups are freed and collected in cycles. jemalloc would unmap their pages under the GIL,
-only to fault them in again. A worker near its limit releases them itself."""
-
-
-def keep_freed_pages() -> None:
-    """Configure jemalloc; call this before Arrow is imported."""
-    given = os.environ.get("JE_ARROW_MALLOC_CONF")
-    os.environ["JE_ARROW_MALLOC_CONF"] = ",".join(filter(None, [KEEP_FREED_PAGES, given]))
+from laminar.batch.worker.allocators import keep_freed_pages
 
 
 def load() -> Callable[[], None]:

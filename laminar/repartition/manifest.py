@@ -17,15 +17,15 @@ from typing import Any, Final
 
 import msgspec
 
+from laminar.batch.planner.request import PlanRequest
+from laminar.batch.spec import JobSpec, Location
 from laminar.errors import NewerFormatError, ResumeError
 from laminar.formats import check_version
 from laminar.io.naming import MANIFEST
 from laminar.io.read.plan import Division, Plan, Rules
 from laminar.io.target import RESTART_REMEDY, File
 from laminar.redaction import without_secrets
-from laminar.repartition.protocol import PlanRequest
 from laminar.repartition.scheduler import Received
-from laminar.repartition.spec import JobSpec, Location
 
 FORMAT: Final = 5
 

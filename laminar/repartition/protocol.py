@@ -7,10 +7,6 @@
     worker      → coordinator  Ready; Planned; WorkerProgress, periodically; Done and Received,
                                for each Work; Finished; Failure, after which it exits
 
-with a function, between Finish and Finished::
-
-    worker      → coordinator  Computing and Computed, for each partition
-
 periodically in a long run::
 
     coordinator → worker       TakeCheckpoint
@@ -44,14 +40,15 @@ from typing import Any, Final, Literal, TypeAlias, get_args
 
 import msgspec
 
+from laminar.batch.planner.request import PlanRequest
+from laminar.batch.spec import JobSpec, Location
+from laminar.batch.summary import WorkerProgress
 from laminar.errors import (
     ColumnTypeError,
     ConfigError,
-    FunctionError,
     InputError,
     LaminarError,
     OutputError,
-    PartitioningError,
     RemoteError,
     ResumeError,
     SpillError,
@@ -60,10 +57,8 @@ from laminar.errors import (
 )
 from laminar.io.location import location
 from laminar.io.memory_budget import OUT_OF_MEMORY
-from laminar.io.read.plan import Division, Layout, Plan, Rules, Split, pack
+from laminar.io.read.plan import Layout, Plan, Split
 from laminar.io.target import File
-from laminar.partition.hash_names import HashName
-from laminar.repartition.map_sql.plan import QueryPlan
 from laminar.repartition.scheduler import (
     Counts,
     Finish,
@@ -74,7 +69,6 @@ from laminar.repartition.scheduler import (
     Recall,
     TakeCheckpoint,
 )
-from laminar.repartition.spec import JobSpec, Location
 
 FailureKind: TypeAlias = Literal[
     "column type",
@@ -84,8 +78,6 @@ FailureKind: TypeAlias = Literal[
     "key",
     "config",
     "peer",
-    "partitioning",
-    "function",
     "spill",
     "other",
 ]
@@ -100,74 +92,10 @@ class Identity:
 
 
 @dataclass(frozen=True, slots=True)
-class PlanRequest:
-    """Find and inspect the inputs, and divide the work."""
-
-    spec: JobSpec
-    whole_csv: bool = False
-    """Infer the types of CSV columns from all rows, not from a sample."""
-    place: Location = Path()
-    """Where workers write, see :mod:`.part_files`."""
-    files: tuple[File, ...] = ()
-    """The finished files of the resumed run, which must still exist."""
-    schema: str = ""
-    """The ``Layout.schema`` of that run, which the plan must keep."""
-    division: Division = ()
-    """The splits of that run."""
-    rules: Rules = Rules.CURRENT
-    """The rules by which that run found files and inferred types."""
-    packed_for: int = 0
-    """The number of readers that its splits were grouped for."""
-
-    @property
-    def readers(self) -> int:
-        """The number of readers to divide the input for; a resumed run keeps its units."""
-        return self.packed_for or self.spec.cores
-
-
-@dataclass(frozen=True, slots=True)
-class InputPlan:
-    """One input of a function."""
-
-    layout: Layout
-    splits: tuple[Split, ...]
-    schema: str
-    """The packed schema that the function receives."""
-    shuffled: bool
-    """If not, it is broadcast or already partitioned, and each worker reads what it needs."""
-    select: tuple[str, ...] | None = None
-    """The columns that a query needs, if they are fewer than the user selected."""
-
-
-@dataclass(frozen=True, slots=True)
-class ComputePlan:
-    """How the inputs of a function are partitioned."""
-
-    hash: HashName
-    partitions: int
-    inputs: tuple[InputPlan, ...]
-    query: QueryPlan | None = None
-
-    def for_workers(self) -> ComputePlan:
-        """Without the splits that the scheduler hands out."""
-        inputs = (dataclasses.replace(it, splits=()) if it.shuffled else it for it in self.inputs)
-        return dataclasses.replace(self, inputs=tuple(inputs))
-
-
-@dataclass(frozen=True, slots=True)
 class Planned:
     """The answer to :class:`PlanRequest`."""
 
     plan: Plan
-    """With a function, only the totals of the shuffled inputs."""
-    compute: ComputePlan | None = None
-
-    def packs(self, readers: int) -> list[tuple[int, tuple[Split, ...]]]:
-        """The units that the scheduler hands out, each with the index of its input."""
-        inputs = [self.plan.splits]
-        if self.compute is not None:
-            inputs = [one.splits if one.shuffled else () for one in self.compute.inputs]
-        return [(i, one) for i, splits in enumerate(inputs) for one in pack(splits, readers)]
 
 
 @dataclass(frozen=True, slots=True)
@@ -186,7 +114,6 @@ class Assignment:
     """Reads with lower numbers were addressed to the previous incarnation in this slot."""
     begun: Counts = dataclasses.field(default_factory=dict)
     """Rows in finished files, for each of the worker's partitions that has any."""
-    compute: ComputePlan | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -195,8 +122,6 @@ class Work:
 
     read: Read
     splits: tuple[Split, ...]
-    source: int = 0
-    """The index of their input."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -204,28 +129,6 @@ class Ready:
     """The worker listens at this address."""
 
     address: str
-
-
-@dataclass(frozen=True, slots=True)
-class WorkerProgress:
-    """Cumulative counters of one worker; they refer to the input unless named otherwise."""
-
-    state: str
-    rows_read: int
-    bytes_read: int
-    """On-disk size of the input read."""
-    bytes_held: int
-    """In-memory size of the rows read."""
-    rows_written: int
-    bytes_sent: int
-    rss_bytes: int
-    peak_rss_bytes: int
-    partition_rows: str = ""
-    """Rows received per partition; :func:`packed`, so that they are decoded only on demand."""
-    waited_s: str = ""
-    """Total seconds of backpressure per receiver, also packed."""
-    bytes_unencoded: int = 0
-    """What ``bytes_sent`` would be without the wire encoding."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -300,30 +203,6 @@ class CheckpointCompleted:
 
 
 @dataclass(frozen=True, slots=True)
-class Computing:
-    """The function is about to run on this partition."""
-
-    partition: int
-    warnings: tuple[str, ...] = ()
-
-
-@dataclass(frozen=True, slots=True)
-class Computed:
-    """The function has run on this partition, and its result is written."""
-
-    partition: int
-    rows_shuffled: int
-    spilled_bytes: int = 0
-    """By this worker, for all its partitions."""
-    rows: int = 0
-    schema: str = ""
-    """The packed schema of the result; empty if the function returned None."""
-    columns: tuple[str, ...] = ()
-    """The name and type of each column, which the coordinator can compare without Arrow."""
-    notes: tuple[str, ...] = ()
-
-
-@dataclass(frozen=True, slots=True)
 class Finished:
     """All partitions of this worker are written and on disk."""
 
@@ -350,8 +229,6 @@ FromWorker: TypeAlias = (
     | LinkFailing
     | CheckpointStarted
     | CheckpointCompleted
-    | Computing
-    | Computed
     | Finished
 )
 AnyMessage: TypeAlias = ToWorker | FromWorker
@@ -378,8 +255,6 @@ _KINDS: Final[dict[str, type[Any]]] = {
     "LinkFailing": LinkFailing,
     "Saving": CheckpointStarted,
     "Saved": CheckpointCompleted,
-    "Computing": Computing,
-    "Computed": Computed,
     "Finished": Finished,
 }
 """By wire tag, which does not change with the name of a class."""
@@ -390,12 +265,10 @@ _KEYS: Final = {field: key for key, field in _FIELDS.items()}
 
 _FAILURES: Final[list[tuple[type[LaminarError], FailureKind]]] = [
     (ColumnTypeError, "column type"),  # before its base class
-    (PartitioningError, "partitioning"),
     (InputError, "input"),
     (ResumeError, "resume"),  # likewise
     (OutputError, "output"),
     (UnsupportedKeyError, "key"),
-    (FunctionError, "function"),
     (SpillError, "spill"),
     (ConfigError, "config"),
     (RemoteError, "peer"),
@@ -431,16 +304,6 @@ def prepare_decoding() -> None:
     """Have msgspec resolve and cache the annotations of all messages to workers."""
     for kind in get_args(ToWorker):
         msgspec.json.Decoder(kind)
-
-
-def packed(numbers: Mapping[int, float]) -> str:
-    """Encode a mapping of numbers as text that is cheap to forward; see :func:`unpacked`."""
-    return json.dumps((list(numbers), list(numbers.values())), separators=(",", ":"))
-
-
-def unpacked(text: str) -> dict[int, Any]:
-    """The inverse of :func:`packed`; empty text gives an empty mapping."""
-    return dict(zip(*json.loads(text), strict=True)) if text else {}
 
 
 def failure_of(error: LaminarError | MemoryError) -> Failure:

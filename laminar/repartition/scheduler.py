@@ -27,6 +27,9 @@ LOSSES_MAX: Final = 3
 """The run fails after this many losses while reading the same split, or in the same slot without a
 checkpoint in between."""
 
+MACHINE_LOSSES_MAX: Final = 10
+"""The limit for a slot if whole machines are lost, which says nothing about the input."""
+
 Counts: TypeAlias = Mapping[int, int]
 """Rows by partition."""
 
@@ -153,6 +156,7 @@ class _SlotState:
     incarnation: int = 0
     """The latest incarnation that joined in this slot."""
     losses: int = 0
+    machine_losses: int = 0
     """Losses in this slot since its last checkpoint."""
     finishing: bool = False
     finished: bool = False
@@ -266,18 +270,19 @@ class Scheduler:
 
     # -- losses ---------------------------------------------------------------------------
 
-    def lost(self, lost: int) -> list[Order]:
+    def lost(self, lost: int, *, with_machine: bool = False) -> list[Order]:
         """The process in slot ``lost`` has exited."""
         worker = self._workers[lost]
-        worker.state, worker.losses = _State.ABSENT, worker.losses + 1
+        worker.state, worker.losses = _State.ABSENT, worker.losses + (not with_machine)
+        worker.machine_losses += with_machine
         for number in list(self._reads):
             self._settle(number, lost)
         again = {read.split for read in worker.reading}
-        for suspect in (read.split for read in self.reading(lost)):
+        for suspect in () if with_machine else (read.split for read in self.reading(lost)):
             self._losses_by_split[suspect] += 1
             if self._losses_by_split[suspect] >= LOSSES_MAX:
                 return [(lost, GiveUp(suspect))]
-        if worker.losses >= LOSSES_MAX:
+        if worker.losses >= LOSSES_MAX or worker.machine_losses >= MACHINE_LOSSES_MAX:
             return [(lost, GiveUp(None))]
         worker.reading.clear()
         if not worker.finished:
@@ -357,6 +362,7 @@ class Scheduler:
         """Worker ``by`` has completed its checkpoint."""
         worker = self._workers[by]
         if worker.pending_checkpoint is not None:
+            worker.machine_losses = 0
             worker.saved, worker.pending_checkpoint, worker.losses = (
                 worker.pending_checkpoint,
                 None,

@@ -10,9 +10,10 @@ import logging
 import math
 import time
 from collections.abc import Callable, Iterator
-from pathlib import Path, PurePosixPath
+from pathlib import Path
 from typing import Final
 
+from laminar.control_groups import MEMORY_LIMITS, folders, text_of
 from laminar.errors import StateTooLargeError
 
 RESERVE_BYTES: Final = 64 << 20
@@ -30,11 +31,8 @@ REMEDY: Final = (
     "machines"
 )
 
-_CGROUP_FILES: Final = {
-    "": ("", "memory.max", "memory.current", ""),
-    "memory": ("memory", "memory.limit_in_bytes", "memory.usage_in_bytes", "total_"),
-}
-"""By controller, for versions 2 and 1: the folder, the limit, the usage, and a prefix of keys."""
+_USAGE: Final = {1: ("memory.usage_in_bytes", "total_"), 2: ("memory.current", "")}
+"""By version of control groups: the file with the usage, and a prefix of statistics."""
 
 _log = logging.getLogger(__name__)
 
@@ -80,30 +78,18 @@ def free_bytes(root: Path = Path("/")) -> int | None:
     if "MemAvailable:" not in machine:
         return None
     free = (machine["MemAvailable:"] + machine.get("SwapFree:", 0)) << 10
-    for line in _text(root / "proc/self/cgroup").splitlines():
-        _, controllers, path = line.split(":", 2)
-        for controller in _CGROUP_FILES.keys() & controllers.split(","):
-            top, limit, usage, prefix = _CGROUP_FILES[controller]
-            group = PurePosixPath(path.lstrip("/"))
-            # In a container, the top folder is its own group, and the path may not exist.
-            for folder in (root / "sys/fs/cgroup" / top / it for it in (group, *group.parents)):
-                allowed, used = _text(folder / limit).strip(), _text(folder / usage).strip()
-                if allowed.isdigit() and used.isdigit() and int(allowed) - int(used) < free:
-                    stat = _numbers(folder / "memory.stat")
-                    cached = sum(stat.get(f"{prefix}{it}_file", 0) for it in ("active", "inactive"))
-                    free = min(free, max(0, int(allowed) - int(used) + cached))
+    for version, folder in folders("memory", root):
+        usage, prefix = _USAGE[version]
+        allowed, used = (text_of(folder / it).strip() for it in (MEMORY_LIMITS[version], usage))
+        if allowed.isdigit() and used.isdigit() and int(allowed) - int(used) < free:
+            stat = _numbers(folder / "memory.stat")
+            cached = sum(stat.get(f"{prefix}{it}_file", 0) for it in ("active", "inactive"))
+            free = min(free, max(0, int(allowed) - int(used) + cached))
     return free
 
 
 def _numbers(path: Path) -> dict[str, int]:
-    return {name: int(value) for name, value, *_ in map(str.split, _text(path).splitlines())}
-
-
-def _text(path: Path) -> str:
-    try:
-        return path.read_text()
-    except OSError:  # the file does not exist here, or is hidden from this process
-        return ""
+    return {name: int(value) for name, value, *_ in map(str.split, text_of(path).splitlines())}
 
 
 def _mib(size: int) -> str:

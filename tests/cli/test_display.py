@@ -3,9 +3,8 @@ from dataclasses import replace
 
 import pytest
 
+from laminar.batch.summary import Snapshot, WorkerProgress
 from laminar.cli.display import WORKER_LINES_MAX, StreamDisplay, line, render, share
-from laminar.repartition.protocol import WorkerProgress
-from laminar.repartition.summary import Snapshot
 
 
 def progress(rows=500, state="reading"):

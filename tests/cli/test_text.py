@@ -2,6 +2,7 @@ import dataclasses
 
 import pytest
 
+from laminar.batch.summary import Summary
 from laminar.cli.text import (
     count,
     duration,
@@ -13,7 +14,6 @@ from laminar.cli.text import (
     summary_lines,
     table,
 )
-from laminar.repartition.summary import Summary
 
 
 @pytest.mark.parametrize(

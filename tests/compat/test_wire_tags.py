@@ -5,7 +5,6 @@ from typing import get_args
 import pytest
 
 from laminar.hosting import messages as hosting
-from laminar.query import protocol as query
 from laminar.repartition import protocol as repartition
 from laminar.repartition.scheduler import Readmit, TakeCheckpoint
 
@@ -16,11 +15,9 @@ def test_agent_messages_keep_their_tags():
     assert tags == set(expected.split())
 
 
-@pytest.mark.parametrize(
-    ("protocol", "union"), [(repartition, repartition.AnyMessage), (query, query.FromWorker)]
-)
-def test_every_worker_message_has_one_tag(protocol, union):
-    assert sorted(protocol._KINDS.values(), key=repr) == sorted(get_args(union), key=repr)
+def test_every_worker_message_has_one_tag():
+    kinds = get_args(repartition.AnyMessage)
+    assert sorted(repartition._KINDS.values(), key=repr) == sorted(kinds, key=repr)
 
 
 @pytest.mark.parametrize(

@@ -14,10 +14,10 @@ import threading
 from pathlib import Path
 
 import laminar
-from laminar.query.__main__ import SMALL_LIMIT_BYTES
+from laminar.batch.worker.allocators import SMALL_LIMIT_BYTES
 
 SERVER = Path(__file__).with_name("server.py")
-WORKERS = ("laminar.repartition", "laminar.query", "laminar.flow")
+WORKERS = ("laminar.repartition", "laminar.batch", "laminar.flow")
 PREFORKING_COMMANDS = ("shuffle", "map")
 """These configure the allocator, import the worker and fork it, so they have their own server."""
 
@@ -101,7 +101,7 @@ class ForkServers:
     def _server(self, flags, module, arguments, environment):
         variables = sorted(it for it in environment.items() if it[0].startswith(READ_AT_STARTUP))
         key = repr((flags, module, variables))
-        if module == "laminar.query":  # it configures its allocator and its imports by these
+        if module == "laminar.batch":  # it configures its allocator and its imports by these
             key += f"{int(arguments[2]) < SMALL_LIMIT_BYTES} {arguments[-1]}"
         elif module == "laminar.cli":
             key += str(arguments[0] in PREFORKING_COMMANDS)

@@ -34,6 +34,8 @@ def preload_forking_command():
     prefork = import_module("laminar.hosting.prefork")
     could_fork = prefork.can_fork(1)
     prefork.PreforkHost(0, "laminar.repartition")
+    import_module("laminar.repartition.compute.program")
+    import_module("laminar.batch.worker.process")
     prefork.can_fork = lambda _: could_fork
 
 
@@ -44,6 +46,8 @@ def preload(module):
     entry_point = import_module(f"{module}.__main__")
     if hasattr(entry_point, "load"):
         entry_point.load()
+    if module == "laminar.batch":
+        entry_point.prepare(sys.argv[3], sys.argv[5])
     for name in PRELOADED.get(module, ()):
         import_module(name)
     del sys.modules[entry_point.__name__]

@@ -65,7 +65,9 @@ class _Servers:
 
 def _is_worker(process):
     with suppress(psutil.NoSuchProcess):
-        return not {"laminar.repartition", "laminar.flow"}.isdisjoint(process.cmdline())
+        return not {"laminar.repartition", "laminar.batch", "laminar.flow"}.isdisjoint(
+            process.cmdline()
+        )
     return False
 
 

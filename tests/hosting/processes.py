@@ -4,6 +4,7 @@ import pickle
 import subprocess
 import sys
 
+from laminar.hosting.capacity import Review
 from laminar.hosting.cores import WorkerSize
 from laminar.hosting.local import environment
 
@@ -38,6 +39,9 @@ class ProcessCluster:
         )
         with process.stdin as pipe:
             pipe.write(pickle.dumps(ticket))
+
+    def review(self, starting):
+        return Review()
 
     def ended(self):
         return {name: _exit_reason(it) for name, it in self.agents.items() if it.poll() is not None}

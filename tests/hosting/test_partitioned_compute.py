@@ -10,9 +10,9 @@ import pyarrow.parquet as pq
 import pytest
 
 import laminar
+from laminar.batch.distributed_input import staged_blocks
 from laminar.errors import ConfigError, InputError
-from laminar.repartition.distributed_input import staged_blocks
-from laminar.repartition.function import Query
+from laminar.repartition.compute.function import Query
 from tests.hosting.clusters import missing
 from tests.hosting.test_clusters import laminar as run_command
 from tests.repartition.compute.queries import ALL, KEYS, expected, found, write_inputs

@@ -7,12 +7,12 @@ import pyarrow as pa
 import pyarrow.parquet as pq
 import pytest
 
+from laminar.batch.spec import JobSpec
+from laminar.batch.worker.environment import check_shared
 from laminar.errors import OutputError
 from laminar.hosting import supervisor
 from laminar.hosting.remote import RemoteHost
 from laminar.repartition.coordinator.job import run_job
-from laminar.repartition.spec import JobSpec
-from laminar.repartition.worker.environment import check_shared
 from tests.hosting.processes import ProcessCluster
 from tests.wiring import limited
 

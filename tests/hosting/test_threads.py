@@ -4,9 +4,9 @@ from contextlib import closing
 
 import pytest
 
+from laminar.batch.sizing import Sizing
 from laminar.errors import WorkerError
 from laminar.hosting.agent import Ticket
-from laminar.repartition.sizing import Sizing
 from tests.hosting.clusters import KINDS, missing, wait_for
 
 

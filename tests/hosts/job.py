@@ -12,6 +12,7 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from laminar import flow, run_shuffle
+from laminar.batch import hosts
 from laminar.errors import LaminarError
 from laminar.flow.control import job_submission, worker_membership
 from laminar.hosting import supervisor
@@ -77,11 +78,11 @@ def stream(folder, options, source=None):
 
 
 def main(kind, folder, machines, addresses, options, timeout_s, standbys):
-    def cluster_host(on, sizer, *, scheduler, advertise, options: NetworkOptions):
+    def cluster_host(on, sizer, *, scheduler, advertise, options: NetworkOptions, patience=None):
         options = replace(options, reconnect_timeout_s=timeout_s)
         return RemoteHost(LanCluster(machines, addresses), advertise, options=options)
 
-    sys.modules["laminar.repartition.run_shuffle"].cluster_host = cluster_host
+    hosts.cluster_host = cluster_host
     job_submission.cluster_host = cluster_host
     worker_membership.SPARES = standbys
     supervisor.LATE_WORKERS_WAIT_S = 2 * timeout_s

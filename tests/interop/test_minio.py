@@ -16,9 +16,9 @@ from pyiceberg.utils.config import Config
 
 import laminar
 from laminar import flow
+from laminar.batch.spec import JobSpec
 from laminar.io.write.block_files import block_folder, parent_of, write_block
 from laminar.repartition.coordinator.job import run_job
-from laminar.repartition.spec import JobSpec
 from laminar.storage.cloud.buckets import open_bucket
 from laminar.storage.cloud.clients import arrow_filesystem, delta_options, iceberg_properties
 from laminar.storage.cloud.object_store import ObjectStore

@@ -2,6 +2,9 @@
 
 import pyarrow as pa
 
+from laminar.batch.planner.planning import make_plan
+from laminar.batch.planner.split_reader import SplitReader
+from laminar.batch.spec import JobSpec
 from laminar.io.commit.tables import add_output, open_table
 from laminar.io.input_options import InputOptions
 from laminar.io.output_options import OutputOptions
@@ -9,9 +12,6 @@ from laminar.io.target import File
 from laminar.io.write.part_files import part_files
 from laminar.io.write.partition_output import PartitionOutput
 from laminar.io.write.writers import WriterBudget
-from laminar.repartition.planner.planning import make_plan
-from laminar.repartition.planner.split_reader import SplitReader
-from laminar.repartition.spec import JobSpec
 from laminar.repartition.worker.file_sink import encoding_of
 
 

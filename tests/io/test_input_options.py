@@ -8,14 +8,14 @@ import pyarrow as pa
 import pyarrow.parquet as pq
 import pytest
 
+from laminar.batch.planner.planning import make_plan
+from laminar.batch.spec import JobSpec
 from laminar.errors import ConfigError, InputError
 from laminar.io.input_options import CsvOptions, InputOptions
 from laminar.io.memory_budget import divide
 from laminar.io.output_options import OutputOptions
 from laminar.io.read.readers import Reader
 from laminar.io.schema import conform, physical_schema, selected, unpack_schema
-from laminar.repartition.planner.planning import make_plan
-from laminar.repartition.spec import JobSpec
 
 
 def read(*inputs, by="id", whole_csv=False, **options):

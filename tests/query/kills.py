@@ -39,4 +39,4 @@ def check_kill(inputs, out, is_due, victim=0, **options):
     found = pa.concat_tables(map(pq.read_table, sorted(out.iterdir())))
     assert found.equals(duckdb_alone(QUERY, inputs))
     assert summary.workers == 2
-    return any("starts again" in note for note in summary.notes)
+    return any("starting a replacement" in note for note in summary.notes)

@@ -13,18 +13,21 @@ import duckdb
 import pyarrow as pa
 from datafusion import SessionConfig, SessionContext
 
+from laminar.batch import task_sizes
+from laminar.batch.inputs import reading_inputs
+from laminar.batch.planner.inputs import InputCache
+from laminar.batch.results import read_result
+from laminar.batch.spec import JobSpec
 from laminar.hosting.cores import WorkerSize
 from laminar.io.input_options import InputOptions
-from laminar.io.output_options import OutputOptions
-from laminar.query import protocol
-from laminar.query.coordinator import run_query
+from laminar.io.write.temporary_folder import temporary_folder
+from laminar.query import program
+from laminar.query.job import SqlJob
 from laminar.query.memory import Memory
-from laminar.query.plan.stages import Stage
+from laminar.query.plan import stages as planner
 from laminar.query.planning import plan_query
 from laminar.query.script import Session
-from laminar.query.sql import job_of, read_result
-from laminar.repartition.map_partitions import reading_inputs
-from tests.query.thread_host import ThreadHost
+from tests.batch.thread_host import run_on_threads
 
 
 class Outcome(NamedTuple):
@@ -37,30 +40,45 @@ class Outcome(NamedTuple):
 
 
 def without_memory(monkeypatch):
-    """Every shuffle spills, every partition is a task, and no build side is broadcast."""
-    for share in ("buffer_bytes", "task_bytes", "broadcast_bytes"):
+    """Every output spills, no build side is broadcast, and every sort has ranges.
+
+    Every partition is a task. It also counts as hot, so its joins are swapped and split.
+    """
+    for share in ("buffer_bytes", "task_bytes", "broadcast_bytes", "build_bytes"):
         monkeypatch.setattr(Memory, share, 0)
+    monkeypatch.setattr(planner, "SINGLE_SORT_BYTES", 0)
 
 
-def run(text, inputs, workers=3, params=None, time_zone=None, udfs=(), **options):
+def run(
+    text,
+    inputs,
+    workers=3,
+    params=None,
+    time_zone=None,
+    udfs=(),
+    host=None,
+    partitions=None,
+    **options,
+):
     sources = {name: (str(path),) for name, path in inputs.items()}
     with ExitStack() as stack:
-        job = job_of(
-            text,
+        spec = JobSpec.of_named(
             reading_inputs(sources, InputOptions(), **options),
+            partitions or 2 * workers + 1,
             WorkerSize(workers, 1, 1 << 30),
-            stack,
-            out=None,
-            partitions=2 * workers + 1,
-            writing=OutputOptions(),
-            functions=tuple(udfs),
-            session=Session.of(params, time_zone),
+            out=stack.enter_context(temporary_folder()),
         )
-        plan = plan_query(job)
-        with patch.object(protocol, "encode_command", wraps=protocol.encode_command) as encode:
-            summary = anyio.run(run_query, job, plan, None, ThreadHost(workers))
-        table = read_result(Path(job.spec.out), stack).read_all()
-    stages = [call.args[0] for call in encode.call_args_list if isinstance(call.args[0], Stage)]
+        session, cache = Session.of(params, time_zone), InputCache()
+        job = SqlJob.of(text, spec, writes_files=False, functions=tuple(udfs), session=session)
+        plan, divided = plan_query(job, cache), program._Run._divided
+        with (
+            patch.object(program._Run, "_divided", autospec=True, side_effect=divided) as added,
+            patch.object(task_sizes, "TASK_BYTES_MIN", 0),  # tiny tables have several tasks too
+        ):
+            query = program.QueryProgram(job, plan, cache, False)
+            summary = anyio.run(run_on_threads, query, None, host)
+        table = read_result(Path(spec.out), stack).read_all()
+    stages = sorted((call.args[1] for call in added.call_args_list), key=lambda it: it.number)
     released = sorted(number for stage in stages for number in stage.releases)
     assert released == [stage.number for stage in stages[:-1]]
     return Outcome(table, stages, summary.stages, summary.notes, summary.bytes_spilled, plan.faults)

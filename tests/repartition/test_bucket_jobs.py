@@ -13,13 +13,13 @@ import pytest
 from deltalake import DeltaTable
 
 import laminar
+from laminar.batch.spec import JobSpec
 from laminar.errors import InputError, OutputError
 from laminar.io.naming import MANIFEST, SUCCESS
 from laminar.io.output_options import OutputOptions
 from laminar.io.read.discovery import find_sources
 from laminar.io.read.sources import locate
 from laminar.repartition.coordinator.job import run_job
-from laminar.repartition.spec import JobSpec
 from laminar.storage.cloud.buckets import open_bucket
 from laminar.storage.opening import open_store
 from tests.repartition.stopping import stop_at_first_checkpoint

@@ -10,14 +10,14 @@ import pyarrow as pa
 import pyarrow.parquet as pq
 import pytest
 
+from laminar.batch.planner.planning import make_plan
+from laminar.batch.spec import JobSpec
 from laminar.errors import OutputError
 from laminar.io.memory_budget import FIXED_PART_BYTES
 from laminar.io.naming import partition_of
 from laminar.io.output_options import OutputOptions
 from laminar.repartition.coordinator.job import run_job
-from laminar.repartition.planner.planning import make_plan
 from laminar.repartition.planner.preview import preview
-from laminar.repartition.spec import JobSpec
 
 
 @pytest.fixture

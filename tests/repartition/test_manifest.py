@@ -3,15 +3,15 @@ from pathlib import Path
 
 import pytest
 
+from laminar.batch.planner.request import PlanRequest
+from laminar.batch.spec import JobSpec
 from laminar.errors import OutputError
 from laminar.io.read.plan import Layout, Plan, Rules, Split
 from laminar.io.read.sources import fingerprint
 from laminar.io.target import File
 from laminar.io.write.part_files import FolderFiles
 from laminar.repartition.manifest import FILE_FIELDS, OPTIONS, Manifest
-from laminar.repartition.protocol import PlanRequest
 from laminar.repartition.scheduler import Received
-from laminar.repartition.spec import JobSpec
 
 SPEC = JobSpec(inputs=("in",), by=("x", "y"), out=Path("out"), workers=2)
 SPLITS = tuple(Split(f"{name}.parquet", "parquet", (0,), 10, 100, name) for name in "abc")

@@ -4,6 +4,9 @@ from pathlib import Path
 import pyarrow as pa
 import pytest
 
+from laminar.batch.planner.request import PlanRequest
+from laminar.batch.spec import JobSpec
+from laminar.batch.summary import WorkerProgress, packed, unpacked
 from laminar.errors import (
     InputError,
     OutputError,
@@ -26,22 +29,17 @@ from laminar.repartition.protocol import (
     Identity,
     LinkFailing,
     Planned,
-    PlanRequest,
     Readmitted,
     Ready,
     Received,
     Unreachable,
     Work,
-    WorkerProgress,
     decode,
     encode,
     error_of,
     failure_of,
-    packed,
-    unpacked,
 )
 from laminar.repartition.scheduler import Finish, Forget, Read, Readmit, Recall, TakeCheckpoint
-from laminar.repartition.spec import JobSpec
 
 SPEC = JobSpec(
     inputs=("a b.parquet", "s3://ü/*"),

@@ -8,13 +8,13 @@ import duckdb
 import pyarrow as pa
 import pytest
 
+from laminar.batch.spec import JobSpec
 from laminar.errors import WorkerError
 from laminar.hosting.supervisor import Timeouts
 from laminar.io.input_options import InputOptions
 from laminar.io.output_options import OutputOptions
 from laminar.repartition.coordinator import stragglers, worker_slots
 from laminar.repartition.coordinator.job import run_job
-from laminar.repartition.spec import JobSpec
 from tests.repartition.worker_hooks import worker_hook
 from tests.wiring import TEST_LIMIT_S
 

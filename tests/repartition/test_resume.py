@@ -9,13 +9,13 @@ import pyarrow as pa
 import pyarrow.parquet as pq
 import pytest
 
+from laminar.batch.sizing import Sizing
+from laminar.batch.spec import JobSpec
 from laminar.errors import NewerFormatError, OutputError, ResumeError
 from laminar.io.input_options import InputOptions
 from laminar.io.naming import MANIFEST
 from laminar.io.output_options import OutputOptions
 from laminar.repartition.coordinator.job import run_job
-from laminar.repartition.sizing import Sizing
-from laminar.repartition.spec import JobSpec
 from tests.repartition.stopping import checkpointed_file, stop_at_first_checkpoint
 from tests.wiring import TEST_LIMIT_S
 

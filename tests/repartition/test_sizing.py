@@ -2,9 +2,9 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from laminar.batch import sizing
+from laminar.batch.sizing import PARTITIONS_MAX, Sizing, least_memory_bytes
 from laminar.errors import ConfigError
-from laminar.repartition import sizing
-from laminar.repartition.sizing import PARTITIONS_MAX, Sizing, least_memory_bytes
 
 MIB, GIB = 1 << 20, 1 << 30
 

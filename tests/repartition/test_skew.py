@@ -1,9 +1,9 @@
 import pyarrow as pa
 import pytest
 
-from laminar.repartition.skew import skew_notes
-from laminar.repartition.spec import JobSpec
-from laminar.repartition.worker.heavy_hitters import SAMPLED_EVERY, HeavyHitters
+from laminar.batch.planner.skew import skew_notes
+from laminar.batch.spec import JobSpec
+from laminar.repartition.heavy_hitters import SAMPLED_EVERY, HeavyHitters
 
 
 def test_the_sample_does_not_depend_on_batch_boundaries():

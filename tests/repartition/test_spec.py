@@ -2,10 +2,10 @@ from pathlib import Path
 
 import pytest
 
+from laminar.batch.sizing import MEMORY_LIMIT_BYTES_MIN
+from laminar.batch.spec import JobSpec
 from laminar.errors import ConfigError
 from laminar.hosting.cores import default_workers
-from laminar.repartition.sizing import MEMORY_LIMIT_BYTES_MIN
-from laminar.repartition.spec import JobSpec
 
 
 def spec(**changes):

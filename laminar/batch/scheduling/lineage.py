@@ -7,6 +7,7 @@ the same inputs form a group, and all groups that read the same outputs share a 
 from __future__ import annotations
 
 import heapq
+from collections import Counter
 from collections.abc import Hashable, Iterable
 from dataclasses import dataclass, field
 from typing import Generic
@@ -83,6 +84,7 @@ class Lineage(Generic[H]):
     def __init__(self) -> None:
         self.tasks: dict[int, list[Task[H]]] = {}
         self.finished = 0
+        self.versions: Counter[int] = Counter()
         self.needless: list[Task[H]] = []
         """Running tasks whose output has ceased to be needed, for the caller to take."""
         self._spans: dict[Input, _Span[H]] = {}
@@ -157,6 +159,7 @@ class Lineage(Generic[H]):
     def set_output(self, task: Task[H], output: H | None) -> None:
         """Its output has moved, or is gone."""
         task.output = output
+        self.versions[task.id.stage] += 1
         for span in task.spans:
             if output is None:
                 span.missing[task] = None

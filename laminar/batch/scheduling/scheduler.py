@@ -62,6 +62,10 @@ class Scheduler(Generic[H]):
             raise LookupError(f"stage {wanted.stage} lacks an output")
         return outputs
 
+    def version(self, stage: int) -> int:
+        """Changes whenever an output of ``stage`` does."""
+        return self._lineage.versions[stage]
+
     def end_job(self) -> None:
         """Cancel all attempts. The caller frees the outputs that have been reported so far."""
         for task in self._attempts.by_task:
@@ -190,7 +194,7 @@ class Scheduler(Generic[H]):
                 return False
             if task.stage.is_exclusive and task in self._attempts.by_task:
                 return False  # until its cancelled attempt has ended
-            alone = self._retries.runs_alone(task.id)
+            alone = task.stage.runs_alone or self._retries.runs_alone(task.id)
             worker = self._workers.newest_idle() if alone else self._workers.least_busy()
             if worker is None:
                 return False
@@ -208,8 +212,9 @@ class Scheduler(Generic[H]):
                 expected_s = 0
             if task.has_inputs and is_slow(now - live[0].started_at, expected_s):
                 worker = self._workers.least_busy([attempt.worker for attempt in attempts])
-                if worker is not None:
-                    self._attempts.start(task, worker, now)
+                alone = task.stage.runs_alone
+                if worker is not None and not (alone and worker.attempts):
+                    self._attempts.start(task, worker, now, alone=alone)
 
     def _drain(self) -> None:
         for worker in [worker for worker in self._workers if worker.is_draining]:

@@ -37,3 +37,5 @@ class StageSpec:
     """Its outputs are not on the workers, so they outlive them."""
     is_exclusive: bool = False
     """Its tasks have side effects, so two attempts of one never run at the same time."""
+    runs_alone: bool = False
+    """Each of its tasks needs a whole worker."""

@@ -7,22 +7,47 @@ from collections.abc import Sequence
 from dataclasses import replace
 from typing import Any
 
+from laminar.batch.hosts import open_cluster
+from laminar.batch.inputs import check_table_names, reading_inputs
+from laminar.batch.sizing import Sizing
+from laminar.batch.spec import JobSpec
+from laminar.batch.summary import OnProgress, Summary
 from laminar.cli.arguments import columns, utf8
 from laminar.cli.commands import shuffle
 from laminar.cli.options.inputs import input_options
 from laminar.cli.options.outputs import output_options
-from laminar.errors import ConfigError
+from laminar.errors import ConfigError, WorkerError
 from laminar.hosting.cores import WorkerSize
+from laminar.hosting.prefork import PreforkHost
 from laminar.io.input_options import InputOptions
-from laminar.repartition.function import Query
-from laminar.repartition.map_partitions import check_table_names, compute_spec, named_inputs
-from laminar.repartition.sizing import Sizing
-from laminar.repartition.spec import JobSpec
+from laminar.repartition.compute.function import WORKER_MODULES, PackedFunction, Query
+from laminar.repartition.compute.keys import with_keys
 
 
 def run(arguments: argparse.Namespace) -> int:
     """Run the job; returns the exit code. Raises :class:`~laminar.errors.ConfigError`."""
-    return shuffle.run_batch_job(arguments, sizing_of(arguments), job_spec)
+    shuffle.prepare_process()
+    sizing, options = sizing_of(arguments), shuffle.worker_options(arguments)
+    try:
+        cluster = open_cluster(options, sizing, is_elastic=True)
+    except WorkerError as error:
+        return shuffle.failed(error)
+    spec = job_spec(arguments, cluster.size if cluster else sizing.on_this_machine())
+    query = Query(utf8(arguments.sql, "--sql"), arguments.per_partition)
+    function = PackedFunction.of(query, [one.name for one in spec.named_inputs])
+    host = cluster or PreforkHost(spec.workers, "laminar.batch", options.network, *WORKER_MODULES)
+
+    async def job(show: OnProgress) -> Summary:
+        # These load Arrow, which must come after the fork.
+        from laminar.batch.driver.pool import open_pool
+        from laminar.batch.driver.running import run_program
+        from laminar.repartition.compute.program import FunctionProgram
+
+        async with open_pool(host, spec.size, WORKER_MODULES, options.capacity_timeout_s) as pool:
+            program = FunctionProgram.of(spec, function, writes_files=True, is_remote=bool(cluster))
+            return await run_program(program, pool, show)
+
+    return shuffle.run_with_display(arguments, spec, job)
 
 
 def sizing_of(arguments: argparse.Namespace) -> Sizing:
@@ -37,10 +62,8 @@ def job_spec(arguments: argparse.Namespace, size: WorkerSize) -> JobSpec:
     check_table_names(sources)
     keys = _columns(arguments.named_by, "--by")
     broadcast = [utf8(name, "--broadcast") for name in arguments.named_broadcast]
-    inputs = named_inputs(sources, keys, broadcast, reading, **options)
-    return compute_spec(
-        Query(utf8(arguments.sql, "--sql"), arguments.per_partition),
-        inputs,
+    return JobSpec.of_named(
+        with_keys(reading_inputs(sources, reading, **options), keys, broadcast),
         arguments.partitions,
         size,
         sizing=sizing_of(arguments),

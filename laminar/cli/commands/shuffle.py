@@ -16,9 +16,13 @@ from typing import Any, Final
 
 import anyio
 
+from laminar.batch.hosts import open_cluster
+from laminar.batch.options import WorkerOptions
+from laminar.batch.sizing import Sizing
+from laminar.batch.spec import JobSpec
+from laminar.batch.summary import OnProgress, Snapshot, Summary
 from laminar.cli.arguments import columns, utf8
 from laminar.cli.display import Display, StreamDisplay
-from laminar.cli.options.common import network_options
 from laminar.cli.options.inputs import input_options
 from laminar.cli.options.outputs import output_options
 from laminar.cli.signals import EXIT_SIGNAL, until_signal
@@ -28,10 +32,6 @@ from laminar.errors import ConfigError, LaminarError, ResumeError, WorkerError
 from laminar.hosting.cores import WorkerSize
 from laminar.hosting.prefork import PreforkHost
 from laminar.repartition.coordinator.job import run_job
-from laminar.repartition.run_shuffle import open_cluster
-from laminar.repartition.sizing import Sizing
-from laminar.repartition.spec import JobSpec
-from laminar.repartition.summary import OnProgress, Snapshot, Summary
 
 EXIT_OK: Final = 0
 EXIT_FAILURE: Final = 1
@@ -43,34 +43,38 @@ def run(arguments: argparse.Namespace) -> int:
 
     Raises :class:`~laminar.errors.ConfigError` for invalid arguments.
     """
-    return run_batch_job(arguments, sizing_of(arguments), job_spec)
-
-
-def run_batch_job(
-    arguments: argparse.Namespace,
-    sizing: Sizing,
-    spec_of: Callable[[argparse.Namespace, WorkerSize], JobSpec],
-) -> int:
-    """Run and display the job that ``spec_of`` makes of the arguments; returns the exit code."""
-    atexit.register(gc.freeze)  # skips a full garbage collection at exit
-    os.environ.setdefault("OPENBLAS_NUM_THREADS", "1")  # saves the start of threads we never use
-    network = network_options(arguments)
+    prepare_process()
+    sizing, options = sizing_of(arguments), worker_options(arguments)
     if arguments.dry_run:
-        return _dry_run(spec_of(arguments, sizing.on_this_machine()), arguments.json)
+        return _dry_run(job_spec(arguments, sizing.on_this_machine()), arguments.json)
     try:
         cluster = open_cluster(
-            arguments.on,
-            sizing,
-            network,
-            scheduler=arguments.scheduler,
-            advertise=arguments.advertise,
+            options, sizing, is_elastic=False, on_wait=lambda text: print_error(f"laminar: {text}")
         )
     except WorkerError as error:
-        print_error(f"laminar: {one_line(error)}")
-        return EXIT_FAILURE
-    spec = spec_of(arguments, cluster.size if cluster else sizing.on_this_machine())
-    host = cluster or PreforkHost(spec.workers, "laminar.repartition", network)
+        return failed(error)
+    spec = job_spec(arguments, cluster.size if cluster else sizing.on_this_machine())
+    host = cluster or PreforkHost(spec.workers, "laminar.repartition", options.network)
     return run_with_display(arguments, spec, lambda show: run_job(spec, show, host))
+
+
+def prepare_process() -> None:
+    """Save time at the start and the end of a batch command."""
+    atexit.register(gc.freeze)  # skips a full garbage collection at exit
+    os.environ.setdefault("OPENBLAS_NUM_THREADS", "1")  # saves the start of threads we never use
+
+
+def worker_options(arguments: argparse.Namespace) -> WorkerOptions:
+    """Raises :class:`~laminar.errors.ConfigError`."""
+    renamed = {"memory_limit_bytes": "memory_limit", "capacity_timeout_s": "capacity_timeout"}
+    names = (field.name for field in dataclasses.fields(WorkerOptions))
+    return WorkerOptions(**{name: getattr(arguments, renamed.get(name, name)) for name in names})
+
+
+def failed(error: LaminarError) -> int:
+    """Print the error; returns the exit code."""
+    print_error(f"laminar: {one_line(error)}")
+    return EXIT_FAILURE
 
 
 def run_with_display(
@@ -134,6 +138,7 @@ def json_object(summary: Summary) -> dict[str, Any]:
         "output": utf8(summary.output, "--out"),
         **({"create_table": summary.create_table} if summary.create_table else {}),
         **({} if summary.rows_removed is None else removal),
+        **({"retries": summary.retries} if summary.retries else {}),
         **({"stages": list(map(dataclasses.asdict, summary.stages))} if summary.stages else {}),
     }
 
@@ -200,8 +205,7 @@ def _dry_run(spec: JobSpec, as_json: bool) -> int:
     except ConfigError:
         raise
     except LaminarError as error:
-        print_error(f"laminar: {one_line(error)}")
-        return EXIT_FAILURE
+        return failed(error)
     for note in found.notes:
         print_error(f"laminar: note: {note}")
     text = json.dumps(dataclasses.asdict(found)) if as_json else "\n".join(preview_lines(found))

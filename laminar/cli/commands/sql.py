@@ -8,54 +8,71 @@ import json
 import sys
 from collections.abc import Iterator, Sequence
 from contextlib import ExitStack
+from dataclasses import replace
 from functools import partial
 from pathlib import Path
 
+from laminar.batch.__main__ import WITHOUT_PANDAS
+from laminar.batch.driver.pool import open_pool
+from laminar.batch.driver.running import run_program
+from laminar.batch.hosts import open_cluster, serve_if_agent
+from laminar.batch.inputs import reading_inputs
+from laminar.batch.planner.inputs import InputCache
+from laminar.batch.results import read_result
+from laminar.batch.sizing import Sizing
+from laminar.batch.spec import JobSpec
+from laminar.batch.summary import OnProgress, Summary
 from laminar.cli.arguments import utf8
 from laminar.cli.commands import shuffle
-from laminar.cli.commands.map import input_arguments, sizing_of
-from laminar.cli.options.common import network_options
+from laminar.cli.commands.map import input_arguments
 from laminar.cli.options.outputs import output_options
 from laminar.cli.result_table import json_lines, table_lines
 from laminar.cli.streams import print_error
-from laminar.cli.text import one_line
 from laminar.errors import ConfigError, LaminarError
 from laminar.hosting.cores import WorkerSize
-from laminar.hosting.opening import serve_elsewhere
-from laminar.query.coordinator import run_query
+from laminar.hosting.local import LocalHost
+from laminar.io.write.temporary_folder import temporary_folder
 from laminar.query.engine import check_version
 from laminar.query.job import SqlJob
-from laminar.query.planning import explain
+from laminar.query.planning import explain, plan_query
+from laminar.query.program import WORKER_MODULES, QueryProgram
 from laminar.query.script import Session
-from laminar.query.sql import job_of, plan_for_host, read_result
-from laminar.repartition.map_partitions import reading_inputs
-from laminar.repartition.spec import JobSpec
-from laminar.repartition.summary import Summary
 
 
 def run(arguments: argparse.Namespace) -> int:
     """Run the query; returns the exit code. Raises :class:`~laminar.errors.ConfigError`."""
     check_version()
-    sizing, network = sizing_of(arguments), network_options(arguments)
-    where = {"scheduler": arguments.scheduler, "advertise": arguments.advertise}
+    sizing, options, cache = sizing_of(arguments), shuffle.worker_options(arguments), InputCache()
     with ExitStack() as kept:
         try:
             if not arguments.explain:
-                serve_elsewhere(arguments.on, arguments.advertise, arguments.scheduler, network)
+                serve_if_agent(options)
             size = sizing.on_cluster([1]) if arguments.on else sizing.on_this_machine()
             job = _job(arguments, size, kept)
             if arguments.explain:
-                return _print(iter([explain(job)]))
-            job, plan, host = plan_for_host(job, arguments.on, sizing, network, kept, **where)
+                return _print(iter([explain(job, cache)]))
+            if cluster := open_cluster(options, sizing, is_elastic=True):
+                kept.callback(cluster.close)
+                job = replace(job, spec=job.spec.resized(cluster.size))
+            program = QueryProgram(job, plan_query(job, cache), cache, bool(cluster))
         except ConfigError:
             raise
         except LaminarError as error:
-            print_error(f"laminar: {one_line(error)}")
-            return shuffle.EXIT_FAILURE
+            return shuffle.failed(error)
+        host = cluster or LocalHost(job.spec.workers, options.network)
+
+        async def query(show: OnProgress) -> Summary:
+            modules = (WITHOUT_PANDAS, *WORKER_MODULES)
+            async with open_pool(host, job.spec.size, modules, options.capacity_timeout_s) as pool:
+                return await run_program(program, pool, show, wants_totals=job.writes_files)
+
         report = None if job.writes_files else partial(_print_result, job, arguments.json)
-        return shuffle.run_with_display(
-            arguments, job.spec, lambda show: run_query(job, plan, show, host), report
-        )
+        return shuffle.run_with_display(arguments, job.spec, query, report)
+
+
+def sizing_of(arguments: argparse.Namespace) -> Sizing:
+    """The options that size the workers."""
+    return Sizing(arguments.workers, arguments.threads, arguments.memory_limit)
 
 
 def job_spec(arguments: argparse.Namespace, size: WorkerSize) -> JobSpec:
@@ -66,19 +83,22 @@ def job_spec(arguments: argparse.Namespace, size: WorkerSize) -> JobSpec:
 
 def _job(arguments: argparse.Namespace, size: WorkerSize, kept: ExitStack) -> SqlJob:
     sources, reading, options = input_arguments(arguments)
-    return job_of(
-        utf8(arguments.query, "QUERY"),
+    spec = JobSpec.of_named(
         reading_inputs(sources, reading, **options),
+        arguments.partitions,
         size,
-        kept,
-        out=arguments.out and utf8(arguments.out, "--out"),
-        partitions=arguments.partitions,
-        session=Session.of(_parameters(arguments.param), arguments.time_zone),
+        out=utf8(arguments.out, "--out")
+        if arguments.out
+        else kept.enter_context(temporary_folder()),
         sizing=sizing_of(arguments),
         writing=output_options(arguments),
         output_format=arguments.format,
         compression=arguments.compression,
         overwrite=arguments.overwrite,
+    )
+    session = Session.of(_parameters(arguments.param), arguments.time_zone)
+    return SqlJob.of(
+        utf8(arguments.query, "QUERY"), spec, writes_files=bool(arguments.out), session=session
     )
 
 

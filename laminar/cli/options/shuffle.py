@@ -5,6 +5,7 @@ from __future__ import annotations
 import argparse
 from typing import Final
 
+from laminar.batch.options import CAPACITY_TIMEOUT_S
 from laminar.cli.options.common import (
     Adder,
     add_hosting,
@@ -139,8 +140,7 @@ def add_execution_options(parser: argparse.ArgumentParser, *, json_help: str = J
         "--threads",
         type=int,
         metavar="N",
-        help="cores on which each worker reads, splits and encodes (default: about 4 for shuffle, "
-        "1 otherwise)",
+        help="cores of each worker (default: about 4, but 1 for map)",
     )
     add(
         "--memory-limit",
@@ -148,6 +148,14 @@ def add_execution_options(parser: argparse.ArgumentParser, *, json_help: str = J
         metavar="SIZE",
         help="memory limit for row data, per worker (default: 1GiB per thread, or 1GiB with "
         "--workers alone)",
+    )
+    add(
+        "--capacity-timeout",
+        type=float,
+        default=CAPACITY_TIMEOUT_S,
+        metavar="SECONDS",
+        help="how long to wait for a cluster to provide the workers that the job needs (default "
+        f"{CAPACITY_TIMEOUT_S:g})",
     )
     add_hosting(parser)
     add = parser.add_argument_group("reporting").add_argument

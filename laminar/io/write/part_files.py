@@ -90,7 +90,9 @@ class FolderFiles:
     def create(self, name: str) -> PartFile:
         """See :meth:`PartFiles.create`."""
         path = self._folder / name
-        path.parent.mkdir(parents=True, exist_ok=True)
+        # Not the folder itself: a late writer must fail once the driver has removed that.
+        for parent in reversed(Path(name).parents[:-1]):
+            (self._folder / parent).mkdir(exist_ok=True)
         return FolderFile(path, partial(self._sync, name))
 
     def _sync(self, name: str) -> None:

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from dataclasses import dataclass, replace
+from itertools import takewhile
 from typing import Final, NamedTuple
 
 import pyarrow as pa
@@ -15,6 +16,7 @@ import pyarrow as pa
 from laminar.errors import UnsupportedKeyError
 from laminar.partition.hashing import check_key_type
 from laminar.query.plan import operators as ops
+from laminar.query.plan import scans
 from laminar.query.plan.leaves import corrected_leaf
 from laminar.query.plan.operators import (
     Distribution,
@@ -47,15 +49,24 @@ class _Needs(NamedTuple):
 
 
 def cut(
-    plan: Plan, schema_of: Callable[[Plan], pa.Schema], batch_rows: int, *, is_ordered: bool
+    plan: Plan,
+    schema_of: Callable[[Plan], pa.Schema],
+    batch_rows: int,
+    *,
+    is_ordered: bool,
+    is_result: bool = False,
 ) -> Plan:
-    """``plan`` with exchanges. ``schema_of`` also checks that DataFusion accepts a stage."""
+    """``plan`` with exchanges. ``schema_of`` also checks that DataFusion accepts a stage.
+
+    The order of a result is that of its partitions, so it need not have just one.
+    """
     plan, subqueries = ops.without_subqueries(plan)
     # A second row is an error, which the operator that takes the value raises.
     values = [ops.limit(cut(one, schema_of, batch_rows, is_ordered=False), 2) for one in subqueries]
     scalars = [Exchange(rows, "broadcast", _checked(schema_of(rows))) for rows in values]
     cutter = _Cutter(lambda stage: schema_of(ops.with_subqueries(stage, scalars)), batch_rows)
-    return ops.with_subqueries(cutter.visit(plan, _Needs(order=is_ordered)), scalars)
+    ranged = cutter.in_ranges(plan) if is_result else None
+    return ops.with_subqueries(ranged or cutter.visit(plan, _Needs(order=is_ordered)), scalars)
 
 
 def spread(plan: Plan, schema: pa.Schema) -> Exchange:
@@ -68,7 +79,7 @@ def is_single(plan: Plan) -> bool:
     if not isinstance(plan, Operator):
         return plan.distribution == "gather"
     if not plan.inputs:
-        return ops.leaf_partitions(plan) == 1
+        return scans.leaf_partitions(plan) == 1
     if plan.kind in (Kind.COALESCE_PARTITIONS, Kind.SORT_PRESERVING_MERGE):
         return True
     return plan.kind not in (Kind.UNION, Kind.REPARTITION) and is_single(plan.inputs[-1])
@@ -92,6 +103,33 @@ class _Cutter:
         if is_single(rows):
             return self._exchange(rows, "gather")
         return rows if any(needs) else self._exchange(rows, "spread")
+
+    def in_ranges(self, plan: Plan) -> Plan | None:
+        """A final merge as sorts of ranges of its key; None if ``plan`` is another operator."""
+        if isinstance(plan, Operator) and plan.kind is Kind.PROJECTION:
+            below = self.in_ranges(plan.inputs[0])
+            return below and plan.over(below)
+        if not (isinstance(plan, Operator) and plan.kind is Kind.SORT_PRESERVING_MERGE):
+            return None
+        if ops.has_limit(plan):
+            return None
+        rows = self.visit(_unsorted(plan.inputs[0]), _Needs())
+        names, keys, order = self.schema_of(rows).names, ops.required_order(plan), []
+        own = [(name, ops.column(name, position)) for position, name in enumerate(names)]
+        columns = own.copy()
+        for index, (value, *direction) in enumerate(map(ops.sort_key, keys)):
+            # A computed key becomes a column, so that the range and the sort see the same value.
+            if (found := ops.as_column(value)) is None:
+                found = ops.Column(f"sort key {index}", len(columns))
+                columns.append((found.name, value))
+            keys[index] = ops.key_on(keys[index], ops.column(*found))
+            order.append(ops.SortKey(found.position, *direction))
+        exchange = self._exchange(ops.project(rows, columns) if columns != own else rows, "range")
+        types = exchange.schema.types
+        if not (order := list(takewhile(lambda key: _has_ranges(types[key.position]), order))):
+            return None
+        ordered = ops.sort(replace(exchange, order=tuple(order)), keys)
+        return ops.project(ordered, own) if columns != own else ordered
 
     def _visit(self, plan: Plan, needs: _Needs) -> Plan:
         if not isinstance(plan, Operator):
@@ -190,6 +228,18 @@ class _Cutter:
 
     def _exchange(self, rows: Plan, distribution: Distribution) -> Exchange:
         return Exchange(rows, distribution, _checked(self.schema_of(rows)))
+
+
+def _unsorted(plan: Plan) -> Plan:
+    if isinstance(plan, Operator) and plan.kind is Kind.PROJECTION:
+        return plan.over(_unsorted(plan.inputs[0]))
+    is_sort = isinstance(plan, Operator) and plan.kind is Kind.SORT and not ops.has_limit(plan)
+    return plan.inputs[0] if is_sort and isinstance(plan, Operator) else plan
+
+
+def _has_ranges(kind: pa.DataType) -> bool:
+    """Whether pyarrow can compare its values, as DataFusion does."""
+    return not (pa.types.is_nested(kind) or pa.types.is_interval(kind) or pa.types.is_null(kind))
 
 
 def _checked(schema: pa.Schema) -> pa.Schema:

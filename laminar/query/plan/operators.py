@@ -1,4 +1,4 @@
-"""The operators of a serialized plan. Only this module and :mod:`.leaves` know their fields."""
+"""The operators of a serialized plan. Only it, ``scans`` and ``leaves`` know their fields."""
 
 from __future__ import annotations
 
@@ -16,9 +16,9 @@ STORE: Final = "laminar://files"
 """The object store of all files in a plan. Each process maps it to a folder of its own."""
 
 Expression: TypeAlias = bytes
-Distribution: TypeAlias = Literal["hash", "broadcast", "gather", "merge", "spread"]
+Distribution: TypeAlias = Literal["hash", "broadcast", "gather", "merge", "spread", "range"]
 """``merge`` is a gather in which the output of each task remains a partition of its own.
-``spread`` moves the output of each task to any partition."""
+``spread`` moves the output of each task to any partition. ``range`` orders the partitions."""
 
 
 class Kind(IntEnum):
@@ -99,10 +99,20 @@ class Operator:
     kind: Kind
     message: Message
     inputs: tuple[Plan, ...] = ()
+    partitioned_by: tuple[str, ...] = ()
+    """For a scan that takes the place of a hash exchange: the key of its files."""
 
     def over(self, *inputs: Plan) -> Operator:
         """This operator with other inputs."""
         return replace(self, inputs=inputs)
+
+
+class SortKey(NamedTuple):
+    """A column that rows are sorted by."""
+
+    position: int
+    is_descending: bool
+    nulls_first: bool
 
 
 @dataclass(frozen=True, slots=True)
@@ -116,6 +126,10 @@ class Exchange:
     key_types: tuple[pa.DataType, ...] = ()
     is_optional: bool = False
     """Whether only the join directly above relies on it."""
+    order: tuple[SortKey, ...] = ()
+    """For ranges."""
+    stored_key: tuple[str, ...] = ()
+    """The columns of the scan below by which its files are already partitioned in this way."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -125,6 +139,8 @@ class Read:
     stage: int
     distribution: Distribution
     schema: pa.Schema
+    files: tuple[str, ...] = ()
+    """Once the stage has tasks: the file that holds each partition's rows on a worker."""
 
 
 Plan: TypeAlias = Operator | Exchange | Read
@@ -181,42 +197,6 @@ def contains(plan: Plan, *kinds: Kind) -> bool:
 # -- reading fields ------------------------------------------------------------------------------
 
 
-def leaf_partitions(leaf: Operator) -> int:
-    """The partition count of an operator without inputs."""
-    if leaf.kind in FILE_SCANS:
-        return len(leaf.message.message(1).repeated(1))
-    if leaf.kind is Kind.MEMORY_SCAN:
-        return len(leaf.message.repeated(1))
-    return 1 if leaf.kind is Kind.GENERATE_SERIES else max(1, leaf.message.integer(2))
-
-
-def file_groups(scan: Operator) -> list[list[str]]:
-    """The paths of each partition of a file scan."""
-    groups = scan.message.message(1).messages(1)
-    return [[file.text(1) for file in group.messages(1)] for group in groups]
-
-
-def file_ranges(scan: Operator) -> list[list[tuple[str, range | None]]]:
-    """Like :func:`file_groups`, with the offsets at which the scanned row groups may start."""
-
-    def offsets(file: Message) -> range | None:
-        part = file.message(5)
-        return range(part.integer(1), part.integer(2)) if file.has(5) else None
-
-    groups = scan.message.message(1).messages(1)
-    return [[(file.text(1), offsets(file)) for file in group.messages(1)] for group in groups]
-
-
-def scanned_columns(scan: Operator) -> list[str]:
-    """The columns that a file scan may use."""
-    config = scan.message.message(1)
-    names = [field.text(1) for field in config.message(2).messages(1)]
-    if not config.has(13):
-        return names
-    expressions = b"".join(config.repeated(13))
-    return [name for index, name in enumerate(names) if column(name, index) in expressions]
-
-
 def declares_order(operator: Operator) -> bool:
     """Whether DataFusion knows the output to be sorted, whatever the input."""
     if operator.kind in FILE_SCANS:
@@ -250,6 +230,29 @@ def group_keys(operator: Operator) -> list[Expression]:
     message = operator.message
     is_plain = not (message.integer(3) or message.has(8) or message.has(11) or message.integer(12))
     return message.repeated(1) if operator.kind is Kind.AGGREGATE and is_plain else []
+
+
+def named_outputs(operator: Operator) -> list[tuple[str, Expression]]:
+    """The columns of a projection, or the :func:`group_keys` of an aggregation."""
+    message = operator.message
+    if operator.kind is Kind.PROJECTION:
+        return list(zip(map(bytes.decode, message.repeated(3)), message.repeated(2), strict=True))
+    return list(zip(map(bytes.decode, message.repeated(5)), group_keys(operator), strict=False))
+
+
+def filter_columns(operator: Operator) -> list[int]:
+    """The input columns that a filter emits; none if it emits all."""
+    return operator.message.packed(9)
+
+
+def has_limit(operator: Operator) -> bool:
+    """Whether a sort or a merge emits only its first rows."""
+    return operator.message.integer(3) < 2**63
+
+
+def sort_key(key: Message) -> tuple[Expression, bool, bool]:
+    """Its value, whether it is descending, and whether nulls come first."""
+    return key.repeated(1)[0], not key.integer(2), bool(key.integer(3))
 
 
 def is_partitioned_join(operator: Operator) -> bool:
@@ -372,6 +375,11 @@ def sort(plan: Plan, keys: Sequence[Message]) -> Operator:
     return Operator(Kind.SORT, Message.of(*fields, (3, -1), (4, True)), (plan,))
 
 
+def key_on(key: Message, value: Expression) -> Message:
+    """A sort key with the same direction, for another value."""
+    return key.replace(1, value)
+
+
 def spillable(plan: Operator, top_k_rows_max: int) -> Operator:
     """A sort with a large limit as a sort and a limit: DataFusion's top-k cannot spill."""
     fetch = plan.message.integer(3)
@@ -420,8 +428,8 @@ def with_shared_build_side(join: Operator) -> Operator:
     return replace(join, message=join.message.replace(6))
 
 
-def swapped(join: Operator, left: Read, right: Read) -> Operator:
-    """A hash join with the same output, whose build side is ``right``."""
+def swapped(join: Operator, before: int, after: int) -> Operator:
+    """A hash join with the same output and its sides swapped, which have so many columns."""
     message, kind = join.message, join_type(join)
     mirrored = {"LEFT": "RIGHT", "RIGHT": "LEFT"}
     side, _, variant = kind.name.partition("_")
@@ -433,10 +441,9 @@ def swapped(join: Operator, left: Read, right: Read) -> Operator:
         columns = (it.replace(2, 1 - it.integer(2)) for it in condition.messages(2))
         message = message.replace(8, condition.replace(2, *columns))
     if not variant:  # semi, anti and mark joins emit the columns of one side
-        before, after = len(left.schema), len(right.schema)
         moved = {n: n + after if n < before else n - before for n in range(before + after)}
         message = message.replace(9, *(moved.get(n, n) for n in message.packed(9) or moved))
-    return Operator(join.kind, message, (right, left))
+    return Operator(join.kind, message, join.inputs[::-1])
 
 
 def semi_join(
@@ -463,38 +470,3 @@ def schema_probe(plan: Plan) -> Operator:
         return plan.over(schema_probe(plan.inputs[0]), *plan.inputs[1:])
     unread = Operator(Kind.CROSS_JOIN, Message(), (empty(Message()), plan))
     return Operator(Kind.NESTED_LOOP_JOIN, Message(), (empty(Message()), unread))
-
-
-def renamed_schema(memory_scan: Operator, names: Sequence[str]) -> Message:
-    """The schema of an in-memory table, with other column names, which may repeat."""
-    fields = zip(memory_scan.message.message(2).messages(1), names, strict=True)
-    return Message.of(*((1, field.replace(1, name)) for field, name in fields))
-
-
-def arrow_scan(schema: Message, paths: Sequence[str]) -> Operator:
-    """Read one Arrow IPC file per partition; it need only exist once its partition is executed."""
-    config = Message.of((2, schema), (8, STORE), (6, _unknown_statistics(schema)), (11, b""))
-    return with_files(Operator(Kind.ARROW_SCAN, Message.of((1, config))), paths)
-
-
-def with_files(scan: Operator, paths: Sequence[str]) -> Operator:
-    """An Arrow scan of other files, one per partition."""
-    groups = [Message.of((1, Message.of((1, path)))) for path in paths]
-    config = scan.message.message(1).replace(1, *groups)
-    return replace(scan, message=scan.message.replace(1, config))
-
-
-def in_store(scan: Operator, store: str, path_of: Callable[[str], str]) -> Operator:
-    """A scan of the same files at other paths, in another object store."""
-    config = scan.message.message(1)
-    groups = (
-        group.replace(1, *(file.replace(1, path_of(file.text(1))) for file in group.messages(1)))
-        for group in config.messages(1)
-    )
-    return replace(
-        scan, message=scan.message.replace(1, config.replace(1, *groups).replace(8, store))
-    )
-
-
-def _unknown_statistics(schema: Message) -> Message:
-    return Message.of(*((3, b"") for _ in schema.repeated(1)))

@@ -61,8 +61,9 @@ class Message:
         return [v for n, v in self.fields if n == number and isinstance(v, bytes)]
 
     def packed(self, number: int) -> list[int]:
-        """The values of a repeated field of integers."""
-        data, offset, values = b"".join(self.repeated(number)), 0, []
+        """The values of a repeated field of integers, in either of its encodings."""
+        data, offset = b"".join(self.repeated(number)), 0
+        values = [v for n, v in self.fields if n == number and isinstance(v, int)]
         while offset < len(data):
             value, offset = _read_varint(data, offset)
             values.append(value)

@@ -3,20 +3,25 @@
 The build side of a partitioned join runs first. If it is small, it is broadcast, and the probe side
 is not shuffled. Where that would be wrong, its keys filter the probe side before the shuffle. If
 both sides are shuffled, the smaller one becomes the build side.
+
+The planner waits only where it needs a size. Stages that need none are planned at once, and the
+inputs of an operator advance side by side, so independent stages overlap.
 """
 
 from __future__ import annotations
 
 import math
 from collections import Counter
-from collections.abc import Callable, Generator, Iterable
+from collections.abc import Callable, Generator, Iterable, Sequence
 from dataclasses import dataclass, replace
 from typing import Final, NamedTuple, TypeAlias, TypeGuard, TypeVar
 
 import pyarrow as pa
 
 from laminar.io.schema import physical_schema
+from laminar.query.memory import Memory, hash_table_bytes
 from laminar.query.plan import operators as ops
+from laminar.query.plan.in_place import by_partition
 from laminar.query.plan.operators import (
     Distribution,
     Exchange,
@@ -26,12 +31,15 @@ from laminar.query.plan.operators import (
     Operator,
     Plan,
     Read,
+    SortKey,
 )
 
 T = TypeVar("T")
 
-HASH_TABLE_ROW_BYTES: Final = 32
 TINY_BYTES: Final = 1 << 20
+
+SINGLE_SORT_BYTES: Final = 16 << 20
+"""One task sorts a result up to this size sooner than ranges can be made of it."""
 
 MATCHED_PROBE_ROWS_ONLY: Final = (
     JoinType.INNER,
@@ -59,6 +67,8 @@ class Stage:
     """The stages whose output no later stage reads."""
     shared: tuple[Read, ...] = ()
     """The results of the shared queries that have run, which scans refer to by position."""
+    order: tuple[SortKey, ...] = ()
+    """The key of its ranges, or of those that the next stage may make."""
 
     @property
     def output_schema(self) -> pa.Schema:
@@ -73,17 +83,20 @@ class Size(NamedTuple):
     size_bytes: int
 
 
-Steps: TypeAlias = Generator[Stage, Size | None, T]
-"""Yields each stage, and is sent the size of its output, or None if it is not run."""
+Steps: TypeAlias = Generator[Stage | None, None, T]
+"""Yields each stage, and None while it waits for the size of one."""
 
 
 @dataclass(slots=True)
-class _Memory:
-    """What the broadcasts of one stage may still use on each worker."""
+class _Scope:
+    """The stage that is being planned."""
 
     free_bytes: int
+    """What its broadcasts may still use on each worker."""
     depth: int = 0
     """At least that of the stage, to which each broadcast adds the stage of its probe side."""
+    scalars: Sequence[Read] = ()
+    """The values of the subqueries that it may use."""
 
     def can_absorb(self, probe: Plan) -> TypeGuard[Exchange]:
         return (
@@ -93,7 +106,7 @@ class _Memory:
         )
 
     def reserve(self, size: Size) -> bool:
-        needed = 2 * size.size_bytes + HASH_TABLE_ROW_BYTES * size.rows  # the batches are joined
+        needed = int(hash_table_bytes(*size))
         fits = needed <= self.free_bytes
         self.free_bytes -= needed * fits
         return fits
@@ -103,19 +116,19 @@ class StagePlanner:
     """``scanned_bytes`` estimates the size of the inputs below a plan."""
 
     def __init__(
-        self, workers: int, broadcast_bytes: int, scanned_bytes: Callable[[Plan], float]
+        self, workers: int, memory: Memory, scanned_bytes: Callable[[Plan], float]
     ) -> None:
+        self.sizes: dict[int, Size | None] = {}
+        """The caller adds that of each complete stage, or None if it does not run the stages."""
         self._workers = workers
-        self._broadcast_bytes = broadcast_bytes
+        self._broadcast_bytes = memory.broadcast_bytes
         self._scanned_bytes = scanned_bytes
-        self._sizes: list[Size | None] = []
+        self._count = 0
         self._further_reads: Counter[int] = Counter()
         """How often the output of a stage is still read, less one."""
         self._shared: tuple[Read, ...] = ()
-        self._scalars: list[Read] = []
-        """The values of the subqueries that the current stage may use."""
         self._held: list[int] = []
-        """The stages of both, which are released last."""
+        """The stages of shared queries and subqueries, which are released last."""
 
     def stages(
         self, root: Plan | None, schema: pa.Schema, shared: Iterable[Exchange] = ()
@@ -123,95 +136,116 @@ class StagePlanner:
         """The stages of a query whose result has ``schema``."""
         for exchange in shared:
             self._shared += ((yield from self._hold(exchange)),)
-        memory = _Memory(self._broadcast_bytes, ops.depth(root) if root else 0)
-        plan = root and (yield from self._resolve(root, memory))
+        scope = _Scope(self._broadcast_bytes, ops.depth(root) if root else 0)
+        plan = root and (yield from self._resolve(root, scope))
         releases = (*self._release(plan), *self._held) if plan else ()
-        yield Stage(len(self._sizes) + 1, plan, schema, None, (), releases, self._shared)
+        yield Stage(self._count + 1, plan, schema, None, (), releases, self._shared)
+
+    def _measure(self, read: Read) -> Steps[Size | None]:
+        while read.stage not in self.sizes:
+            yield None
+        return self.sizes[read.stage]
 
     def _hold(self, exchange: Exchange) -> Steps[Read]:
-        read = yield from self._exchange(exchange)
+        read = yield from self._exchange(exchange, ())
         self._held.append(read.stage)
         return read
 
-    def _with_subqueries(self, plan: Operator, memory: _Memory) -> Steps[Plan]:
-        scalars = []
-        for exchange in plan.inputs[1:]:
-            if isinstance(exchange, Exchange):
-                scalars.append((yield from self._hold(exchange)))
-        self._scalars = scalars
-        main = yield from self._resolve(plan.inputs[0], memory)
-        self._scalars = []
-        return plan.over(main, *scalars)
-
-    def _resolve(self, plan: Plan, memory: _Memory) -> Steps[Plan]:
-        """Run the exchanges of one stage, and replace them with reads."""
+    def _resolve(self, plan: Plan, scope: _Scope) -> Steps[Plan]:
+        """Plan the exchanges of one stage, and replace them with reads."""
         if isinstance(plan, Read):
             return plan
         if isinstance(plan, Exchange):
-            return (yield from self._exchange(plan))
+            if plan.stored_key:
+                return (yield from self._resolve(by_partition(plan.input, plan.stored_key), scope))
+            if plan.distribution == "range":
+                return (yield from self._ranges(plan, scope))
+            return (yield from self._exchange(plan, scope.scalars))
         if plan.kind is Kind.SCALAR_SUBQUERIES:
-            return (yield from self._with_subqueries(plan, memory))
+            exchanges = (one for one in plan.inputs[1:] if isinstance(one, Exchange))
+            scope.scalars = scalars = yield from _side_by_side(map(self._hold, exchanges))
+            main = yield from self._resolve(plan.inputs[0], scope)
+            scope.scalars = ()
+            return plan.over(main, *scalars)
         if ops.is_partitioned_join(plan):
             build, probe = plan.inputs
-            if isinstance(build, Exchange):
-                return (yield from self._join(plan, build, probe, memory))
-        inputs = []
-        for one in plan.inputs:
-            inputs.append((yield from self._resolve(one, memory)))
+            if isinstance(build, Exchange) and not self._stays_in_place(build, probe, scope):
+                return (yield from self._join(plan, build, probe, scope))
+        inputs = yield from _side_by_side(self._resolve(one, scope) for one in plan.inputs)
         return plan.over(*inputs)
 
-    def _join(self, join: Operator, build: Exchange, probe: Plan, memory: _Memory) -> Steps[Plan]:
-        if memory.can_absorb(probe) and self._is_tiny(build, memory):
-            tiny = yield from self._exchange(Exchange(build.input, "broadcast", build.schema))
-            return (yield from self._broadcast_join(join, tiny, probe, memory))
-        built = yield from self._exchange(build)
-        size = self._sizes[built.stage - 1]
+    def _stays_in_place(self, build: Exchange, probe: Plan, scope: _Scope) -> bool:
+        """Unless a broadcast of it would spare the other side its shuffle."""
+        if scope.can_absorb(probe) and not probe.stored_key:
+            size = self._scanned_bytes(build)
+            if 4 * size <= scope.free_bytes and size * self._workers <= self._scanned_bytes(probe):
+                return False
+        return bool(build.stored_key)
+
+    def _join(self, join: Operator, build: Exchange, probe: Plan, scope: _Scope) -> Steps[Plan]:
+        if scope.can_absorb(probe) and self._is_tiny(build, scope):
+            whole = Exchange(build.input, "broadcast", build.schema)
+            tiny = yield from self._exchange(whole, scope.scalars)
+            return (yield from self._broadcast_join(join, tiny, probe, scope))
+        built = yield from self._exchange(build, scope.scalars)
+        size = yield from self._measure(built)
         if size and size.size_bytes * self._workers <= self._scanned_bytes(probe):
-            if memory.can_absorb(probe) and memory.reserve(size):
-                shared = yield from self._run(built, build.schema, "broadcast")
-                return (yield from self._broadcast_join(join, shared, probe, memory))
+            if scope.can_absorb(probe) and scope.reserve(size):
+                shared = replace(built, distribution="broadcast")
+                return (yield from self._broadcast_join(join, shared, probe, scope))
             key_bytes = size.size_bytes * len(build.keys) // max(1, len(build.schema))
             if (
                 ops.join_type(join) in MATCHED_PROBE_ROWS_ONLY
                 and ops.contains(build, Kind.FILTER)  # otherwise most keys have a match
-                and _Memory(self._broadcast_bytes).reserve(Size(size.rows, key_bytes))
+                and _Scope(self._broadcast_bytes).reserve(Size(size.rows, key_bytes))
                 and {len(one.keys) for one in ops.hash_exchanges(probe)} == {len(build.keys)}
             ):
                 schema = pa.schema((f"key {n}", kind) for n, kind in enumerate(build.key_types))
                 keys = ops.project(built, zip(schema.names, build.keys, strict=True))
                 self._further_reads[built.stage] += 1
-                shared = yield from self._run(keys, schema, "broadcast")
+                shared = yield from self._run(keys, schema, "broadcast", scope.scalars)
+                yield from self._measure(shared)
                 self._further_reads[shared.stage] += len(ops.hash_exchanges(probe)) - 1
                 probe = _filtered(probe, join, shared)
-        probe = yield from self._resolve(probe, memory)
-        other = self._sizes[probe.stage - 1] if isinstance(probe, Read) else None
+        probe = yield from self._resolve(probe, scope)
+        joined = join.over(built, probe)
         # Only the build side must fit in memory, and DataFusion chose it from estimates.
-        if isinstance(probe, Read) and size and other and other.size_bytes < size.size_bytes:
-            return ops.swapped(join, built, probe)
-        return join.over(built, probe)
+        if size and isinstance(probe, Read):
+            other = yield from self._measure(probe)
+            if other and other.size_bytes < size.size_bytes:
+                return ops.swapped(joined, len(built.schema), len(probe.schema))
+        return joined
 
     def _broadcast_join(
-        self, join: Operator, build: Read, probe: Exchange, memory: _Memory
+        self, join: Operator, build: Read, probe: Exchange, scope: _Scope
     ) -> Steps[Plan]:
-        memory.depth += ops.depth(probe.input)
-        rows = yield from self._resolve(probe.input, memory)
+        scope.depth += ops.depth(probe.input)
+        rows = yield from self._resolve(probe.input, scope)
         return ops.with_shared_build_side(join).over(build, rows)
 
-    def _is_tiny(self, build: Exchange, memory: _Memory) -> bool:
+    def _is_tiny(self, build: Exchange, scope: _Scope) -> bool:
         """Whether it is part of a table that is too small to be worth measuring first."""
         kinds = (Kind.PARQUET_SCAN, Kind.FILTER, Kind.PROJECTION)
         if not all(isinstance(it, Operator) and it.kind in kinds for it in ops.walk(build.input)):
             return False
         size = math.ceil(self._scanned_bytes(build))
-        return size <= TINY_BYTES and memory.reserve(Size(size // 4, size))
+        return size <= TINY_BYTES and scope.reserve(Size(size // 4, size))
 
-    def _exchange(self, exchange: Exchange) -> Steps[Read]:
+    def _ranges(self, exchange: Exchange, scope: _Scope) -> Steps[Read]:
+        """Boundaries need a sample of all rows, so the rows are first kept as they are."""
+        rows = yield from self._exchange(replace(exchange, distribution="spread"), scope.scalars)
+        size = yield from self._measure(rows)
+        if size and (size.size_bytes <= SINGLE_SORT_BYTES or not size.rows):
+            return replace(rows, distribution="gather")
+        return (yield from self._run(rows, rows.schema, "range", (), order=exchange.order))
+
+    def _exchange(self, exchange: Exchange, scalars: Sequence[Read]) -> Steps[Read]:
         """Keys that are not columns are computed and sent as further columns."""
-        memory = _Memory(self._broadcast_bytes, ops.depth(exchange.input))
+        scope = _Scope(self._broadcast_bytes, ops.depth(exchange.input), scalars)
         for read in ops.walk(exchange.input):
-            if isinstance(read, Read) and (size := self._sizes[read.stage - 1]):
-                memory.reserve(size)  # keys that filter these rows
-        plan, schema = (yield from self._resolve(exchange.input, memory)), exchange.schema
+            if isinstance(read, Read) and (size := self.sizes.get(read.stage)):
+                scope.reserve(size)  # keys that filter these rows
+        plan, schema = (yield from self._resolve(exchange.input, scope)), exchange.schema
         columns = [(name, ops.column(name, position)) for position, name in enumerate(schema.names)]
         positions = []
         for key, kind in zip(exchange.keys, exchange.key_types, strict=True):
@@ -222,16 +256,23 @@ class StagePlanner:
                 schema = schema.append(pa.field("computed key", kind))
         if len(schema) > len(exchange.schema):
             plan = ops.project(plan, columns)
-        read = yield from self._run(plan, schema, exchange.distribution, tuple(positions))
+        output, keys = exchange.distribution, tuple(positions)
+        read = yield from self._run(plan, schema, output, scalars, keys=keys, order=exchange.order)
         return replace(read, schema=exchange.schema)
 
     def _run(
-        self, plan: Plan, schema: pa.Schema, output: Distribution, keys: tuple[int, ...] = ()
+        self,
+        plan: Plan,
+        schema: pa.Schema,
+        output: Distribution,
+        scalars: Sequence[Read],
+        *,
+        keys: tuple[int, ...] = (),
+        order: tuple[SortKey, ...] = (),
     ) -> Steps[Read]:
-        number = len(self._sizes) + 1
-        plan = ops.with_subqueries(plan, self._scalars)
-        stage = Stage(number, plan, schema, output, keys, self._release(plan), self._shared)
-        self._sizes.append((yield stage))
+        self._count = number = self._count + 1
+        plan = ops.with_subqueries(plan, scalars)
+        yield Stage(number, plan, schema, output, keys, self._release(plan), self._shared, order)
         return Read(number, output, schema)
 
     def _release(self, plan: Plan) -> tuple[int, ...]:
@@ -239,6 +280,22 @@ class StagePlanner:
         reads = [stage for stage in reads if stage not in self._held]
         self._further_reads.subtract(reads)
         return tuple(stage for stage in dict.fromkeys(reads) if self._further_reads[stage] < 0)
+
+
+def _side_by_side(branches: Iterable[Steps[T]]) -> Steps[list[T]]:
+    """Advance each branch as far as it can go, and wait only when all do."""
+    unfinished, results = dict(enumerate(branches)), {}
+    while True:
+        for number, branch in list(unfinished.items()):
+            try:
+                while stage := next(branch):
+                    yield stage
+            except StopIteration as end:
+                results[number] = end.value
+                del unfinished[number]
+        if not unfinished:
+            return [results[number] for number in sorted(results)]
+        yield None
 
 
 def _filtered(probe: Plan, join: Operator, keys: Read) -> Plan:

@@ -1,1 +1,1 @@
-"""The worker process of a SQL job."""
+"""What a worker runs for a query."""

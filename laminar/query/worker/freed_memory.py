@@ -8,20 +8,11 @@ What it can be made to do is read a file with more than a hundred columns.
 
 from __future__ import annotations
 
-import time
 from pathlib import Path
-from typing import Any, Final, NoReturn
+from typing import Any, Final
 
 import pyarrow as pa
 import pyarrow.parquet as pq
-
-from laminar.io.allocators import release_freed_memory
-from laminar.io.memory_budget import MIB
-from laminar.repartition.worker.process_memory import rss_bytes
-
-POLL_INTERVAL_S: Final = 0.02
-GROWTH_BYTES: Final = 16 * MIB
-"""Memory is released again once the process has grown by this much."""
 
 COLUMNS: Final = 101
 CHUNK_BYTES: Final = 1024
@@ -30,18 +21,18 @@ SCANS: Final = 8
 """Each reaches one thread, and the threads take turns."""
 
 
-def release_above(limit_bytes: int, folder: Path) -> NoReturn:
-    """Release freed memory whenever the process grows beyond ``limit_bytes``."""
-    scan, lowest = None, 0
-    while True:
-        time.sleep(POLL_INTERVAL_S)
-        lowest = min(lowest, size := rss_bytes())
-        if size > max(limit_bytes, lowest + GROWTH_BYTES):
-            release_freed_memory()  # DataFusion cannot reuse what the other allocators keep
-            context, plan = scan = scan or wide_scan(folder / "columns.parquet")
-            for _ in range(SCANS):
-                list(context.execute(plan, 0))
-            lowest = rss_bytes()
+class ScanMemory:
+    """Its file is in ``folder``."""
+
+    def __init__(self, folder: Path) -> None:
+        self._folder = folder
+        self._scan: tuple[Any, Any] | None = None
+
+    def release(self) -> None:
+        """Call it from one thread."""
+        context, plan = self._scan = self._scan or wide_scan(self._folder / "columns.parquet")
+        for _ in range(SCANS):
+            list(context.execute(plan, 0))
 
 
 def wide_scan(path: Path) -> tuple[Any, Any]:

@@ -17,7 +17,9 @@ def run_script(engine: Engine, plan: QueryPlan) -> Iterator[pa.RecordBatch]:
     """The result of the query."""
     # Parquet's statistics omit NaN, and there is no serialized plan to remove them from.
     engine.context.sql("set datafusion.execution.collect_statistics = false")
-    for table in plan.tables:
+    for table in plan.tables.values():
+        if table.is_plain:
+            table.link(engine)
         table.register(engine, [table.plan.splits])
         for name in table.checksummed if table.is_plain else ():
             checksums.verify(name, table.schema.names)

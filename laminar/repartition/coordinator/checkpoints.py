@@ -13,11 +13,11 @@ from typing import Final
 
 import anyio.to_thread
 
+from laminar.batch.planner.request import PlanRequest
 from laminar.errors import OutputError
 from laminar.io.read.plan import Plan
 from laminar.io.target import File
 from laminar.repartition.manifest import Manifest
-from laminar.repartition.protocol import PlanRequest
 from laminar.repartition.scheduler import Order, Scheduler
 
 SHARE: Final = 1 / 16

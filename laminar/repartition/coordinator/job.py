@@ -14,22 +14,21 @@ from functools import cache
 
 import anyio.to_thread
 
+from laminar.batch.planner.request import PlanRequest
+from laminar.batch.publisher import publish
+from laminar.batch.spec import JobSpec
+from laminar.batch.summary import OnProgress, Summary
 from laminar.error_groups import raise_most_relevant
-from laminar.errors import ColumnTypeError, PartitioningError
+from laminar.errors import ColumnTypeError
 from laminar.hosting.host import Host
 from laminar.hosting.local import LocalHost
 from laminar.io.commit.output import Output, open_output
-from laminar.io.commit.tables import add_output, open_table
+from laminar.io.commit.tables import open_table
 from laminar.repartition.coordinator.run import Run
 from laminar.repartition.coordinator.worker_slots import (
     start_workers,
 )
 from laminar.repartition.manifest import Manifest
-from laminar.repartition.protocol import (
-    PlanRequest,
-)
-from laminar.repartition.spec import JobSpec
-from laminar.repartition.summary import OnProgress, Summary, with_removal
 
 
 async def run_job(
@@ -45,7 +44,7 @@ async def run_job(
         async with host or LocalHost(spec.workers) as host:
             try:
                 return await _attempt(spec, on_progress, host, started, whole_csv=False)
-            except (ColumnTypeError, PartitioningError) as misled:  # misled by a sample
+            except ColumnTypeError as misled:  # misled by a sample
                 summary = await _attempt(spec, on_progress, host, started, whole_csv=True)
                 return replace(summary, notes=(*summary.notes, f"read twice: {misled}"))
     except BaseExceptionGroup as group:
@@ -79,13 +78,10 @@ async def _attempt(
         except BaseExceptionGroup as group:
             raise_most_relevant(group)
         run.show("publishing")
-        notes = await anyio.to_thread.run_sync(output.publish, run.files.values())
-    removal = output.removal
-    if table is not None and run.schema:
-        removal = await anyio.to_thread.run_sync(
-            add_output, table, spec.target, run.files.values(), run.schema
+        published = await anyio.to_thread.run_sync(
+            publish, spec, output, table, run.files.values(), run.schema
         )
-    return with_removal(run.summary(notes), removal, spec.writing.table)
+    return published.added_to(run.summary())
 
 
 def _request(
@@ -94,7 +90,7 @@ def _request(
     """The plan request, and the manifest of the resumed run, if any."""
     before = Manifest.decode(output.saved(), output.place) if output.resumed else None
     if spec.is_spark_table and spec.writing.append and (before is None or before.is_sorted):
-        from laminar.repartition.planner.appending import with_existing_order  # loads Arrow
+        from laminar.batch.planner.appending import with_existing_order  # loads Arrow
 
         spec = with_existing_order(spec)
     if before is None:

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
+from laminar.batch.summary import WorkerProgress
 from laminar.errors import NAMED_MAX, WorkerError
 from laminar.io.read.plan import Split
-from laminar.repartition.protocol import WorkerProgress
 
 
 class Losses:

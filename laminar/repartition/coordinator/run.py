@@ -11,14 +11,16 @@ from functools import partial
 
 import anyio.to_thread
 
+from laminar.batch.planner.request import PlanRequest
+from laminar.batch.planner.skew import skew_notes
+from laminar.batch.summary import OnProgress, Snapshot, Summary, WorkerProgress
 from laminar.errors import JobError
 from laminar.hosting.supervisor import Exited, Unresponsive, WaitExpired
 from laminar.io.commit.output import Output
 from laminar.io.location import display_name
-from laminar.io.read.plan import Plan, Split
+from laminar.io.read.plan import Plan, Split, pack
 from laminar.repartition.coordinator.checkpoints import ResumeCheckpoints
 from laminar.repartition.coordinator.loss_summary import Losses
-from laminar.repartition.coordinator.results import Results
 from laminar.repartition.coordinator.stragglers import Stragglers
 from laminar.repartition.coordinator.worker_slots import (
     Member,
@@ -31,26 +33,22 @@ from laminar.repartition.protocol import (
     Assignment,
     CheckpointCompleted,
     CheckpointStarted,
-    Computed,
-    ComputePlan,
-    Computing,
     Done,
     Failure,
     Finished,
     Forgot,
     LinkFailing,
     Planned,
-    PlanRequest,
     Readmitted,
     Ready,
     Received,
     Unreachable,
     Work,
-    WorkerProgress,
     error_of,
 )
 from laminar.repartition.scheduler import (
     LOSSES_MAX,
+    MACHINE_LOSSES_MAX,
     Counts,
     GiveUp,
     Order,
@@ -58,8 +56,6 @@ from laminar.repartition.scheduler import (
     Replace,
     Scheduler,
 )
-from laminar.repartition.skew import skew_notes
-from laminar.repartition.summary import OnProgress, Snapshot, Summary
 
 _log = logging.getLogger(__name__)
 
@@ -90,10 +86,8 @@ class Run:
         self._on_progress = on_progress
         self._plan: Plan | None = None
         """The plan for progress reports; excludes splits that an earlier run completed."""
-        self._packs: list[tuple[int, tuple[Split, ...]]] = []
-        """The scheduler's units of work, each with the index of its input."""
-        self._compute: ComputePlan | None = None
-        self._results = Results()
+        self._packs: list[tuple[Split, ...]] = []
+        """The scheduler's units of work."""
         self._stragglers = Stragglers(())
         self._progress: list[WorkerProgress | None] = [None] * request.spec.workers
         self._losses = Losses()
@@ -105,13 +99,9 @@ class Run:
     async def through(self) -> None:
         """Plan the job and run it until every worker has finished its files."""
         self.show("starting")
-        planned = await self._prepare()
-        self._plan = plan = planned.plan
-        if planned.compute is not None:
-            self._compute = planned.compute.for_workers()
-            self._spec = replace(self._spec, partitions=self._compute.partitions)
-        self._packs = planned.packs(self._request.readers)
-        self._stragglers = Stragglers([sum(one.size_bytes for one in of) for _, of in self._packs])
+        self._plan = plan = (await self._prepare()).plan
+        self._packs = list(pack(plan.splits, self._request.readers))
+        self._stragglers = Stragglers([sum(one.size_bytes for one in of) for of in self._packs])
         absent = [member.number for member in self._slots.members if not member.address]
         schedule = partial(
             Scheduler,
@@ -125,7 +115,7 @@ class Run:
             self._before.check_plan(plan)
             await self._delete_begun(range(self._spec.partitions))
             scheduler = schedule(self._before.received, self._before.rows)
-            due = [one for i, (_, of) in enumerate(self._packs) if scheduler.owes(i) for one in of]
+            due = [one for i, of in enumerate(self._packs) if scheduler.owes(i) for one in of]
             self._plan = replace(
                 plan,
                 rows=None if plan.rows is None else sum(split.rows or 0 for split in due),
@@ -146,11 +136,8 @@ class Run:
             await self._carry_out(self._take(scheduler, member, message))
             await self._carry_out(self._recall_if_straggling(scheduler, member, message))
             await self._carry_out(await self._checkpoints.next(plan, scheduler, self.files))
-        if self._compute:
-            kept = [file for file in self.files.values() if self._results.keeps(file.partition)]
-            self.files = {file.name: file for file in kept}
         # A lost worker leaves files of spread partitions, and may have kept writing.
-        if self._losses.count or self._compute:
+        if self._losses.count:
             await self._delete_begun(range(self._spec.partitions))
         self._check_counts(plan, scheduler)
 
@@ -173,7 +160,6 @@ class Run:
             tuple(member.incarnation for member in members),
             since,
             {partition: begun[partition] for partition in partitions if partition in begun},
-            self._compute,
         )
 
     def _take(self, scheduler: Scheduler, member: Member, message: SlotEvent) -> Iterable[Order]:
@@ -183,8 +169,6 @@ class Run:
             case WorkerProgress():
                 self._progress[by] = message
                 self.show("shuffling")
-            case Computing() | Computed():
-                self._results.add(by, message)
             case CheckpointCompleted(files):
                 self.files |= {file.name: file for file in files}
                 scheduler.checkpoint_completed(by)
@@ -201,9 +185,9 @@ class Run:
             case Unresponsive():
                 self.show()
             case Exited(reason=reason):
-                self._losses.add(self._results.lost(by, reason), self._progress[by])
+                self._losses.add(reason, self._progress[by])
                 self._progress[by] = None
-                return scheduler.lost(by)
+                return scheduler.lost(by, with_machine=member.process.is_machine_lost)
             case Ready(address):
                 return scheduler.joined(by, member.incarnation, address)
             case _:
@@ -229,11 +213,11 @@ class Run:
     async def _carry_out(self, orders: Iterable[Order]) -> None:
         for number, order in orders:
             if isinstance(order, Read):
-                source, splits = self._packs[order.split]
+                splits = self._packs[order.split]
                 self._losses.reads(order.split, splits)
-                await self._slots.members[number].send(Work(order, splits, source))
+                await self._slots.members[number].send(Work(order, splits))
             elif isinstance(order, Replace):
-                self._losses.replaced(sum(len(self._packs[one][1]) for one in order.again))
+                self._losses.replaced(sum(len(self._packs[one]) for one in order.again))
                 spread = self._plan.layout.spread if self._plan else ()
                 partitions = set(owned(number, self._spec.partitions, self._spec.workers))
                 await self._delete_begun(partitions.difference(spread))
@@ -241,7 +225,7 @@ class Run:
                 await self._slots.start(number)
             elif isinstance(order, GiveUp):
                 raise self._losses.too_many_losses(
-                    () if order.split is None else self._packs[order.split][1]
+                    () if order.split is None else self._packs[order.split]
                 )
             else:
                 await self._slots.members[number].send(order)
@@ -252,7 +236,7 @@ class Run:
     async def _prepare(self) -> Planned:
         """Have one worker plan the job while the others start; some may join late."""
         plan: Planned | None = None
-        overdue = False
+        overdue, crashes = False, 0
         planner: Member | None = None
         while plan is None or not (overdue or all(one.address for one in self._slots.members)):
             member, message = await self._slots.next_event()
@@ -267,7 +251,8 @@ class Run:
                     overdue = True
                 case Exited():
                     self._losses.add(message.reason, None)
-                    if self._losses.count >= LOSSES_MAX:
+                    crashes += not member.process.is_machine_lost
+                    if crashes >= LOSSES_MAX or self._losses.count >= MACHINE_LOSSES_MAX:
                         raise self._losses.too_many_losses()
                     self._losses.replaced(0)
                     self.show("starting")
@@ -282,12 +267,6 @@ class Run:
         """Fail the job unless the planned, read and written row counts match."""
         read = sum(scheduler.rows.values())
         written = sum(file.rows for file in self.files.values())
-        if self._compute:
-            written = sum(result.rows_shuffled for result in self._results.by_partition.values())
-            if self._spec.writing.replace_rows and not self.schema:
-                raise JobError(
-                    "the function returned only None: return empty data to clear a table"
-                )
         if written != read or (plan.rows is not None and read != plan.rows):
             raise JobError(
                 f"row count mismatch: {plan.rows or read:,} in the files, {read:,} read, "
@@ -320,20 +299,15 @@ class Run:
                 lost=tuple(self._losses.progress),
                 losses=tuple(self._losses.messages),
                 rows_saved=self._checkpoints.rows,
-                computed=(len(self._results.by_partition), self._spec.partitions)
-                if self._compute
-                else None,
             )
         )
 
     @property
     def schema(self) -> str:
         """The schema of the rows that are written; see ``schema.pack_schema``."""
-        return (
-            self._plan.layout.schema if self._plan and not self._compute else self._results.schema
-        )
+        return self._plan.layout.schema if self._plan else ""
 
-    def summary(self, notes: tuple[str, ...]) -> Summary:
+    def summary(self) -> Summary:
         """The summary of a published job."""
         rows = sum(file.rows for file in self.files.values())
         seconds = time.perf_counter() - self._started
@@ -350,29 +324,16 @@ class Run:
             peak_rss_bytes=max(report.peak_rss_bytes for report in progress),
             output=display_name(self._spec.out),
             create_table=self._plan.create_table if self._plan else None,
-            bytes_spilled=sum(self._results.spilled_bytes.values()),
             threads=self._spec.threads,
             bytes_unencoded=sum(report.bytes_unencoded for report in progress),
             notes=(
                 *(self._plan.notes if self._plan else ()),
-                *(() if self._spec.writing.table else _empty_folder_notes(self.files)),
                 *skew_notes(self._samples, self._spec),
-                *self._results.notes,
-                *notes,
                 *(self._before.notes() if self._before else ()),
                 *self._losses.warnings,
                 *self._losses.notes(),
             ),
         )
-
-
-def _empty_folder_notes(names: Iterable[str]) -> list[str]:
-    folders = {folder for name in names for folder in name.split("/") if folder.endswith("=")}
-    return [
-        f"Spark cannot read the folder {folder}/, whose value is empty text: "
-        "--csv-null '' reads empty CSV fields as null, and --where can exclude such rows"
-        for folder in sorted(folders)
-    ]
 
 
 def _orders(scheduler: Scheduler, by: int, message: SlotEvent) -> Iterable[Order]:

@@ -4,34 +4,28 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager
-from typing import Final, TypeAlias, cast
+from typing import TypeAlias, cast
 
+from laminar.batch.hosts import TIMEOUTS
 from laminar.hosting.host import Host
 from laminar.hosting.supervisor import (
     Exited,
     Message,
     SupervisedWorker,
-    Timeouts,
     Unresponsive,
     WaitExpired,
     WorkerSupervisor,
     supervise,
 )
 from laminar.repartition.protocol import (
-    Computing,
     FromWorker,
     Identity,
     LinkFailing,
-    Planned,
     ToWorker,
     Unreachable,
     decode,
     encode,
 )
-
-TIMEOUTS: Final = Timeouts(check_interval_s=1.0, warning_s=5.0, kill_s=40.0, startup_s=120.0)
-"""Workers report several times a second. The peers of a silent one report it after 30 s of failed
-connection attempts, or after at least 42 s on an established connection."""
 
 SlotEvent: TypeAlias = FromWorker | Exited | Unresponsive | WaitExpired
 
@@ -87,10 +81,7 @@ class WorkerSlots:
         event = await self.supervisor.next_event()
         member = self._by_worker[event.worker]
         if isinstance(event, Message):
-            message = cast(FromWorker, decode(event.line))
-            for warning in _warnings(message):
-                self.supervisor.on_warning(warning)
-            return member, message
+            return member, cast(FromWorker, decode(event.line))
         if isinstance(event, Exited):
             member.address = ""
         return member, event
@@ -106,12 +97,6 @@ class WorkerSlots:
     async def stop(self) -> None:
         """Shut down the finished workers."""
         await self.supervisor.stop(member.worker for member in self.members)
-
-
-def _warnings(message: FromWorker) -> tuple[str, ...]:
-    if isinstance(message, Planned) and message.compute and message.compute.query:
-        return message.compute.query.warnings
-    return message.warnings if isinstance(message, Computing) else ()
 
 
 @asynccontextmanager

@@ -4,14 +4,14 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
+from laminar.batch.planner.appending import with_existing_order
+from laminar.batch.planner.planning import make_plan
+from laminar.batch.spec import JobSpec
 from laminar.io.commit.output import open_output
 from laminar.io.commit.tables import open_table
 from laminar.io.location import display_name
 from laminar.io.memory_budget import FIXED_PART_BYTES, beyond_pages
 from laminar.io.schema import selected, unpack_schema, without
-from laminar.repartition.planner.appending import with_existing_order
-from laminar.repartition.planner.planning import make_plan
-from laminar.repartition.spec import JobSpec
 
 
 @dataclass(frozen=True, slots=True)

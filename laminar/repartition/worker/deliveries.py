@@ -31,8 +31,6 @@ class Rows(NamedTuple):
     read: int
     first: bool
     """Whether they are of the read's first part for that worker."""
-    source: int
-    """The index of their input."""
     batch: pa.RecordBatch
     runs: Runs
 
@@ -52,19 +50,19 @@ Delivery: TypeAlias = Rows | ReadEnd
 _END: Final = pa.schema([(name, pa.int64()) for name in ReadEnd._fields])
 
 
-def local_rows(part: Part, read: int, source: int, *, first: bool) -> Rows:
+def local_rows(part: Part, read: int, *, first: bool) -> Rows:
     """A part for the worker that has read it."""
-    return Rows(read, first, source, part.rows, _runs(part.partitions.tolist(), part.ends.tolist()))
+    return Rows(read, first, part.rows, _runs(part.partitions.tolist(), part.ends.tolist()))
 
 
-def encode_rows(part: Part, read: int, source: int, *, first: bool) -> pa.RecordBatch:
+def encode_rows(part: Part, read: int, *, first: bool) -> pa.RecordBatch:
     """A part for another worker."""
     labels = part.partitions | (read << 1 | first) << _PARTITION_BITS
     children = array_of(part.ends.astype(np.int32)), array_of(labels)
     column: Any = pa.RunEndEncodedArray.from_buffers(
         _LABELS, len(part.rows), [None], 0, 0, children
     )
-    return part.rows.append_column(str(source), column)
+    return part.rows.append_column("labels", column)
 
 
 def encode_ends(ends: Sequence[ReadEnd]) -> pa.RecordBatch:
@@ -80,18 +78,18 @@ def decode(batch: pa.RecordBatch) -> Iterator[Delivery]:
     if not isinstance(column, pa.RunEndEncodedArray):
         yield from map(ReadEnd, *(values.to_pylist() for values in batch.columns))
         return
-    source, rows = int(batch.field(last).name), batch.remove_column(last)
+    rows = batch.remove_column(last)
     labels, stops = _integers(column.values, "q"), _integers(column.run_ends, "i")
     runs = _runs([label & _PARTITION_MASK for label in labels], stops)
     heads = [label >> _PARTITION_BITS for label in labels]
     if heads.count(heads[0]) == len(heads):
-        yield Rows(heads[0] >> 1, bool(heads[0] & 1), source, rows, runs)
+        yield Rows(heads[0] >> 1, bool(heads[0] & 1), rows, runs)
         return
     for head, group in groupby(zip(heads, runs, strict=True), key=lambda pair: pair[0]):
         own = [run for _, run in group]
         base, stop = own[0][1], own[-1][2]
         own = [(partition, start - base, end - base) for partition, start, end in own]
-        yield Rows(head >> 1, bool(head & 1), source, rows.slice(base, stop - base), own)
+        yield Rows(head >> 1, bool(head & 1), rows.slice(base, stop - base), own)
 
 
 def _integers(array: Any, code: Literal["i", "q"]) -> list[int]:

@@ -11,19 +11,16 @@ import anyio.to_thread
 import pyarrow as pa
 from anyio.abc import TaskGroup
 
-from laminar.io.hive import file_schema
+from laminar.batch.worker.result_writer import durable_files, encoding_of
 from laminar.io.memory_budget import MIB, Budget
 from laminar.io.naming import part_name
-from laminar.io.read.plan import Layout
-from laminar.io.schema import physical_schema, selected, unpack_schema
 from laminar.io.target import File
 from laminar.io.write.part_files import PartFiles
-from laminar.io.write.partition_output import PartitionOutput, Written
+from laminar.io.write.partition_output import PartitionOutput
 from laminar.io.write.write_queue import Flusher, Outputs
-from laminar.io.write.writers import SAMPLE_ROWS, Encoding, WriterBudget, dictionary_columns
+from laminar.io.write.writers import SAMPLE_ROWS, WriterBudget, dictionary_columns
 from laminar.repartition.placement import owned
 from laminar.repartition.protocol import Assignment
-from laminar.repartition.spec import JobSpec
 from laminar.shuffle.buffer.row_buffer import Holding, Run, sample
 
 ROW_GROUP_ROWS: Final = 122_880
@@ -86,9 +83,7 @@ class FileSink:
         """See :meth:`Flusher.wait_for_threads`."""
         await self._flusher.wait_for_threads(count)
 
-    def hold(
-        self, _source: int, batch: pa.RecordBatch, runs: Sequence[tuple[int, int, int]]
-    ) -> None:
+    def hold(self, batch: pa.RecordBatch, runs: Sequence[tuple[int, int, int]]) -> None:
         """Accept rows; :meth:`drain` must follow."""
         holding, before = self._holding, self._holding.size_bytes
         holding.add(batch, runs)
@@ -179,34 +174,6 @@ class FileSink:
     def _open_output(self, partition: int) -> PartitionOutput:
         name, options = self._name(partition), self._job.spec.writing
         return PartitionOutput(self._files, name, self._encoding, self._writer_budget, options)
-
-
-def encoding_of(spec: JobSpec, layout: Layout) -> Encoding:
-    """How a job writes rows of this layout."""
-    logical = selected(unpack_schema(layout.schema), spec.reading.select)
-    kept = file_schema(logical, spec.writing.partition_by)
-    return Encoding(
-        kept,
-        physical_schema(kept, layout.dictionary_columns, layout.decimal_columns),
-        spec.output_format,
-        spec.codec,
-        for_table=spec.writing.table is not None,
-        order=tuple(
-            key._replace(categories=tuple(layout.categories.get(key.column, ())))
-            for key in spec.writing.order
-            if key.column in kept.names
-        ),
-    )
-
-
-def durable_files(files: PartFiles, written: Mapping[int, Sequence[Written]]) -> tuple[File, ...]:
-    """Wait until the files that were written, by partition, are durable."""
-    receipts = files.receipts([file.name for group in written.values() for file in group])
-    return tuple(
-        File(name, partition, rows, size, receipts[name])
-        for partition, group in written.items()
-        for name, rows, size in group
-    )
 
 
 def _dictionaries(row_groups: dict[int, list[Run]]) -> tuple[str, ...]:

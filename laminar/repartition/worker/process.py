@@ -21,6 +21,15 @@ import pyarrow as pa
 from anyio.from_thread import BlockingPortal
 from anyio.streams.memory import MemoryObjectReceiveStream, MemoryObjectSendStream
 
+from laminar.batch.planner.planning import make_plan
+from laminar.batch.planner.request import PlanRequest
+from laminar.batch.worker.environment import (
+    FRAME_BYTES_MAX,
+    HEAP_BLOCK_BYTES,
+    check_shared,
+    leave,
+)
+from laminar.config import ShuffleConfig
 from laminar.error_groups import root_cause
 from laminar.errors import InputError, LaminarError, WorkerError
 from laminar.hosting.host import raise_file_limit, take_stdin
@@ -30,8 +39,6 @@ from laminar.io.memory_budget import Budget, divide
 from laminar.io.read.sources import reason
 from laminar.io.write.part_files import part_files
 from laminar.model import NodeId
-from laminar.repartition.planner.compute_plan import plan_compute
-from laminar.repartition.planner.planning import make_plan
 from laminar.repartition.protocol import (
     AnyMessage,
     Assignment,
@@ -39,22 +46,27 @@ from laminar.repartition.protocol import (
     Identity,
     LinkFailing,
     Planned,
-    PlanRequest,
     Ready,
     decode,
     encode,
     failure_of,
 )
-from laminar.repartition.worker.environment import (
-    HEAP_BLOCK_BYTES,
-    check_shared,
-    leave,
-    shuffle_config,
-)
 from laminar.repartition.worker.fabric import node_name, worker_number
 from laminar.repartition.worker.tasks import ShuffleWorker
 from laminar.shuffle.receiver import ShuffleReceiver
 from laminar.shuffle.sender import ShuffleSender
+
+
+def shuffle_config(run_id: str, key: str, budget: Budget) -> ShuffleConfig:
+    """The shuffle configuration; the key admits only the workers of this run."""
+    return ShuffleConfig(
+        cluster=f"laminar-shuffle-{run_id}",
+        keys=(bytes.fromhex(key),),
+        window_bytes=budget.window_bytes,
+        target_frame_bytes=budget.frame_bytes,
+        coalesce_bytes=min(ShuffleConfig().coalesce_bytes, budget.frame_bytes),
+        max_frame_bytes=FRAME_BYTES_MAX,
+    )
 
 
 def admitted(source: BinaryIO) -> Identity:
@@ -129,10 +141,7 @@ async def work(
 ) -> None:
     """Handle the coordinator's plan request and assignment."""
     async for message in messages:
-        if isinstance(message, PlanRequest) and (compute := message.spec.compute):
-            plan = partial(plan_compute, message.spec, compute, cautious=message.whole_csv)
-            write_message(out, await anyio.to_thread.run_sync(plan))
-        elif isinstance(message, PlanRequest):
+        if isinstance(message, PlanRequest):
             if message.files:
                 await anyio.to_thread.run_sync(part_files(message.place).check, message.files)
             resumed = message if message.schema else None

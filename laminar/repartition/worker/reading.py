@@ -10,6 +10,7 @@ from typing import TypeAlias
 import pyarrow as pa
 
 from laminar.io.read.plan import Split
+from laminar.repartition.heavy_hitters import HeavyHitters
 from laminar.repartition.protocol import Work
 from laminar.repartition.worker.collector import Collector
 from laminar.repartition.worker.deliveries import (
@@ -18,7 +19,6 @@ from laminar.repartition.worker.deliveries import (
     encode_rows,
     local_rows,
 )
-from laminar.repartition.worker.heavy_hitters import HeavyHitters
 from laminar.repartition.worker.router import Router, Routes
 from laminar.shuffle.arrow.codec import size_of
 
@@ -54,46 +54,44 @@ class ReadTotals:
 
 
 class ReadThread:
-    """Executes one read at a time for worker ``number``.
-
-    ``inputs`` has, by the index of a shuffled input, its routes and a reader for this thread alone.
-    """
+    """Executes one read at a time for worker ``number``; ``read_split`` is for it alone."""
 
     def __init__(
         self,
         number: int,
-        inputs: dict[int, tuple[Routes, ReadSplit]],
+        routes: Routes,
+        read_split: ReadSplit,
         new_collector: Callable[[], Collector],
         totals: ReadTotals,
     ) -> None:
         self._number = number
-        self._inputs = inputs
+        self._routes = routes
+        self._read_split = read_split
         self._new_collector = new_collector
         self._totals = totals
 
     def steps(self, work: Work, receivers: Collection[int]) -> Iterator[Step]:
         """What to deliver for each batch, and then the ends; ``receivers`` may shrink meanwhile."""
-        routes, read_split = self._inputs[work.source]
-        router, number = Router(routes, work.read, self._number), work.read.number
+        router, number = Router(self._routes, work.read, self._number), work.read.number
         delivered, rows = Counter[int](), 0
-        for batch in self._batches(work.splits, read_split):
+        for batch in self._batches(work.splits):
             rows += batch.num_rows
             step: Step = []
             for part in router.split(batch, receivers):
                 deliver = local_rows if part.owner == self._number else encode_rows
                 first = not delivered[part.owner]
-                step.append((part.owner, deliver(part, number, work.source, first=first)))
+                step.append((part.owner, deliver(part, number, first=first)))
                 delivered[part.owner] += part.rows.num_rows
                 del part
             del batch
             yield step
         yield [(to, ReadEnd(number, rows, delivered[to])) for to in work.read.to]
 
-    def _batches(self, splits: Sequence[Split], read_split: ReadSplit) -> Iterator[pa.RecordBatch]:
+    def _batches(self, splits: Sequence[Split]) -> Iterator[pa.RecordBatch]:
         collector = self._new_collector()
         for split in splits:
             remaining = float(split.size_bytes)
-            for batch in read_split(split):
+            for batch in self._read_split(split):
                 share = split.size_bytes * batch.num_rows / split.rows if split.rows else 0.0
                 remaining -= share
                 self._totals.add(share, batch)

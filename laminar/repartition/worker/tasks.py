@@ -14,7 +14,7 @@ from __future__ import annotations
 
 import math
 from collections import defaultdict
-from collections.abc import Callable, Container, Iterator, Sequence
+from collections.abc import Callable, Container, Iterator
 from functools import partial
 from itertools import count
 
@@ -24,13 +24,15 @@ import pyarrow as pa
 from anyio import CapacityLimiter
 from anyio.streams.memory import MemoryObjectReceiveStream
 
+from laminar.batch.planner.split_reader import SplitReader
+from laminar.batch.summary import WorkerProgress, packed
+from laminar.batch.worker.process_memory import peak_rss_bytes, rss_bytes
 from laminar.io.memory_budget import FIXED_PART_BYTES
 from laminar.io.read.text.long_records import PROCESS_LOCK
 from laminar.io.schema import unpack_schema
 from laminar.io.write.part_files import part_files
 from laminar.partition.hash_partitioner import HashPartitioner
 from laminar.repartition.placement import owned, owners, shares
-from laminar.repartition.planner.split_reader import SplitReader
 from laminar.repartition.protocol import (
     AnyMessage,
     Assignment,
@@ -44,8 +46,6 @@ from laminar.repartition.protocol import (
     Received,
     Unreachable,
     Work,
-    WorkerProgress,
-    packed,
 )
 from laminar.repartition.scheduler import Finish, Forget, Readmit, Recall, TakeCheckpoint
 from laminar.repartition.worker.arrivals import Arrivals
@@ -54,9 +54,7 @@ from laminar.repartition.worker.cpu_load import CpuLoad
 from laminar.repartition.worker.deliveries import Delivery, ReadEnd, encode_ends
 from laminar.repartition.worker.fabric import Fabric, node_name
 from laminar.repartition.worker.file_sink import FileSink
-from laminar.repartition.worker.function_sink import FunctionSink
-from laminar.repartition.worker.process_memory import peak_rss_bytes, rss_bytes
-from laminar.repartition.worker.reading import ReadSplit, ReadThread, ReadTotals, Step
+from laminar.repartition.worker.reading import ReadThread, ReadTotals, Step
 from laminar.repartition.worker.router import Routes
 from laminar.shuffle.receiver import ShuffleReceiver
 from laminar.shuffle.sender import ShuffleSender
@@ -88,24 +86,14 @@ class ShuffleWorker:
         self._shared = {share: partition for partition, share in own.items()}
         """Maps each of this worker's shares to its spread partition."""
         files = part_files(job.place)
-        self._sink: FileSink | FunctionSink
-        readers: Sequence[Callable[[], ReadSplit]]
-        if spec.compute and job.compute:
-            self._sink = FunctionSink(
-                number, job, spec.compute.function, job.compute, budget, files, self._send
-            )
-            readers = [one.split_reader for one in self._sink.inputs]
-            keys = [one.by for one in spec.compute.inputs]
-        else:
-            self._sink = FileSink(number, job, budget, files, self._shared)
-            readers = [lambda: SplitReader(spec, layout, None, files.scratch, PROCESS_LOCK).batches]
-            keys = [spec.by]
-        routes = {source: _routes(job, by) for source, by in enumerate(keys) if by}
+        self._sink = FileSink(number, job, budget, files, self._shared)
+        routes = _routes(job)
         self._totals = ReadTotals(spec.by)
         self._threads = [
             ReadThread(
                 number,
-                {source: (one, readers[source]()) for source, one in routes.items()},
+                routes,
+                SplitReader(spec, layout, None, files.scratch, PROCESS_LOCK).batches,
                 partial(Collector, spec.partitions, budget.batch_bytes),
                 self._totals,
             )
@@ -201,7 +189,7 @@ class ShuffleWorker:
 
         While the worker waits for a disk or a link, reading and encoding overlap instead.
         """
-        if isinstance(self._sink, FileSink) and self._load.is_saturated():
+        if self._load.is_saturated():
             await self._sink.wait_for_threads(rank + 1)
 
     async def _next(self, steps: Iterator[Step]) -> Step | None:
@@ -246,9 +234,9 @@ class ShuffleWorker:
                 if self._arrivals.end(sender, delivery):
                     self._send()  # else piggyback on the next message: 1,000 workers end many reads
             elif self._arrivals.add(sender, delivery):
-                self._sink.hold(delivery.source, delivery.batch, delivery.runs)
+                self._sink.hold(delivery.batch, delivery.runs)
                 await self._sink.drain()
-            if self._checkpoint_requested and isinstance(self._sink, FileSink):
+            if self._checkpoint_requested:
                 await self._sink.checkpoint(
                     self._tasks,
                     self._checkpoint_started,
@@ -292,7 +280,7 @@ class ShuffleWorker:
         if self._finished:
             return "done"
         if self._finishing:
-            return "computing" if self._job.compute else "writing"
+            return "writing"
         return "receiving"
 
     def _progress(self, fabric: Fabric) -> WorkerProgress:
@@ -312,13 +300,13 @@ class ShuffleWorker:
         )
 
 
-def _routes(job: Assignment, by: Sequence[str]) -> Routes:
+def _routes(job: Assignment) -> Routes:
     spec = job.spec
     partitioner = HashPartitioner(
-        by,
+        spec.by,
         [node_name(worker) for worker in range(spec.workers)],
         spec.partitions,
         placement=owners(spec.partitions, spec.workers),
-        hash=(job.compute or spec).hash,
+        hash=spec.hash,
     )
     return Routes(partitioner, job.layout.spread)

@@ -11,7 +11,7 @@ from __future__ import annotations
 
 import sys
 from collections import deque
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from threading import Lock
 from typing import Final, TypeAlias, cast
 
@@ -33,6 +33,8 @@ from laminar.shuffle.buffer.segments import Numbers
 from laminar.shuffle.routing import Routing
 
 Rows: TypeAlias = ArrowData | Iterable[ArrowData]
+Placing: TypeAlias = "PartitionNumbers | Callable[[pa.RecordBatch], PartitionNumbers]"
+"""The partitions of the rows, or a function that returns them for each batch."""
 
 STEP_BYTES_MIN: Final = 1 << 20
 STEP_BYTES_MAX: Final = 64 << 20
@@ -72,7 +74,7 @@ class Collector:
         self._dictionaries: dict[int, int] = {}
         self._concatenator = Concatenator(pa.schema([]))
 
-    def add(self, data: Rows, partition: PartitionNumbers | None) -> Iterator[bool]:
+    def add(self, data: Rows, partition: Placing | None) -> Iterator[bool]:
         """Read ``data``, and yield after each piece whether the caller must take all steps now.
 
         The first rows are a step at once, so that their errors are raised where they are inserted.
@@ -81,13 +83,17 @@ class Collector:
         if partition is not None:
             if not self._routing.takes_numbers:
                 raise ConfigError(f"shuffle {self._name!r} places rows itself: omit partition")
-            numbers = checked_numbers(partition, self._routing.count)
+            if not callable(partition):
+                numbers = checked_numbers(partition, self._routing.count)
         rows = 0
         for batches, foreign in _pieces(data):
             borrowed, size, begins = [], 0, False
             for batch in batches:
                 start, rows = rows, rows + batch.num_rows
-                tagged = self._tagged(batch, numbers, start)
+                if callable(partition):
+                    tagged = self._tagged(batch, self._numbers_of(batch, partition), 0)
+                else:
+                    tagged = self._tagged(batch, numbers, start)
                 begins = begins or (not self._begun and self._begin(tagged.schema))
                 for piece, piece_bytes in self._cut(tagged):
                     borrowed.append(self._concatenator.copy(piece) if foreign else piece)
@@ -122,6 +128,14 @@ class Collector:
         step = self.steps.popleft()
         batches = self._concatenator.join(list(filter(len, step)) or step[:1])
         return list(map(self._routing.outgoing, batches))
+
+    def _numbers_of(
+        self, batch: pa.RecordBatch, function: Callable[[pa.RecordBatch], PartitionNumbers]
+    ) -> Numbers:
+        numbers = checked_numbers(function(batch) if len(batch) else 0, self._routing.count)
+        if numbers.ndim and len(numbers) != len(batch):
+            raise _count_error(numbers, f"{len(batch):,}")
+        return numbers
 
     def _tagged(self, batch: pa.RecordBatch, numbers: Numbers | None, at: int) -> pa.RecordBatch:
         with self._lock:

@@ -90,6 +90,8 @@ class BufferPool:
         if memory_limit_bytes < 0:
             raise ConfigError(f"the memory limit must not be negative, got {memory_limit_bytes}")
         self.memory_limit_bytes = memory_limit_bytes
+        self.spilled_bytes = 0
+        """Bytes that its buffers have written to spill files, including those that are closed."""
         folders = folders_of(spill_dir)
         self._area = SpillArea(folders)
         self.spill_dir = folders[0]
@@ -294,6 +296,7 @@ class PartitionBuffer:
                 return
             self._spilled_runs += 1
             self.spilled_bytes += run.stored_bytes
+            self._pool.spilled_bytes += run.stored_bytes
 
     def _seal(self, bytes_min: int = 1) -> None:
         """For retained output: encode the segments in memory, if they have ``bytes_min``."""

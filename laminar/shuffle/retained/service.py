@@ -17,13 +17,12 @@ from laminar.model import NodeId
 from laminar.net.tasks import leave
 from laminar.partition.hash_names import HashName
 from laminar.partition.hashing import VNODES_MAX
-from laminar.partition.numbered_partitioner import PartitionNumbers
 from laminar.partition.range_partitioner import Nulls
 from laminar.shuffle.arrow.codec import ArrowData, empty_batch
 from laminar.shuffle.arrow.concatenation import Concatenator
 from laminar.shuffle.arrow.fixed_schema import check_schema_argument
 from laminar.shuffle.buffer.blocks import stored
-from laminar.shuffle.buffer.collector import Rows
+from laminar.shuffle.buffer.collector import Placing, Rows
 from laminar.shuffle.buffer.partition_buffer import BufferPool, SpillFolders
 from laminar.shuffle.buffer.segments import Numbers
 from laminar.shuffle.offload import advance, in_thread
@@ -51,7 +50,7 @@ class WriteOptions(NamedTuple):
 
     by: Key | None = None
     partitions: int | None = None
-    partition: PartitionNumbers | None = None
+    partition: Placing | None = None
     boundaries: pa.RecordBatch | pa.Table | None = None
     nulls: Nulls = "at_end"
     hash: HashName = "laminar"
@@ -229,7 +228,7 @@ class RetainedOutputs:
         )
 
 
-async def _write(output: Output, rows: Rows, partition: PartitionNumbers | None) -> None:
+async def _write(output: Output, rows: Rows, partition: Placing | None) -> None:
     """Return to the event loop between steps, where the write can be cancelled."""
     steps = output.write(rows, partition)
     while await advance(steps):

@@ -19,10 +19,9 @@ import pyarrow as pa
 from laminar.config.sizes import parse_size
 from laminar.errors import ClosedError, ConfigError, SchemaError
 from laminar.model import NodeId
-from laminar.partition.numbered_partitioner import PartitionNumbers
 from laminar.shuffle.arrow.codec import empty_batch
 from laminar.shuffle.arrow.fixed_schema import check_schema_argument, without_row_labels
-from laminar.shuffle.buffer.collector import Collector, Rows
+from laminar.shuffle.buffer.collector import Collector, Placing, Rows
 from laminar.shuffle.buffer.partition_buffer import (
     BufferPool,
     PartitionBuffer,
@@ -138,7 +137,7 @@ class Output:
         self._lock = Lock()
         self._closed = False
 
-    def write(self, rows: Rows, partition: PartitionNumbers | None) -> Iterator[bool]:
+    def write(self, rows: Rows, partition: Placing | None) -> Iterator[bool]:
         """Add ``rows``, yielding after each piece whether it took a while."""
         for due in self._collector.add(rows, partition):
             self._store_steps()

@@ -9,11 +9,11 @@ import pyarrow as pa
 import pyarrow.parquet as pq
 import pytest
 
+from laminar.batch.activity import run_activity
+from laminar.batch.summary import StageProgress
 from laminar.cli.display import line, render
 from laminar.cli.main import main
 from laminar.cli.result_table import json_lines, table_lines
-from laminar.repartition.coordinator.activity import run_activity
-from laminar.repartition.summary import StageProgress
 from tests.hosting.test_clusters import laminar
 from tests.repartition.coordinator.test_activity import NOW, SPEC
 

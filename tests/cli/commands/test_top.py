@@ -18,8 +18,8 @@ import pyarrow.parquet as pq
 import pytest
 
 from laminar.admin.overview import Recorder
+from laminar.batch.activity import run_activity
 from laminar.cli.commands.top import STEPS_MAX, render, steps
-from laminar.repartition.coordinator.activity import run_activity
 from tests.admin.fake_run import Run, served
 from tests.repartition.coordinator.test_activity import NOW, SPEC
 from tests.wiring import limited

@@ -4,13 +4,13 @@ import pyarrow as pa
 import pyarrow.parquet as pq
 import pytest
 
+from laminar.batch.worker.process_memory import rss_bytes
 from laminar.errors import OutputError, ResumeError
 from laminar.io.commit.output_bucket import BucketOutput
 from laminar.io.naming import MANIFEST, SUCCESS
 from laminar.io.target import File
 from laminar.io.write import part_files as part_files_module
 from laminar.io.write.part_files import part_files
-from laminar.repartition.worker.process_memory import rss_bytes
 from laminar.storage.cloud.bucket import PART_BYTES
 from tests.storage import moto_server
 

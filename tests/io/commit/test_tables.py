@@ -6,14 +6,14 @@ import pytest
 from deltalake import DeltaTable, write_deltalake
 
 import laminar
+from laminar.batch.planner.planning import make_plan
+from laminar.batch.spec import JobSpec
 from laminar.errors import ConfigError, InputError, OutputError
 from laminar.io.commit.tables import add_output, as_stored, open_table
 from laminar.io.output_options import OutputOptions
 from laminar.io.read.discovery import find_sources
 from laminar.io.schema import pack_schema, unpack_schema
 from laminar.io.target import File
-from laminar.repartition.planner.planning import make_plan
-from laminar.repartition.spec import JobSpec
 from tests.iceberg_catalog import catalog
 
 __all__ = ["catalog"]

@@ -3,12 +3,12 @@ import pyarrow as pa
 import pyarrow.parquet as pq
 import pytest
 
+from laminar.batch.planner.planning import make_plan
+from laminar.batch.spec import JobSpec
 from laminar.errors import InputError
 from laminar.io.naming import part_name
 from laminar.io.output_options import OutputOptions
 from laminar.io.schema import unpack_schema
-from laminar.repartition.planner.planning import make_plan
-from laminar.repartition.spec import JobSpec
 from tests.io.test_input_options import read
 
 

@@ -8,14 +8,14 @@ import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
+from laminar.batch.planner.planning import arrange
+from laminar.batch.worker.process_memory import rss_bytes
 from laminar.errors import ColumnTypeError, InputError
 from laminar.io.memory_budget import MIB, Budget, divide
 from laminar.io.read.discovery import find_sources
 from laminar.io.read.footers import inspect
 from laminar.io.read.readers import Reader
 from laminar.io.schema import physical_schema
-from laminar.repartition.planner.planning import arrange
-from laminar.repartition.worker.process_memory import rss_bytes
 from laminar.shuffle.arrow.codec import size_of
 
 SMALL = Budget(

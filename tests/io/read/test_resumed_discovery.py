@@ -5,13 +5,13 @@ import pytest
 from deltalake import DeltaTable, write_deltalake
 
 from laminar import flow
+from laminar.batch.planner.planning import make_plan
+from laminar.batch.planner.request import PlanRequest
+from laminar.batch.spec import JobSpec
 from laminar.flow.connectors.file_sources import as_first_run
 from laminar.io.read.discovery import find_sources
 from laminar.io.read.plan import Rules
 from laminar.io.read.sources import Kinds
-from laminar.repartition.planner.planning import make_plan
-from laminar.repartition.protocol import PlanRequest
-from laminar.repartition.spec import JobSpec
 
 
 def write(root, *names):

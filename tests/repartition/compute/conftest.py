@@ -1,21 +1,21 @@
+import shutil
 import sys
+from types import SimpleNamespace
 
-import anyio
 import pyarrow as pa
 import pyarrow.parquet as pq
 import pytest
 
-from laminar import HashPartitioner
+from laminar.batch.inputs import reading_inputs
+from laminar.batch.protocol import Finished
+from laminar.batch.spec import JobSpec
 from laminar.hosting.cores import WorkerSize
 from laminar.io.input_options import InputOptions
-from laminar.io.memory_budget import MIB, divide
-from laminar.io.write.part_files import part_files
-from laminar.partition.hash_partitioner import runs
-from laminar.repartition.coordinator.results import Results
-from laminar.repartition.map_partitions import compute_spec, named_inputs
-from laminar.repartition.planner.compute_plan import plan_compute
-from laminar.repartition.protocol import Assignment
-from laminar.repartition.worker.function_sink import FunctionSink
+from laminar.io.memory_budget import MIB
+from laminar.repartition.compute.function import PackedFunction
+from laminar.repartition.compute.keys import with_keys
+from laminar.repartition.compute.program import FunctionProgram
+from tests.batch.thread_host import ThreadHost, run_on_threads
 
 
 @pytest.fixture
@@ -31,49 +31,23 @@ def rows(tmp_path):
 
 @pytest.fixture
 def compute(tmp_path, monkeypatch):
-    """Plans a job and runs one worker's sink in this process, writing to ``tmp_path / "out"``."""
+    """Runs a job on one worker in this process, writing to ``tmp_path / "out"``."""
     monkeypatch.setattr(sys, "path", sys.path[:])
 
-    async def run(function, inputs, by="k", broadcast=(), partitions=3, held=64 * MIB, **options):
-        out = tmp_path / "out"
-        out.mkdir(exist_ok=True)
-        named = named_inputs(
-            {name: (str(it),) for name, it in inputs.items()}, by, broadcast, InputOptions()
+    async def run(function, inputs, by="k", broadcast=(), partitions=3, **options):
+        sources = {name: (str(it),) for name, it in inputs.items()}
+        named = with_keys(reading_inputs(sources, InputOptions()), by, broadcast)
+        if "writing" not in options or not options["writing"].append:
+            shutil.rmtree(tmp_path / "out", ignore_errors=True)
+        size = WorkerSize(1, 1, 64 * MIB)
+        spec = JobSpec.of_named(named, partitions, size, out=tmp_path / "out", **options)
+        packed, reports, seen = PackedFunction.of(function, inputs), [], []
+        program = FunctionProgram.of(spec, packed, writes_files=True, is_remote=False)
+        host = ThreadHost(1, on_report=lambda _, message: reports.append(message))
+        summary = await run_on_threads(program, seen.append, host)
+        plan = next(it.output.value for it in reports if isinstance(it, Finished))
+        return SimpleNamespace(
+            summary=summary, plan=plan, warnings=list(seen[-1].losses), last=seen[-1]
         )
-        spec = compute_spec(
-            function, named, partitions, WorkerSize(1, 1, 64 * MIB), out=out, **options
-        )
-        planned, results = plan_compute(spec, spec.compute), Results()
-        results.plan = planned.compute
-        results.warnings = list(planned.compute.query.warnings if planned.compute.query else ())
-
-        def report(message):
-            results.add(0, message)
-            results.warnings += getattr(message, "warnings", ())
-
-        job = Assignment(spec, planned.plan.layout, out, "ab", ("",), (1,))
-        sink = FunctionSink(
-            0,
-            job,
-            spec.compute.function,
-            planned.compute,
-            divide(held, 1),
-            part_files(out),
-            report,
-        )
-        for source, splits in planned.packs(1):
-            keys = HashPartitioner(named[source].by, ["a"], partitions, hash=planned.compute.hash)
-            read = sink.inputs[source].split_reader()
-            for batch in (one for split in splits for one in read(split)):
-                ((_, part),) = keys.split(batch)
-                sink.hold(source, part, runs(keys.vnodes(part)))
-                await sink.drain()
-        try:
-            async with anyio.create_task_group() as tasks:
-                sink.start(tasks)
-                await sink.finish()
-        except ExceptionGroup as group:
-            raise group.exceptions[0] from None
-        return results
 
     return run

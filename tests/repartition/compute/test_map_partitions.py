@@ -17,7 +17,7 @@ import pyarrow as pa
 import pytest
 
 from laminar import FunctionError, HashPartitioner, map_partitions, run_shuffle
-from laminar.repartition.function import Query
+from laminar.repartition.compute.function import Query
 from tests.repartition.compute.queries import ALL, KEYS, QUERIES, expected, found, write_inputs
 
 SMALL_LIMIT = 64 << 20

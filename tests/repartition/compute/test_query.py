@@ -16,8 +16,8 @@ from laminar.errors import FunctionError, OutputError
 from laminar.io.naming import part_name
 from laminar.io.output_options import OutputOptions
 from laminar.io.schema import unpack_schema
-from laminar.repartition.function import Query
-from laminar.repartition.worker.function_input import FunctionInput
+from laminar.repartition.compute.function import Query
+from laminar.repartition.compute.function_input import FunctionInput
 from tests.repartition.compute.queries import KEYS, expected, found, write_inputs
 
 EVENING = datetime(2026, 3, 31, 22, 30, tzinfo=UTC)
@@ -101,7 +101,7 @@ async def test_only_the_used_columns_and_the_key_are_read(compute, tmp_path):
         "select PRICE from orders join items on id = order_id",
     )
     results = await compute(Query(sql), inputs, KEYS)
-    read_names = [unpack_schema(one.layout.schema).names for one in results.plan.inputs]
+    read_names = [unpack_schema(one.plan.layout.schema).names for one in results.plan.inputs]
     assert read_names == [["id"], ["order_id", "price"]]
     assert found(tmp_path / "out") == expected(inputs, sql)
 

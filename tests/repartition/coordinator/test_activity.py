@@ -3,10 +3,9 @@ from pathlib import Path
 
 import pytest
 
-from laminar.repartition.coordinator.activity import run_activity
-from laminar.repartition.protocol import WorkerProgress, packed
-from laminar.repartition.spec import JobSpec
-from laminar.repartition.summary import Snapshot
+from laminar.batch.activity import run_activity
+from laminar.batch.spec import JobSpec
+from laminar.batch.summary import Snapshot, WorkerProgress, packed
 
 SPEC = JobSpec(inputs=("a", "b"), by=("id",), out=Path("out"), partitions=4, workers=3)
 ONE = WorkerProgress(

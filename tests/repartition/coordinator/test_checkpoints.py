@@ -4,13 +4,13 @@ from itertools import pairwise
 
 import pytest
 
+from laminar.batch.planner.request import PlanRequest
+from laminar.batch.spec import JobSpec
 from laminar.io.read.plan import Layout, Plan
 from laminar.io.target import File
 from laminar.repartition.coordinator.checkpoints import SHARE, ResumeCheckpoints, next_checkpoint_s
 from laminar.repartition.manifest import Manifest
-from laminar.repartition.protocol import PlanRequest
 from laminar.repartition.scheduler import Received, Scheduler, TakeCheckpoint
-from laminar.repartition.spec import JobSpec
 
 
 def test_the_checkpoint_interval_grows_with_the_run_time():

@@ -19,11 +19,11 @@ import pyarrow.csv as pacsv
 import pyarrow.parquet as pq
 import pytest
 
+from laminar.batch.spec import JobSpec
 from laminar.errors import InputError, LaminarError, OutputError
 from laminar.io.memory_budget import FIXED_PART_BYTES
 from laminar.partition.hash_partitioner import HashPartitioner
 from laminar.repartition.coordinator.job import run_job
-from laminar.repartition.spec import JobSpec
 from tests.wiring import TEST_LIMIT_S
 
 PARTITIONS = 5

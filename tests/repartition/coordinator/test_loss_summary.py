@@ -1,7 +1,7 @@
+from laminar.batch.summary import WorkerProgress
 from laminar.errors import NAMED_MAX
 from laminar.io.read.plan import Split
 from laminar.repartition.coordinator.loss_summary import Losses
-from laminar.repartition.protocol import WorkerProgress
 
 SPLIT = Split("in.parquet", "parquet", (3, 4), 100, 5_000, "")
 

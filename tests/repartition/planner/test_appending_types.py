@@ -6,12 +6,12 @@ import pyarrow as pa
 import pyarrow.parquet as pq
 import pytest
 
+from laminar.batch.planner.planning import make_plan
+from laminar.batch.planner.split_reader import SplitReader
+from laminar.batch.spec import JobSpec
 from laminar.io.hive import file_schema
 from laminar.io.naming import part_name
 from laminar.io.output_options import OutputOptions
-from laminar.repartition.planner.planning import make_plan
-from laminar.repartition.planner.split_reader import SplitReader
-from laminar.repartition.spec import JobSpec
 
 ROWS = pa.table({"id": [1], "at": [date(2026, 1, 1)]})
 

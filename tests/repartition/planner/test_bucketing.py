@@ -9,12 +9,12 @@ from pyiceberg.transforms import BucketTransform
 from pyiceberg.types import LongType
 
 from laminar import run_shuffle
+from laminar.batch.planner.planning import make_plan
+from laminar.batch.planner.split_reader import SplitReader
+from laminar.batch.spec import JobSpec
 from laminar.errors import LaminarError, OutputError
 from laminar.io.naming import hash_of, numbered, part_name, partition_of
 from laminar.io.output_options import OutputOptions
-from laminar.repartition.planner.planning import make_plan
-from laminar.repartition.planner.split_reader import SplitReader
-from laminar.repartition.spec import JobSpec
 
 TIMES = [datetime(2025, 12, 31, 23, 30, tzinfo=UTC), datetime(1969, 12, 31, 5, tzinfo=UTC), None]
 

@@ -8,20 +8,20 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from laminar.errors import ConfigError, InputError, OutputError, UnsupportedKeyError
-from laminar.io.input_options import InputOptions
-from laminar.io.memory_budget import MIB
-from laminar.io.read.file_facts import FileFacts, Piece
-from laminar.io.read.plan import SPLITS_PER_READER
-from laminar.io.read.sources import SourceFile
-from laminar.repartition.planner.planning import (
+from laminar.batch.planner.planning import (
     SPLIT_BYTES_MAX,
     SPLITS_TOGETHER,
     arrange,
     divide,
     make_plan,
 )
-from laminar.repartition.spec import JobSpec
+from laminar.batch.spec import JobSpec
+from laminar.errors import ConfigError, InputError, OutputError, UnsupportedKeyError
+from laminar.io.input_options import InputOptions
+from laminar.io.memory_budget import MIB
+from laminar.io.read.file_facts import FileFacts, Piece
+from laminar.io.read.plan import SPLITS_PER_READER
+from laminar.io.read.sources import SourceFile
 
 SCHEMA = pa.schema([("id", pa.int64()), ("text", pa.string())])
 

@@ -9,8 +9,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from laminar import ShuffleReceiver, ShuffleSender
+from laminar.batch.sizing import PARTITIONS_MAX
 from laminar.repartition.scheduler import Read
-from laminar.repartition.sizing import PARTITIONS_MAX
 from laminar.repartition.worker.deliveries import ReadEnd, decode, encode_ends, encode_rows
 from laminar.repartition.worker.fabric import Fabric, node_name
 from laminar.repartition.worker.router import Part

@@ -9,14 +9,14 @@ import pyarrow as pa
 import pyarrow.parquet as pq
 import pytest
 
+from laminar.batch.planner.planning import make_plan
+from laminar.batch.planner.split_reader import SplitReader
+from laminar.batch.spec import JobSpec
 from laminar.io.memory_budget import divide
 from laminar.io.output_options import OutputOptions
 from laminar.io.read.parquet_input import ParquetInput
 from laminar.io.write.part_files import part_files
-from laminar.repartition.planner.planning import make_plan
-from laminar.repartition.planner.split_reader import SplitReader
 from laminar.repartition.protocol import Assignment
-from laminar.repartition.spec import JobSpec
 from laminar.repartition.worker.file_sink import FileSink
 
 LARGEST = Decimal(10**18 - 1).scaleb(-2)

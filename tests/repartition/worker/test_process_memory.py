@@ -3,7 +3,7 @@ import sys
 
 MIB = 1 << 20
 PROGRAM = """
-from laminar.repartition.worker.process_memory import peak_rss_bytes, rss_bytes
+from laminar.batch.worker.process_memory import peak_rss_bytes, rss_bytes
 print(peak_rss_bytes())
 block = bytearray(b"x") * (64 << 20)
 print(rss_bytes())

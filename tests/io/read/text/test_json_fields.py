@@ -7,10 +7,10 @@ import pyarrow as pa
 import pytest
 
 from laminar import flow
+from laminar.batch.planner.planning import make_plan
+from laminar.batch.spec import JobSpec
 from laminar.errors import InputError
 from laminar.io.read.text.json_fields import SPARSE_NOTE
-from laminar.repartition.planner.planning import make_plan
-from laminar.repartition.spec import JobSpec
 from tests.io.read.generated import read_as_job
 from tests.io.test_input_options import read
 

@@ -1,0 +1,61 @@
+"""The entry point of a worker: ``python -m laminar.batch NODE THREADS LIMIT CLUSTER MODULES``."""
+
+import gc
+import os
+import sys
+from collections.abc import Callable, Iterable
+from importlib import import_module
+
+from laminar.batch.worker.allocators import SMALL_LIMIT_BYTES, keep_freed_pages
+
+WITHOUT_PANDAS = "-pandas"
+"""Among the modules: keep pyarrow from importing pandas for the later ones, which takes a third of
+the start. Only a user's function can need pyarrow to know pandas."""
+
+
+class _WithoutPandas:
+    def find_spec(self, name: str, *_: object, **__: object) -> None:
+        if name == "pandas":
+            raise ModuleNotFoundError(name)
+
+
+def load(*modules: str) -> Callable[[], None]:
+    """Import the worker and ``modules``, and return the worker's entry point."""
+    keep_freed_pages()
+    _import_all(["laminar.batch.worker.process", *modules])
+    return _main
+
+
+def prepare(limit_bytes: str, modules: str) -> None:
+    """Configure DataFusion's allocator, and import what the tasks will need."""
+    if int(limit_bytes) < SMALL_LIMIT_BYTES:
+        os.environ.setdefault("MIMALLOC_PURGE_DELAY", "0")
+        os.environ.setdefault("MIMALLOC_ALLOW_THP", "0")  # a huge page is resident as a whole
+    _import_all(modules.split())
+
+
+def _main() -> None:
+    node, threads, limit_bytes, cluster, modules = sys.argv[1:]
+    prepare(limit_bytes, modules)
+    from laminar.batch.worker.process import main
+
+    main(node, int(threads), int(limit_bytes), cluster)
+
+
+def _import_all(modules: Iterable[str]) -> None:
+    gc.disable()  # imports leave no garbage worth collecting
+    finders = sys.meta_path.copy()
+    try:
+        for module in modules:
+            if module == WITHOUT_PANDAS:
+                sys.meta_path.insert(0, _WithoutPandas())
+            else:
+                import_module(module)
+    finally:
+        sys.meta_path[:] = finders
+        gc.freeze()
+        gc.enable()
+
+
+if __name__ == "__main__":
+    load()()

@@ -1,0 +1,224 @@
+"""Translates between the scheduler and the workers: messages to events, orders to commands."""
+
+from __future__ import annotations
+
+import math
+import os
+from dataclasses import replace
+from typing import Final
+
+import anyio
+
+from laminar.batch import protocol
+from laminar.batch.driver.job import Job
+from laminar.batch.driver.members import Member, Members
+from laminar.batch.protocol import Failed, FromWorker, Output
+from laminar.batch.scheduling import orders
+from laminar.batch.scheduling.scheduler import Scheduler
+from laminar.batch.scheduling.stages import Input
+from laminar.errors import NAMED_MAX
+from laminar.hosting.supervisor import WorkerSupervisor
+from laminar.shuffle.retained.handle import ShuffleOutput
+
+LEFTOVER_MAX_S: Final = 10.0
+"""A worker is killed if an attempt has not stopped this long after its job has ended."""
+
+
+class Dispatcher:
+    """None of its methods waits."""
+
+    def __init__(self, members: Members, supervisor: WorkerSupervisor, threads: int) -> None:
+        self.scheduler: Scheduler[Output] = Scheduler()
+        self.job: Job | None = None
+        self._members, self._supervisor, self._threads = members, supervisor, threads
+        self._outputs: dict[ShuffleOutput, Output] = {}
+        self._copied: dict[int, Output] = {}
+        self._encoded_inputs: dict[Input, tuple[int, bytes]] = {}
+        self._disk_failure: Failed | None = None
+        self._excluded: dict[str, None] = {}
+        self._folder = ""
+
+    # -- jobs --------------------------------------------------------------------------------
+
+    def begin(self, job: Job) -> None:
+        """Workers learn of it with their first task."""
+        self.job, self._folder = job, os.getcwd()
+        for member in self._members:
+            member.progress = None
+
+    def end(self) -> None:
+        """Cancel the attempts of the job, and free its outputs."""
+        self.scheduler.end_job()
+        self.dispatch()
+        for member in self._members:
+            deadline = anyio.current_time() + LEFTOVER_MAX_S
+            member.attempts = {number: min(at, deadline) for number, at in member.attempts.items()}
+            if self.job and member.job == self.job.number:
+                member.send(protocol.EndJob())
+        self.job = self._disk_failure = None
+        self._outputs, self._copied, self._encoded_inputs, self._excluded = {}, {}, {}, {}
+
+    # -- events ------------------------------------------------------------------------------
+
+    def receive(self, member: Member, message: FromWorker) -> None:
+        """Raises :class:`~laminar.errors.WorkerError` if a link stays down."""
+        job = self.job
+        match message:
+            case protocol.Report():
+                if message.job == member.job and message.progress:
+                    member.progress, member.job = (
+                        message.progress,
+                        member.job * (not message.is_last),
+                    )
+                return
+            case protocol.FilePiece() if job and job.number == message.job:
+                job.keep(message)
+                return
+            case protocol.Notice() if job and job.number == message.job:
+                job.warn(message.text)
+            case protocol.Ready(address):
+                self._members.arrived(member, address)
+                self.scheduler.worker_arrived(member.node, self._threads)
+            case protocol.Draining():
+                self.scheduler.worker_draining(member.node)
+            case protocol.LinkFailure(peer, reason, lost) if peer in self._members.by_node:
+                target = self._members.by_node[peer].worker
+                self._supervisor.link_failed(member.worker, target, reason, lost=lost)
+            case protocol.Finished(attempt, output):
+                member.attempts.pop(attempt, None)
+                if job and (task := job.progress.task_of(attempt)):
+                    job.finished(attempt, task, self._known(output))
+                self.scheduler.attempt_finished(
+                    attempt, output, output.digest, anyio.current_time()
+                )
+            case protocol.Failed():
+                member.attempts.pop(message.attempt, None)
+                self._failed(member, message)
+            case protocol.Copied(number, handle):
+                original = self._copied.pop(number, Output())
+                copy = self._known(replace(original, handle=handle)) if handle else None
+                self.scheduler.copy_ended(number, copy)
+        self.dispatch()
+
+    def _known(self, output: Output) -> Output:
+        if output.handle is not None and self.job is not None:
+            self._outputs[output.handle] = output
+        return output
+
+    def _failed(self, member: Member, failure: Failed) -> None:
+        job, scheduler = self.job, self.scheduler
+        if job is None or not job.progress.task_of(failure.attempt):
+            scheduler.attempt_failed(failure.attempt, failure.message)
+            return
+        job.progress.attempt_ended(failure.attempt, "failed", job.seconds)
+        reason = f"{member.name} failed: {failure.message}"
+        if failure.is_disk_full:
+            self._disk_failure = failure
+            scheduler.disk_full(failure.attempt, reason)
+        elif failure.lost:
+            scheduler.attempt_failed(failure.attempt, reason)
+            lost = (self._outputs[handle] for handle in failure.lost if handle in self._outputs)
+            scheduler.outputs_lost(lost, reason)
+        elif scheduler.attempt_failed(failure.attempt, reason):
+            job.fail(failure.error())
+
+    def lost(self, member: Member, reason: str) -> None:
+        """Its process has exited."""
+        self._members.remove(member)
+        self.scheduler.worker_lost(member.node, reason, crashed=member.worker.process.has_crashed)
+        if job := self.job:
+            tasks = list(filter(None, map(job.progress.task_of, member.attempts)))
+            for attempt in member.attempts:
+                job.progress.attempt_ended(attempt, "failed", job.seconds)
+            if member.is_retired:
+                job.warn(f"{member.name} received SIGTERM, and has handed over its work")
+            else:
+                what = f" (while {job.activity(tasks[0])})" if tasks else ""
+                job.progress.worker_lost(f"{reason}{what}; starting a replacement", member.progress)
+        member.progress = None
+        self.dispatch()
+
+    def stalled(self, member: Member) -> None:
+        """It is silent. A function with side effects may merely hold the GIL, and has no rival."""
+        job = self.job
+        tasks = filter(None, map(job.progress.task_of, member.attempts)) if job else ()
+        if job and not any(job.stages[task.stage].spec.is_exclusive for task in tasks):
+            self.scheduler.worker_stalled(member.node, anyio.current_time())
+
+    # -- orders ------------------------------------------------------------------------------
+
+    def dispatch(self) -> None:
+        """Carry out what the scheduler has decided."""
+        job = self.job
+        if job and job.failure is not None and job.stages:
+            self.scheduler.end_job()  # start nothing more
+        for order in self.scheduler.orders(anyio.current_time()):
+            if isinstance(order, orders.Complete | orders.GiveUp):
+                if job:
+                    job.complete(order) if isinstance(order, orders.Complete) else job.give_up(
+                        order
+                    )
+            elif member := self._members.by_node.get(order.worker or ""):
+                self._carry_out(member, order, job)
+        if job and self._disk_failure and self._excluded and self._is_stuck():
+            names = ", ".join(list(self._excluded)[:NAMED_MAX])
+            job.fail(self._disk_failure.error(f" (no worker has room left: {names})"))
+
+    def _is_stuck(self) -> bool:
+        is_active = any(
+            it.attempts or (it.worker.process.pid and not it.address) for it in self._members
+        )
+        return not (self.scheduler.usable_workers or is_active)
+
+    def _carry_out(self, member: Member, order: orders.Order[Output], job: Job | None) -> None:
+        match order:
+            case orders.Run() if job:
+                self._run(member, order, job)
+            case orders.Cancel(attempt):
+                member.send(protocol.CancelTask(attempt))
+                if job:
+                    job.progress.attempt_ended(attempt, "cancelled", job.seconds)
+            case orders.Copy(number, _, output) if job and output.handle:
+                self._begin_on(member, job)
+                self._copied[number] = output
+                member.send(protocol.CopyOutput(number, output.handle))
+            case orders.Drop(_, output) if output.handle:
+                self._outputs.pop(output.handle, None)
+                member.send(protocol.DropOutput(output.handle))
+            case orders.Exclude() if job and self._disk_failure:
+                self._excluded[member.name] = None
+                job.warn(f"{member.name} gets no more tasks: {self._disk_failure.message}")
+            case orders.Retire():
+                member.is_retired = True
+                member.send(b"0\n")  # reads as the end of its input
+
+    def _begin_on(self, member: Member, job: Job) -> None:
+        if member.job != job.number:
+            member.job, member.stages, member.input_versions = job.number, set(), {}
+            member.progress = None
+            member.send(protocol.BeginJob(job.number, job.request.settings, self._folder))
+
+    def _run(self, member: Member, order: orders.Run, job: Job) -> None:
+        self._begin_on(member, job)
+        stage, index = job.stages[order.task.stage], order.task.task
+        if stage.number not in member.stages:
+            member.stages.add(stage.number)
+            member.send(stage.definition)
+        sources = stage.spec.tasks[index].inputs
+        for source in sources:
+            if member.input_versions.get(source) != (
+                version := self.scheduler.version(source.stage)
+            ):
+                member.input_versions[source] = version
+                member.send(self._inputs(source, version))
+        member.send(protocol.RunTask(order.attempt, order.task, sources, stage.arguments[index]))
+        member.attempts[order.attempt] = math.inf
+        job.progress.attempt_started(order.attempt, member.number, order.task, job.seconds)
+
+    def _inputs(self, source: Input, version: int) -> bytes:
+        """Handles are pickled once, and sent once to each worker that reads them."""
+        if self._encoded_inputs.get(source, (None,))[0] != version:
+            handles = tuple(it.handle for it in self.scheduler.outputs(source) if it.handle)
+            data = protocol.encode_command(protocol.Inputs(source, handles))
+            self._encoded_inputs[source] = version, data
+        return self._encoded_inputs[source][1]

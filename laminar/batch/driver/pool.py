@@ -1,0 +1,234 @@
+"""``Pool``: worker processes that run one job after another, and are replaced as they are lost."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import AsyncIterator, Callable, Sequence
+from contextlib import asynccontextmanager
+from itertools import count
+from typing import Final
+
+import anyio
+
+from laminar.batch.driver.dispatcher import Dispatcher
+from laminar.batch.driver.job import Job, JobRequest
+from laminar.batch.driver.members import Members
+from laminar.batch.hosts import TIMEOUTS
+from laminar.batch.protocol import WORKER_MODULE, decode_report
+from laminar.batch.scheduling.scheduler import CHECK_INTERVAL_S
+from laminar.error_groups import most_relevant
+from laminar.errors import ClosedError
+from laminar.hosting.capacity import Patience
+from laminar.hosting.cores import WorkerSize
+from laminar.hosting.host import Host
+from laminar.hosting.supervisor import (
+    LATE_WORKERS_WAIT_S,
+    Exited,
+    Message,
+    Unresponsive,
+    WorkerSupervisor,
+    supervise,
+)
+from laminar.io.write.temporary_folder import delete_abandoned
+
+IDLE_INTERVAL_S: Final = 1.0
+SHOW_INTERVAL_S: Final = 0.2
+
+STOP_MAX_S: Final = 0.5
+"""How long the attempts of a failed job have to stop, before their workers are killed."""
+
+LAST_REPORTS_MAX_S: Final = 2.0
+
+
+class Pool:
+    """Created by :func:`open_pool`."""
+
+    def __init__(
+        self, host: Host, size: WorkerSize, modules: Sequence[str], timeout_s: float
+    ) -> None:
+        self.size = size
+        self.failure: BaseException | None = None
+        """Why it has stopped; it then fails every job."""
+        self._host, self._modules, self._timeout_s = host, modules, timeout_s
+        self._numbers = count(1)
+        self._turn = anyio.Lock()
+        self._opened, self._closing = anyio.Event(), anyio.Event()
+        self._changed, self._has_job = anyio.Event(), anyio.Event()
+        self._job: Job | None = None
+        self._last_warning = ""
+
+    @property
+    def cores(self) -> int:
+        """The threads of all workers, including those that have not arrived yet."""
+        return self.workers * self.size.threads
+
+    @property
+    def workers(self) -> int:
+        """As many as were requested, or as the cluster has room for."""
+        return self._host.workers
+
+    async def start(self) -> None:
+        """Request the workers."""
+        await self._opened.wait()
+        if self.failure is not None:
+            raise self.failure
+        await self._members.replenish(self.workers)
+
+    async def wait_ready(self) -> None:
+        """Wait until the workers that :meth:`start` has requested can take tasks, or are late."""
+        await self._until(
+            lambda: any(it.address for it in self._members) or not self._members.by_node
+        )
+        with anyio.move_on_after(LATE_WORKERS_WAIT_S):
+            await self._until(lambda: all(member.address for member in self._members))
+
+    @asynccontextmanager
+    async def job(self, request: JobRequest) -> AsyncIterator[Job]:
+        """Run stages within the block. If that fails, none of their tasks outlasts it."""
+        async with self._turn:
+            await self.start()
+            dispatcher, members = self._dispatcher, self._members
+            job = Job(
+                next(self._numbers), request, dispatcher.scheduler, members, dispatcher.dispatch
+            )
+            dispatcher.begin(job)
+            self._job = job
+            self._has_job.set()
+            try:
+                if self.failure is not None:
+                    raise self.failure
+                job.show()
+                yield job
+            except BaseException:
+                self._end_job()
+                with anyio.CancelScope(shield=True):
+                    await self._stop_attempts()
+                raise
+            self._end_job()
+            if request.wants_totals:
+                with anyio.move_on_after(LAST_REPORTS_MAX_S):
+                    await self._until(lambda: all(it.job != job.number for it in members))
+
+    def _end_job(self) -> None:
+        self._job, self._has_job = None, anyio.Event()
+        if self.failure is None:
+            self._dispatcher.end()
+
+    async def _stop_attempts(self) -> None:
+        def have_stopped() -> bool:
+            return not any(member.attempts for member in self._members)
+
+        with anyio.move_on_after(STOP_MAX_S):
+            await self._until(have_stopped)
+        for member in self._members if self.failure is None else ():
+            if member.attempts:
+                member.worker.process.kill("was stopped with its job")
+        with anyio.move_on_after(LAST_REPORTS_MAX_S):
+            await self._until(have_stopped)
+
+    async def _until(self, is_done: Callable[[], bool]) -> None:
+        while self.failure is None and not is_done():
+            if self._changed.is_set():
+                self._changed = anyio.Event()
+            await self._changed.wait()
+
+    # -- in the background -------------------------------------------------------------------
+
+    async def _serve(self) -> None:
+        failure: BaseException = ClosedError("the workers were stopped")
+        try:
+            async with (
+                self._host,
+                supervise(self._host, WORKER_MODULE, TIMEOUTS) as supervisor,
+                anyio.create_task_group() as tasks,
+            ):
+                supervisor.on_warning = self._warn
+                self._members = Members(supervisor, tasks, self.size, self._modules)
+                self._dispatcher = Dispatcher(self._members, supervisor, self.size.threads)
+                tasks.start_soon(self._follow, supervisor)
+                tasks.start_soon(self._check_periodically)
+                self._opened.set()
+                await self._closing.wait()
+                self._fail(failure)
+                tasks.cancel_scope.cancel()
+                with anyio.CancelScope(shield=True):
+                    await supervisor.stop(it.worker for it in self._members if it.worker.ready)
+        except Exception as error:  # noqa: BLE001 - raised by the current job and the later ones
+            failure = most_relevant(error)
+        finally:
+            self._fail(failure)
+            delete_abandoned()  # the folders of killed workers
+
+    def _fail(self, error: BaseException) -> None:
+        self.failure = self.failure or error
+        if self._job is not None:
+            self._job.fail(self.failure)
+        self._opened.set()
+        self._changed.set()
+
+    def _warn(self, text: str) -> None:
+        self._last_warning = text
+        if self._job is not None:
+            self._job.warn(text)
+
+    async def _follow(self, supervisor: WorkerSupervisor) -> None:
+        while True:
+            event = await supervisor.next_event()
+            if (member := self._members.by_worker.get(event.worker)) is None:
+                continue
+            if isinstance(event, Message):
+                self._dispatcher.receive(member, decode_report(event.line))
+            elif isinstance(event, Unresponsive):
+                self._dispatcher.stalled(member)
+            elif isinstance(event, Exited):
+                self._dispatcher.lost(member, event.reason)
+                if self._job is not None:
+                    self._job.show()
+            self._changed.set()
+
+    async def _check_periodically(self) -> None:
+        show_at, staffed_at = -math.inf, anyio.current_time()
+        while True:
+            with anyio.move_on_after(IDLE_INTERVAL_S):
+                await self._has_job.wait()
+            await anyio.sleep(CHECK_INTERVAL_S)
+            now = anyio.current_time()
+            for member in self._members:
+                if min(member.attempts.values(), default=now) < now:
+                    member.worker.process.kill("has not stopped a task of an earlier job")
+            self._dispatcher.dispatch()
+            if self._job is None or self._dispatcher.scheduler.usable_workers:
+                staffed_at = now
+            if (job := self._job) is None:
+                continue
+            if now - staffed_at > self._timeout_s and not self._has_starting_process():
+                why = self._last_warning.removeprefix("waiting: ") or "no worker is available"
+                job.fail(Patience(self._timeout_s).expired(why))
+            if now >= show_at:
+                show_at = now + SHOW_INTERVAL_S
+                job.show()
+            await self._members.replenish(self.workers)
+
+    def _has_starting_process(self) -> bool:
+        """It has a machine already, and a timeout of its own."""
+        return any(member.worker.process.pid and not member.address for member in self._members)
+
+
+@asynccontextmanager
+async def open_pool(
+    host: Host, size: WorkerSize, modules: Sequence[str], timeout_s: float
+) -> AsyncIterator[Pool]:
+    """Workers start with the first job, and import ``modules``; leaving the block stops them.
+
+    A job fails once it has had no worker for ``timeout_s``.
+    """
+    pool, failure = Pool(host, size, modules, timeout_s), None
+    async with anyio.create_task_group() as tasks:
+        tasks.start_soon(pool._serve)
+        try:
+            yield pool
+        except BaseException as error:  # noqa: BLE001 - raised below, outside the group
+            failure = error
+        pool._closing.set()
+    if failure is not None:
+        raise failure

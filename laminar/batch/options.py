@@ -1,0 +1,141 @@
+"""The keyword arguments of the batch functions and of ``Context``, each defined once."""
+
+from __future__ import annotations
+
+import inspect
+import os
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass, fields
+from typing import Any, Final, TypeAlias, TypeVar
+
+from laminar.errors import ConfigError
+from laminar.hosting.network import JobCompression, NetworkOptions
+from laminar.io.input_options import CsvOptions
+from laminar.io.output_options import OutputFormat, OutputOptions
+from laminar.io.read.plan import SourceFormat
+
+T = TypeVar("T")
+F = TypeVar("F", bound=Callable[..., Any])
+
+Name: TypeAlias = str | os.PathLike[str]
+Columns: TypeAlias = str | Sequence[str]
+PerInput: TypeAlias = T | Mapping[str, T]
+"""One value for all inputs, or values by input name."""
+
+CAPACITY_TIMEOUT_S: Final = 600.0
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class WorkerOptions:
+    """Where the workers run, and their size. Raises :class:`~laminar.errors.ConfigError`."""
+
+    workers: int | None = None
+    threads: int | None = None
+    memory_limit_bytes: int | None = None
+    on: str | None = None
+    scheduler: str | None = None
+    advertise: str | None = None
+    capacity_timeout_s: float = CAPACITY_TIMEOUT_S
+    wire_compression: JobCompression = "auto"
+    ports: str | None = None
+    interface: str | None = None
+    encryption: bool = True
+
+    def __post_init__(self) -> None:
+        timeout_s: object = self.capacity_timeout_s
+        if not (isinstance(timeout_s, int | float) and timeout_s > 0):
+            raise ConfigError(f"--capacity-timeout must be more than 0 seconds, got {timeout_s!r}")
+        self.network  # noqa: B018 - checks them
+
+    @property
+    def network(self) -> NetworkOptions:
+        """The options for the links between the processes."""
+        return NetworkOptions(self.wire_compression, self.ports, self.interface, self.encryption)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ReadOptions:
+    """How named inputs are read."""
+
+    select: PerInput[Columns | None] = None
+    where: PerInput[str | None] = None
+    union_by_name: PerInput[bool] = False
+    input_format: PerInput[SourceFormat | None] = None
+    csv: PerInput[CsvOptions] = CsvOptions()  # noqa: RUF009 - immutable
+    folder_types: Mapping[str, Mapping[str, str]] | None = None
+    bad_rows: PerInput[Name | None] = None
+    staging: Name | None = None
+
+    @property
+    def given(self) -> dict[str, Any]:
+        """Those that differ from their defaults, by their names in ``InputOptions``."""
+        return {
+            field.name.removeprefix("input_"): value
+            for field in fields(self)
+            if field.name != "staging" and (value := getattr(self, field.name)) is not field.default
+        }
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class WriteOptions:
+    """How the output is written."""
+
+    sort_by: Columns = ()
+    partition_by: Columns = ()
+    row_group_rows: int | None = None
+    file_bytes: int | None = None
+    append: bool = False
+    table: str | None = None
+    replace_rows: bool = False
+    replace_partitions: bool = False
+    output_format: OutputFormat = "parquet"
+    compression: str | None = None
+    overwrite: bool = False
+
+    def spec_fields(self, *, split_hot_keys: bool = False) -> dict[str, Any]:
+        """Them as arguments of ``JobSpec``. Raises :class:`~laminar.errors.ConfigError`."""
+        writing = OutputOptions(
+            sort_by=column_names(self.sort_by),
+            partition_by=column_names(self.partition_by),
+            row_group_rows=self.row_group_rows,
+            file_bytes=self.file_bytes,
+            split_hot_keys=split_hot_keys,
+            append=self.append,
+            table=self.table,
+            replace_rows=self.replace_rows,
+            replace_partitions=self.replace_partitions,
+        )
+        others = ("output_format", "compression", "overwrite")
+        return {"writing": writing} | {name: getattr(self, name) for name in others}
+
+
+def column_names(given: Columns) -> tuple[str, ...]:
+    """One column or several, as a tuple."""
+    return (given,) if isinstance(given, str) else tuple(given)
+
+
+def taken(kind: type[T], options: dict[str, Any]) -> T:
+    """Remove the options of ``kind`` from ``options``, and return them."""
+    names = inspect.signature(kind).parameters.keys() & options.keys()
+    return kind(**{name: options.pop(name) for name in names})
+
+
+def check_all_taken(caller: str, options: Mapping[str, Any]) -> None:
+    """Raise ``TypeError``, as Python would, if an option is left."""
+    for name in options:
+        is_for_workers = name in inspect.signature(WorkerOptions).parameters
+        hint = ": pass it to Context()" * is_for_workers
+        raise TypeError(f"{caller}() got an unexpected keyword argument {name!r}{hint}")
+
+
+def takes(*kinds: type) -> Callable[[F], F]:
+    """Show the fields of ``kinds`` in a function's signature, in place of its ``**options``."""
+
+    def with_signature(function: F) -> F:
+        signature = inspect.signature(function)
+        *own, _ = signature.parameters.values()
+        more = [it for kind in kinds for it in inspect.signature(kind).parameters.values()]
+        function.__signature__ = signature.replace(parameters=[*own, *more])  # type: ignore[attr-defined]
+        return function
+
+    return with_signature

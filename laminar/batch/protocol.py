@@ -1,0 +1,272 @@
+"""Messages between the driver and the workers that run tasks.
+
+::
+
+    driver → worker   Peers, as they come and go
+                      for each job: BeginJob; DefineStage and Inputs, before the first RunTask
+                      that needs them; CancelTask, CopyOutput and DropOutput; EndJob
+    worker → driver   Ready; Report, periodically; Draining; LinkFailure
+                      for each RunTask: Notice and FilePiece; then Finished or Failed
+                      Copied, for each CopyOutput
+
+Both directions are pickled. The driver unpickles only Laminar's own values, so that a worker cannot
+make it run code.
+"""
+
+from __future__ import annotations
+
+import io
+import pickle
+import sys
+from base64 import b64decode, b64encode
+from collections.abc import Mapping
+from dataclasses import dataclass, is_dataclass
+from enum import EnumType
+from pathlib import Path
+from typing import Any, BinaryIO, Final, TypeAlias
+
+from laminar import errors
+from laminar.batch.scheduling.stages import Input, TaskId
+from laminar.batch.summary import WorkerProgress
+from laminar.batch.user_code import UserCode
+from laminar.shuffle.retained.handle import ShuffleOutput
+
+WORKER_MODULE: Final = "laminar.batch"
+
+_HANDLE: Final = ("laminar.shuffle.retained.handle", "_unpickled")
+
+
+@dataclass(frozen=True, slots=True, eq=False)
+class Output:
+    """What an attempt has produced."""
+
+    rows: int = 0
+    size_bytes: int = 0
+    handle: ShuffleOutput | None = None
+    """None in a durable stage."""
+    digest: bytes = b""
+    """Equal for two outputs of a task only if they have the same rows."""
+    spilled_bytes: int = 0
+    value: Any = None
+    """For the job; made of built-in types and Laminar's data classes."""
+
+
+@dataclass(frozen=True, slots=True)
+class Peers:
+    """The addresses of workers that have arrived, by node id; None for those that are gone."""
+
+    addresses: Mapping[str, str | None]
+
+
+@dataclass(frozen=True, slots=True)
+class JobSettings:
+    """What all tasks of a job share."""
+
+    buffer_bytes: int
+    """The memory for the outputs that a worker holds."""
+    code: UserCode | None = None
+    spill_dir: Path | None = None
+    """By default, and if a worker does not have it, the worker's temporary folder."""
+
+
+@dataclass(frozen=True, slots=True)
+class BeginJob:
+    """The messages up to :class:`EndJob` belong to this job."""
+
+    job: int
+    settings: JobSettings
+    folder: str
+    """The driver's working directory."""
+
+
+@dataclass(frozen=True, slots=True)
+class DefineStage:
+    """``work`` is a :class:`~laminar.batch.worker.attempt.Work`."""
+
+    stage: int
+    work: Any
+
+
+@dataclass(frozen=True, slots=True)
+class Inputs:
+    """The outputs that later tasks read, until further notice."""
+
+    source: Input
+    outputs: tuple[ShuffleOutput, ...]
+
+
+@dataclass(frozen=True, slots=True)
+class RunTask:
+    """``argument`` is passed to the stage's work."""
+
+    attempt: int
+    task: TaskId
+    inputs: tuple[Input, ...]
+    argument: Any
+
+
+@dataclass(frozen=True, slots=True)
+class CancelTask:
+    """The attempt still reports its end."""
+
+    attempt: int
+
+
+@dataclass(frozen=True, slots=True)
+class CopyOutput:
+    """Fetch an output of another worker, and keep it."""
+
+    copy: int
+    output: ShuffleOutput
+
+
+@dataclass(frozen=True, slots=True)
+class DropOutput:
+    """Free an output."""
+
+    output: ShuffleOutput
+
+
+@dataclass(frozen=True, slots=True)
+class EndJob:
+    """Cancel the job's attempts, free its outputs, and send its last report."""
+
+
+@dataclass(frozen=True, slots=True)
+class Ready:
+    """The worker listens at this address."""
+
+    address: str
+
+
+@dataclass(frozen=True, slots=True)
+class Report:
+    """The worker's totals in a job; without one, only a sign of life."""
+
+    job: int = 0
+    progress: WorkerProgress | None = None
+    is_last: bool = False
+
+
+@dataclass(frozen=True, slots=True)
+class Draining:
+    """The worker has received SIGTERM."""
+
+
+@dataclass(frozen=True, slots=True)
+class LinkFailure:
+    """See :func:`~laminar.hosting.link_reports.report_links`."""
+
+    peer: str
+    reason: str
+    lost: bool
+
+
+@dataclass(frozen=True, slots=True)
+class Notice:
+    """A warning for the user."""
+
+    job: int
+    text: str
+
+
+@dataclass(frozen=True, slots=True)
+class FilePiece:
+    """The next bytes of a file of the result, from a worker that does not share its folder."""
+
+    job: int
+    name: str
+    data: bytes
+
+
+@dataclass(frozen=True, slots=True)
+class Finished:
+    """An attempt has ended with an output."""
+
+    attempt: int
+    output: Output
+
+
+@dataclass(frozen=True, slots=True)
+class Failed:
+    """An attempt has ended without one. ``kind`` names a class in :mod:`laminar.errors`."""
+
+    attempt: int
+    kind: str
+    message: str
+    lost: tuple[ShuffleOutput, ...] = ()
+    """The inputs that it could not read, if that is the cause."""
+    is_disk_full: bool = False
+
+    def error(self, context: str = "") -> errors.LaminarError:
+        """The exception for the caller; classes with further arguments become ``WorkerError``."""
+        kind = getattr(errors, self.kind, errors.WorkerError)
+        known = (
+            errors.JobError | errors.ConfigError | errors.SpillError | errors.UnsupportedKeyError
+        )
+        error: errors.LaminarError = (kind if issubclass(kind, known) else errors.WorkerError)(
+            self.message + context
+        )
+        return error
+
+
+@dataclass(frozen=True, slots=True)
+class Copied:
+    """``output`` is None if the copy has failed."""
+
+    copy: int
+    output: ShuffleOutput | None
+
+
+ToWorker: TypeAlias = (
+    Peers
+    | BeginJob
+    | DefineStage
+    | Inputs
+    | RunTask
+    | CancelTask
+    | CopyOutput
+    | DropOutput
+    | EndJob
+)
+FromWorker: TypeAlias = (
+    Ready | Report | Draining | LinkFailure | Notice | FilePiece | Finished | Failed | Copied
+)
+
+
+class _ValueUnpickler(pickle.Unpickler):
+    def find_class(self, module: str, name: str) -> Any:
+        found: Any = getattr(sys.modules.get(module), name, None)
+        is_own = isinstance(found, type) and found.__module__.startswith("laminar.")
+        if (module, name) == _HANDLE or (
+            is_own and (is_dataclass(found) or issubclass(found, tuple) or type(found) is EnumType)
+        ):
+            return found
+        raise pickle.UnpicklingError(f"{module}.{name} is not a value of Laminar")
+
+
+def encode_report(message: FromWorker) -> bytes:
+    """One line."""
+    return b64encode(pickle.dumps(message)) + b"\n"
+
+
+def decode_report(line: bytes) -> FromWorker:
+    """Raises :class:`~laminar.errors.WorkerError`."""
+    try:
+        message: FromWorker = _ValueUnpickler(io.BytesIO(b64decode(line, validate=True))).load()
+    except (ValueError, TypeError, EOFError, pickle.UnpicklingError) as error:
+        raise errors.WorkerError(f"invalid worker message ({error}): {line[:80]!r}") from error
+    return message
+
+
+def encode_command(message: ToWorker) -> bytes:
+    """The length of the pickle on a line, and the pickle."""
+    data = pickle.dumps(message)
+    return b"%d\n%b" % (len(data), data)
+
+
+def read_command(source: BinaryIO) -> ToWorker | None:
+    """The next command; None once the driver has closed the pipe."""
+    size = int(source.readline() or 0)
+    data = source.read(size)
+    return pickle.loads(data) if size and len(data) == size else None

@@ -1,0 +1,212 @@
+"""Progress snapshots and the final summary of a batch job."""
+
+from __future__ import annotations
+
+import json
+import logging
+from collections import Counter
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass, replace
+from typing import Any, Literal
+
+from laminar.io.commit.replacement import Removal
+from laminar.redaction import without_secrets
+
+_log = logging.getLogger(__name__)
+
+
+@dataclass(frozen=True, slots=True)
+class WorkerProgress:
+    """Cumulative counters of one worker; they refer to the input unless named otherwise."""
+
+    state: str
+    rows_read: int
+    bytes_read: int
+    """On-disk size of the input read."""
+    bytes_held: int
+    """In-memory size of the rows read."""
+    rows_written: int
+    bytes_sent: int
+    rss_bytes: int
+    peak_rss_bytes: int
+    partition_rows: str = ""
+    """Rows received per partition; :func:`packed`, so that they are decoded only on demand."""
+    waited_s: str = ""
+    """Total seconds of backpressure per receiver, also packed."""
+    bytes_unencoded: int = 0
+    """What ``bytes_sent`` would be without the wire encoding."""
+
+
+def packed(numbers: Mapping[int, float]) -> str:
+    """Encode a mapping of numbers as text that is cheap to forward; see :func:`unpacked`."""
+    return json.dumps((list(numbers), list(numbers.values())), separators=(",", ":"))
+
+
+def unpacked(text: str) -> dict[int, Any]:
+    """The inverse of :func:`packed`; empty text gives an empty mapping."""
+    return dict(zip(*json.loads(text), strict=True)) if text else {}
+
+
+@dataclass(frozen=True, slots=True)
+class StageProgress:
+    """A stage of a SQL query that is running or has finished."""
+
+    number: int
+    description: str
+    """Its inputs and its output, like ``orders, stage 1 → hash by o_custkey``."""
+    rows: int = 0
+    size_bytes: int = 0
+    """The rows that it has emitted, and their size in memory."""
+    spilled_bytes: int = 0
+    """What shuffles and operators wrote to disk while it ran."""
+    seconds: float = 0.0
+    is_finished: bool = False
+    tasks: int = 0
+    tasks_finished: int = 0
+
+
+@dataclass(frozen=True, slots=True)
+class TaskAttempt:
+    """One run of a task on a worker."""
+
+    worker: int
+    stage: int
+    task: int
+    started_s: float
+    """Seconds since the start of the job."""
+    is_retry: bool
+    """Whether the task has been started before: it has failed, lost its output, or was slow."""
+    state: Literal["running", "finished", "failed", "cancelled"] = "running"
+    ended_s: float | None = None
+
+
+@dataclass(frozen=True, slots=True)
+class Snapshot:
+    """The progress of a job, as passed to ``on_progress``."""
+
+    phase: str
+    """``starting``, ``shuffling`` or for a SQL query ``running``, ``publishing``."""
+    seconds: float
+    rows_total: int | None
+    bytes_total: int
+    files: int
+    workers: tuple[WorkerProgress | None, ...]
+    """The last report of each worker."""
+    pids: tuple[int, ...]
+    """The process id of each worker."""
+    silent_s: tuple[float, ...]
+    """Seconds since each unresponsive worker's last report; 0 for a responsive one."""
+    lost: tuple[WorkerProgress, ...] = ()
+    """The last reports of workers that were lost and replaced."""
+    losses: tuple[str, ...] = ()
+    """One message per lost or slow worker."""
+    rows_saved: int = 0
+    """Rows covered by the last resume checkpoint."""
+    computed: tuple[int, int] | None = None
+    """For ``map_partitions``: the numbers of completed and total partitions."""
+    stages: tuple[StageProgress, ...] = ()
+    """For ``laminar.sql``: the stages so far."""
+    attempts: tuple[TaskAttempt, ...] = ()
+    """For ``laminar.sql`` and ``map_partitions``: the latest 2,000, in the order of their start."""
+
+    @property
+    def rows_read(self) -> int:
+        """Rows read by all workers, including lost ones."""
+        return sum(worker.rows_read for worker in (*self.workers, *self.lost) if worker)
+
+    @property
+    def rows_written(self) -> int:
+        """Rows written by all workers."""
+        return sum(worker.rows_written for worker in self.workers if worker)
+
+    @property
+    def bytes_read(self) -> int:
+        """Bytes of input files read by all workers, including lost ones."""
+        return sum(worker.bytes_read for worker in (*self.workers, *self.lost) if worker)
+
+    @property
+    def partition_rows(self) -> Mapping[int, int]:
+        """Rows received per partition, including those in finished files."""
+        rows: Counter[int] = Counter()
+        for worker in filter(None, self.workers):
+            rows.update(unpacked(worker.partition_rows))
+        return rows
+
+    @property
+    def waited_s(self) -> Mapping[tuple[int, int], float]:
+        """Total seconds of backpressure, by ``(sender, receiver)``."""
+        return {
+            (number, other): seconds
+            for number, worker in enumerate(self.workers)
+            if worker
+            for other, seconds in unpacked(worker.waited_s).items()
+        }
+
+
+OnProgress = Callable[[Snapshot], None]
+
+
+@dataclass(frozen=True, slots=True)
+class Summary:
+    """Statistics of a finished job."""
+
+    rows: int
+    seconds: float
+    rows_per_second: float
+    bytes_shuffled: int
+    """In-memory size of the shuffled rows."""
+    bytes_sent: int
+    """Bytes sent between workers, including framing."""
+    bytes_written: int
+    workers: int
+    partitions: int
+    peak_rss_bytes: int
+    """The highest peak resident set size of any worker."""
+    output: str
+    notes: tuple[str, ...]
+    create_table: str | None = None
+    """With ``hash="spark"``: the statement that registers the output as a bucketed table."""
+    bytes_spilled: int = 0
+    """For ``map_partitions`` and ``laminar.sql``: bytes spilled to disk."""
+    threads: int = 1
+    """Threads per worker."""
+    bytes_unencoded: int = 0
+    """What ``bytes_sent`` would have been without compression."""
+    stages: tuple[StageProgress, ...] = ()
+    """For ``laminar.sql``: the stages, in the order in which they ran."""
+    rows_removed: int | None = None
+    """The rows that ``replace_rows`` or ``replace_partitions`` removed from a table or folder."""
+    previous_version: int | None = None
+    """With ``rows_removed``: the Delta version or Iceberg snapshot that still has those rows.
+    None for a folder."""
+    retries: int = 0
+    """For ``laminar.sql`` and ``map_partitions``: the attempts beyond the first of each task."""
+
+    def __post_init__(self) -> None:
+        object.__setattr__(self, "notes", tuple(map(without_secrets, self.notes)))
+
+
+def log_notes(summary: Summary) -> Summary:
+    """Log its notes: they can be about skipped input, and few callers read the summary."""
+    for note in summary.notes:
+        _log.warning("%s", note)
+    return summary
+
+
+def with_removal(summary: Summary, removal: Removal | None, table: str | None) -> Summary:
+    """``summary`` of a run whose commit has removed rows from ``table``, or else the output."""
+    if removal is None:
+        return summary
+    rows = (
+        f"{'' if removal.is_exact else 'at most '}{removal.rows:,} row{'s' * (removal.rows != 1)}"
+    )
+    if removal.uncounted:
+        rows += f" and {removal.uncounted:,} unreadable file{'s' * (removal.uncounted > 1)}"
+    note = f"removed {rows} from {table or summary.output} and added {summary.rows:,}"
+    if table is not None:
+        undo = "restore version" if table.startswith("delta:") else "roll back to snapshot"
+        note += f"; to undo this, {undo} {removal.version}"
+    notes = (*summary.notes, note)
+    return replace(
+        summary, notes=notes, rows_removed=removal.rows, previous_version=removal.version
+    )

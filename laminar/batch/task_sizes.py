@@ -1,0 +1,34 @@
+"""How many tasks a stage has, and which pieces of its input each one gets. Pure."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Sequence
+from itertools import accumulate, groupby
+from typing import Final
+
+from laminar.batch.sizing import PARTITIONS_MAX
+
+SCAN_TASK_BYTES: Final = 128 << 20
+"""The most that a task reads from files, as rows in memory. A loss repeats little of the work."""
+
+TASK_BYTES_MIN: Final = 1 << 20
+"""Below this, an idle core costs less than another task."""
+
+
+def task_count(size_bytes: float, bytes_max: float, cores: int, bytes_min: float) -> int:
+    """Tasks of at most ``bytes_max``, and smaller ones where that lets all cores end together."""
+    count = math.ceil(size_bytes / max(1, bytes_max))
+    filling = math.ceil(max(1, count) / cores) * cores
+    return min(PARTITIONS_MAX, max(1, count, min(filling, int(size_bytes / max(1, bytes_min)))))
+
+
+def consecutive(sizes: Sequence[float], count: int) -> list[range]:
+    """Divide all pieces into at most ``count`` runs of about equal size; at least one."""
+    if count >= len(sizes):
+        return [range(n, n + 1) for n in range(len(sizes))] or [range(0)]
+    share = sum(sizes) / count or 1
+    middles = (end - size / 2 for end, size in zip(accumulate(sizes), sizes, strict=True))
+    numbers = [min(count - 1, int(middle / share)) for middle in middles]
+    runs = (list(run) for _, run in groupby(range(len(sizes)), numbers.__getitem__))
+    return [range(run[0], run[-1] + 1) for run in runs]

@@ -1,0 +1,31 @@
+"""What a worker needs to run the user's functions as the driver would."""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Mapping
+from dataclasses import dataclass
+
+from laminar.hosting.user_modules import install_modules, pack_modules
+from laminar.hosting.worker_output import log_levels, set_log_levels
+
+
+@dataclass(frozen=True, slots=True)
+class UserCode:
+    """The driver's module search path and log levels."""
+
+    path: tuple[str, ...]
+    modules: str
+    """The user's modules, for workers on other machines."""
+    log_levels: Mapping[str, int]
+
+    @classmethod
+    def of_this_process(cls, *, is_remote: bool) -> UserCode:
+        """As they are now."""
+        return cls(tuple(map(str, sys.path)), pack_modules() if is_remote else "", log_levels())
+
+    def install(self) -> None:
+        """Apply them in a worker."""
+        install_modules(self.modules)
+        set_log_levels(self.log_levels)
+        sys.path[:] = dict.fromkeys([*self.path, *sys.path])

@@ -1,0 +1,1 @@
+"""The worker process, which runs the tasks of one job after another."""

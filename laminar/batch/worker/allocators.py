@@ -1,0 +1,20 @@
+"""Settings of allocators, which a worker makes before it imports their libraries."""
+
+from __future__ import annotations
+
+import os
+from typing import Final
+
+KEEP_FREED_PAGES: Final = "dirty_decay_ms:-1"
+"""Row groups are freed and collected in cycles. jemalloc would unmap their pages under the GIL,
+only to fault them in again. A worker near its limit releases them itself."""
+
+SMALL_LIMIT_BYTES: Final = 512 << 20
+"""DataFusion's allocator keeps up to 150 MiB of freed pages, for which a smaller limit has no room.
+Returning them at once would slow a query that does not spill by about 40%."""
+
+
+def keep_freed_pages() -> None:
+    """Configure jemalloc."""
+    given = os.environ.get("JE_ARROW_MALLOC_CONF")
+    os.environ["JE_ARROW_MALLOC_CONF"] = ",".join(filter(None, [KEEP_FREED_PAGES, given]))

@@ -1,0 +1,40 @@
+"""What the worker processes of all batch jobs have in common."""
+
+from __future__ import annotations
+
+import os
+import platform
+import sys
+from contextlib import suppress
+from pathlib import Path
+from typing import NoReturn
+
+from laminar.errors import OutputError
+
+FRAME_BYTES_MAX = 2**31 - 1
+"""The maximum frame size. A row must fit in one frame, and can be as large as Arrow allows."""
+
+HEAP_BLOCK_BYTES = 8 << 20
+"""Once it has freed a block of this size, glibc reuses smaller ones instead of unmapping them: see
+M_MMAP_THRESHOLD in mallopt(3). That saves the page faults of numpy's temporary arrays."""
+
+
+def check_shared(folder: Path) -> None:
+    """Raise :class:`~laminar.errors.OutputError` unless this machine has the job's output folder.
+
+    The coordinator has just created it under a unique name, so finding it proves it is shared.
+    """
+    if not os.access(folder, os.W_OK):
+        outside = next(it for it in folder.parents if not it.name.startswith("."))
+        raise OutputError(
+            f"the worker on {platform.node()} cannot write to {outside}: workers on several "
+            "machines require a shared output folder"
+        )
+
+
+def leave(code: int) -> NoReturn:
+    """Exit immediately, without waiting for threads."""
+    with suppress(OSError, ValueError):  # the driver is gone, or user code has closed the stream
+        sys.stdout.flush()
+    sys.stderr.flush()
+    os._exit(code)

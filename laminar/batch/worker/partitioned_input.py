@@ -1,0 +1,31 @@
+"""Verifies an input that is read in place, because its files seem to be partitioned by the key."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+from contextlib import closing
+
+import pyarrow as pa
+
+from laminar.batch.planner.split_reader import SplitReader
+from laminar.batch.spec import JobSpec
+from laminar.errors import PartitioningError
+from laminar.io.naming import partition_of
+from laminar.io.read.plan import Layout, Split
+from laminar.partition.hash_partitioner import HashPartitioner
+
+
+def verified_keys(
+    name: str, spec: JobSpec, layout: Layout, splits: Iterable[Split], by: HashPartitioner
+) -> Iterator[pa.RecordBatch]:
+    """The keys. Raises :class:`~laminar.errors.PartitioningError` if one is misplaced."""
+    with closing(SplitReader(spec, layout, list(map(str, by.columns)))) as reader:
+        for split in splits:
+            partition = partition_of(split.source)
+            for keys in reader.batches(split):
+                if (by.vnodes(keys) != partition).any():
+                    raise PartitioningError(
+                        f"input {name!r} has keys of other partitions in the files of partition "
+                        f"{partition}, so it must be shuffled"
+                    )
+                yield keys

@@ -1,0 +1,164 @@
+"""The worker process. It exits at once when the driver closes its standard input."""
+
+from __future__ import annotations
+
+import logging
+import os
+import shutil
+import signal
+import tempfile
+import threading
+import time
+import traceback
+from collections.abc import Callable
+from contextlib import ExitStack
+from functools import partial
+from pathlib import Path
+from typing import BinaryIO, Final, NoReturn
+
+import pyarrow as pa
+
+from laminar.batch import protocol
+from laminar.batch.protocol import Draining, FromWorker, LinkFailure, Ready
+from laminar.batch.worker.attempt import Resources
+from laminar.batch.worker.environment import FRAME_BYTES_MAX, HEAP_BLOCK_BYTES, leave
+from laminar.batch.worker.executor import Executor
+from laminar.batch.worker.process_memory import rss_bytes
+from laminar.blocking.node import BlockingNode, connect
+from laminar.cluster.memory import InMemoryKv
+from laminar.config.shuffle import NETWORK_MEMORY_BYTES, ShuffleConfig
+from laminar.errors import SpillError
+from laminar.hosting.host import raise_file_limit, take_stdin
+from laminar.hosting.link_reports import report_links
+from laminar.hosting.network import WorkerNetwork
+from laminar.io.allocators import release_freed_memory
+from laminar.io.memory_budget import MIB
+from laminar.io.write.temporary_folder import temporary_folder, temporary_place
+from laminar.node.config import NodeConfig
+from laminar.node.node import Node
+
+REPORT_INTERVAL_S: Final = 0.25
+IDLE_REPORT_INTERVAL_S: Final = 1.0
+PEERS_PER_S_MAX: Final = 32
+"""A report collects the statistics of every peer, so more workers report less often."""
+
+MEMORY_POLL_INTERVAL_S: Final = 0.02
+GROWTH_BYTES: Final = 16 * MIB
+"""Freed memory is released again once the process has grown by this much."""
+
+IDLE_RELEASE_S: Final = 10.0
+NETWORK_BYTES_MIN: Final = 16 * MIB
+
+
+def worker_node(name: str, cluster: str, limit_bytes: int, network: WorkerNetwork) -> BlockingNode:
+    """Its peers come from the driver, so it needs no discovery."""
+    config = ShuffleConfig(
+        cluster=cluster,
+        max_frame_bytes=FRAME_BYTES_MAX,
+        network_memory_bytes=min(NETWORK_MEMORY_BYTES, max(NETWORK_BYTES_MIN, limit_bytes // 4)),
+    )
+    shuffle = network.configure(config, name)
+    return connect(NodeConfig(name, listen=network.listen, shuffle=shuffle), kv=InMemoryKv(name))
+
+
+class _Process:
+    """The threads of a worker other than those of its tasks."""
+
+    def __init__(self, out: BinaryIO, limit_bytes: int) -> None:
+        self._folder: Path | None = None
+        self._kept, self._creating = ExitStack(), threading.Lock()
+        self._out, self._limit_bytes = out, limit_bytes
+        self._sending = threading.Lock()
+        self._is_leaving = False
+
+    def folder(self) -> Path:
+        with self._creating:
+            if self._folder is None:
+                try:
+                    self._folder = self._kept.enter_context(temporary_folder())
+                except OSError as error:
+                    why = f"cannot spill to {temporary_place()}: {error.strerror}; set TMPDIR"
+                    raise SpillError(why) from error
+                tempfile.gettempdir()  # Python remembers it, so that users' files stay elsewhere
+                os.environ["TMPDIR"] = str(self._folder)  # what libraries leave is deleted too
+            return self._folder
+
+    def send(self, message: FromWorker) -> None:
+        line = protocol.encode_report(message)
+        with self._sending:
+            try:
+                self._out.write(line)
+                self._out.flush()
+            except BrokenPipeError:  # the driver is gone
+                self.exit(0)
+
+    def start(self, function: Callable[[], object]) -> None:
+        def run() -> None:
+            try:
+                function()
+            except Exception as error:  # noqa: BLE001 - ends the process
+                self.fail(error)
+
+        threading.Thread(target=run, daemon=True).start()
+
+    def fail(self, error: BaseException) -> None:
+        if not self._is_leaving:  # which deletes the folder under the other threads
+            traceback.print_exception(error)
+            self.exit(1)
+
+    def exit(self, code: int) -> NoReturn:
+        self._is_leaving = True
+        # The parent has the lock file, by which another job finds what a kill leaves here.
+        for folder in (self._folder, self._folder.parent) if self._folder else ():
+            shutil.rmtree(folder, ignore_errors=True)
+        leave(code)
+
+    async def watch(self, node: Node) -> None:
+        await report_links(node.sender, lambda *report: self.send(LinkFailure(*report)))
+
+    def report_periodically(self, executor: Executor, worker: Resources) -> NoReturn:
+        while True:
+            if executor.is_busy.wait(IDLE_REPORT_INTERVAL_S):
+                spread_s = min(IDLE_REPORT_INTERVAL_S, len(worker.peers) / PEERS_PER_S_MAX)
+                time.sleep(max(REPORT_INTERVAL_S, spread_s))
+            executor.report()
+
+    def release_memory(self, executor: Executor, worker: Resources) -> NoReturn:
+        """Return freed memory whenever the process grows beyond its limit, and when it is idle."""
+        lowest = 0
+        while True:
+            if not executor.is_busy.wait(IDLE_RELEASE_S):
+                pa.default_memory_pool().release_unused()
+                continue
+            lowest = min(lowest, size := rss_bytes())
+            if size > max(self._limit_bytes, lowest + GROWTH_BYTES):
+                release_freed_memory()  # engines cannot reuse what the other allocators keep
+                for release in worker.memory_releases.copy().values():
+                    release()
+                lowest = rss_bytes()
+            time.sleep(MEMORY_POLL_INTERVAL_S * (1 if 2 * size > self._limit_bytes else 5))
+
+
+def main(name: str, threads: int, limit_bytes: int, cluster: str) -> NoReturn:
+    """Speak :mod:`laminar.batch.protocol` on the standard input and output."""
+    pa.set_cpu_count(1)
+    pa.set_io_thread_count(2)
+    raise_file_limit()
+    bytes(HEAP_BLOCK_BYTES)
+    logging.getLogger("laminar").setLevel(logging.ERROR)  # the driver reports links and stalls
+    source, process = take_stdin(), _Process(os.fdopen(os.dup(1), "wb"), limit_bytes)
+    os.dup2(2, 1)  # keep stray output out of the protocol stream
+    with worker_node(name, cluster, limit_bytes, WorkerNetwork.read(source) or leave(0)) as node:
+        signal.signal(signal.SIGTERM, lambda *_: process.start(partial(process.send, Draining())))
+        worker = Resources(node, process.folder, process.send)
+        executor = Executor(worker, threads, process.fail)
+        process.send(Ready(node.local_addr))
+        process.start(partial(node.call, process.watch))
+        process.start(partial(process.report_periodically, executor, worker))
+        process.start(partial(process.release_memory, executor, worker))
+        try:
+            while (command := protocol.read_command(source)) is not None:
+                executor.handle(command)
+        except Exception as error:  # noqa: BLE001 - closing the node would wait for the tasks
+            process.fail(error)
+        process.exit(0)

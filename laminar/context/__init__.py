@@ -1,0 +1,1 @@
+"""``Context``, which keeps workers between calls, and the functions that are one such call."""

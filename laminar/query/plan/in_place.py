@@ -1,0 +1,66 @@
+"""Finds the exchanges whose rows come from files that are already partitioned by the same key."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import replace
+from typing import Final
+
+from laminar.query.plan import operators as ops
+from laminar.query.plan import scans
+from laminar.query.plan.operators import Column, Exchange, Kind, Operator, Plan
+
+DEPTH_MAX: Final = 6
+"""These operators join the stage above, for which the cutter has left only so much room."""
+
+
+def scanned_key(exchange: Exchange) -> tuple[Operator, tuple[str, ...]] | None:
+    """The scan below a hash exchange, and its columns that are the key, if they are unchanged."""
+    plan, columns = exchange.input, [ops.as_column(key) for key in exchange.keys]
+    while columns and isinstance(plan, Operator) and ops.depth(plan) <= DEPTH_MAX:
+        columns = [column and _source(plan, column) for column in columns]
+        if None in columns:
+            break
+        if plan.kind in ops.FILE_SCANS:
+            names = tuple(column.name for column in columns if column)
+            is_divisible = scans.leaf_partitions(plan) > 1 and len(set(names)) == len(names)
+            return (plan, names) if is_divisible else None
+        plan = plan.inputs[0]
+    return None
+
+
+def marked(plan: Plan, is_partitioned: Callable[[Operator, tuple[str, ...]], bool]) -> Plan:
+    """``plan``, whose exchanges record the keys by which their scans are partitioned."""
+    if isinstance(plan, Operator):
+        return plan.over(*(marked(one, is_partitioned) for one in plan.inputs))
+    if not isinstance(plan, Exchange):
+        return plan
+    if (found := scanned_key(plan)) and is_partitioned(*found):
+        return replace(plan, stored_key=found[1])
+    return replace(plan, input=marked(plan.input, is_partitioned))
+
+
+def by_partition(plan: Plan, key: tuple[str, ...]) -> Plan:
+    """The input of a marked exchange, whose scan then has a partition for each group."""
+    if not isinstance(plan, Operator):
+        return plan
+    if plan.kind in ops.FILE_SCANS:
+        return replace(plan, partitioned_by=key)
+    *filtering, rows = plan.inputs
+    return plan.over(*filtering, by_partition(rows, key))
+
+
+def _source(operator: Operator, column: Column) -> Column | None:
+    """The column of the operator's input, or of a scan's file, that ``column`` of its output is."""
+    if operator.kind is Kind.COOPERATIVE:
+        return column
+    if operator.kind is Kind.FILTER:
+        kept = ops.filter_columns(operator)
+        return column._replace(position=kept[column.position]) if kept else column
+    if operator.kind in ops.FILE_SCANS:
+        outputs = scans.output_columns(operator)
+    else:
+        outputs = ops.named_outputs(operator)
+    if column.position >= len(outputs) or outputs[column.position][0] != column.name:
+        return None
+    return ops.as_column(outputs[column.position][1])

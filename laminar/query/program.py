@@ -1,0 +1,200 @@
+"""A query as a job: adds each stage once its inputs are measured, as the planner asks for them."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Sequence
+from dataclasses import dataclass, replace
+from functools import partial
+from typing import Final
+
+import anyio.to_thread
+
+from laminar.batch import task_sizes
+from laminar.batch.driver import job as batch
+from laminar.batch.driver.pool import Pool
+from laminar.batch.driver.running import Outcome
+from laminar.batch.planner.inputs import InputCache
+from laminar.batch.protocol import JobSettings, Output
+from laminar.batch.publisher import Destination
+from laminar.batch.results import TaskFiles
+from laminar.batch.scheduling.stages import StageSpec, TaskSpec
+from laminar.batch.sizing import PARTITIONS_MAX
+from laminar.batch.spec import JobSpec
+from laminar.batch.summary import Summary
+from laminar.batch.user_code import UserCode
+from laminar.io.read.readers import check_unchanged
+from laminar.io.write.temporary_folder import temporary_folder
+from laminar.query.engine import Engine
+from laminar.query.job import QueryPlan, SqlJob
+from laminar.query.memory import Memory
+from laminar.query.plan import operators as ops
+from laminar.query.plan.operators import Plan
+from laminar.query.plan.stages import Size, Stage, StagePlanner
+from laminar.query.planning import plan_query
+from laminar.query.tasks.binding import Binding
+from laminar.query.worker.feeds import Fetch
+from laminar.query.worker.ranges import Ranges
+from laminar.query.worker.tasks import BoundPlan, Emission, StageWork, Task
+
+WORKER_MODULES: Final = ("datafusion", "laminar.query.worker.tasks")
+
+RANGES_PER_TASK: Final = 4
+"""A sample divides rows unevenly, so ranges are small, and are merged by their measured sizes."""
+
+
+@dataclass(frozen=True, slots=True)
+class QueryProgram:
+    """See :class:`~laminar.batch.driver.running.Program`."""
+
+    job: SqlJob
+    plan: QueryPlan
+    cache: InputCache
+    is_remote: bool
+
+    @property
+    def spec(self) -> JobSpec:
+        """See ``Program``."""
+        return self.job.spec
+
+    @property
+    def writes_files(self) -> bool:
+        """See ``Program``."""
+        return self.job.writes_files
+
+    def settings(self, destination: Destination) -> JobSettings:
+        """See ``Program``."""
+        code = UserCode.of_this_process(is_remote=self.is_remote) if self.job.functions else None
+        return JobSettings(Memory(self.spec.memory_limit_bytes).buffer_bytes, code)
+
+    async def run(self, job: batch.Job, pool: Pool, *, cautious: bool) -> Outcome:
+        """See ``Program``."""
+        plan = self.plan
+        if cautious:
+            plan = await anyio.to_thread.run_sync(
+                partial(plan_query, self.job, self.cache, cautious=True)
+            )
+        outputs = await _Run(self.job, plan, job, pool).until_result()
+        await anyio.to_thread.run_sync(_check_inputs, plan)
+        results: list[TaskFiles] = [output.value for output in outputs]
+        files = tuple(file for result in results for file in result.files)
+        notes = tuple(dict.fromkeys(note for result in results for note in result.notes))
+        return Outcome(
+            TaskFiles(files, results[0].schema, notes=notes), plan.partitions, plan.notes
+        )
+
+    def completed(self, summary: Summary) -> Summary:
+        """See ``Program``."""
+        return summary
+
+
+class _Run:
+    def __init__(self, query: SqlJob, plan: QueryPlan, job: batch.Job, pool: Pool) -> None:
+        self._query, self._plan, self._job, self._pool = query, plan, job, pool
+        self._memory = Memory(query.spec.memory_limit_bytes, query.spec.threads)
+        self._waiting: list[Stage] = []
+        """Planned stages, until their inputs are measured."""
+        self._outputs: dict[int, Sequence[Output]] = {}
+        """Those of the complete stages that a further one may read."""
+        self._released: set[int] = set()
+
+    async def until_result(self) -> Sequence[Output]:
+        plan, job = self._plan, self._job
+        planner = StagePlanner(self._pool.workers, self._memory, plan.scanned_bytes)
+        steps, last = planner.stages(plan.root, plan.schema, plan.shared), None
+        job.phase = "running"
+        while True:
+            while stage := next(steps, None):
+                self._waiting.append(stage)
+                self._released.update(stage.releases)
+                last = stage.number if stage.output is None else None
+            self._add_ready()
+            completed = await job.next_completed()
+            if completed.stage == last:
+                return completed.outputs
+            self._outputs[completed.stage] = outputs = completed.outputs
+            size = Size(sum(it.rows for it in outputs), sum(it.size_bytes for it in outputs))
+            planner.sizes[completed.stage] = size
+
+    def _add_ready(self) -> None:
+        reads = {stage.number: self._plan.inputs_of(stage) for stage in self._waiting}
+        for stage in [it for it in self._waiting if reads[it.number] <= self._outputs.keys()]:
+            self._waiting.remove(stage)
+            del reads[stage.number]
+            self._job.add(self._divided(stage))
+        for number in (self._released & self._outputs.keys()).difference(*reads.values()):
+            del self._outputs[number]
+            self._job.release(number)
+
+    def _divided(self, stage: Stage) -> batch.Stage:
+        plan, description = self._plan, self._plan.describe(stage)
+        name = f"stage {stage.number} ({description})"
+        plans: list[BoundPlan] = []
+        tasks, calls_functions = [Task(0, None, (), 0)], bool(self._query.functions)
+        if stage.plan is not None:
+            calls_functions = self._calls_functions(stage.plan)
+            bytes_min = 0 if calls_functions else task_sizes.TASK_BYTES_MIN  # they may be slow
+            width = partial(self._width, stage.plan)
+            binding = Binding(
+                plan, stage, self._outputs, self._memory, self._pool.cores, bytes_min, width
+            )
+            plans, tasks = binding.tasks(stage.plan)
+        whole = plan if stage.plan is None else None
+        work = StageWork(
+            name,
+            tuple(plans),
+            self._emission(stage),
+            self._memory,
+            plan.batch_rows,
+            plan.session.time_zone,
+            whole,
+        )
+        specs = []
+        for task in tasks:
+            feeds = (*task.feeds, *(plans[task.plan].shared if plans else ()))
+            sources = dict.fromkeys(feed.source for feed in feeds if isinstance(feed, Fetch))
+            specs.append(TaskSpec(task.size_bytes, tuple(sources)))
+        is_exclusive = calls_functions and not self._query.is_idempotent
+        spec = StageSpec(specs, is_durable=stage.output is None, is_exclusive=is_exclusive)
+        return batch.Stage(
+            stage.number,
+            description,
+            spec,
+            work,
+            tasks,
+            lambda task: f"running task {task} of {name}",
+        )
+
+    def _calls_functions(self, plan: Plan) -> bool:
+        names = [function.name.encode() for function in self._query.functions]
+        operators = (it for it in ops.walk(plan) if names and isinstance(it, ops.Operator))
+        return any(name in it.message.encode() for it in operators for name in names)
+
+    def _emission(self, stage: Stage) -> Emission:
+        emission = Emission(stage.output_schema, stage.keys, self._plan.partitions)
+        if stage.output is None:
+            return replace(emission, destination=self._job.request.destination)
+        if stage.output != "range":
+            return replace(emission, sampled=stage.order)
+        [outputs] = (self._outputs[number] for number in self._plan.inputs_of(stage))
+        size = sum(output.size_bytes for output in outputs)
+        tasks = max(self._pool.cores, math.ceil(size / max(1 << 20, self._memory.task_bytes)))
+        count = min(PARTITIONS_MAX, RANGES_PER_TASK * tasks)
+        return replace(emission, ranges=Ranges.of(stage.order, [it.value for it in outputs], count))
+
+    def _width(self, stage: Plan, part: Plan) -> int:
+        """Plans have no schema, so DataFusion is asked; only a hot partition needs that."""
+        if not isinstance(part, ops.Operator):
+            return len(part.schema)
+        with temporary_folder() as folder:
+            engine = Engine(folder, self._memory, 1, self._plan.batch_rows, self._plan.session)
+            return len(
+                engine.schema_of(ops.with_subqueries(part, ops.without_subqueries(stage)[1]))
+            )
+
+
+def _check_inputs(plan: QueryPlan) -> None:
+    """Laminar's readers check this themselves; DataFusion's scan does not."""
+    for table in plan.tables.values():
+        for split in table.files if table.is_plain else ():
+            check_unchanged(split)

@@ -1,0 +1,178 @@
+"""What a task does before its partition of a plan can run: mostly, write the files to scan."""
+
+from __future__ import annotations
+
+import os
+from collections import Counter
+from collections.abc import Iterator
+from contextlib import ExitStack
+from dataclasses import dataclass, field
+from pathlib import Path
+from threading import Lock
+from typing import NamedTuple, Protocol
+from urllib.parse import urlsplit
+
+import pyarrow as pa
+
+from laminar.batch.scheduling.stages import Input
+from laminar.batch.worker.attempt import Attempt
+from laminar.batch.worker.partitioned_input import verified_keys
+from laminar.errors import InputError
+from laminar.io.read import checksums
+from laminar.io.read.sources import S3_REASONS, local_path
+from laminar.partition.hash_partitioner import HashPartitioner
+from laminar.query.engine import Engine, with_types
+from laminar.query.memory import divided
+from laminar.query.plan.scans import ScannedFile
+from laminar.query.tables import Table, write_arrow
+from laminar.storage.cloud.clients import s3_settings
+
+
+@dataclass(slots=True)
+class Links:
+    """The symbolic links in an engine's store, which exist while a task uses them."""
+
+    _users: Counter[Path] = field(default_factory=Counter)
+    _lock: Lock = field(default_factory=Lock)
+
+    def add(self, path: Path, target: str) -> None:
+        """Create it, unless it exists."""
+        with self._lock:
+            if path not in self._users:
+                path.parent.mkdir(parents=True, exist_ok=True)
+                path.symlink_to(target)
+            self._users[path] += 1
+
+    def remove(self, path: Path) -> None:
+        """After its last user, also delete the folders that are then empty."""
+        with self._lock:
+            self._users[path] -= 1
+            if not self._users[path]:
+                del self._users[path]
+                path.unlink()
+                for folder in path.parents:
+                    if (
+                        any(other.is_relative_to(folder) for other in self._users)
+                        or folder.name == "tables"
+                    ):
+                        break
+                    folder.rmdir()
+
+
+class Place(NamedTuple):
+    """Where feeds write. ``kept`` undoes that."""
+
+    attempt: Attempt
+    engine: Engine
+    links: Links
+    prefix: str
+    kept: ExitStack
+
+    def new_file(self, name: str) -> Path:
+        """The path of a file that a plan names."""
+        path = self.engine.folder / f"{self.prefix}{name}"
+        self.kept.callback(path.unlink, missing_ok=True)
+        return path
+
+
+class Feed(Protocol):
+    """It is made on the driver."""
+
+    def prepare(self, place: Place) -> None:
+        """Raises a :class:`~laminar.errors.LaminarError`."""
+
+
+@dataclass(frozen=True, slots=True)
+class Fetch:
+    """Rows of an earlier stage: as many of their first columns as ``schema`` has."""
+
+    name: str
+    source: Input
+    partitions: range | None
+    schema: pa.Schema
+    batch_bytes: int
+    """0 for a batch per row."""
+
+    def batches(self, attempt: Attempt) -> Iterator[pa.RecordBatch]:
+        """In the types of a shuffle."""
+        columns = list(range(len(self.schema)))
+        for batch in attempt.read(attempt.inputs[self.source], self.partitions):
+            yield batch.select(columns)
+
+    def prepare(self, place: Place) -> None:
+        batches = self.batches(place.attempt)
+        if self.batch_bytes:
+            pieces = (piece for batch in batches for piece in divided(batch, self.batch_bytes))
+        else:
+            pieces = (batch.slice(row, 1) for batch in batches for row in range(len(batch)))
+        rows = (with_types(piece, self.schema) for piece in pieces)
+        write_arrow(place.new_file(self.name), self.schema, rows)
+
+
+@dataclass(frozen=True, slots=True)
+class Convert:
+    """Rows that Laminar's readers take from the splits of ``table``."""
+
+    name: str
+    table: Table
+    columns: tuple[str, ...]
+
+    def prepare(self, place: Place) -> None:
+        path, table = place.new_file(self.name), self.table
+        table.convert(place.engine, table.plan.splits, self.columns, path, place.attempt.checked)
+
+
+@dataclass(frozen=True, slots=True)
+class Link:
+    """A local Parquet file that DataFusion scans."""
+
+    path: str
+    source: str
+    checksummed: tuple[str, ...] | None
+    """The columns to verify, if its pages have checksums, which DataFusion ignores."""
+    offsets: range | None
+
+    @classmethod
+    def of(cls, table: Table, file: ScannedFile, columns: tuple[str, ...]) -> Link:
+        """For the part of ``file`` that a task scans."""
+        source = table.file(file.path).source
+        return cls(
+            file.path, source, columns if source in table.checksummed else None, file.offsets
+        )
+
+    def prepare(self, place: Place) -> None:
+        path = place.engine.folder / self.path
+        place.links.add(path, os.path.abspath(local_path(self.source) or self.source))
+        place.kept.callback(place.links.remove, path)
+        if self.checksummed is not None:
+            checksums.verify(self.source, self.checksummed, self.offsets)
+
+
+@dataclass(frozen=True, slots=True)
+class OpenBucket:
+    """The S3 bucket of ``source``, with this worker's credentials."""
+
+    source: str
+
+    def prepare(self, place: Place) -> None:
+        from datafusion.object_store import AmazonS3
+
+        if (settings := s3_settings(self.source)) is None:
+            raise InputError(f"{self.source}: {S3_REASONS['ACCESS_DENIED']}")
+        bucket = urlsplit(self.source).netloc
+        place.engine.context.register_object_store("s3://", AmazonS3(bucket, **settings), bucket)
+
+
+@dataclass(frozen=True, slots=True)
+class VerifyKeys:
+    """Checks that the rows of ``table`` are in the files of their partitions."""
+
+    table: Table
+    by: tuple[str, ...]
+    partitions: int
+
+    def prepare(self, place: Place) -> None:
+        table, by = self.table, HashPartitioner(self.by, ["all"], self.partitions)
+        keys = verified_keys(table.name, table.spec, table.plan.layout, table.plan.splits, by)
+        for _ in place.attempt.checked(keys):
+            pass

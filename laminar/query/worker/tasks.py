@@ -1,0 +1,203 @@
+"""The task of a query: runs one partition of a stage's plan, and keeps or writes its rows."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import ExitStack, closing
+from dataclasses import dataclass, replace
+from functools import partial
+from itertools import chain
+from pathlib import Path
+from tempfile import TemporaryDirectory
+from threading import Lock
+from typing import Any, NamedTuple
+
+import pyarrow as pa
+
+from laminar.batch.protocol import Output
+from laminar.batch.publisher import Destination
+from laminar.batch.results import TaskFiles
+from laminar.batch.worker.attempt import Attempt, Resources
+from laminar.batch.worker.results import write_files, write_stream
+from laminar.io.memory_budget import divide
+from laminar.query.engine import Engine, engine_errors, with_types
+from laminar.query.job import QueryPlan
+from laminar.query.memory import Memory
+from laminar.query.plan import operators as ops
+from laminar.query.plan import scans
+from laminar.query.plan.operators import Kind, Operator, Plan, Read, SortKey
+from laminar.query.script import Session
+from laminar.query.worker.digest import Digest
+from laminar.query.worker.feeds import Feed, Fetch, Links, Place
+from laminar.query.worker.freed_memory import ScanMemory
+from laminar.query.worker.loaded_plans import Loaded, LoadedPlans
+from laminar.query.worker.ranges import Ranges, Sampler
+from laminar.query.worker.single_task import run_script
+from laminar.shuffle.arrow.codec import empty_batch
+
+
+class BoundPlan(NamedTuple):
+    """A plan whose reads and scans name their files."""
+
+    plan: Plan
+    shared: tuple[Feed, ...]
+    """What all its tasks need."""
+    broadcast_bytes: int
+
+
+class Task(NamedTuple):
+    """One partition of one of a stage's plans."""
+
+    plan: int
+    partition: int | None
+    """None if the stage has no rows to read, or is the whole query."""
+    feeds: tuple[Feed, ...]
+    size_bytes: int
+
+
+@dataclass(frozen=True, slots=True)
+class Emission:
+    """Where the rows of a stage go: to partitions by ``keys`` or ``ranges``, or else to one."""
+
+    schema: pa.Schema
+    keys: tuple[int, ...] = ()
+    partitions: int = 1
+    ranges: Ranges | None = None
+    sampled: tuple[SortKey, ...] = ()
+    """The key of which each task returns a sample."""
+    destination: Destination | None = None
+    """For the last stage."""
+
+
+@dataclass(frozen=True, slots=True)
+class StageWork:
+    """See :class:`~laminar.batch.worker.attempt.Work`."""
+
+    name: str
+    plans: tuple[BoundPlan, ...]
+    emission: Emission
+    memory: Memory
+    batch_rows: int
+    time_zone: str | None
+    whole: QueryPlan | None = None
+    """For a query that one task plans and runs."""
+
+    def run(self, attempt: Attempt, task: Task) -> Output:
+        """Raises :class:`~laminar.errors.QueryError` or another error of a job."""
+        spills: list[int] = []
+        with closing(self._rows(attempt, task, spills)) as rows:
+            output = self._emit(attempt, rows)
+        return replace(output, spilled_bytes=sum(spills))
+
+    def _rows(self, attempt: Attempt, task: Task, spills: list[int]) -> Any:
+        schema = self.emission.schema
+        with ExitStack() as kept, engine_errors(self.name):
+            batches: Iterator[pa.RecordBatch] = iter(())
+            if self.whole is not None:
+                batches = self._whole_query(attempt, self.whole, kept)
+            elif isinstance(self.plans[task.plan].plan, Read):  # it only moves rows
+                fetches = (feed for feed in task.feeds if isinstance(feed, Fetch))
+                batches = chain.from_iterable(fetch.batches(attempt) for fetch in fetches)
+            elif task.partition is not None:
+                batches = self._partition(attempt, task, task.partition, kept, spills)
+            for batch in filter(len, batches):
+                yield with_types(batch, schema)
+
+    def _whole_query(self, attempt: Attempt, whole: QueryPlan, kept: ExitStack) -> Iterator[Any]:
+        folder = Path(kept.enter_context(TemporaryDirectory(dir=attempt.worker.folder())))
+        engine = Engine(folder, self.memory, self.memory.threads, self.batch_rows, whole.session)
+        engine.prepare_spilling()
+        return run_script(engine, whole)
+
+    def _partition(
+        self, attempt: Attempt, task: Task, partition: int, kept: ExitStack, spills: list[int]
+    ) -> Iterator[pa.RecordBatch]:
+        state = attempt.worker.kept(
+            _WorkerState, partial(_WorkerState, attempt.worker, self.memory)
+        )
+        engine, bound = state.engine(self.batch_rows, self.time_zone), self.plans[task.plan]
+        if state.plans.close_idle not in attempt.job.on_end:
+            attempt.job.on_end.append(state.plans.close_idle)
+        broadcasts = tuple(
+            attempt.inputs[it.source] for it in bound.shared if isinstance(it, Fetch)
+        )
+        key = attempt.job.number, attempt.task.stage, task.plan, broadcasts
+        loaded = kept.enter_context(
+            state.plans.using(key, partition, bound.broadcast_bytes, attempt.check)
+        )
+        with loaded.lock:
+            if loaded.plan is None:
+                for feed in bound.shared:
+                    feed.prepare(Place(attempt, engine, state.links, loaded.prefix, loaded.kept))
+                loaded.plan = engine.load(_encoded(bound.plan, engine, loaded.prefix))
+        for feed in task.feeds:
+            feed.prepare(Place(attempt, engine, state.links, loaded.prefix, kept))
+        kept.callback(lambda: spills.append(_new_spills(loaded)))
+        return engine.execute(loaded.plan, partition)
+
+    def _emit(self, attempt: Attempt, rows: Iterator[pa.RecordBatch]) -> Output:
+        emission, placement = self.emission, dict[str, Any]()
+        if emission.destination is not None:
+            return self._write(attempt, emission.destination, rows)
+        if emission.keys:
+            placement = {"by": emission.keys, "partitions": emission.partitions}
+        elif emission.ranges:
+            placement = {
+                "partition": emission.ranges.placing(),
+                "partitions": emission.ranges.count,
+            }
+        digest, sampler = Digest(emission.schema), Sampler(emission.sampled)
+        batches = digest.of(sampler.of(rows) if emission.sampled else rows)
+        handle = attempt.write(batches, schema=emission.schema, **placement)
+        return Output(handle.rows, handle.size_bytes, handle, digest.value, value=sampler.value)
+
+    def _write(self, attempt: Attempt, to: Destination, rows: Iterator[pa.RecordBatch]) -> Output:
+        """Only task 0 has a file without rows, so that the schema is always written."""
+        schema = self.emission.schema
+        if (first := next(rows, None if attempt.task.task else empty_batch(schema))) is None:
+            return Output(value=TaskFiles())
+        if to.is_private:
+            return write_stream(attempt, to, schema, chain([first], rows))
+        budget = divide(self.memory.limit_bytes // (2 * self.memory.threads), 1)
+        return write_files(attempt, to, budget, chain([first], rows))
+
+
+class _WorkerState:
+    """It outlives a query, because an engine has the footers of the files that it has scanned."""
+
+    def __init__(self, worker: Resources, memory: Memory) -> None:
+        self.links, self.plans = Links(), LoadedPlans(memory.broadcast_bytes)
+        self._memory, self._folder = memory, worker.folder()
+        self._engine: tuple[object, Engine] | None = None
+        self._lock = Lock()
+        worker.memory_releases[ScanMemory] = ScanMemory(self._folder).release
+
+    def engine(self, batch_rows: int, time_zone: str | None) -> Engine:
+        with self._lock:
+            if self._engine is None or self._engine[0] != (batch_rows, time_zone):
+                memory, session = self._memory, Session(time_zone=time_zone)
+                engine = Engine(self._folder, memory, memory.threads, batch_rows, session)
+                engine.prepare_spilling()
+                self._engine = (batch_rows, time_zone), engine
+            return self._engine[1]
+
+
+def _encoded(plan: Plan, engine: Engine, prefix: str) -> bytes:
+    def with_paths(node: Plan) -> Operator:
+        if isinstance(node, Read):
+            paths = [prefix + name for name in node.files]
+            return scans.arrow_scan(engine.encoded_schema(node.schema), paths)
+        if not isinstance(node, Operator):
+            raise TypeError("a stage cannot contain an exchange")
+        if node.kind is Kind.ARROW_SCAN and all(groups := scans.file_groups(node)):
+            return scans.with_files(node, [prefix + name for [name] in groups])
+        return node.over(*map(with_paths, node.inputs))
+
+    return ops.encode(with_paths(plan))
+
+
+def _new_spills(loaded: Loaded) -> int:
+    with loaded.lock:
+        before = loaded.spilled_bytes
+        loaded.spilled_bytes = sum(it.spilled_bytes or 0 for _, it in loaded.plan.collect_metrics())
+        return loaded.spilled_bytes - before

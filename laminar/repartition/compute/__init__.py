@@ -1,0 +1,1 @@
+"""``map_partitions`` as stages of tasks: plan, partition each input, and call the function."""

@@ -1,0 +1,88 @@
+"""The function of ``map_partitions``: its serialization, and SQL queries as functions."""
+
+from __future__ import annotations
+
+import inspect
+import pickle
+import traceback
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import contextmanager
+from dataclasses import dataclass
+from typing import TYPE_CHECKING, Final
+
+from laminar.errors import ConfigError, FunctionError, LaminarError
+
+if TYPE_CHECKING:
+    import pyarrow as pa
+
+WORKER_MODULES: Final = ("laminar.repartition.compute.tasks",)
+
+
+@dataclass(frozen=True, slots=True)
+class PackedFunction:
+    """A pickled function."""
+
+    pickled: bytes
+
+    @classmethod
+    def of(cls, function: Callable[..., object], inputs: Iterable[str]) -> PackedFunction:
+        """Raises :class:`~laminar.errors.ConfigError` if workers could not call ``function``."""
+        import cloudpickle
+
+        names = dict.fromkeys(inputs)
+        try:
+            inspect.signature(function).bind(**names)
+        except (TypeError, ValueError) as error:
+            raise ConfigError(
+                f"the function must take one argument per input ({', '.join(names)}): {error}"
+            ) from error
+        try:
+            pickled = cloudpickle.dumps(function)
+        except (TypeError, pickle.PicklingError) as error:
+            raise ConfigError(
+                f"cannot send the function to the workers: {error}; "
+                "create connections, locks and files inside it"
+            ) from error
+        return cls(pickled)
+
+    def load(self) -> Callable[..., object]:
+        """Unpickle it in a worker. Raises :class:`~laminar.errors.FunctionError`."""
+        with user_code("cannot load the function on a worker"):
+            function: Callable[..., object] = pickle.loads(self.pickled)
+        return function
+
+
+@contextmanager
+def user_code(failure: str, function: object = None) -> Iterator[None]:
+    """Report an error of the user's code with its traceback, instead of losing the worker."""
+    try:
+        yield
+    except GeneratorExit:
+        raise
+    except BaseException as error:  # sys.exit and Rust panics too
+        trace = error.__traceback__
+        while trace and trace.tb_frame.f_globals.get("__name__", "").startswith("laminar."):
+            trace = trace.tb_next
+        if trace is None and isinstance(error, LaminarError):
+            raise
+        if isinstance(function, Query):  # the frames are DuckDB's, not the user's
+            raise FunctionError(f"{failure}: {error}") from error
+        text = "".join(traceback.format_exception(type(error), error, trace))
+        raise FunctionError(f"{failure}:\n{text.rstrip()}") from error
+
+
+@dataclass(frozen=True, slots=True)
+class Query:
+    """A DuckDB query in which each input is a table."""
+
+    sql: str
+    per_partition: bool = False
+    """Whether the user intends clauses that would give another result over all rows."""
+
+    def __call__(self, /, **inputs: pa.RecordBatchReader) -> Iterator[pa.RecordBatch]:
+        """Run the query on one partition, with default settings; a job plans its own."""
+        from laminar.repartition.map_sql.database import Database
+        from laminar.repartition.map_sql.plan import QueryPlan
+
+        with Database(QueryPlan()) as database:
+            yield from database.run(self.sql, inputs, 1 << 30)

@@ -1,0 +1,60 @@
+"""What a function may return, as record batches."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from typing import Any, Final
+
+import pyarrow as pa
+
+from laminar.errors import FunctionError
+from laminar.repartition.compute.function import user_code
+from laminar.shuffle.arrow.codec import empty_batch
+from laminar.shuffle.arrow.readers import RepeatableReader
+
+RESULT_BATCH_ROWS: Final = 16_384
+"""DuckDB's default batches are so large that each is allocated from fresh pages."""
+
+
+def result_batches(
+    function: object, call: Callable[[], object], partition: int
+) -> Iterator[pa.RecordBatch]:
+    """Yield the rows that ``call`` gets from ``function``, then an empty batch with the schema."""
+    with user_code(f"the function failed on partition {partition}", function):
+        result: Any = call()
+        is_single = hasattr(result, "__arrow_c_stream__") or not isinstance(result, Iterator | list)
+        empty: list[pa.RecordBatch] = []
+        for part in [result] if is_single else result:
+            if part is not None:
+                reader = _as_reader(part, partition)
+                empty = [empty_batch(reader.schema)]
+                yield from filter(len, reader)
+        yield from empty
+
+
+def _as_reader(data: Any, partition: int) -> pa.RecordBatchReader:
+    if isinstance(data, pa.RecordBatchReader) and not isinstance(data, RepeatableReader):
+        return data
+    library = type(data).__module__.partition(".")[0]
+    if library == "duckdb" and hasattr(data, "to_arrow_reader"):
+        return _as_reader(data.to_arrow_reader(RESULT_BATCH_ROWS), partition)
+    if library == "polars" and hasattr(data, "collect"):
+        data = data.collect()
+    if type(data).__name__ == "Series" and not _holds_rows(data):
+        data = data.to_frame()
+    if library == "pandas" and hasattr(type(data), "columns"):
+        # By default, whether row numbers become a column depends on which rows a filter kept.
+        data = pa.Table.from_pandas(data, preserve_index=any(data.index.names))
+    if hasattr(data, "__arrow_c_stream__"):
+        return pa.RecordBatchReader.from_stream(data)
+    if hasattr(data, "__arrow_c_array__"):
+        return pa.table(data).to_reader()
+    raise FunctionError(
+        f"the function returned {type(data).__name__} for partition {partition}: "
+        "return Arrow data (a table, reader, data frame or DuckDB relation) or None"
+    )
+
+
+def _holds_rows(series: Any) -> bool:
+    """Whether a pandas or polars Series has structs, whose fields are the result's columns."""
+    return pa.types.is_struct(pa.chunked_array(series).type)

@@ -1,0 +1,34 @@
+"""What the planning task tells the driver, and the driver the other tasks."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+
+from laminar.io.read.plan import Plan
+from laminar.partition.hash_names import HashName
+from laminar.repartition.map_sql.plan import QueryPlan
+
+
+@dataclass(frozen=True, slots=True)
+class InputPlan:
+    """One input of a function."""
+
+    name: str
+    plan: Plan
+    schema: str
+    """The packed schema that the function receives."""
+    shuffled: bool
+    """If not, it is broadcast or already partitioned, and each call reads what it needs."""
+    select: tuple[str, ...] | None = None
+    """The columns that a query needs, if they are fewer than the user selected."""
+
+
+@dataclass(frozen=True, slots=True)
+class ComputePlan:
+    """How the inputs of a function are partitioned."""
+
+    hash: HashName
+    partitions: int
+    inputs: tuple[InputPlan, ...]
+    notes: tuple[str, ...]
+    query: QueryPlan | None = None

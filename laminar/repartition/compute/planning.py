@@ -1,0 +1,145 @@
+"""Planning of ``map_partitions``: the partition count, and how each input gets to the workers."""
+
+from __future__ import annotations
+
+import math
+from contextlib import closing
+from dataclasses import replace
+from functools import partial
+from itertools import chain
+from typing import Final
+
+import pyarrow as pa
+
+from laminar.batch.planner.inputs import (
+    InputCache,
+    Partitioning,
+    input_files,
+    partitioning,
+    plan_input,
+)
+from laminar.batch.planner.replacing import replacement_notes
+from laminar.batch.planner.split_reader import SplitReader
+from laminar.batch.sizing import PARTITIONS_MAX
+from laminar.batch.spec import JobSpec
+from laminar.errors import UnsupportedKeyError
+from laminar.io.memory_budget import MIB
+from laminar.io.read.plan import Plan, estimated_bytes
+from laminar.io.schema import pack_schema, physical_schema, selected, unpack_schema
+from laminar.repartition.compute.function import PackedFunction, Query
+from laminar.repartition.compute.key_types import aligned
+from laminar.repartition.compute.plan import ComputePlan, InputPlan
+
+PARTITIONS_IN_MEMORY: Final = 8
+"""This many partitions must fit the memory limit: an engine needs a multiple of its input."""
+
+PARTITION_BYTES_MAX: Final = 64 * MIB
+
+OVERPARTITIONED_MAX: Final = 4
+"""A small input is read in place if it has up to this multiple of the default partition count."""
+
+
+def plan_compute(
+    spec: JobSpec, packed: PackedFunction, cache: InputCache, *, cautious: bool = False
+) -> ComputePlan:
+    """Plan every input; if ``cautious``, conclude nothing from samples.
+
+    Raises what :func:`~laminar.batch.planner.planning.make_plan` raises.
+    """
+
+    def planned(name: str, entry: str) -> Plan:
+        make = partial(plan_input, name, specs[name], cautious)
+        return cache.get(entry, specs[name], files[name], cautious, make)
+
+    specs = spec.input_specs
+    files = input_files(spec, specs)
+    plans = {name: planned(name, name) for name in specs}
+    function = packed.load()  # fail before the shuffle if it does not load
+    needed: dict[str, tuple[str, ...]] = {}
+    if isinstance(function, Query):
+        from laminar.repartition.compute import query_plan  # DuckDB is slow to import
+
+        needed = query_plan.needed_columns(function, spec, _stored_schemas(specs, plans))
+        for name, columns in needed.items():
+            specs[name] = with_select(specs[name], columns)
+            plans[name] = planned(name, f"{name}, selected")
+    stored = _stored_schemas(specs, plans)
+    keys = {name: one.by for name, one in specs.items() if one.by}
+    try:
+        schemas = aligned(stored, keys)
+    except UnsupportedKeyError:  # the types of an input without rows are often guesses
+        schemas = aligned(stored, keys, [it for it in keys if _is_empty(specs[it], plans[it])])
+    query = query_plan.plan_query(function, spec, schemas) if isinstance(function, Query) else None
+
+    sizes = {name: estimated_bytes(plans[name].splits, plans[name].layout) for name in keys}
+    existing = {
+        name: found
+        for name in sorted(keys, key=lambda name: -sizes[name])
+        if not cautious and schemas[name] == stored[name]
+        if (found := partitioning(specs[name], plans[name], files[name]))
+    }
+    key_types = {tuple(selected(schemas[name], by).types) for name, by in keys.items()}
+    usable = {
+        name: it for name, it in existing.items() if it[0] == "laminar" or len(key_types) == 1
+    }
+    chosen = _choose(spec, sizes, usable)
+
+    inputs, notes = [], []
+    for name, plan in plans.items():
+        in_place = existing.get(name) == chosen
+        shuffled = name in keys and not in_place
+        schema = pack_schema(schemas[name])
+        inputs.append(InputPlan(name, plan, schema, shuffled, needed.get(name)))
+        notes += [f"input {name!r}: {note}" for note in plan.notes]
+        if in_place:
+            notes.append(f"input {name!r} is already partitioned by its key and is not shuffled")
+        notes += [
+            f"input {name!r}: key {old.name!r} is cast from {old.type} to {new.type}"
+            for old, new in zip(stored[name], schemas[name], strict=True)
+            if old != new
+        ]
+    notes += replacement_notes(spec, (file.name for file in chain(*files.values())))
+    return ComputePlan(*chosen, tuple(inputs), tuple(notes), query)
+
+
+def with_select(spec: JobSpec, columns: tuple[str, ...] | None) -> JobSpec:
+    """The spec of an input that reads only ``columns``, if there are any."""
+    return replace(spec, reading=replace(spec.reading, select=columns)) if columns else spec
+
+
+def default_partitions(size_bytes: float, workers: int, memory_limit_bytes: int) -> int:
+    """A multiple of ``workers`` for which a partition is a small share of the memory limit."""
+    target = min(PARTITION_BYTES_MAX, memory_limit_bytes // PARTITIONS_IN_MEMORY)
+    return min(PARTITIONS_MAX, workers * max(1, math.ceil(size_bytes / target / workers)))
+
+
+def _stored_schemas(specs: dict[str, JobSpec], plans: dict[str, Plan]) -> dict[str, pa.Schema]:
+    return {
+        name: physical_schema(
+            selected(unpack_schema(plan.layout.schema), specs[name].reading.select), ()
+        )
+        for name, plan in plans.items()
+    }
+
+
+def _is_empty(spec: JobSpec, plan: Plan) -> bool:
+    with closing(SplitReader(spec, plan.layout, spec.by)) as reader:
+        return not any(len(batch) for split in plan.splits for batch in reader.batches(split))
+
+
+def _choose(
+    spec: JobSpec, sizes: dict[str, float], existing: dict[str, Partitioning]
+) -> Partitioning:
+    """The first existing partitioning that suits the job, or a new one."""
+    if spec.compute and not spec.compute.choose_partitions:
+        matching = (one for one in existing.values() if one[1] == spec.partitions)
+        return next(matching, ("laminar", spec.partitions))
+    total = sum(sizes.values())
+    count = default_partitions(total, spec.workers, spec.memory_limit_bytes)
+    for one in existing.values():
+        in_place = sum(sizes[name] for name, other in existing.items() if other == one)
+        # Partitions of an unusual size must save most of the shuffle.
+        usual = count <= one[1] <= OVERPARTITIONED_MAX * count
+        if one[1] > max(1, total / spec.memory_limit_bytes) and (usual or 2 * in_place >= total):
+            return one
+    return "laminar", count

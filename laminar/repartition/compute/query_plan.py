@@ -1,0 +1,171 @@
+"""Planning of the query of ``laminar map``: its columns, result types, time zone and warnings."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from contextlib import suppress
+from dataclasses import replace
+from typing import Any
+
+import duckdb
+import pyarrow as pa
+
+from laminar.batch.planner.result_layout import check_result_types, result_layout
+from laminar.batch.spec import JobSpec
+from laminar.errors import ConfigError, JobError
+from laminar.io.nested import map_fields, with_tag
+from laminar.io.read.where.row_filter import time_zone
+from laminar.io.read.where.sql import SqlError
+from laminar.io.schema import pack_schema, selected
+from laminar.partition.gather import no_rows
+from laminar.repartition.compute.function import Query, user_code
+from laminar.repartition.map_sql.column_types import restored
+from laminar.repartition.map_sql.crossings import Inspection
+from laminar.repartition.map_sql.database import Database
+from laminar.repartition.map_sql.plan import QueryPlan
+from laminar.repartition.map_sql.relations import Column, Origin, positional
+from laminar.repartition.map_sql.syntax import Parser
+from laminar.repartition.map_sql.used_columns import used_columns
+from laminar.shuffle.arrow.codec import empty_batch
+
+
+def needed_columns(
+    query: Query, spec: JobSpec, schemas: Mapping[str, pa.Schema]
+) -> dict[str, tuple[str, ...]]:
+    """The columns to read, for each input that has others too."""
+    # An invalid query keeps all columns, so that DuckDB's error can suggest one of them.
+    with Database(QueryPlan()) as database, suppress(duckdb.Error, RecursionError):
+        if (tree := Parser(database.connection).parse(query.sql)) is None:
+            return {}
+        used = used_columns(tree, {name: schema.names for name, schema in schemas.items()})
+        needed = {}
+        for name, one in spec.input_specs.items():
+            names = schemas[name].names
+            kept = [it for it in names if it in used[name] or it in one.by] or names[:1]
+            # Which rows are malformed depends on the columns that are parsed.
+            if len(kept) < len(names) and all(kept) and one.reading.bad_rows is None:
+                needed[name] = tuple(kept)
+        pruned = {name: selected(schema, needed.get(name)) for name, schema in schemas.items()}
+        database.schema(query.sql, pruned, spec.memory_limit_bytes)
+        return needed
+    return {}
+
+
+def plan_query(query: Query, spec: JobSpec, schemas: Mapping[str, pa.Schema]) -> QueryPlan:
+    """Raises a :class:`~laminar.errors.JobError` if the query or its result is invalid."""
+    plan, limit = _with_time_zone(schemas), spec.memory_limit_bytes
+    with Database(plan) as database:
+        with user_code("the query is invalid", query):
+            plain = database.schema(query.sql, schemas, limit)
+        if plain is None:
+            raise ConfigError("--sql must end with a query that returns rows")
+        findings, outputs = _inspect(query, Parser(database.connection), spec, schemas)
+        if outputs is None:  # its columns may depend on the rows
+            check_result_types(spec, plain)
+        else:
+            origins = _origins(outputs, len(plain))
+            converted = {
+                name: database.schema("FROM input", {"input": schemas[name]}, limit)
+                for name in {origin.input for origin in origins if origin}
+            }
+            plan = _with_types(plan, spec, schemas, plain, _kept(origins, plain, converted))
+    single = spec.partitions == 1 and spec.compute and not spec.compute.choose_partitions
+    if not findings or query.per_partition or single:
+        return plan
+    warning = (
+        "warning: the query runs once per partition, so its result may differ from that of one "
+        f"query over all rows: {'; '.join(findings)}. Use `laminar sql` to query all rows, or "
+        "pass --per-partition if this is intended"
+    )
+    return replace(plan, warnings=(warning, *plan.warnings))
+
+
+def _inspect(
+    query: Query, parser: Parser, spec: JobSpec, schemas: Mapping[str, pa.Schema]
+) -> tuple[list[str], Sequence[Column] | None]:
+    """The clauses that cross partitions, and the result's columns if the query is understood."""
+    keys = {name: one.by for name, one in spec.input_specs.items()}
+    try:
+        if (tree := parser.parse(query.sql)) is None:
+            return ["only a single SELECT, whose PIVOTs list their values, can be checked"], None
+        inspection = Inspection(tree, parser, schemas, keys)
+    except RecursionError:
+        return ["its expressions are nested too deeply to be checked"], None
+    return inspection.findings, inspection.result.columns
+
+
+def _with_time_zone(schemas: Mapping[str, pa.Schema]) -> QueryPlan:
+    """Use the zone of the columns, as ``--where`` does."""
+    try:
+        plan = QueryPlan(time_zone(pa.schema([it for one in schemas.values() for it in one])))
+        with Database(plan):
+            return plan
+    except (SqlError, duckdb.Error) as error:
+        why = str(error).partition("\n")[0]
+        return QueryPlan(warnings=(f"the query runs in the time zone UTC: {why}",))
+
+
+def _with_types(
+    plan: QueryPlan,
+    spec: JobSpec,
+    schemas: Mapping[str, pa.Schema],
+    plain: pa.Schema,
+    origins: Sequence[Origin | None],
+) -> QueryPlan:
+    """Give the result columns that come from an input its types, and check them."""
+    fields = list(plain)
+    for index, origin in enumerate(origins):
+        if origin is not None:
+            field = schemas[origin.input].field(origin.position).with_name(fields[index].name)
+            fields[index] = with_tag(field, b"PARQUET:field_id", None).with_nullable(True)
+    schema = pa.schema(fields)
+    try:
+        result_layout(spec, empty_batch(schema))
+    except JobError:
+        # An output that an earlier release wrote has DuckDB's types.
+        for earlier in (plain, map_fields(plain, _in_etc_utc)):
+            with suppress(JobError):
+                result_layout(spec, empty_batch(earlier))
+                return replace(plan, schema=pack_schema(earlier), origins=(None,) * len(plain))
+        raise
+    places = tuple(it and (it.input, it.position) for it in origins)
+    return replace(plan, schema=pack_schema(schema), origins=places)
+
+
+def _origins(outputs: Sequence[Column], count: int) -> list[Origin | None]:
+    """The origin of each of ``count`` result columns, where its position is known."""
+    first, last = positional(outputs), positional(reversed(outputs))[::-1]
+    if len(first) == len(outputs):
+        last = []
+    unknown = count - len(first) - len(last)
+    if unknown < 0 or (unknown and len(first) == len(outputs)):
+        return [None] * count
+    return [column.origin for column in (*first, *[Column()] * unknown, *last)]
+
+
+def _kept(
+    origins: Sequence[Origin | None], plain: pa.Schema, converted: Mapping[str, Any]
+) -> list[Origin | None]:
+    """The origins whose types can be restored; DuckDB returns the inputs as ``converted``."""
+    return [
+        it
+        if it and converted[it.input].types[it.position] == kind and _converts(kind, it)
+        else None
+        for it, kind in zip(origins, plain.types, strict=True)
+    ]
+
+
+def _converts(kind: Any, origin: Origin) -> bool:
+    ordered = getattr(origin.kind, "ordered", False)
+    try:
+        restored(no_rows(kind), origin.kind, no_rows(origin.kind.value_type) if ordered else None)
+    except pa.ArrowException:
+        return False
+    return True
+
+
+def _in_etc_utc(_: object, field: pa.Field[Any]) -> pa.Field[Any]:
+    """DuckDB's name for the zone of a machine that runs in UTC."""
+    if getattr(field.type, "tz", None):
+        return field.with_type(pa.timestamp(field.type.unit, "Etc/UTC"))
+    return field

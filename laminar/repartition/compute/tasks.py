@@ -1,0 +1,141 @@
+"""The tasks of ``map_partitions``; see :class:`~laminar.batch.worker.attempt.Work`."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import closing
+from dataclasses import dataclass, field
+from functools import partial
+from threading import Semaphore
+from typing import Final, TypeAlias
+
+import pyarrow as pa
+
+from laminar.batch.planner.inputs import InputCache
+from laminar.batch.protocol import Output
+from laminar.batch.publisher import Destination
+from laminar.batch.spec import JobSpec
+from laminar.batch.worker.attempt import Attempt
+from laminar.batch.worker.results import write_files
+from laminar.errors import SpillError
+from laminar.io.memory_budget import divide
+from laminar.io.read.plan import Split
+from laminar.partition.hash_names import HashName
+from laminar.repartition.compute.function import PackedFunction, Query
+from laminar.repartition.compute.function_input import FunctionInput, Share
+from laminar.repartition.compute.function_results import result_batches
+from laminar.repartition.compute.plan import ComputePlan, InputPlan
+from laminar.repartition.compute.planning import plan_compute
+from laminar.shuffle.arrow.codec import size_of
+
+Call: TypeAlias = Callable[[dict[str, pa.RecordBatchReader]], object]
+
+WORKING_SET: Final = 4
+"""A function is assumed to need this multiple of its input; buffers spill to make room."""
+
+
+@dataclass(frozen=True, slots=True)
+class PlanWork:
+    """Inspects the inputs."""
+
+    spec: JobSpec
+    function: PackedFunction
+
+    def run(self, attempt: Attempt, cautious: bool) -> Output:
+        """Its value is a :class:`ComputePlan`."""
+        cache = attempt.worker.kept(InputCache, InputCache)
+        return Output(value=plan_compute(self.spec, self.function, cache, cautious=cautious))
+
+
+@dataclass(frozen=True, slots=True)
+class ReadWork:
+    """Reads splits of one input, and partitions their rows."""
+
+    spec: JobSpec
+    input: InputPlan
+    hash: HashName
+    readers: int
+    """How many tasks of a worker have the memory to read at a time."""
+
+    def run(self, attempt: Attempt, splits: Sequence[Split]) -> Output:
+        """A file that has changed is refused, so a second run gives the same rows."""
+        source = FunctionInput(self.spec, self.input, self.hash, attempt.job.buffers())
+        with attempt.job.shared.setdefault(ReadWork, Semaphore(self.readers)):
+            handle = attempt.write(
+                self._counted(attempt, source, splits),
+                by=self.spec.by,
+                partitions=self.spec.partitions,
+                hash=self.hash,
+                schema=source.held_schema,
+            )
+        rows = handle.partition_rows
+        with attempt.job.lock:
+            attempt.job.partition_rows.update(rows)
+        return Output(handle.rows, handle.size_bytes, handle, b"%d" % hash(tuple(rows.items())))
+
+    def _counted(
+        self, attempt: Attempt, source: FunctionInput, splits: Sequence[Split]
+    ) -> Iterator[pa.RecordBatch]:
+        with closing(source.split_reader()) as reader:
+            for split in splits:
+                for batch in source.held(reader.batches(split)):
+                    attempt.count(rows_read=len(batch), bytes_held=size_of(batch))
+                    yield batch
+                    del batch
+                attempt.count(bytes_read=split.size_bytes)
+
+
+@dataclass(slots=True)
+class CallWork:
+    """Calls the function on a partition. A worker runs one such task at a time."""
+
+    spec: JobSpec
+    function: PackedFunction
+    plan: ComputePlan
+    destination: Destination
+    _prepared: tuple[object, Call, list[FunctionInput]] | None = field(default=None, init=False)
+
+    def run(self, attempt: Attempt, shares: Sequence[Share | None]) -> Output:
+        """``shares`` has one for each input that has a key."""
+        is_first, partition = self._prepared is None, attempt.task.task
+        function, call, inputs = self._prepared = self._prepared or self._prepare(attempt)
+        opened = [one.open(attempt, share) for one, share in zip(inputs, shares, strict=True)]
+        pool, limit = attempt.job.buffers(), self.spec.memory_limit_bytes
+        held = pool.memory_bytes
+        pool.shrink(limit - WORKING_SET * sum(one.size_bytes for one in opened))
+        if is_first or pool.memory_bytes < held:
+            pa.default_memory_pool().release_unused()  # engines have allocators of their own
+        readers = {one.name: one.reader() for one in opened}
+        attempt.check()
+        try:
+            batches = result_batches(function, partial(call, readers), partition)
+            return write_files(attempt, self.destination, divide(limit, 1), batches)
+        finally:
+            for one in opened:
+                one.close()
+
+    def _prepare(self, attempt: Attempt) -> tuple[object, Call, list[FunctionInput]]:
+        specs, pool = self.spec.input_specs, attempt.job.buffers()
+        inputs = [
+            FunctionInput(specs[it.name], it, self.plan.hash, pool) for it in self.plan.inputs
+        ]
+        for one in inputs:
+            one.load_broadcast(attempt)
+        function = self.function.load()
+        if not isinstance(function, Query) or self.plan.query is None:
+            return function, lambda readers: function(**readers), inputs
+        from laminar.repartition.map_sql.database import Database  # DuckDB is slow to import
+
+        try:
+            folder = f"{attempt.worker.folder()}/duckdb-{attempt.job.number}"
+        except SpillError as error:  # most queries never spill
+            folder = ""
+            attempt.warn(f"warning: DuckDB {error}")
+        database = Database(self.plan.query, folder)
+        attempt.job.on_end.append(database.connection.close)
+        sql, limit = function.sql, self.spec.memory_limit_bytes
+        return (
+            function,
+            lambda readers: database.run(sql, readers, limit - pool.memory_bytes),
+            inputs,
+        )
