@@ -6,7 +6,7 @@ import sys
 from collections.abc import Callable, Iterable
 from importlib import import_module
 
-from laminar.batch.worker.allocators import SMALL_LIMIT_BYTES, keep_freed_pages
+from laminar.batch.worker.allocators import PURGE_DELAY_MS, SMALL_LIMIT_BYTES, keep_freed_pages
 
 WITHOUT_PANDAS = "-pandas"
 """Among the modules: keep pyarrow from importing pandas for the later ones, which takes a third of
@@ -31,6 +31,7 @@ def prepare(limit_bytes: str, modules: str) -> None:
     if int(limit_bytes) < SMALL_LIMIT_BYTES:
         os.environ.setdefault("MIMALLOC_PURGE_DELAY", "0")
         os.environ.setdefault("MIMALLOC_ALLOW_THP", "0")  # a huge page is resident as a whole
+    os.environ.setdefault("MIMALLOC_PURGE_DELAY", PURGE_DELAY_MS)
     _import_all(modules.split())
 
 

@@ -12,8 +12,13 @@ from laminar.batch.sizing import PARTITIONS_MAX
 SCAN_TASK_BYTES: Final = 128 << 20
 """The most that a task reads from files, as rows in memory. A loss repeats little of the work."""
 
-TASK_BYTES_MIN: Final = 1 << 20
-"""Below this, an idle core costs less than another task."""
+FETCH_BYTES: Final = 512 << 10
+"""A task processes about this much in the time that one fetch of its output costs."""
+
+
+def least_bytes(cores: int) -> int:
+    """Every core may fetch the output of a task. Below this size, an idle core costs less."""
+    return cores * FETCH_BYTES
 
 
 def task_count(size_bytes: float, bytes_max: float, cores: int, bytes_min: float) -> int:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 import threading
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from importlib import metadata
 from pathlib import Path
@@ -64,6 +64,11 @@ _CONSUMERS: Final = {
     "Aggregat": "an aggregation",
 }
 """Operators by the names of their memory reservations."""
+
+FIELDS_KEPT_MAX: Final = 4096
+
+_encoded_fields: dict[bytes, Message] = {}
+"""By the Arrow IPC form of a field without its name."""
 
 
 def check_version() -> None:
@@ -162,16 +167,24 @@ class Engine:
 
     def encoded_schema(self, schema: pa.Schema) -> Message:
         """``schema`` in the format of plans."""
-        if not len(schema):
-            return Message()
-        unique = pa.schema([field.with_name(str(number)) for number, field in enumerate(schema)])
+        keys = [pa.schema([field.with_name("")]).serialize().to_pybytes() for field in schema]
+        known = {key: _encoded_fields.get(key) for key in keys}
+        if missing := {key: it for key, it in zip(keys, schema, strict=True) if not known[key]}:
+            known |= zip(missing, self._encoded(list(missing.values())), strict=True)
+            if len(_encoded_fields) < FIELDS_KEPT_MAX:
+                _encoded_fields.update((key, it) for key, it in known.items() if it)
+        return scans.schema_of(zip(schema.names, filter(None, map(known.get, keys)), strict=True))
+
+    def _encoded(self, fields: Sequence[pa.Field[Any]]) -> list[Message]:
+        """Only a plan can be serialized, and making one takes a millisecond."""
+        unique = pa.schema([field.with_name(str(number)) for number, field in enumerate(fields)])
         name = f"__schema_{threading.get_ident()}"
         self.context.register_record_batches(name, [[empty_batch(unique)]])
         try:
             scan = self.context.table(name).execution_plan().to_bytes(self.context)
         finally:
             self.context.deregister_table(name)
-        return scans.renamed_schema(ops.decode(scan), schema.names)
+        return scans.fields_of(ops.decode(scan))
 
 
 def with_types(batch: pa.RecordBatch, schema: pa.Schema) -> pa.RecordBatch:

@@ -95,7 +95,12 @@ class QueryPlan:
         """The stages that ``stage`` reads."""
         nodes = list(ops.walk(stage.plan)) if stage.plan else []
         nodes += (stage.shared[it] for it in map(shared_number, nodes.copy()) if it is not None)
-        return {node.stage for node in nodes if isinstance(node, Read)}
+        return {*stage.filters, *(node.stage for node in nodes if isinstance(node, Read))}
+
+    def table_rows(self, scan: Operator) -> float:
+        """About the rows of the table that a scan reads."""
+        table = self._table(scan)
+        return table.size_bytes / max(1.0, table.plan.layout.row_bytes) if table else 0
 
     def scanned_bytes(self, plan: Plan) -> float:
         """The estimated size in memory of the columns that are scanned at or below ``plan``."""
@@ -123,7 +128,10 @@ class QueryPlan:
         ]
         keys = ", ".join(stage.schema.names[key] for key in stage.keys)
         output = f"hash by {keys}" if keys else stage.output or "result"
-        if stage.order:
+        sources += (f"stage {number}" for number in stage.filters)
+        if stage.output == "bloom":
+            output = f"Bloom filter of {keys}"
+        elif stage.order:
             keys = ", ".join(stage.schema.names[key.position] for key in stage.order)
             output = f"{'ranges' if stage.output == 'range' else 'sample'} of {keys}"
         return f"{', '.join(dict.fromkeys(filter(None, sources))) or 'constants'} → {output}"

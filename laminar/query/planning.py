@@ -21,6 +21,7 @@ from laminar.batch.sizing import PARTITIONS_MAX
 from laminar.batch.spec import JobSpec
 from laminar.batch.task_sizes import SCAN_TASK_BYTES
 from laminar.errors import ConfigError, QueryError
+from laminar.io.naming import partition_of
 from laminar.io.read.sources import SourceFile
 from laminar.io.schema import physical_schema
 from laminar.io.write.temporary_folder import temporary_folder
@@ -65,7 +66,7 @@ def explain(job: SqlJob, cache: InputCache) -> str:
         def placeholder(read: Any) -> Operator:
             return scans.arrow_scan(engine.encoded_schema(read.schema), [f"stage {read.stage}"])
 
-        planner = StagePlanner(1, Memory(0), plan.scanned_bytes)
+        planner = StagePlanner(1, Memory(0), plan.scanned_bytes, has_functions=bool(job.functions))
         for stage in filter(None, planner.stages(plan.root, plan.schema, plan.shared)):
             planner.sizes[stage.number] = None
             text = engine.load(ops.encode(stage.plan or plan.root, placeholder)).display_indent()
@@ -201,6 +202,7 @@ def _distributed(plan: QueryPlan, engine: Engine, compiled: Compiled) -> QueryPl
             _decoded(engine, it),
             schema_of,
             plan.batch_rows,
+            plan.table_rows,
             is_ordered=it.partition_count == 1,
             is_result=it is compiled.plans[-1],
         )
@@ -255,7 +257,8 @@ def _with_stored_partitions(
         table = table_of(scan, plan.tables)
         return stored(table.number, key) if table else None
 
-    if plan.root is None:
+    names = (file.name for table in plan.tables.values() for file in files[table.name][:1])
+    if plan.root is None or all(partition_of(name) is None for name in names):
         return plan
     exchanges = (it for it in ops.walk(plan.root, across=True) if isinstance(it, Exchange))
     keys = sorted(

@@ -18,7 +18,7 @@ from laminar.batch.planner.inputs import InputCache
 from laminar.batch.protocol import JobSettings, Output
 from laminar.batch.publisher import Destination
 from laminar.batch.results import TaskFiles
-from laminar.batch.scheduling.stages import StageSpec, TaskSpec
+from laminar.batch.scheduling.stages import Input, StageSpec, TaskSpec
 from laminar.batch.sizing import PARTITIONS_MAX
 from laminar.batch.spec import JobSpec
 from laminar.batch.summary import Summary
@@ -33,6 +33,7 @@ from laminar.query.plan.operators import Plan
 from laminar.query.plan.stages import Size, Stage, StagePlanner
 from laminar.query.planning import plan_query
 from laminar.query.tasks.binding import Binding
+from laminar.query.worker.bloom import word_count
 from laminar.query.worker.feeds import Fetch
 from laminar.query.worker.ranges import Ranges
 from laminar.query.worker.tasks import BoundPlan, Emission, StageWork, Task
@@ -100,7 +101,12 @@ class _Run:
 
     async def until_result(self) -> Sequence[Output]:
         plan, job = self._plan, self._job
-        planner = StagePlanner(self._pool.workers, self._memory, plan.scanned_bytes)
+        planner = StagePlanner(
+            self._pool.workers,
+            self._memory,
+            plan.scanned_bytes,
+            has_functions=bool(self._query.functions),
+        )
         steps, last = planner.stages(plan.root, plan.schema, plan.shared), None
         job.phase = "running"
         while True:
@@ -133,7 +139,8 @@ class _Run:
         tasks, calls_functions = [Task(0, None, (), 0)], bool(self._query.functions)
         if stage.plan is not None:
             calls_functions = self._calls_functions(stage.plan)
-            bytes_min = 0 if calls_functions else task_sizes.TASK_BYTES_MIN  # they may be slow
+            # A function may be slow on few rows.
+            bytes_min = 0 if calls_functions else task_sizes.least_bytes(self._pool.cores)
             width = partial(self._width, stage.plan)
             binding = Binding(
                 plan, stage, self._outputs, self._memory, self._pool.cores, bytes_min, width
@@ -153,7 +160,7 @@ class _Run:
         for task in tasks:
             feeds = (*task.feeds, *(plans[task.plan].shared if plans else ()))
             sources = dict.fromkeys(feed.source for feed in feeds if isinstance(feed, Fetch))
-            specs.append(TaskSpec(task.size_bytes, tuple(sources)))
+            specs.append(TaskSpec(task.size_bytes, (*sources, *work.emission.filters)))
         is_exclusive = calls_functions and not self._query.is_idempotent
         spec = StageSpec(specs, is_durable=stage.output is None, is_exclusive=is_exclusive)
         return batch.Stage(
@@ -174,9 +181,12 @@ class _Run:
         emission = Emission(stage.output_schema, stage.keys, self._plan.partitions)
         if stage.output is None:
             return replace(emission, destination=self._job.request.destination)
-        if stage.output != "range":
-            return replace(emission, sampled=stage.order)
+        if stage.output not in ("range", "bloom"):
+            filters = tuple(Input(number, range(1)) for number in stage.filters)
+            return replace(emission, sampled=stage.order, filters=filters)
         [outputs] = (self._outputs[number] for number in self._plan.inputs_of(stage))
+        if stage.output == "bloom":
+            return replace(emission, bloom_words=word_count(sum(output.rows for output in outputs)))
         size = sum(output.size_bytes for output in outputs)
         tasks = max(self._pool.cores, math.ceil(size / max(1 << 20, self._memory.task_bytes)))
         count = min(PARTITIONS_MAX, RANGES_PER_TASK * tasks)

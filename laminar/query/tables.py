@@ -302,8 +302,7 @@ def shared_number(plan: ops.Plan) -> int | None:
 
 
 def _number_of(scan: ops.Operator, kind: str) -> int | None:
-    paths = (path.split("/") for group in scans.file_groups(scan) for path in group)
-    found, number, *_ = next(paths, ("", ""))
+    found, number, *_ = *scans.first_path(scan).split("/"), ""
     return int(number) if found == kind else None
 
 

@@ -73,7 +73,7 @@ def run(
         plan, divided = plan_query(job, cache), program._Run._divided
         with (
             patch.object(program._Run, "_divided", autospec=True, side_effect=divided) as added,
-            patch.object(task_sizes, "TASK_BYTES_MIN", 0),  # tiny tables have several tasks too
+            patch.object(task_sizes, "FETCH_BYTES", 0),  # tiny tables have several tasks too
         ):
             query = program.QueryProgram(job, plan, cache, False)
             summary = anyio.run(run_on_threads, query, None, host)

@@ -17,6 +17,7 @@ from laminar.errors import UnsupportedKeyError
 from laminar.partition.hashing import check_key_type
 from laminar.query.plan import operators as ops
 from laminar.query.plan import scans
+from laminar.query.plan.estimates import has_smaller_probe_side
 from laminar.query.plan.leaves import corrected_leaf
 from laminar.query.plan.operators import (
     Distribution,
@@ -52,6 +53,7 @@ def cut(
     plan: Plan,
     schema_of: Callable[[Plan], pa.Schema],
     batch_rows: int,
+    table_rows: Callable[[Operator], float],
     *,
     is_ordered: bool,
     is_result: bool = False,
@@ -62,9 +64,14 @@ def cut(
     """
     plan, subqueries = ops.without_subqueries(plan)
     # A second row is an error, which the operator that takes the value raises.
-    values = [ops.limit(cut(one, schema_of, batch_rows, is_ordered=False), 2) for one in subqueries]
+    values = [
+        ops.limit(cut(one, schema_of, batch_rows, table_rows, is_ordered=False), 2)
+        for one in subqueries
+    ]
     scalars = [Exchange(rows, "broadcast", _checked(schema_of(rows))) for rows in values]
-    cutter = _Cutter(lambda stage: schema_of(ops.with_subqueries(stage, scalars)), batch_rows)
+    cutter = _Cutter(
+        lambda stage: schema_of(ops.with_subqueries(stage, scalars)), batch_rows, table_rows
+    )
     ranged = cutter.in_ranges(plan) if is_result else None
     return ops.with_subqueries(ranged or cutter.visit(plan, _Needs(order=is_ordered)), scalars)
 
@@ -94,6 +101,7 @@ def _is_deep(plan: Plan) -> bool:
 class _Cutter:
     schema_of: Callable[[Plan], pa.Schema]
     batch_rows: int
+    table_rows: Callable[[Operator], float]
 
     def visit(self, plan: Plan, needs: _Needs) -> Plan:
         """A stage that has become too deep ends where its rows may move."""
@@ -111,7 +119,7 @@ class _Cutter:
             return below and plan.over(below)
         if not (isinstance(plan, Operator) and plan.kind is Kind.SORT_PRESERVING_MERGE):
             return None
-        if ops.has_limit(plan):
+        if ops.stops_early(plan):
             return None
         rows = self.visit(_unsorted(plan.inputs[0]), _Needs())
         names, keys, order = self.schema_of(rows).names, ops.required_order(plan), []
@@ -198,6 +206,9 @@ class _Cutter:
             raise NotDistributableError("a partitioned join for NOT IN")
         build = self.visit(join.inputs[0], _Needs(partitioning=True))
         probe = self.visit(join.inputs[1], inner)
+        if not inner.order and has_smaller_probe_side(join, self.table_rows):
+            join = ops.swapped(join, *(len(self.schema_of(side)) for side in (build, probe)))
+            build, probe = probe, build
         if isinstance(probe, Exchange) and ops.join_type(join) in BY_PROBE_ROW:
             probe = replace(probe, is_optional=not needs.partitioning)
         keys, exchanges = ops.join_keys(join, 0), ops.hash_exchanges(join.over(build, probe))
@@ -233,7 +244,7 @@ class _Cutter:
 def _unsorted(plan: Plan) -> Plan:
     if isinstance(plan, Operator) and plan.kind is Kind.PROJECTION:
         return plan.over(_unsorted(plan.inputs[0]))
-    is_sort = isinstance(plan, Operator) and plan.kind is Kind.SORT and not ops.has_limit(plan)
+    is_sort = isinstance(plan, Operator) and plan.kind is Kind.SORT and not ops.stops_early(plan)
     return plan.inputs[0] if is_sort and isinstance(plan, Operator) else plan
 
 

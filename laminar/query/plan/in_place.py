@@ -8,7 +8,8 @@ from typing import Final
 
 from laminar.query.plan import operators as ops
 from laminar.query.plan import scans
-from laminar.query.plan.operators import Column, Exchange, Kind, Operator, Plan
+from laminar.query.plan.columns import source
+from laminar.query.plan.operators import Exchange, Operator, Plan
 
 DEPTH_MAX: Final = 6
 """These operators join the stage above, for which the cutter has left only so much room."""
@@ -18,8 +19,8 @@ def scanned_key(exchange: Exchange) -> tuple[Operator, tuple[str, ...]] | None:
     """The scan below a hash exchange, and its columns that are the key, if they are unchanged."""
     plan, columns = exchange.input, [ops.as_column(key) for key in exchange.keys]
     while columns and isinstance(plan, Operator) and ops.depth(plan) <= DEPTH_MAX:
-        columns = [column and _source(plan, column) for column in columns]
-        if None in columns:
+        columns = [found and found[1] for found in (it and source(plan, it) for it in columns)]
+        if None in columns or len(plan.inputs) > 1:
             break
         if plan.kind in ops.FILE_SCANS:
             names = tuple(column.name for column in columns if column)
@@ -48,19 +49,3 @@ def by_partition(plan: Plan, key: tuple[str, ...]) -> Plan:
         return replace(plan, partitioned_by=key)
     *filtering, rows = plan.inputs
     return plan.over(*filtering, by_partition(rows, key))
-
-
-def _source(operator: Operator, column: Column) -> Column | None:
-    """The column of the operator's input, or of a scan's file, that ``column`` of its output is."""
-    if operator.kind is Kind.COOPERATIVE:
-        return column
-    if operator.kind is Kind.FILTER:
-        kept = ops.filter_columns(operator)
-        return column._replace(position=kept[column.position]) if kept else column
-    if operator.kind in ops.FILE_SCANS:
-        outputs = scans.output_columns(operator)
-    else:
-        outputs = ops.named_outputs(operator)
-    if column.position >= len(outputs) or outputs[column.position][0] != column.name:
-        return None
-    return ops.as_column(outputs[column.position][1])

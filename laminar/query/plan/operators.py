@@ -16,9 +16,12 @@ STORE: Final = "laminar://files"
 """The object store of all files in a plan. Each process maps it to a folder of its own."""
 
 Expression: TypeAlias = bytes
-Distribution: TypeAlias = Literal["hash", "broadcast", "gather", "merge", "spread", "range"]
+Distribution: TypeAlias = Literal[
+    "hash", "broadcast", "gather", "merge", "spread", "range", "bloom"
+]
 """``merge`` is a gather in which the output of each task remains a partition of its own.
-``spread`` moves the output of each task to any partition. ``range`` orders the partitions."""
+``spread`` moves the output of each task to any partition. ``range`` orders the partitions.
+``bloom`` is a broadcast of a Bloom filter of the keys."""
 
 
 class Kind(IntEnum):
@@ -130,6 +133,8 @@ class Exchange:
     """For ranges."""
     stored_key: tuple[str, ...] = ()
     """The columns of the scan below by which its files are already partitioned in this way."""
+    filters: tuple[int, ...] = ()
+    """The stages with Bloom filters that its keys must pass."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -194,6 +199,12 @@ def contains(plan: Plan, *kinds: Kind) -> bool:
     return any(isinstance(one, Operator) and one.kind in kinds for one in walk(plan, across=True))
 
 
+def is_random(plan: Plan) -> bool:
+    """Whether it may call one of DataFusion's volatile functions."""
+    operators = (one for one in walk(plan, across=True) if isinstance(one, Operator))
+    return any(re.search(b"random|uuid", one.message.encode()) for one in operators)
+
+
 # -- reading fields ------------------------------------------------------------------------------
 
 
@@ -240,14 +251,16 @@ def named_outputs(operator: Operator) -> list[tuple[str, Expression]]:
     return list(zip(map(bytes.decode, message.repeated(5)), group_keys(operator), strict=False))
 
 
-def filter_columns(operator: Operator) -> list[int]:
-    """The input columns that a filter emits; none if it emits all."""
+def kept_columns(operator: Operator) -> list[int]:
+    """The columns of its input or inputs that a filter or hash join emits; none if it emits all."""
     return operator.message.packed(9)
 
 
-def has_limit(operator: Operator) -> bool:
-    """Whether a sort or a merge emits only its first rows."""
-    return operator.message.integer(3) < 2**63
+def stops_early(operator: Operator) -> bool:
+    """Whether a sort, merge, filter or hash join emits only its first rows."""
+    if operator.kind in (Kind.SORT, Kind.SORT_PRESERVING_MERGE):
+        return operator.message.integer(3) < 2**63
+    return operator.message.has({Kind.FILTER: 11, Kind.HASH_JOIN: 12}.get(operator.kind, 0))
 
 
 def sort_key(key: Message) -> tuple[Expression, bool, bool]:
@@ -288,8 +301,9 @@ def needs_order(operator: Operator) -> bool:
         return is_ordered and message.integer(3) not in (1, 2)  # final ones merge in any order
     if operator.kind is Kind.WINDOW:
         return message.has(7) or message.has(8)  # the input is not, or partially, sorted by key
-    fetch = {Kind.FILTER: 11, Kind.HASH_JOIN: 12}.get(operator.kind, 0)
-    return operator.kind in (Kind.GLOBAL_LIMIT, Kind.LOCAL_LIMIT) or message.has(fetch)
+    if operator.kind in (Kind.FILTER, Kind.HASH_JOIN):
+        return stops_early(operator)
+    return operator.kind in (Kind.GLOBAL_LIMIT, Kind.LOCAL_LIMIT)
 
 
 def buffered_reads(plan: Plan) -> list[Read]:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from dataclasses import replace
 from itertools import pairwise
 from typing import NamedTuple
@@ -35,6 +35,12 @@ def file_groups(scan: Operator) -> list[list[str]]:
     """The paths of each partition of a file scan."""
     groups = scan.message.message(1).messages(1)
     return [[file.text(1) for file in group.messages(1)] for group in groups]
+
+
+def first_path(scan: Operator) -> str:
+    """That of a file scan, without decoding the others; empty if it has no file."""
+    groups = map(Message.decode, scan.message.message(1).repeated(1))
+    return next((Message.decode(file).text(1) for it in groups for file in it.repeated(1)), "")
 
 
 def scanned_columns(scan: Operator) -> list[str]:
@@ -88,10 +94,14 @@ def with_file_groups(scan: Operator, groups: Sequence[Sequence[ScannedFile]]) ->
     )
 
 
-def renamed_schema(memory_scan: Operator, names: Sequence[str]) -> Message:
-    """The schema of an in-memory table, with other column names, which may repeat."""
-    fields = zip(memory_scan.message.message(2).messages(1), names, strict=True)
-    return Message.of(*((1, field.replace(1, name)) for field, name in fields))
+def fields_of(memory_scan: Operator) -> list[Message]:
+    """The fields of an in-memory table."""
+    return memory_scan.message.message(2).messages(1)
+
+
+def schema_of(fields: Iterable[tuple[str, Message]]) -> Message:
+    """A schema of fields with other names, which may repeat."""
+    return Message.of(*((1, field.replace(1, name)) for name, field in fields))
 
 
 def arrow_scan(schema: Message, paths: Sequence[str]) -> Operator:

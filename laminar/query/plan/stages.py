@@ -21,18 +21,19 @@ import pyarrow as pa
 from laminar.io.schema import physical_schema
 from laminar.query.memory import Memory, hash_table_bytes
 from laminar.query.plan import operators as ops
+from laminar.query.plan.estimates import FILTER_SHARE
 from laminar.query.plan.in_place import by_partition
+from laminar.query.plan.key_filters import KeyFilter, can_filter, with_filters
 from laminar.query.plan.operators import (
     Distribution,
     Exchange,
-    Expression,
-    JoinType,
     Kind,
     Operator,
     Plan,
     Read,
     SortKey,
 )
+from laminar.query.worker.bloom import word_count
 
 T = TypeVar("T")
 
@@ -41,15 +42,8 @@ TINY_BYTES: Final = 1 << 20
 SINGLE_SORT_BYTES: Final = 16 << 20
 """One task sorts a result up to this size sooner than ranges can be made of it."""
 
-MATCHED_PROBE_ROWS_ONLY: Final = (
-    JoinType.INNER,
-    JoinType.LEFT,
-    JoinType.LEFT_SEMI,
-    JoinType.LEFT_ANTI,
-    JoinType.LEFT_MARK,
-    JoinType.RIGHT_SEMI,
-)
-"""Joins whose output does not depend on probe rows without a match."""
+DIRECT_FILTER_SHARE: Final = 8
+"""A build side up to this fraction of the memory for broadcasts filters rows as it is."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -69,6 +63,8 @@ class Stage:
     """The results of the shared queries that have run, which scans refer to by position."""
     order: tuple[SortKey, ...] = ()
     """The key of its ranges, or of those that the next stage may make."""
+    filters: tuple[int, ...] = ()
+    """The stages with Bloom filters that its keys must pass."""
 
     @property
     def output_schema(self) -> pa.Schema:
@@ -116,30 +112,39 @@ class StagePlanner:
     """``scanned_bytes`` estimates the size of the inputs below a plan."""
 
     def __init__(
-        self, workers: int, memory: Memory, scanned_bytes: Callable[[Plan], float]
+        self,
+        workers: int,
+        memory: Memory,
+        scanned_bytes: Callable[[Plan], float],
+        *,
+        has_functions: bool = False,
     ) -> None:
         self.sizes: dict[int, Size | None] = {}
         """The caller adds that of each complete stage, or None if it does not run the stages."""
         self._workers = workers
         self._broadcast_bytes = memory.broadcast_bytes
         self._scanned_bytes = scanned_bytes
-        self._count = 0
+        self._can_reuse = not has_functions  # they may be volatile
+        self._stages: list[Stage] = []
         self._further_reads: Counter[int] = Counter()
         """How often the output of a stage is still read, less one."""
         self._shared: tuple[Read, ...] = ()
         self._held: list[int] = []
         """The stages of shared queries and subqueries, which are released last."""
+        self._repeated: list[Exchange] = []
+        self._reusable: list[tuple[Exchange, Sequence[Read], Read]] = []
 
     def stages(
         self, root: Plan | None, schema: pa.Schema, shared: Iterable[Exchange] = ()
     ) -> Steps[None]:
         """The stages of a query whose result has ``schema``."""
+        self._repeated = _repeated(root) if root and self._can_reuse else []
         for exchange in shared:
             self._shared += ((yield from self._hold(exchange)),)
         scope = _Scope(self._broadcast_bytes, ops.depth(root) if root else 0)
         plan = root and (yield from self._resolve(root, scope))
-        releases = (*self._release(plan), *self._held) if plan else ()
-        yield Stage(self._count + 1, plan, schema, None, (), releases, self._shared)
+        releases = (*self._release(plan), *dict.fromkeys(self._held)) if plan else ()
+        yield Stage(len(self._stages) + 1, plan, schema, None, (), releases, self._shared)
 
     def _measure(self, read: Read) -> Steps[Size | None]:
         while read.stage not in self.sizes:
@@ -183,30 +188,27 @@ class StagePlanner:
         return bool(build.stored_key)
 
     def _join(self, join: Operator, build: Exchange, probe: Plan, scope: _Scope) -> Steps[Plan]:
+        filters = can_filter(join, build)
         if scope.can_absorb(probe) and self._is_tiny(build, scope):
             whole = Exchange(build.input, "broadcast", build.schema)
             tiny = yield from self._exchange(whole, scope.scalars)
-            return (yield from self._broadcast_join(join, tiny, probe, scope))
+            keys = KeyFilter(join, tiny, build.keys) if filters else None
+            return (yield from self._broadcast_join(join, tiny, probe, scope, keys))
         built = yield from self._exchange(build, scope.scalars)
         size = yield from self._measure(built)
-        if size and size.size_bytes * self._workers <= self._scanned_bytes(probe):
+        keys, exchanges = None, ops.hash_exchanges(probe)
+        if size and self._is_worth_sending(size, probe, filters=filters):
+            shared = replace(built, distribution="broadcast")
+            if filters and _Scope(self._broadcast_bytes // DIRECT_FILTER_SHARE).reserve(size):
+                keys = KeyFilter(join, shared, build.keys)
             if scope.can_absorb(probe) and scope.reserve(size):
-                shared = replace(built, distribution="broadcast")
-                return (yield from self._broadcast_join(join, shared, probe, scope))
-            key_bytes = size.size_bytes * len(build.keys) // max(1, len(build.schema))
-            if (
-                ops.join_type(join) in MATCHED_PROBE_ROWS_ONLY
-                and ops.contains(build, Kind.FILTER)  # otherwise most keys have a match
-                and _Scope(self._broadcast_bytes).reserve(Size(size.rows, key_bytes))
-                and {len(one.keys) for one in ops.hash_exchanges(probe)} == {len(build.keys)}
-            ):
-                schema = pa.schema((f"key {n}", kind) for n, kind in enumerate(build.key_types))
-                keys = ops.project(built, zip(schema.names, build.keys, strict=True))
-                self._further_reads[built.stage] += 1
-                shared = yield from self._run(keys, schema, "broadcast", scope.scalars)
-                yield from self._measure(shared)
-                self._further_reads[shared.stage] += len(ops.hash_exchanges(probe)) - 1
-                probe = _filtered(probe, join, shared)
+                return (yield from self._broadcast_join(join, shared, probe, scope, keys))
+        if size and filters and {len(one.keys) for one in exchanges} == {len(build.keys)}:
+            if keys is not None:
+                self._further_reads[built.stage] += len(exchanges)
+                probe = with_filters(probe, keys.before)
+            elif self._is_worth_a_bloom_filter(size, probe):
+                probe = yield from self._with_bloom_filter(built, probe)
         probe = yield from self._resolve(probe, scope)
         joined = join.over(built, probe)
         # Only the build side must fit in memory, and DataFusion chose it from estimates.
@@ -216,9 +218,37 @@ class StagePlanner:
                 return ops.swapped(joined, len(built.schema), len(probe.schema))
         return joined
 
+    def _is_worth_sending(self, build: Size, probe: Plan, *, filters: bool) -> bool:
+        """Whether a hash table on every worker costs less than a shuffle of the probe side."""
+        saved = self._scanned_bytes(probe)
+        if filters or (ops.contains(probe, Kind.HASH_JOIN) and ops.contains(probe, Kind.FILTER)):
+            saved *= FILTER_SHARE  # most of its rows would not reach the shuffle
+        return (self._workers - 1) * hash_table_bytes(*build) + build.size_bytes <= saved
+
+    def _is_worth_a_bloom_filter(self, build: Size, probe: Plan) -> bool:
+        """One task reads the build side to make it, and every worker holds it."""
+        size_bytes = 8 * word_count(build.rows)
+        if any(exchange.stored_key for exchange in ops.hash_exchanges(probe)):
+            return False
+        fits = size_bytes <= self._broadcast_bytes // DIRECT_FILTER_SHARE
+        return (
+            fits and build.size_bytes + self._workers * size_bytes <= self._scanned_bytes(probe) / 2
+        )
+
+    def _with_bloom_filter(self, built: Read, probe: Plan) -> Steps[Plan]:
+        written = self._stages[built.stage - 1]
+        self._further_reads[built.stage] += 1
+        rows = Read(built.stage, "gather", written.schema)
+        bloom = yield from self._run(Stage(0, rows, written.schema, "bloom", written.keys), ())
+        self._further_reads[bloom.stage] += len(ops.hash_exchanges(probe)) - 1
+        return with_filters(probe, lambda it: replace(it, filters=(*it.filters, bloom.stage)))
+
     def _broadcast_join(
-        self, join: Operator, build: Read, probe: Exchange, scope: _Scope
+        self, join: Operator, build: Read, probe: Exchange, scope: _Scope, keys: KeyFilter | None
     ) -> Steps[Plan]:
+        if filtered := keys and keys.before_other_joins(probe):
+            self._further_reads[build.stage] += 1
+            probe = filtered
         scope.depth += ops.depth(probe.input)
         rows = yield from self._resolve(probe.input, scope)
         return ops.with_shared_build_side(join).over(build, rows)
@@ -237,9 +267,23 @@ class StagePlanner:
         size = yield from self._measure(rows)
         if size and (size.size_bytes <= SINGLE_SORT_BYTES or not size.rows):
             return replace(rows, distribution="gather")
-        return (yield from self._run(rows, rows.schema, "range", (), order=exchange.order))
+        return (
+            yield from self._run(Stage(0, rows, rows.schema, "range", order=exchange.order), ())
+        )
 
     def _exchange(self, exchange: Exchange, scalars: Sequence[Read]) -> Steps[Read]:
+        """Rows that the query needs twice are computed once."""
+        plain = replace(exchange, is_optional=False)
+        for earlier, its_scalars, read in self._reusable:
+            if earlier == plain and its_scalars in ((), scalars):
+                return read
+        read = yield from self._new_exchange(exchange, scalars)
+        if plain in self._repeated:
+            self._reusable.append((plain, scalars, read))
+            self._held.append(read.stage)
+        return read
+
+    def _new_exchange(self, exchange: Exchange, scalars: Sequence[Read]) -> Steps[Read]:
         """Keys that are not columns are computed and sent as further columns."""
         scope = _Scope(self._broadcast_bytes, ops.depth(exchange.input), scalars)
         for read in ops.walk(exchange.input):
@@ -256,30 +300,40 @@ class StagePlanner:
                 schema = schema.append(pa.field("computed key", kind))
         if len(schema) > len(exchange.schema):
             plan = ops.project(plan, columns)
-        output, keys = exchange.distribution, tuple(positions)
-        read = yield from self._run(plan, schema, output, scalars, keys=keys, order=exchange.order)
+        stage = Stage(0, plan, schema, exchange.distribution, tuple(positions))
+        read = yield from self._run(
+            replace(stage, order=exchange.order, filters=exchange.filters), scalars
+        )
         return replace(read, schema=exchange.schema)
 
-    def _run(
-        self,
-        plan: Plan,
-        schema: pa.Schema,
-        output: Distribution,
-        scalars: Sequence[Read],
-        *,
-        keys: tuple[int, ...] = (),
-        order: tuple[SortKey, ...] = (),
-    ) -> Steps[Read]:
-        self._count = number = self._count + 1
-        plan = ops.with_subqueries(plan, scalars)
-        yield Stage(number, plan, schema, output, keys, self._release(plan), self._shared, order)
-        return Read(number, output, schema)
+    def _run(self, stage: Stage, scalars: Sequence[Read]) -> Steps[Read]:
+        """Complete ``stage``, which has no number yet."""
+        number, plan = (
+            len(self._stages) + 1,
+            stage.plan and ops.with_subqueries(stage.plan, scalars),
+        )
+        releases = self._release(plan, stage.filters)
+        self._stages.append(
+            replace(stage, number=number, plan=plan, releases=releases, shared=self._shared)
+        )
+        yield self._stages[-1]
+        return Read(number, stage.output or "gather", stage.schema)
 
-    def _release(self, plan: Plan) -> tuple[int, ...]:
-        reads = [one.stage for one in ops.walk(plan) if isinstance(one, Read)]
+    def _release(self, plan: Plan | None, filters: Sequence[int] = ()) -> tuple[int, ...]:
+        reads = [
+            *filters,
+            *(it.stage for it in (ops.walk(plan) if plan else ()) if isinstance(it, Read)),
+        ]
         reads = [stage for stage in reads if stage not in self._held]
         self._further_reads.subtract(reads)
         return tuple(stage for stage in dict.fromkeys(reads) if self._further_reads[stage] < 0)
+
+
+def _repeated(root: Plan) -> list[Exchange]:
+    """The hash exchanges that occur several times, and would give the same rows each time."""
+    nodes = ops.walk(root, across=True)
+    found = [replace(it, is_optional=False) for it in nodes if isinstance(it, Exchange) and it.keys]
+    return [it for n, it in enumerate(found) if it in found[:n] and not ops.is_random(it)]
 
 
 def _side_by_side(branches: Iterable[Steps[T]]) -> Steps[list[T]]:
@@ -296,27 +350,3 @@ def _side_by_side(branches: Iterable[Steps[T]]) -> Steps[list[T]]:
         if not unfinished:
             return [results[number] for number in sorted(results)]
         yield None
-
-
-def _filtered(probe: Plan, join: Operator, keys: Read) -> Plan:
-    """Drop the rows without one of ``keys`` before each exchange that partitions ``probe``.
-
-    The join is right for any hash function, so a row of such an exchange can affect only probe rows
-    with its own key, whatever operators lie between them.
-    """
-    if isinstance(probe, Operator):
-        return probe.over(*(_filtered(one, join, keys) for one in probe.inputs))
-    if not isinstance(probe, Exchange) or not probe.keys:
-        return probe
-
-    def matching(rows: Plan, expressions: Iterable[Expression]) -> Operator:
-        columns = (ops.column(name, position) for position, name in enumerate(keys.schema.names))
-        return ops.semi_join(join, keys, rows, zip(columns, expressions, strict=True))
-
-    rows, columns = probe.input, [ops.as_column(key) for key in probe.keys]
-    if isinstance(rows, Operator):
-        groups = ops.group_keys(rows)
-        grouped = [groups[it.position] for it in columns if it and it.position < len(groups)]
-        if len(grouped) == len(columns):  # whole groups are dropped, so they need not be computed
-            return replace(probe, input=rows.over(matching(rows.inputs[0], grouped)))
-    return replace(probe, input=matching(rows, probe.keys))

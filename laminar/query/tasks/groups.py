@@ -136,7 +136,7 @@ class Grouping:
         """Split each side whose rows the join treats one by one; a piece meets all of the other."""
         kind, (build, probe) = ops.join_type(join), join.inputs
         can_split = [kind in BY_BUILD_ROW, kind in BY_PROBE_ROW]
-        if not (isinstance(build, Read) and isinstance(probe, Read)):
+        if not (isinstance(build, Read) and isinstance(probe, Read)) or build.stage == probe.stage:
             return {}
         if is_swapped:
             build, probe, can_split = probe, build, can_split[::-1]

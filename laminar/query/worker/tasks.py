@@ -17,6 +17,7 @@ import pyarrow as pa
 from laminar.batch.protocol import Output
 from laminar.batch.publisher import Destination
 from laminar.batch.results import TaskFiles
+from laminar.batch.scheduling.stages import Input
 from laminar.batch.worker.attempt import Attempt, Resources
 from laminar.batch.worker.results import write_files, write_stream
 from laminar.io.memory_budget import divide
@@ -27,6 +28,7 @@ from laminar.query.plan import operators as ops
 from laminar.query.plan import scans
 from laminar.query.plan.operators import Kind, Operator, Plan, Read, SortKey
 from laminar.query.script import Session
+from laminar.query.worker import bloom
 from laminar.query.worker.digest import Digest
 from laminar.query.worker.feeds import Feed, Fetch, Links, Place
 from laminar.query.worker.freed_memory import ScanMemory
@@ -65,6 +67,10 @@ class Emission:
     ranges: Ranges | None = None
     sampled: tuple[SortKey, ...] = ()
     """The key of which each task returns a sample."""
+    filters: tuple[Input, ...] = ()
+    """Bloom filters that the keys must pass."""
+    bloom_words: int = 0
+    """Unless 0, the output is a Bloom filter of the keys, with this size."""
     destination: Destination | None = None
     """For the last stage."""
 
@@ -101,6 +107,7 @@ class StageWork:
             elif task.partition is not None:
                 batches = self._partition(attempt, task, task.partition, kept, spills)
             for batch in filter(len, batches):
+                attempt.check()  # a filter may drop all its rows
                 yield with_types(batch, schema)
 
     def _whole_query(self, attempt: Attempt, whole: QueryPlan, kept: ExitStack) -> Iterator[Any]:
@@ -139,16 +146,24 @@ class StageWork:
         emission, placement = self.emission, dict[str, Any]()
         if emission.destination is not None:
             return self._write(attempt, emission.destination, rows)
-        if emission.keys:
+        for source in emission.filters:
+            rows = bloom.passing(rows, emission.keys, _bloom_filter(attempt, source))
+        schema = emission.schema
+        if emission.bloom_words:
+            rows, schema = (
+                iter([bloom.filter_of(rows, emission.keys, emission.bloom_words)]),
+                bloom.SCHEMA,
+            )
+        elif emission.keys:
             placement = {"by": emission.keys, "partitions": emission.partitions}
         elif emission.ranges:
             placement = {
                 "partition": emission.ranges.placing(),
                 "partitions": emission.ranges.count,
             }
-        digest, sampler = Digest(emission.schema), Sampler(emission.sampled)
+        digest, sampler = Digest(schema), Sampler(emission.sampled)
         batches = digest.of(sampler.of(rows) if emission.sampled else rows)
-        handle = attempt.write(batches, schema=emission.schema, **placement)
+        handle = attempt.write(batches, schema=schema, **placement)
         return Output(handle.rows, handle.size_bytes, handle, digest.value, value=sampler.value)
 
     def _write(self, attempt: Attempt, to: Destination, rows: Iterator[pa.RecordBatch]) -> Output:
@@ -180,6 +195,18 @@ class _WorkerState:
                 engine.prepare_spilling()
                 self._engine = (batch_rows, time_zone), engine
             return self._engine[1]
+
+
+def _bloom_filter(attempt: Attempt, source: Input) -> Any:
+    """A worker keeps the filters of the stage that it has run last."""
+    outputs, stage = attempt.inputs[source], attempt.task.stage
+    with attempt.job.lock:
+        if attempt.job.shared.get(_bloom_filter, (None,))[0] != stage:
+            attempt.job.shared[_bloom_filter] = stage, {}
+        known = attempt.job.shared[_bloom_filter][1]
+    if outputs not in known:
+        known[outputs] = bloom.words_of(attempt.read(outputs))
+    return known[outputs]
 
 
 def _encoded(plan: Plan, engine: Engine, prefix: str) -> bytes:

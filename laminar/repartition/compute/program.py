@@ -139,7 +139,7 @@ def _reading(number: int, spec: JobSpec, plan: ComputePlan, one: InputPlan, core
     splits = one.plan.splits
     sizes = [estimated_bytes([split], one.plan.layout) for split in splits]
     count = task_sizes.task_count(
-        sum(sizes), task_sizes.SCAN_TASK_BYTES, cores, task_sizes.TASK_BYTES_MIN
+        sum(sizes), task_sizes.SCAN_TASK_BYTES, cores, task_sizes.least_bytes(cores)
     )
     runs = task_sizes.consecutive(sizes, count)
     parts = [splits[run.start : run.stop] for run in runs]
