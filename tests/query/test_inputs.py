@@ -14,6 +14,7 @@ from deltalake import DeltaTable, write_deltalake
 
 from laminar.query.plan import operators
 from laminar.query.plan.operators import Kind
+from laminar.query.plan.scans import file_groups, scanned_columns
 from tests.io.test_input_options import read
 from tests.query.workers import assert_same, run
 from tests.storage import moto_server
@@ -128,7 +129,7 @@ def test_datafusion_prunes_columns_and_folders(tmp_path):
     outcome = run("select sum(id) from t where part > 2", {"t": tmp_path})
     [scan] = scans(outcome)
     assert outcome.table.column(0).to_pylist() == [sum(range(2, 30, 3))]
-    assert (len(operators.file_groups(scan)), operators.scanned_columns(scan)) == (1, ["id"])
+    assert (len(file_groups(scan)), scanned_columns(scan)) == (1, ["id"])
 
 
 def test_sorted_row_groups_do_not_make_a_sorted_file(tmp_path):

@@ -203,11 +203,11 @@ async def test_a_query_that_cannot_spill_fails_at_the_memory_limit(compute, rows
         await compute(Query(sql), rows, partitions=1)
 
 
-async def test_a_query_runs_without_a_temporary_directory(compute, rows, tmp_path, monkeypatch):
+def test_a_query_runs_without_a_temporary_directory(rows, tmp_path, monkeypatch):
     monkeypatch.setenv("TMPDIR", str(tmp_path / "missing"))
-    results = await compute(Query("from rows"), rows)
+    summary = map_partitions(Query("from rows"), rows, by="k", out=tmp_path / "out", workers=1)
     assert len(found(tmp_path / "out")) == 20
-    assert ["cannot spill" in warning for warning in results.warnings] == [True]
+    assert ["cannot spill" in note for note in summary.notes] == [True]
 
 
 def test_a_hot_key_above_the_memory_limit_is_joined_with_a_warning(tmp_path, monkeypatch):
