@@ -1,1 +1,1 @@
-"""The coordinator of a batch job: assigns splits, replaces workers and commits the output."""
+"""The coordinator of a shuffle: assigns splits, replaces workers and commits the output."""

@@ -1,1 +1,1 @@
-"""Planning of a batch job: schema, splits and the checks that precede a run."""
+"""The plan of a shuffle as ``--dry-run`` shows it."""

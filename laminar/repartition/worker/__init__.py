@@ -1,1 +1,1 @@
-"""The worker of a batch job: reads splits, exchanges rows and writes its partitions."""
+"""The worker of a shuffle: reads splits, exchanges rows and writes its partitions."""
