@@ -67,6 +67,26 @@ class Wait:
 
 
 @dataclass(frozen=True, slots=True)
+class TaskBar:
+    """One attempt of a task."""
+
+    name: str
+    start_s: float
+    end_s: float
+    """The current time while it runs."""
+    state: str
+    is_retry: bool
+
+
+@dataclass(frozen=True, slots=True)
+class TaskLane:
+    """The attempts of one worker. Those in a row do not overlap."""
+
+    worker: str
+    rows: tuple[tuple[TaskBar, ...], ...]
+
+
+@dataclass(frozen=True, slots=True)
 class Headline:
     """The overall state and progress."""
 
@@ -99,6 +119,8 @@ class Activity:
     """Notable events, one line each."""
     stages: tuple[WorkerRow, ...] = ()
     """The stages of a SQL query, whose state is their time."""
+    attempts: Mapping[str, Sequence[TaskBar]] = field(default_factory=dict)
+    """By worker, in the order of their start."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -142,6 +164,8 @@ class Overview:
     """Longest first."""
     partitions: Partitions | None
     stages: tuple[WorkerRow, ...] = ()
+    tasks: tuple[TaskLane, ...] = ()
+    """One for each of ``workers``, in a job that has tasks."""
 
 
 class Recorder:
@@ -176,6 +200,10 @@ class Recorder:
             waits=waits[:WAITS_MAX],
             partitions=partitions,
             stages=activity.stages,
+            tasks=tuple(
+                _lane(worker.name, activity.attempts.get(worker.name, ()))
+                for worker in (workers if activity.attempts else ())
+            ),
         )
 
     def _remember(self, now: float, totals: Mapping[str, int]) -> None:
@@ -222,6 +250,16 @@ def _most_notable(workers: Sequence[WorkerRow], waits: Sequence[Wait]) -> tuple[
     chosen = sorted(workers, key=lambda worker: -held_up[worker.name])[:WORKERS_MAX]
     names = {worker.name for worker in chosen}
     return tuple(worker for worker in workers if worker.name in names)
+
+
+def _lane(worker: str, attempts: Sequence[TaskBar]) -> TaskLane:
+    rows: list[list[TaskBar]] = []
+    for attempt in attempts:
+        if row := next((row for row in rows if row[-1].end_s <= attempt.start_s), None):
+            row.append(attempt)
+        else:
+            rows.append([attempt])
+    return TaskLane(worker, tuple(map(tuple, rows)))
 
 
 def _sums(waits: Sequence[Wait]) -> Counter[str]:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import replace
 from itertools import count
 
-from laminar.admin.overview import Activity, Figure, Headline, WorkerRow
+from laminar.admin.overview import Activity, Figure, Headline, TaskBar, WorkerRow
 from laminar.batch.spec import JobSpec
 from laminar.batch.summary import Snapshot, WorkerProgress
 from laminar.io.location import display_name, location
@@ -39,6 +39,7 @@ def run_activity(spec: JobSpec, snapshot: Snapshot, outcome: str = "") -> Activi
         },
         partition_rows=[rows.get(partition, 0) for partition in range(partitions)],
         notes=snapshot.losses,
+        attempts=_attempts(snapshot),
     )
 
 
@@ -54,6 +55,7 @@ def _query_activity(spec: JobSpec, snapshot: Snapshot, outcome: str) -> Activity
         ),
         workers=tuple(replace(one, figures=one.figures[-2:]) for one in workers),
         notes=snapshot.losses,
+        attempts=_attempts(snapshot),
         stages=tuple(
             WorkerRow(
                 f"stage {stage.number}: {stage.description}",
@@ -67,6 +69,17 @@ def _query_activity(spec: JobSpec, snapshot: Snapshot, outcome: str) -> Activity
             for stage in stages
         ),
     )
+
+
+def _attempts(snapshot: Snapshot) -> dict[str, list[TaskBar]]:
+    by_worker: dict[str, list[TaskBar]] = {}
+    for it in snapshot.attempts:
+        end_s = snapshot.seconds if it.ended_s is None else it.ended_s
+        bar = TaskBar(
+            f"stage {it.stage}, task {it.task}", it.started_s, end_s, it.state, it.is_retry
+        )
+        by_worker.setdefault(_name(it.worker), []).append(bar)
+    return by_worker
 
 
 def _headline(spec: JobSpec, snapshot: Snapshot, outcome: str) -> Headline:

@@ -3,7 +3,7 @@
 from contextlib import asynccontextmanager
 
 from laminar.admin.dashboard import Dashboard
-from laminar.admin.overview import Activity, Figure, Headline, WorkerRow
+from laminar.admin.overview import Activity, Figure, Headline, TaskBar, WorkerRow
 from laminar.admin.server import HttpServer
 from laminar.config import AdminConfig
 
@@ -35,6 +35,13 @@ class Run:
             tuple(WorkerRow(f"{self.EVIL} {number}", "reading", figures) for number in range(5)),
             {(f"{self.EVIL} 0", f"{self.EVIL} 3"): self.seconds},
             partition_rows=[1000, 1000, 9000, 1000, 1000],
+            attempts={
+                f"{self.EVIL} 0": [
+                    TaskBar(self.EVIL, 0.0, 0.4, "finished", False),
+                    TaskBar(self.EVIL, 0.1, 0.5, "failed", False),
+                ],
+                f"{self.EVIL} 1": [TaskBar(self.EVIL, 0.5, self.seconds, "running", True)],
+            },
         )
 
 

@@ -123,6 +123,9 @@ async def test_the_page_in_a_browser(width, scheme, tmp_path):
         assert "is the bottleneck" in text
         assert "partition 2 has 69% of all rows" in text
         assert await page.evaluate("document.querySelectorAll('.graph > path').length") == 1
+        bars = "[...document.querySelectorAll('.lanes rect')].map(it => it.classList[0])"
+        assert await page.evaluate(bars) == ["finished", "failed", "retry"]
+        assert "retry: 1" in text
         assert await page.evaluate("document.querySelectorAll('img').length") == 0
         assert await page.evaluate("document.documentElement.scrollWidth") <= width
         dark = await page.evaluate("getComputedStyle(document.body).backgroundColor")

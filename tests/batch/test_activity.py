@@ -3,9 +3,10 @@ from pathlib import Path
 
 import pytest
 
+from laminar.admin.overview import Recorder, TaskBar
 from laminar.batch.activity import run_activity
 from laminar.batch.spec import JobSpec
-from laminar.batch.summary import Snapshot, WorkerProgress, packed
+from laminar.batch.summary import Snapshot, StageProgress, TaskAttempt, WorkerProgress, packed
 
 SPEC = JobSpec(inputs=("a", "b"), by=("id",), out=Path("out"), partitions=4, workers=3)
 ONE = WorkerProgress(
@@ -47,3 +48,25 @@ def test_progress_uses_bytes_if_the_row_count_is_unknown():
 def test_the_headline_shows_the_final_state():
     headline = run_activity(SPEC, NOW, "failed: no space").headline
     assert (headline.state, headline.ended, headline.left_s) == ("failed: no space", True, None)
+
+
+@pytest.mark.parametrize("stages", [(), (StageProgress(1, "a → result"),)], ids=["map", "sql"])
+def test_each_worker_has_a_lane_with_its_attempts(stages):
+    attempts = (
+        TaskAttempt(0, 1, 0, 1.0, False, "finished", 3.0),
+        TaskAttempt(0, 1, 1, 2.0, False, "failed", 5.0),
+        TaskAttempt(0, 1, 2, 3.0, False, "finished", 4.0),
+        TaskAttempt(2, 1, 1, 5.0, True),
+    )
+    activity = run_activity(SPEC, replace(NOW, attempts=attempts, stages=stages))
+    first, second, third = Recorder().add(activity).tasks
+    assert [[(bar.start_s, bar.end_s) for bar in row] for row in first.rows] == [
+        [(1.0, 3.0), (3.0, 4.0)],
+        [(2.0, 5.0)],
+    ]
+    assert (second.worker, second.rows) == ("worker 1", ())
+    assert third.rows == ((TaskBar("stage 1, task 1", 5.0, 10.0, "running", True),),)
+
+
+def test_a_shuffle_has_no_tasks():
+    assert Recorder().add(run_activity(SPEC, NOW)).tasks == ()
