@@ -70,6 +70,7 @@ def test_the_command_has_the_same_options():
         "file_size": "file_bytes",
         "memory_limit": "memory_limit_bytes",
         "save_every": "save_every_s",
+        "capacity_timeout": "capacity_timeout_s",
         "csv_skip": "csv_skip_lines",
         "csv_null": "csv_nulls",
     }

@@ -36,6 +36,8 @@ class Dispatcher:
         self._encoded_inputs: dict[Input, tuple[int, bytes]] = {}
         self._disk_failure: Failed | None = None
         self._excluded: dict[str, None] = {}
+        self._draining: set[Member] = set()
+        """Those that still have work to hand over."""
         self._folder = ""
 
     # -- jobs --------------------------------------------------------------------------------
@@ -80,6 +82,7 @@ class Dispatcher:
                 self._members.arrived(member, address)
                 self.scheduler.worker_arrived(member.node, self._threads)
             case protocol.Draining():
+                self._draining.add(member)
                 self.scheduler.worker_draining(member.node)
             case protocol.LinkFailure(peer, reason, lost) if peer in self._members.by_node:
                 target = self._members.by_node[peer].worker
@@ -125,6 +128,7 @@ class Dispatcher:
     def lost(self, member: Member, reason: str) -> None:
         """Its process has exited."""
         self._members.remove(member)
+        self._draining.discard(member)
         self.scheduler.worker_lost(member.node, reason, crashed=member.worker.process.has_crashed)
         if job := self.job:
             tasks = list(filter(None, map(job.progress.task_of, member.attempts)))
@@ -160,7 +164,10 @@ class Dispatcher:
                     )
             elif member := self._members.by_node.get(order.worker or ""):
                 self._carry_out(member, order, job)
-        if job and self._disk_failure and self._excluded and self._is_stuck():
+        if self._draining and self._is_stuck():  # a replacement needs the place of one of them
+            process = self._draining.pop().worker.process
+            process.kill("received SIGTERM, and no other worker could take its outputs")
+        elif job and self._disk_failure and self._excluded and self._is_stuck():
             names = ", ".join(list(self._excluded)[:NAMED_MAX])
             job.fail(self._disk_failure.error(f" (no worker has room left: {names})"))
 
@@ -190,6 +197,7 @@ class Dispatcher:
                 job.warn(f"{member.name} gets no more tasks: {self._disk_failure.message}")
             case orders.Retire():
                 member.is_retired = True
+                self._draining.discard(member)
                 member.send(b"0\n")  # reads as the end of its input
 
     def _begin_on(self, member: Member, job: Job) -> None:

@@ -6,7 +6,7 @@ from laminar.repartition.worker.deliveries import ReadEnd, Rows
 
 
 def rows(read, *runs, first=True):
-    return Rows(read, first, 0, None, list(runs))
+    return Rows(read, first, None, list(runs))
 
 
 def test_interleaved_reads_are_counted_by_partition_until_they_end():

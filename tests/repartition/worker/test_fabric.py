@@ -27,9 +27,9 @@ def test_rows_keep_their_labels_when_batches_are_coalesced_and_split(parts, data
         partitions, lengths = np.array(runs).T
         numbers = range(len(expected), len(expected) + lengths.sum())
         part = Part(1, pa.record_batch({"7": numbers}), partitions, np.cumsum(lengths))
-        batches.append(encode_rows(part, read, 7, first=first))
+        batches.append(encode_rows(part, read, first=first))
         labels = zip(np.repeat(partitions, lengths).tolist(), numbers, strict=True)
-        expected += [(read, first, 7, *label) for label in labels]
+        expected += [(read, first, *label) for label in labels]
     whole, found = pa.concat_batches(batches), []
     cuts = sorted({0, len(whole), *data.draw(st.lists(st.integers(0, len(whole))))})
     encoder, decoder = BatchEncoder(1 << 20), BatchDecoder(1 << 20, validate_full=True)
@@ -39,7 +39,7 @@ def test_rows_keep_their_labels_when_batches_are_coalesced_and_split(parts, data
             assert rows.batch.schema == pa.schema({"7": pa.int64()})
             for partition, low, high in rows.runs:
                 numbers = rows.batch["7"][low:high].to_pylist()
-                found += [(rows.read, rows.first, rows.source, partition, it) for it in numbers]
+                found += [(rows.read, rows.first, partition, it) for it in numbers]
     assert found == expected
 
 

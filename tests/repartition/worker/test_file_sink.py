@@ -37,7 +37,7 @@ ROWS = pa.table(
 
 async def copy(folder, limit=1 << 30, partitions=1, **options):
     """Split each batch evenly; returns the layout and the files by partition."""
-    out = folder / "out"
+    (out := folder / "out").mkdir(exist_ok=True)
     spec = JobSpec(
         inputs=(str(folder / "in.parquet"),),
         by=("id",),
@@ -54,7 +54,7 @@ async def copy(folder, limit=1 << 30, partitions=1, **options):
         with closing(SplitReader(spec, plan.layout)) as reader:
             for batch in (it for split in plan.splits for it in reader.batches(split)):
                 step = len(batch) // partitions
-                sink.hold(0, batch, [(n, n * step, (n + 1) * step) for n in range(partitions)])
+                sink.hold(batch, [(n, n * step, (n + 1) * step) for n in range(partitions)])
                 await sink.drain()
         files = await sink.finish()
         tasks.cancel_scope.cancel()

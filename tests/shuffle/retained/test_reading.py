@@ -127,6 +127,23 @@ def test_rows_are_placed_as_by_a_partitioned_shuffle(nodes, name):
             assert b.read_shuffle([output], partition).read_all() == reader.read_all()
 
 
+def test_a_function_places_the_rows_of_each_batch(nodes):
+    def place(batch):
+        return batch["id"].to_numpy() % 3
+
+    batches = [*table(100).to_batches(7), table(1).to_batches()[0][:0]]
+    with laminar.BufferPool(0) as pool:
+        options = {"partitions": 3, "memory_limit": pool}
+        output = nodes[0].write_shuffle("placed", iter(batches), partition=place, **options)
+        for partition in range(3):
+            found = nodes[1].read_shuffle([output], partition).read_all()
+            assert found["id"].to_pylist() == list(range(partition, 100, 3))
+        nodes[0].drop_shuffle("placed")
+        assert pool.spilled_bytes > 0
+        with pytest.raises(laminar.errors.ConfigError, match=r"2 .* 7"):
+            nodes[0].write_shuffle("placed", iter(batches), partition=lambda _: [0, 1], **options)
+
+
 def test_engines_scan_a_reader_any_number_of_times(nodes):
     a, b = nodes
     outputs = [node.write_shuffle("s", pl.from_arrow(table(500))) for node in (a, b)]

@@ -1,0 +1,44 @@
+import io
+from pathlib import Path
+
+import pytest
+
+from laminar.batch import protocol
+from laminar.batch.protocol import Failed, Finished, Output, decode_report, encode_report
+from laminar.batch.results import TaskFiles
+from laminar.errors import FunctionError, WorkerError
+from laminar.io.target import File
+
+
+def test_a_report_is_one_line():
+    files = TaskFiles((File("a\nb", 1, 2, 3, ""),))
+    line = encode_report(Finished(7, Output(2, 3, value=files)))
+    assert line.count(b"\n") == 1
+    assert decode_report(line.rstrip()).output.value == files
+
+
+def test_the_driver_accepts_only_values_of_laminar():
+    line = encode_report(Finished(7, Output(value=Path("elsewhere"))))
+    with pytest.raises(WorkerError, match=r"pathlib.*Path is not a value of Laminar"):
+        decode_report(line.rstrip())
+
+
+@pytest.mark.parametrize("line", [b"", b"hello!", encode_report(protocol.Ready("a:1"))[:20]])
+def test_stray_output_is_an_error(line):
+    with pytest.raises(WorkerError, match="invalid worker message"):
+        decode_report(line)
+
+
+def test_a_command_that_is_cut_off_ends_the_input():
+    data = protocol.encode_command(protocol.CancelTask(3))
+    assert protocol.read_command(io.BytesIO(data)) == protocol.CancelTask(3)
+    assert not any(protocol.read_command(io.BytesIO(data[:end])) for end in range(len(data)))
+
+
+@pytest.mark.parametrize(
+    ("kind", "expected"),
+    [("FunctionError", FunctionError), ("OutputLostError", WorkerError), ("Other", WorkerError)],
+)
+def test_a_failure_keeps_its_class_where_it_can(kind, expected):
+    error = Failed(1, kind, "why").error()
+    assert (type(error), str(error)) == (expected, "why")
