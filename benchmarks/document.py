@@ -56,6 +56,8 @@ TOPICS = {
         "batch.join": "Partitioned join",
         "batch.join_sf10": "Partitioned join at scale factor 10",
         "batch.sql": "SQL",
+        "batch.sql_clusters": "SQL on many workers",
+        "batch.driver": "The driver on a large cluster",
         "batch.sql_memory": "SQL beyond memory",
         "batch.engines": "Distributed engines",
     },

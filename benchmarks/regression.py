@@ -14,7 +14,7 @@ from functools import partial
 from pathlib import Path
 
 from benchmarks import data, parquet, release, stream
-from benchmarks.batch import sql
+from benchmarks.batch import join, sql
 from benchmarks.contest import Contest, Contestant, log, run_contest
 from benchmarks.process import PeerMissing, descendants, terminate_all
 from benchmarks.report import to_text
@@ -38,6 +38,8 @@ def contests(part: str, root: Path, settings: Settings) -> Iterator[Contest]:
             yield contest(title, "MiB/s", partial(_connection, settings, rows))
     elif part == "files":
         yield contest("File shuffle of lineitem", "seconds", partial(_files, settings))
+    elif part == "join":
+        yield replace(contest("Join at SF 10", "seconds", partial(_join, settings)), warm_ups=0)
     elif part == "tpch":
         yield contest("TPC-H SF 1", "seconds", partial(_tpch, settings))
     else:
@@ -70,9 +72,15 @@ def _files(settings: Settings, code: Path) -> Contestant:
     return Contestant.from_trial(OURS, partial(trial, laminar=release.command(code)))
 
 
+def _join(settings: Settings, code: Path) -> Contestant:
+    return Contestant.from_trial(
+        OURS, join.trial_of(join.OURS, 10, settings, release.importing(code))
+    )
+
+
 def _tpch(settings: Settings, code: Path) -> Contestant:
     scale = parquet.scaled(settings, 1)
-    trial = partial(sql.tpch_trial, sql.OURS, scale, settings, release.importing(code))
+    trial = partial(sql.tpch_trial, sql.SINGLE_CALLS, scale, settings, release.importing(code))
     return Contestant.from_trial(OURS, trial)
 
 
@@ -84,7 +92,12 @@ def arguments() -> argparse.Namespace:
     add = parser.add_argument
     add("release", help="a commit or tag")
     parts = f"repeatable; default: {', '.join(DEFAULT_PARTS)}"
-    add("--only", choices=("connection", "files", "tpch", *QUERIES), action="append", help=parts)
+    add(
+        "--only",
+        choices=("connection", "files", "join", "tpch", *QUERIES),
+        action="append",
+        help=parts,
+    )
     add("--repeats", type=int, default=3, help="trials per contestant (default 3)")
     add("--quick", action="store_true", help="smoke test on small inputs")
     add("--cache", type=Path, default=Path("build/bench-data"), help="generated inputs")

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from functools import partial
 from pathlib import Path
 
@@ -50,19 +50,22 @@ def join(settings: Settings, scale: float, targets: Mapping[str, float | None]) 
     )
 
 
-def trial_of(name: str, scale: float, settings: Settings) -> Trial:
-    """The trial of one contestant; generates its input."""
+def trial_of(name: str, scale: float, settings: Settings, inside: Sequence[str] = ()) -> Trial:
+    """The trial of one contestant; generates its input. ``inside`` prefixes its command."""
     scale = scaled(settings, scale)
     orders, items = (data.tpch(settings.cache, table, scale) for table in ("orders", "lineitem"))
-    return partial(_trial, name, orders, items, settings)
+    return partial(_trial, name, orders, items, settings, inside)
 
 
-def _trial(name: str, orders: Path, items: Path, settings: Settings) -> Sample:
+def _trial(
+    name: str, orders: Path, items: Path, settings: Settings, inside: Sequence[str]
+) -> Sample:
     output = fresh_output(settings)
     started = time.monotonic()
     child = Child(
         "joins:run",
         settings.logs,
+        inside=inside,
         engine=name,
         orders=str(orders),
         items=str(items),

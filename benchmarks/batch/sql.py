@@ -7,7 +7,7 @@ import os
 import pickle
 import sys
 import tempfile
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from decimal import Decimal
 from functools import partial
 from pathlib import Path
@@ -19,14 +19,13 @@ from benchmarks import data
 from benchmarks.contest import Contest, Contestant, Sample
 from benchmarks.errors import ChildError, PeerMissing
 from benchmarks.parquet import scaled
-from benchmarks.peers.sql import CORES, SMALL, SMALL_MEMORY_BYTES, WORKER_MEMORY_BYTES
+from benchmarks.peers.sql import CORES, SINGLE_CALLS, SMALL, SMALL_MEMORY_BYTES, WORKER_MEMORY_BYTES
 from benchmarks.process import Child, descendants, peak_rss_bytes
 from benchmarks.settings import Settings
 from laminar.io.memory_budget import FIXED_PART_BYTES
 from tests import tpc
 
 OURS = "Laminar"
-TENTH = f"{OURS}, a tenth of the rows"
 TABLES = ("customer", "lineitem", "nation", "orders", "part", "partsupp", "region", "supplier")
 MEMORY = "largest process MiB"
 QUERY_TIMEOUT_SECONDS = 600
@@ -34,9 +33,10 @@ QUERY_TIMEOUT_SECONDS = 600
 METHOD = f"""\
 The value is the sum over the 22 queries, each run once on Parquet files in the page cache, with
 {CORES} cores. Every result is compared with DuckDB's, in order. Laminar has {CORES} workers with
-{WORKER_MEMORY_BYTES >> 30} GiB each, and its time includes starting them for every query; the start
-of the other engines is not counted. DuckDB is limited to 2 GiB and Spark to 8 GiB. DataFusion and
-Sail have their default settings, without a memory limit."""
+{WORKER_MEMORY_BYTES >> 30} GiB each. No engine's start is counted: Laminar runs in a `Context`.
+Only its single calls start workers for every query. DuckDB is limited to 2 GiB and Spark to 8 GiB.
+DataFusion and Sail have their default settings, without a memory limit. Spark and Sail run in local
+mode."""
 
 
 def contests(settings: Settings) -> Iterator[Contest]:
@@ -45,19 +45,19 @@ def contests(settings: Settings) -> Iterator[Contest]:
 
     def contestant(name: str, engine: str = "", scale: float = 10) -> Contestant:
         trial = partial(tpch_trial, engine or name, scaled(settings, scale), settings)
-        return Contestant.from_trial(name, trial, ours=name in (OURS, SMALL))
+        return Contestant.from_trial(name, trial, ours=name in (OURS, SINGLE_CALLS, SMALL))
 
     contest = partial(Contest, unit="seconds", higher_is_better=False, warm_ups=0)
+    engines = (OURS, SINGLE_CALLS, "Sail", "DataFusion", "DuckDB")
     yield contest(
-        title=f"{title}: engines for one machine",
-        groups=[[contestant(TENTH, OURS, 1), *map(contestant, (OURS, "DataFusion", "DuckDB"))]],
-        targets={(OURS, "DataFusion"): 1 / 2},
+        title=f"{title}: all engines",
+        groups=[list(map(contestant, (*engines, "Spark")))],
+        targets={(OURS, "Sail"): 1.1, (OURS, "DataFusion"): 1 / 2, (OURS, "Spark"): 3.5},
     )
     yield contest(
-        title=f"{title}: distributed engines",
-        groups=[list(map(contestant, (OURS, "Spark", "Sail")))],
-        targets={(OURS, "Spark"): 3.5},
-        remark="Spark and Sail run in local mode.",
+        title=f"TPC-H SF {scaled(settings, 1):g}: short queries",
+        groups=[[contestant(name, scale=1) for name in engines]],
+        targets={(OURS, "Sail"): 0.8},
     )
     yield contest(
         title=f"{title}: a small memory limit",
@@ -70,11 +70,9 @@ def contests(settings: Settings) -> Iterator[Contest]:
 def tpch_trial(engine: str, scale: float, settings: Settings, inside: Sequence[str] = ()) -> Sample:
     """All queries once, with checked results; ``inside`` is a prefix of the engine's command."""
     python = os.environ.get("PYSAIL_PYTHON") if engine == "Sail" else sys.executable
-    if not (python and "TPC_PYTHON" in os.environ):
-        raise PeerMissing("TPC_PYTHON or PYSAIL_PYTHON is not set: run `make bench`")
-    tables = {name: str(data.tpch(settings.cache, name, scale)) for name in TABLES}
-    queries = tpc.queries("tpch")
-    settings.scratch.mkdir(parents=True, exist_ok=True)
+    if not python:
+        raise PeerMissing("PYSAIL_PYTHON is not set: run `make bench`")
+    tables, queries = tpch_inputs(scale, settings)
     with tempfile.TemporaryDirectory(dir=settings.scratch) as scratch:
         options = {"engine": engine, "tables": tables, "queries": list(queries.values())}
         child = Child(
@@ -90,12 +88,32 @@ def tpch_trial(engine: str, scale: float, settings: Settings, inside: Sequence[s
                 peak = max(peak, report["worker_bytes"], *peaks)
         finally:
             child.stop()
-        for number, text in queries.items():
-            answer = settings.cache / f"tpch-answer-{number}-sf{scale:g}.pickle"
-            rows = pickle.loads(Path(scratch, f"{number}.pickle").read_bytes())
-            if not _same(rows, _expected(text, tables, answer)):
-                raise ChildError(f"the result of query {number} differs from DuckDB's")
+        check_results(queries, tables, scale, settings, scratch)
     return Sample(sum(report["seconds"] for report in reports.values()), {MEMORY: peak / 2**20})
+
+
+def tpch_inputs(scale: float, settings: Settings) -> tuple[dict[str, str], dict[int, str]]:
+    """The folder of each table, which is generated if need be, and the text of each query."""
+    if "TPC_PYTHON" not in os.environ:
+        raise PeerMissing("TPC_PYTHON is not set: run `make bench`")
+    settings.scratch.mkdir(parents=True, exist_ok=True)
+    tables = {name: str(data.tpch(settings.cache, name, scale)) for name in TABLES}
+    return tables, tpc.queries("tpch")
+
+
+def check_results(
+    queries: Mapping[int, str],
+    tables: dict[str, str],
+    scale: float,
+    settings: Settings,
+    folder: str,
+) -> None:
+    """Raise ``ChildError`` unless the rows that an engine has left in ``folder`` are DuckDB's."""
+    for number, text in queries.items():
+        answer = settings.cache / f"tpch-answer-{number}-sf{scale:g}.pickle"
+        rows = pickle.loads(Path(folder, f"{number}.pickle").read_bytes())
+        if not _same(rows, _expected(text, tables, answer)):
+            raise ChildError(f"the result of query {number} differs from DuckDB's")
 
 
 def _expected(text: str, tables: dict[str, str], cached: Path) -> Any:

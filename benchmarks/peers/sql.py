@@ -16,6 +16,7 @@ CORES = 2
 WORKER_MEMORY_BYTES = 1 << 30
 SMALL_MEMORY_BYTES = 256 << 20
 SMALL = f"Laminar with {SMALL_MEMORY_BYTES >> 20} MiB"
+SINGLE_CALLS = "Laminar, single calls"
 
 Tables = Mapping[str, str]
 Started = Iterator[Callable[[str], list[tuple[Any, ...]]]]
@@ -37,20 +38,29 @@ def run(link: Link, *, engine: str, tables: Tables, queries: list[str], scratch:
             seconds = time.monotonic() - started
             Path(scratch, f"{number}.pickle").write_bytes(pickle.dumps(rows))
             link.report(seconds=seconds, worker_bytes=max(_worker_peaks, default=0))
+        link.receive()  # the parent reads the peak memory of the workers
 
 
-def _rows(table: Any) -> list[tuple[Any, ...]]:
+def rows_of(table: Any) -> list[tuple[Any, ...]]:
+    """The rows of an Arrow table."""
     return list(zip(*(column.to_pylist() for column in table.columns), strict=True))
 
 
 def _laminar(tables: Tables, _: str, limit_bytes: int = WORKER_MEMORY_BYTES) -> Started:
+    from laminar import Context
+
+    with Context(tables, workers=CORES, memory_limit_bytes=limit_bytes) as context:
+        yield lambda text: rows_of(context.sql(text).read_all())
+
+
+def _single_calls(tables: Tables, _: str) -> Started:
     from laminar import sql
 
     def watch(snapshot: Any) -> None:
         _worker_peaks.extend(worker.peak_rss_bytes for worker in snapshot.workers if worker)
 
-    options = {"workers": CORES, "memory_limit_bytes": limit_bytes, "on_progress": watch}
-    yield lambda text: _rows(sql(text, tables, **options).read_all())
+    options = {"workers": CORES, "memory_limit_bytes": WORKER_MEMORY_BYTES, "on_progress": watch}
+    yield lambda text: rows_of(sql(text, tables, **options).read_all())
 
 
 def _datafusion(tables: Tables, _: str) -> Started:
@@ -59,7 +69,7 @@ def _datafusion(tables: Tables, _: str) -> Started:
     context = SessionContext(SessionConfig().with_target_partitions(CORES))
     for name, folder in tables.items():
         context.register_parquet(name, f"{folder}/")
-    yield lambda text: _rows(context.sql(text).to_arrow_table())
+    yield lambda text: rows_of(context.sql(text).to_arrow_table())
 
 
 def _duckdb(tables: Tables, scratch: str) -> Started:
@@ -73,7 +83,8 @@ def _duckdb(tables: Tables, scratch: str) -> Started:
         yield lambda text: connection.sql(text).fetchall()
 
 
-def _spark_views(spark: Any, tables: Tables) -> Callable[[str], list[tuple[Any, ...]]]:
+def spark_views(spark: Any, tables: Tables) -> Callable[[str], list[tuple[Any, ...]]]:
+    """Register the tables; returns the call that runs a query."""
     for name, folder in tables.items():
         spark.read.parquet(folder).createOrReplaceTempView(name)
     return lambda text: list(map(tuple, spark.sql(text).collect()))
@@ -85,7 +96,7 @@ def _spark(tables: Tables, scratch: str) -> Started:
     with _session(f"local[{CORES}]", "", scratch) as spark:
         spark.conf.set("spark.sql.shuffle.partitions", 8 * CORES)
         spark.conf.set("spark.sql.autoBroadcastJoinThreshold", "64m")
-        yield _spark_views(spark, tables)
+        yield spark_views(spark, tables)
 
 
 def _sail(tables: Tables, _: str) -> Started:
@@ -95,12 +106,13 @@ def _sail(tables: Tables, _: str) -> Started:
     server = SparkConnectServer("127.0.0.1")
     server.start()
     spark = SparkSession.builder.remote("sc://{}:{}".format(*server.listening_address))
-    yield _spark_views(spark.getOrCreate(), tables)
+    yield spark_views(spark.getOrCreate(), tables)
     server.stop()
 
 
 _ENGINES: dict[str, Callable[[Tables, str], Started]] = {
     "Laminar": _laminar,
+    SINGLE_CALLS: _single_calls,
     SMALL: partial(_laminar, limit_bytes=SMALL_MEMORY_BYTES),
     "DataFusion": _datafusion,
     "DuckDB": _duckdb,
