@@ -248,7 +248,8 @@ def named_outputs(operator: Operator) -> list[tuple[str, Expression]]:
     message = operator.message
     if operator.kind is Kind.PROJECTION:
         return list(zip(map(bytes.decode, message.repeated(3)), message.repeated(2), strict=True))
-    return list(zip(map(bytes.decode, message.repeated(5)), group_keys(operator), strict=False))
+    pairs = zip(message.repeated(5), group_keys(operator), strict=False)
+    return [(name.decode(), key) for name, key in pairs]
 
 
 def kept_columns(operator: Operator) -> list[int]:
@@ -261,6 +262,12 @@ def stops_early(operator: Operator) -> bool:
     if operator.kind in (Kind.SORT, Kind.SORT_PRESERVING_MERGE):
         return operator.message.integer(3) < 2**63
     return operator.message.has({Kind.FILTER: 11, Kind.HASH_JOIN: 12}.get(operator.kind, 0))
+
+
+def has_top_k(plan: Plan) -> bool:
+    """Whether a sort in this stage has a limit. All its partitions then share a threshold."""
+    sorts = (one for one in walk(plan) if isinstance(one, Operator) and one.kind is Kind.SORT)
+    return any(map(stops_early, sorts))
 
 
 def sort_key(key: Message) -> tuple[Expression, bool, bool]:

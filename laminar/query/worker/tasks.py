@@ -128,7 +128,9 @@ class StageWork:
         broadcasts = tuple(
             attempt.inputs[it.source] for it in bound.shared if isinstance(it, Fetch)
         )
-        key = attempt.job.number, attempt.task.stage, task.plan, broadcasts
+        # A top-k would drop rows in favour of those of another attempt, which may not count.
+        owner = attempt.number if ops.has_top_k(bound.plan) else None
+        key = attempt.job.number, attempt.task.stage, task.plan, broadcasts, owner
         loaded = kept.enter_context(
             state.plans.using(key, partition, bound.broadcast_bytes, attempt.check)
         )
