@@ -22,6 +22,7 @@ from laminar.batch.spec import JobSpec
 from laminar.batch.task_sizes import SCAN_TASK_BYTES
 from laminar.errors import ConfigError, QueryError
 from laminar.io.naming import partition_of
+from laminar.io.read.plan import estimated_bytes
 from laminar.io.read.sources import SourceFile
 from laminar.io.schema import physical_schema
 from laminar.io.write.temporary_folder import temporary_folder
@@ -251,7 +252,9 @@ def _with_stored_partitions(
         if table.time_zone or not set(key) <= set(table.schema.names):
             return None
         found = partitioning(replace(table.spec, by=key), table.plan, files[table.name])
-        return found[1] if found and found[0] == "laminar" and _suits(job, plan, found[1]) else None
+        if found is None or found[0] != "laminar":
+            return None
+        return found[1] if _suits(job, plan, table, found[1]) else None
 
     def count_of(scan: Operator, key: tuple[str, ...]) -> int | None:
         table = table_of(scan, plan.tables)
@@ -271,13 +274,18 @@ def _with_stored_partitions(
     return replace(plan, root=root, partitions=partitions, stored_partitions=count)
 
 
-def _suits(job: SqlJob, plan: QueryPlan, count: int) -> bool:
-    """Whether stored partitions fit in memory for a join, and occupy enough of the cores."""
+def _suits(job: SqlJob, plan: QueryPlan, table: Table, count: int) -> bool:
+    """Whether stored partitions fit in memory for a join, and occupy enough of the cores.
+
+    The largest one counts: unlike a shuffled partition, it is neither split nor swapped.
+    """
+    largest = max(estimated_bytes(it, table.plan.layout) for it in table.partitions().values())
+    share = largest / max(1.0, table.size_bytes)
     size, memory = _scanned_bytes_max(plan), Memory(job.spec.memory_limit_bytes, job.spec.threads)
     holds_rows = plan.root is not None and ops.contains(plan.root, Kind.HASH_JOIN, Kind.WINDOW)
     return (
         count > 1
         and not (job.partitions or count) % count
-        and not (holds_rows and size / count > memory.build_bytes)
+        and not (holds_rows and size * share > memory.build_bytes)
         and 2 * count >= min(job.spec.cores, size / SCAN_TASK_BYTES)
     )

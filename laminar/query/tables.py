@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import os
 import re
-from collections import Counter
+from collections import Counter, defaultdict
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
@@ -29,6 +29,7 @@ from laminar.errors import InputError, SpillError
 from laminar.io import hive
 from laminar.io.dialects import int96, spark
 from laminar.io.location import display_name
+from laminar.io.naming import partition_of
 from laminar.io.nested import leaves, map_fields
 from laminar.io.read import checksums
 from laminar.io.read.file_facts import fixed_bytes
@@ -144,6 +145,13 @@ class Table:
     def files(self) -> list[Split]:
         """One split of each file."""
         return list({split.source: split for split in self.plan.splits}.values())
+
+    def partitions(self) -> dict[int, list[Split]]:
+        """The splits by the partition in the names of their files; empty for any other number."""
+        found: dict[int, list[Split]] = defaultdict(list)
+        for split in self.plan.splits:
+            found[partition_of(split.source) or 0].append(split)
+        return found
 
     @property
     def folder(self) -> str:

@@ -204,10 +204,11 @@ class StagePlanner:
             if scope.can_absorb(probe) and scope.reserve(size):
                 return (yield from self._broadcast_join(join, shared, probe, scope, keys))
         if size and filters and {len(one.keys) for one in exchanges} == {len(build.keys)}:
+            all_move = not any(one.stored_key for one in exchanges)
             if keys is not None:
                 self._further_reads[built.stage] += len(exchanges)
                 probe = with_filters(probe, keys.before)
-            elif self._is_worth_a_bloom_filter(size, probe):
+            elif all_move and self._is_worth_a_bloom_filter(size, probe):
                 probe = yield from self._with_bloom_filter(built, probe)
         probe = yield from self._resolve(probe, scope)
         joined = join.over(built, probe)
@@ -228,8 +229,6 @@ class StagePlanner:
     def _is_worth_a_bloom_filter(self, build: Size, probe: Plan) -> bool:
         """One task reads the build side to make it, and every worker holds it."""
         size_bytes = 8 * word_count(build.rows)
-        if any(exchange.stored_key for exchange in ops.hash_exchanges(probe)):
-            return False
         fits = size_bytes <= self._broadcast_bytes // DIRECT_FILTER_SHARE
         return (
             fits and build.size_bytes + self._workers * size_bytes <= self._scanned_bytes(probe) / 2

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections import defaultdict
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from itertools import count
@@ -13,8 +12,7 @@ from laminar.batch.protocol import Output
 from laminar.batch.scheduling.stages import Input
 from laminar.batch.task_sizes import consecutive, task_count
 from laminar.errors import QueryError
-from laminar.io.naming import partition_of
-from laminar.io.read.plan import Split, estimated_bytes
+from laminar.io.read.plan import estimated_bytes
 from laminar.query.job import QueryPlan
 from laminar.query.memory import Memory, hash_table_bytes
 from laminar.query.plan import operators as ops
@@ -94,7 +92,7 @@ class Binding:
         stored = [0.0] * len(units)
         for scan in in_place:
             table = self._table(scan)
-            for partition, splits in _by_partition(table.plan.splits).items():
+            for partition, splits in table.partitions().items():
                 stored[partition] += estimated_bytes(splits, table.plan.layout) * _share(
                     table, scan
                 )
@@ -234,7 +232,7 @@ class Binding:
 
     def _parts(self, table: Table, groups: Sequence[Group]) -> list[Table]:
         """The splits of a partitioned table that belong to each group."""
-        stored = _by_partition(table.plan.splits)
+        stored = table.partitions()
         step = self.query.partitions // self.query.stored_partitions
         return [
             table.only(
@@ -267,10 +265,3 @@ def _together(slots: Sequence[_Slot]) -> _Slot:
 
 def _share(table: Table, scan: Operator) -> float:
     return len(scans.scanned_columns(scan)) / len(table.schema)
-
-
-def _by_partition(splits: Sequence[Split]) -> dict[int, list[Split]]:
-    found: dict[int, list[Split]] = defaultdict(list)
-    for split in splits:
-        found[partition_of(split.source) or 0].append(split)
-    return found

@@ -98,35 +98,45 @@ class Grouping:
         sizes = self.measured[read.stage].size_bytes
         return sum(sizes[partition] for partition in partitions)
 
-    def _table_bytes(self, side: Plan, partitions: range) -> float:
-        """The memory that ``side`` needs as a build side. An aggregation leaves no key hot."""
+    def _table_bytes(self, side: Plan, partitions: range, *, at_most: bool = False) -> float:
+        """The memory that ``side`` needs as a build side.
+
+        An aggregation leaves no key hot, and a table is read in place only if its partitions fit.
+        """
         if isinstance(side, Read) and side.distribution == "hash":
             size = self._size(side, partitions)
             return hash_table_bytes(size * self.measured[side.stage].rows_per_byte, size)
-        if not isinstance(side, Operator) or side.kind is Kind.AGGREGATE:
+        if not isinstance(side, Operator) or (side.kind is Kind.AGGREGATE and not at_most):
             return 0
-        return sum(self._table_bytes(one, partitions) for one in side.inputs)
+        return sum(self._table_bytes(one, partitions, at_most=at_most) for one in side.inputs)
 
     def _of_large(self, partitions: range, size_bytes: float) -> Iterator[Group]:
         """Only the build side must fit in memory: a hot key streams through on the other side."""
         operators = [it for it in ops.walk(self.plan) if isinstance(it, Operator)]
         joins = [it for it in operators if ops.is_partitioned_join(it)]
-        swapped = frozenset(id(join) for join in joins if self._is_better_swapped(join, partitions))
+        can_split = len(joins) == sum(map(ops.needs_partitioning, operators)) == 1 and (
+            len({side.stage for side in joins[0].inputs if isinstance(side, Read)}) == 2
+        )
+        swapped = frozenset(
+            id(it) for it in joins if self._is_better_swapped(it, partitions, can_split=can_split)
+        )
         pieces: dict[int, list[range]] = {}
-        if len(joins) == sum(map(ops.needs_partitioning, operators)) == 1:
+        if can_split:
             pieces = self._pieces(joins[0], partitions, is_swapped=bool(swapped))
         count = math.prod(map(len, pieces.values()))
         for chosen in product(*pieces.values()):
             sources = dict(zip(pieces, chosen, strict=True))
             yield Group(partitions, int(size_bytes / count), sources, swapped)
 
-    def _is_better_swapped(self, join: Operator, partitions: range) -> bool:
-        build, probe = (self._table_bytes(side, partitions) for side in join.inputs)
+    def _is_better_swapped(self, join: Operator, partitions: range, *, can_split: bool) -> bool:
+        build = self._table_bytes(join.inputs[0], partitions)
+        probe = self._table_bytes(join.inputs[1], partitions, at_most=True)
         limit = self.memory.build_bytes
-        if build <= limit or not _is_measured(join.inputs[1]):
+        # An operator above may rely on the order of the probe side.
+        if build <= limit or ops.contains(join.inputs[1], Kind.SORT, Kind.WINDOW):
             return False
         kind = ops.join_type(join)
-        if probe > limit and (kind in BY_BUILD_ROW) != (kind in BY_PROBE_ROW):
+        if can_split and probe > limit and (kind in BY_BUILD_ROW) != (kind in BY_PROBE_ROW):
             return kind in BY_PROBE_ROW  # neither fits, so build the one that can be split
         return probe < build
 
@@ -134,10 +144,8 @@ class Grouping:
         self, join: Operator, partitions: range, *, is_swapped: bool
     ) -> dict[int, list[range]]:
         """Split each side whose rows the join treats one by one; a piece meets all of the other."""
-        kind, (build, probe) = ops.join_type(join), join.inputs
+        kind, (build, probe) = ops.join_type(join), partitioned_reads(join)
         can_split = [kind in BY_BUILD_ROW, kind in BY_PROBE_ROW]
-        if not (isinstance(build, Read) and isinstance(probe, Read)) or build.stage == probe.stage:
-            return {}
         if is_swapped:
             build, probe, can_split = probe, build, can_split[::-1]
         # Each piece of the probe side builds the table again, which must be the smaller cost.
@@ -157,9 +165,3 @@ def partitioned_reads(plan: Plan) -> list[Read]:
     """Those of which each task reads some partitions."""
     reads = (one for one in ops.walk(plan) if isinstance(one, Read))
     return [read for read in reads if read.distribution in ("hash", "range")]
-
-
-def _is_measured(side: Plan) -> bool:
-    """Whether its size follows from those of outputs, and no operator above relies on its order."""
-    kinds = (*ops.FILE_SCANS, Kind.SORT, Kind.WINDOW, Kind.AGGREGATE)
-    return not ops.contains(side, *kinds)
