@@ -19,7 +19,7 @@ def test_generated_queries_equal_duckdb(start, typed_tables):
         if verdict not in ("unchanged", "corrected"):
             failures[seed] = verdict, details
 
-    counts = compare_all(range(start, start + PER_TEST), typed_tables, report)
+    counts, _ = compare_all(range(start, start + PER_TEST), typed_tables, report)
     assert failures == {}
     assert counts.total() == PER_TEST
 
@@ -31,4 +31,4 @@ def test_the_comparison_fails_without_the_corrections(typed_tables, monkeypatch)
 
     monkeypatch.setattr("laminar.query.compiling.rewrite", without_faults)
     results = (compare_all([seed], typed_tables, lambda *_: None) for seed in range(200))
-    assert any(counts["different"] for counts in results)
+    assert any(counts["different"] for counts, _ in results)

@@ -28,6 +28,7 @@ from laminar.query.plan import stages as planner
 from laminar.query.planning import plan_query
 from laminar.query.script import Session
 from tests.batch.thread_host import run_on_threads
+from tests.query.mechanisms import mechanisms
 
 
 class Outcome(NamedTuple):
@@ -37,6 +38,7 @@ class Outcome(NamedTuple):
     notes: tuple
     spilled_bytes: int
     faults: frozenset | None
+    mechanisms: set
 
 
 def without_memory(monkeypatch):
@@ -70,18 +72,26 @@ def run(
         )
         session, cache = Session.of(params, time_zone), InputCache()
         job = SqlJob.of(text, spec, writes_files=False, functions=tuple(udfs), session=session)
-        plan, divided = plan_query(job, cache), program._Run._divided
+        plan, divided, runs = plan_query(job, cache), program._Run._divided, {}
+
+        def recorded(self, stage):
+            runs.setdefault(self, {})[stage.number] = stage, (result := divided(self, stage))
+            return result
+
         with (
-            patch.object(program._Run, "_divided", autospec=True, side_effect=divided) as added,
+            patch.object(program._Run, "_divided", recorded),
             patch.object(task_sizes, "FETCH_BYTES", 0),  # tiny tables have several tasks too
         ):
             query = program.QueryProgram(job, plan, cache, False)
             summary = anyio.run(run_on_threads, query, None, host)
         table = read_result(Path(spec.out), stack).read_all()
-    stages = sorted((call.args[1] for call in added.call_args_list), key=lambda it: it.number)
+    _, last = runs.popitem()  # misplaced rows make a query start again
+    stages, added = map(list, zip(*map(last.get, sorted(last)), strict=True))
     released = sorted(number for stage in stages for number in stage.releases)
-    assert released == [stage.number for stage in stages[:-1]]
-    return Outcome(table, stages, summary.stages, summary.notes, summary.bytes_spilled, plan.faults)
+    if len(stages) == stages[-1].number:  # the result need not wait for a stage that it ignores
+        assert released == [stage.number for stage in stages[:-1]]
+    measured = summary.stages, summary.notes, summary.bytes_spilled
+    return Outcome(table, stages, *measured, plan.faults, mechanisms(stages, added))
 
 
 def datafusion_alone(text, inputs, partitions=1):

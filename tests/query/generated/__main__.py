@@ -35,8 +35,8 @@ def main():
         ProcessPoolExecutor(arguments.jobs, context) as pool,
     ):
         compare = partial(compare_all, tables=write_tables(Path(folder)), report=print_failure)
-        counts = sum(pool.map(compare, parts), Counter())
-    sys.stdout.write(f"{dict(counts)}\n")
+        counts, used = (sum(it, Counter()) for it in zip(*pool.map(compare, parts), strict=True))
+    sys.stdout.write(f"{dict(counts)}\nmechanisms: {dict(used)}\n")
     compared = counts.total() - counts["not run by DuckDB"]
     return counts["different"] > 0 or 100 * counts["refused"] >= compared
 

@@ -12,6 +12,8 @@ from laminar.errors import QueryError
 from laminar.query.plan import stages
 from tests.query.generated import dialect
 from tests.query.generated.queries import query
+from tests.query.generated.tables import partitioned
+from tests.query.mechanisms import with_any_stored_partitions, with_filters
 from tests.query.workers import assert_same, run, without_memory
 
 
@@ -26,7 +28,7 @@ def oracle(tables):
     return connection
 
 
-def compare(seed, tables, connection):
+def compare(seed, tables, connection, used):
     """What became of the query. Raises ``AssertionError`` for a difference."""
     text, duckdb_text, is_ordered, time_zone = query(seed)
     connection.sql(f"set timezone = '{time_zone or 'UTC'}'")
@@ -40,34 +42,44 @@ def compare(seed, tables, connection):
     ) as error:
         return "not run by DuckDB", str(error)
     with pytest.MonkeyPatch.context() as patch:
-        if seed % 3 == 0:
+        # These tables are tiny: treat them in each of the ways in which large ones are.
+        if (way := seed % 7) < 2:
             without_memory(patch)
-        elif seed % 3 == 1:  # these tables are tiny: measure them, as large ones are
+        elif way == 2:
             patch.setattr(stages, "TINY_BYTES", -1)
+        elif way < 6:
+            with_filters(patch, bloom=way == 3, broadcasts=way == 4)
+        if seed % 3 == 0:
+            with_any_stored_partitions(patch)
+            tables = {name: partitioned(path) for name, path in tables.items()}
         try:
             outcome = run(text, tables, workers=2 + (seed % 10 == 0), time_zone=time_zone)
         except QueryError as error:
             return "refused", str(error)
+    used.update(outcome.mechanisms)
     assert_same(outcome.table, expected, ordered=is_ordered)
     assert all("runs in one task" in note for note in outcome.notes), outcome.notes
     return "unchanged" if outcome.faults is None else "corrected", " ".join(outcome.notes)
 
 
 def compare_all(seeds, tables, report):
-    """The number of queries by what became of them; ``report`` gets the seed and its details."""
-    counts = Counter()
+    """The number of queries by what became of them, and by the mechanisms that they used.
+
+    ``report`` gets each seed and its details.
+    """
+    counts, used = Counter(), Counter()
     with ExitStack() as stack:
         connection = stack.enter_context(oracle(tables))
         for seed in seeds:
             try:
-                verdict, details = compare(seed, tables, connection)
+                verdict, details = compare(seed, tables, connection, used)
             except AssertionError as error:
                 verdict, details = "different", str(error)
             if verdict == "not run by DuckDB":  # an internal error invalidates its database
                 connection = stack.enter_context(oracle(tables))
             counts[verdict] += 1
             report(seed, verdict, details)
-    return counts
+    return counts, used
 
 
 def print_failure(seed, verdict, details):

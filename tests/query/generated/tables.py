@@ -7,6 +7,8 @@ from decimal import Decimal
 import pyarrow as pa
 import pyarrow.parquet as pq
 
+from tests.query.mechanisms import write_partitioned
+
 ROWS = {"wide": 36, "skewed": 24, "sparse": 18, "small": 4, "void": 0}
 COLUMNS = {
     "k": "int",
@@ -91,4 +93,12 @@ def write_tables(folder):
         (folder / name).mkdir()
         for part, table in enumerate(files):
             pq.write_table(table, folder / name / f"{part}.parquet", row_group_size=4)
+    for name in [*ROWS, *INTEGER_TABLES]:
+        table, count = pq.read_table(folder / name), 2 if name in ("sparse", "stepped") else 3
+        write_partitioned(table, partitioned(folder / name), table.column_names[:1], count)
     return {name: folder / name for name in [*ROWS, *INTEGER_TABLES]}
+
+
+def partitioned(path):
+    """The same rows as in the table at ``path``, partitioned by their first column."""
+    return path.with_suffix(".partitioned")

@@ -1,0 +1,74 @@
+"""Makes the planner's choices for large inputs on tiny ones, and tells which it has made."""
+
+from collections import Counter
+
+import pyarrow.parquet as pq
+
+from laminar.io.naming import part_name
+from laminar.partition.hash_partitioner import HashPartitioner
+from laminar.query import planning
+from laminar.query.plan import key_filters, stages
+from laminar.query.plan import operators as ops
+from laminar.query.plan.operators import JoinType, Kind, Operator, Read
+from laminar.query.worker.feeds import Fetch
+
+
+def with_filters(monkeypatch, *, bloom, broadcasts=False):
+    """Every build side that may do so filters the probe side, by its keys or by a Bloom filter."""
+
+    def is_allowed(join, _):
+        return ops.join_type(join) in key_filters.MATCHED_PROBE_ROWS_ONLY
+
+    monkeypatch.setattr(stages, "can_filter", is_allowed)
+    monkeypatch.setattr(stages, "TINY_BYTES", -1)
+    monkeypatch.setattr(stages.StagePlanner, "_is_worth_sending", lambda *_, **__: not bloom)
+    monkeypatch.setattr(stages.StagePlanner, "_is_worth_a_bloom_filter", lambda *_: bloom)
+    if not broadcasts:
+        monkeypatch.setattr(stages._Scope, "can_absorb", lambda *_: False)
+
+
+def with_any_stored_partitions(monkeypatch):
+    """Even those that do not fit in memory."""
+    monkeypatch.setattr(planning, "_suits", lambda *_: True)
+
+
+def write_partitioned(table, folder, by, count, run_id="0a", hash_name="laminar"):
+    """The files of ``laminar shuffle``, without its processes."""
+    folder.mkdir(exist_ok=True)
+    partitioner = HashPartitioner(by, ["all"], count, hash=hash_name)
+    numbers = partitioner.vnodes(table.combine_chunks().to_batches()[0]) if len(table) else None
+    for number in range(count):
+        rows = table.filter(numbers == number) if len(table) else table
+        name = part_name(number, run_id, "parquet", hash_name)
+        pq.write_table(rows, folder / name, row_group_size=max(4, len(rows) // 2))
+    return folder
+
+
+def mechanisms(stages, added):
+    """The names of those in the planner's ``stages``, and in the stages ``added`` to the job."""
+    nodes = [node for stage in stages if stage.plan for node in ops.walk(stage.plan)]
+    operators = [node for node in nodes if isinstance(node, Operator)]
+    reads = Counter(node.stage for node in nodes if isinstance(node, Read))
+    hashed = Counter(it.stage for it in nodes if isinstance(it, Read) and it.distribution == "hash")
+    builds = [
+        it.inputs[0]
+        for it in operators
+        if it.kind is Kind.HASH_JOIN and ops.join_type(it) is JoinType.RIGHT_SEMI
+    ]
+    tasks = {stage.number: len(stage.arguments) for stage in added}
+    feeds = (feed for stage in added for task in stage.arguments for feed in task.feeds)
+    fetches = [feed for feed in feeds if isinstance(feed, Fetch) and feed.partitions]
+    used = {
+        "key filter": any(
+            isinstance(it, Read) and it.distribution == "broadcast" and reads[it.stage] > 1
+            for it in builds
+        ),
+        "Bloom filter": any(stage.filters for stage in stages),
+        "reuse": any(count > 1 for count in hashed.values()),
+        "ranges": any(stage.output == "range" for stage in stages),
+        "in place": any(it.partitioned_by for it in operators),
+        "merge": any(len(it.partitions) > 1 for it in fetches),
+        "split": any(len(it.source.tasks) < tasks[it.source.stage] for it in fetches),
+        "swap": any(len(stage.work.plans) > 1 for stage in added),
+    }
+    return {name for name, is_used in used.items() if is_used}

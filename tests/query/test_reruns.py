@@ -1,0 +1,65 @@
+"""Invariant: a query whose tasks run again gives a result that an undisturbed run could give."""
+
+import pyarrow as pa
+import pytest
+
+from laminar.batch import protocol, task_sizes
+from tests.batch.thread_host import ThreadHost
+from tests.query.keyed_tables import write
+from tests.query.mechanisms import with_filters
+from tests.query.workers import run, without_memory
+
+ROWS = 300
+
+
+@pytest.fixture(scope="module")
+def inputs(tmp_path_factory):
+    return {"t": write(pa.table({"k": range(ROWS)}), tmp_path_factory.mktemp("reruns") / "t")}
+
+
+def test_the_first_rows_of_a_task_do_not_depend_on_the_tasks_before_it(inputs, monkeypatch):
+    """Those may run again with other rows, which would not replace the ones that they displaced."""
+    monkeypatch.setattr(task_sizes, "SCAN_TASK_BYTES", ROWS)
+    for order in ("k", "k desc"):
+        first = run(f"select k from t order by {order} limit 2", inputs, workers=1).sizes[0]
+        assert (first.tasks, first.rows) == (3, 6)
+
+
+def killing(stage):
+    """Two workers; the one that is given the fourth task of ``stage`` dies."""
+    tasks = []
+
+    def on_command(worker, command):
+        if isinstance(command, protocol.RunTask) and command.task.stage == stage:
+            tasks.append(command.task)
+            if len(tasks) == 4:
+                worker.kill()
+
+    return ThreadHost(2, on_command), tasks
+
+
+RANDOM_KEYS = f"(select k, floor(random() * {ROWS})::bigint r from t)"
+
+
+@pytest.mark.parametrize(
+    ("text", "mechanism"),
+    [
+        (f"select k from {RANDOM_KEYS} order by r", "ranges"),
+        (f"select a.k from {RANDOM_KEYS} a left join t b on a.r = b.k where b.k + a.k >= 0", ""),
+        (f"select a.k from {RANDOM_KEYS} a join t b on a.r = b.k", "Bloom filter"),
+        (f"select a.k from {RANDOM_KEYS} a join t b on a.r = b.k", "key filter"),
+    ],
+)
+def test_rows_with_other_random_keys_are_neither_lost_nor_repeated(
+    text, mechanism, inputs, monkeypatch
+):
+    if "filter" in mechanism:
+        with_filters(monkeypatch, bloom="Bloom" in mechanism)
+        monkeypatch.setattr("laminar.query.memory.Memory.task_bytes", 0)
+    else:
+        without_memory(monkeypatch)
+    host, tasks = killing(run(text, inputs, workers=2).stages[-1].number)
+    outcome = run(text, inputs, workers=2, host=host)
+    assert sorted(outcome.table["k"].to_pylist()) == list(range(ROWS))
+    assert len(tasks) > len(set(tasks))
+    assert mechanism in {"", *outcome.mechanisms}
