@@ -96,6 +96,13 @@ def test_the_names_of_output_files_are_in_the_order_of_their_ranges(tmp_path, mo
     assert pa.concat_tables(map(pq.read_table, files))["k"].to_pylist() == [*range(4999, -1, -1)]
 
 
+def test_further_keys_divide_the_rows_of_a_hot_first_key():
+    order = [SortKey(0, False, False), SortKey(1, True, True)]
+    rows = pa.record_batch({"k": [7] * 400 + list(range(600)), "v": range(1000)})
+    list((sampler := Sampler(order)).of([rows]))
+    assert np.bincount(Ranges.of(order, [sampler.value], 10).placing()(rows)).max() == 100
+
+
 def test_samples_of_tasks_of_any_size_give_even_ranges():
     order, rng, samples = [SortKey(0, False, False)], np.random.default_rng(2), []
     ends = [0, 0, 300, 20_000, 100_000]

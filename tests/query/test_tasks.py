@@ -73,7 +73,7 @@ def skewed(tmp_path_factory):
     folder, rng = tmp_path_factory.mktemp("skewed"), np.random.default_rng(4)
 
     def table(hot, start):
-        keys = rng.permutation([hot] * 12_000 + [*range(start, start + 300), *[-1] * 9])
+        keys = rng.permutation([hot] * 20_000 + [*range(start, start + 300), *[-1] * 9])
         return pa.table({"k": pa.array(keys, mask=keys < 0), "v": range(len(keys))})
 
     return {"a": write(table(100, 0), folder / "a", 8), "b": write(table(201, 99), folder / "b", 8)}
@@ -81,7 +81,7 @@ def skewed(tmp_path_factory):
 
 @pytest.mark.parametrize("kind", JOINS)
 def test_no_task_builds_a_hot_key_of_either_side(kind, skewed, monkeypatch):
-    """The key takes 700 kB in a hash table."""
+    """The key alone would exhaust the pool."""
     monkeypatch.setattr(Memory, "engine_bytes", 300_000)
     monkeypatch.setattr(task_sizes, "SCAN_TASK_BYTES", 1)
     rows = JOINS[kind].format(a="a", b="b", on="a.k = b.k and a.v <> b.v")

@@ -70,15 +70,12 @@ class Ranges:
             if data
         ]
         keys = tuple(key._replace(position=n) for n, key in enumerate(order))
-        used = len(keys)
-        rows = pa.Table.from_batches(sample)
-        if 2 * len(rows.column(0).unique()) > len(
-            rows
-        ):  # later keys would hardly divide it further
-            used = 1
-        comparable = [_comparable(batch, keys[:used]) for batch in sample]
-        by, nulls = _directions(keys[:used])
-        found = RangePartitioner.from_sample(comparable, by, range_names(count), nulls=nulls)
+        whole = _every(1, sample)
+        for used in dict.fromkeys([1, len(keys)]):  # one key is faster to compare, if it suffices
+            comparable, (by, nulls) = _comparable(whole, keys[:used]), _directions(keys[:used])
+            found = RangePartitioner.from_sample([comparable], by, range_names(count), nulls=nulls)
+            if np.bincount(found.indices(comparable)).max() <= 2 * len(whole) / count:
+                break
         return cls(tuple(order[:used]), found.boundaries)
 
     @property
