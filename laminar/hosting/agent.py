@@ -100,7 +100,8 @@ def run(ticket: Ticket, *, forwards_sigterm: bool = False) -> None:
         failure: Exception | None = None
         with anyio.open_signal_receiver(signal.SIGTERM) as signals:
             async with anyio.create_task_group() as tasks:
-                tasks.start_soon(current.terminate_at, signals, tasks.cancel_scope)
+                current.scope = tasks.cancel_scope
+                tasks.start_soon(current.terminate_at, signals)
                 try:
                     await serve(ticket, current)
                 except Exception as error:  # noqa: BLE001 - raised below, outside the group
@@ -120,13 +121,15 @@ class _Current:
     def __init__(self) -> None:
         self.worker: _RelayedProcess | None = None
         self.is_terminated = False
+        self.scope: anyio.CancelScope
+        """Ends the agent. Once connected it is inside the bus, which can then say goodbye."""
 
-    async def terminate_at(self, signals: AsyncIterator[int], agent: anyio.CancelScope) -> None:
+    async def terminate_at(self, signals: AsyncIterator[int]) -> None:
         await anext(signals)
         self.is_terminated = True
         if self.worker is not None:
             await self.worker.terminate()
-        agent.cancel()
+        self.scope.cancel()
 
 
 async def serve(ticket: Ticket, current: _Current) -> None:
@@ -153,6 +156,7 @@ async def serve(ticket: Ticket, current: _Current) -> None:
         network = WorkerNetwork(ticket.key, options.listen(host), options)
         conversation, checked, lost = Conversation(bus, JOB), anyio.Event(), None
         async with anyio.create_task_group() as tasks:
+            current.scope = tasks.cancel_scope
             tasks.start_soon(conversation.repeat)
             tasks.start_soon(_listen, packets, conversation, network, checked, tasks, current)
             await conversation.send(LinkCheck())
@@ -260,7 +264,7 @@ class _RelayedProcess:
     def __init__(self, conversation: Conversation) -> None:
         self._send_event = conversation.send
         self._process: Process | None = None
-        self._killed = False
+        self._killed = self._is_terminated = False
         self._send, self._input = anyio.create_memory_object_stream[bytes](inf)
 
     def apply(self, order: Order) -> None:
@@ -277,6 +281,7 @@ class _RelayedProcess:
 
     async def terminate(self) -> None:
         """Send SIGTERM, and wait until the process has exited."""
+        self._is_terminated = True
         if self._process is not None and self._process.returncode is None:
             with suppress(ProcessLookupError):  # it has just exited
                 os.kill(self._process.pid, signal.SIGTERM)
@@ -309,7 +314,8 @@ class _RelayedProcess:
     async def _end(self, how: Exit) -> None:
         self._send.close()
         self._input.close()
-        await self._send_event(how)
+        if not self._is_terminated:  # or the driver would give this agent the replacement
+            await self._send_event(how)
 
     async def _feed(self, process: Process) -> None:
         if process.stdin is not None:

@@ -13,6 +13,9 @@ from laminar.errors import WorkerError
 POLL_INTERVAL_S: Final = 0.2
 REMINDER_INTERVAL_S: Final = 60.0
 
+MACHINE_LOST: Final = "was lost with"
+"""Begins the reason for an agent's end if its machine has gone, which is no failure to start."""
+
 _log = logging.getLogger(__name__)
 
 

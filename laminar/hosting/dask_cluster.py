@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 import math
 import secrets
 import time
@@ -17,7 +18,7 @@ from distributed import Client, Future, secede
 from laminar.errors import ConfigError, WorkerError
 from laminar.hosting import agent
 from laminar.hosting.agent import Ticket
-from laminar.hosting.capacity import IMPATIENT, Patience, Review
+from laminar.hosting.capacity import IMPATIENT, MACHINE_LOST, Patience, Review
 from laminar.hosting.cores import Sizer
 
 CONNECT_S: Final = 10.0
@@ -29,6 +30,8 @@ FROZEN_S: Final = 15.0
 
 NOWHERE: Final = "laminar-waits-for-capacity"
 """The name of a Dask worker that does not exist."""
+
+_log = logging.getLogger(__name__)
 
 
 def _run(ticket: Ticket) -> None:
@@ -79,6 +82,7 @@ class DaskCluster:
         """
         self._client = _connect(address)
         self._sizer, self._patience = sizer, patience
+        self._answer_s = max(CONNECT_S, patience.timeout_s) if patience.timeout_s else None
         self.address: str = self._client.scheduler.address.rpartition("://")[2]
         self._tasks: dict[str, tuple[str, Future]] = {}
         """The Dask worker and the future of each agent."""
@@ -137,8 +141,13 @@ class DaskCluster:
             self._demand = self._client.map(int, range(count), key=keys, workers=[NOWHERE])
 
     def _workers(self) -> Mapping[str, Any]:
-        found: Mapping[str, Any] = self._client.scheduler_info(n_workers=-1)["workers"]
+        found: Mapping[str, Any] = self._ask("identity", n_workers=-1)["workers"]
         return found
+
+    def _ask(self, question: str, **arguments: object) -> Any:
+        """The client's own methods would wait for a frozen scheduler forever."""
+        call = getattr(self._client.scheduler, question)
+        return self._client.sync(call, callback_timeout=self._answer_s, **arguments)
 
     def _usable(self, workers: Mapping[str, Any]) -> Mapping[str, Any]:
         """Those that would start a task: neither paused, closing nor frozen."""
@@ -157,7 +166,7 @@ class DaskCluster:
 
     def _free_threads(self, usable: Mapping[str, Any]) -> dict[str, int]:
         """The number of free threads of each Dask worker; negative if tasks are queued."""
-        tasks = {name: dict.fromkeys(keys, 1) for name, keys in self._client.processing().items()}
+        tasks = {name: dict.fromkeys(keys, 1) for name, keys in self._ask("processing").items()}
         for place, task in self._tasks.values():  # the scheduler may not know them yet
             tasks.setdefault(place, {})[task.key] = self.size.threads
         return {
@@ -186,7 +195,8 @@ class DaskCluster:
         """A job that needs all its workers oversubscribes a machine rather than wait."""
         threads = self.size.threads
         while self._unplaced and free:
-            if self._patience.is_elastic and self._tasks and sum(free.values()) < threads:
+            room = max(sum(free.values()), *free.values())  # a busy machine's count is negative
+            if self._patience.is_elastic and self._tasks and room < threads:
                 break
             place, ticket = max(free, key=free.__getitem__), self._unplaced.popleft()
             free[place] -= threads
@@ -235,7 +245,7 @@ class DaskCluster:
         workers, ended = self._workers(), {}
         for name, (place, task) in list(self._tasks.items()):
             if place not in workers:
-                ended[name] = f"was lost with the Dask worker {place}"
+                ended[name] = f"{MACHINE_LOST} the Dask worker {place}"
                 task.cancel()
             elif task.done():
                 error = task.exception()
@@ -245,4 +255,7 @@ class DaskCluster:
         return ended
 
     def close(self) -> None:
-        self._client.close()
+        try:
+            self._client.close()
+        except TimeoutError:  # the job's result stands, and Dask releases a lost client's tasks
+            _log.warning("the Dask scheduler at %s does not respond", self.address)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gc
 import logging
 import math
 import os
@@ -12,14 +13,14 @@ from typing import Any, Final
 
 import ray
 from ray.exceptions import RayActorError, RayError, RayTaskError
-from ray.util import placement_group, remove_placement_group
+from ray.util import placement_group, placement_group_table, remove_placement_group
 from ray.util.scheduling_strategies import PlacementGroupSchedulingStrategy
 
 from laminar.errors import ConfigError, StreamBrokenError
 from laminar.hosting import agent
 from laminar.hosting.agent import Ticket
-from laminar.hosting.capacity import IMPATIENT, Patience, Review
-from laminar.hosting.cores import Sizer, WorkerSize, workers_for
+from laminar.hosting.capacity import IMPATIENT, MACHINE_LOST, Patience, Review
+from laminar.hosting.cores import Sizer, WorkerSize
 from laminar.io.memory_budget import FIXED_PART_BYTES
 from laminar.net.address import format_addr
 from laminar.net.tcp import check_answers
@@ -45,7 +46,7 @@ class RayCluster:
     def __init__(self, address: str | None, sizer: Sizer, patience: Patience = IMPATIENT) -> None:
         """Reserve CPUs and memory for the workers that ``sizer`` asks for.
 
-        An elastic job reserves each with its actor. Ray's autoscaler responds to both.
+        An elastic job reserves each on its own, at its launch. Ray's autoscaler responds to both.
 
         Raises :class:`~laminar.errors.ConfigError` if there is no cluster, and
         :class:`~laminar.errors.WorkerError` if it lacks capacity.
@@ -73,17 +74,16 @@ class RayCluster:
         )
         self._actors: dict[str, tuple[Any, Any]] = {}
         """The actor and the result reference of each agent."""
-        self.size = workers, threads, limit_bytes = _size(sizer)
+        self.size = workers, _, limit_bytes = _size(sizer)
         self._memory_bytes = limit_bytes and limit_bytes + FIXED_PART_BYTES
         self._patience, self._group = patience, None
+        self._own_groups: dict[str, Any] = {}
+        """Each agent's, in an elastic job. Unlike an actor, a group tells that it lacks room."""
         self._places: list[int] = []
         """The indices of the unused placement group bundles."""
         if patience.is_elastic:
             return
-        memory = {"memory": float(self._memory_bytes)} if limit_bytes else {}
-        self._group = group = placement_group(
-            [{"CPU": float(threads), **memory}] * workers, "SPREAD"
-        )
+        self._group = group = self._reserve(workers)
         self._places += range(workers)
         try:
             if not group.wait(min(RESERVATION_S, patience.timeout_s / 2 or math.inf)):
@@ -91,6 +91,10 @@ class RayCluster:
         except BaseException:
             self.close()
             raise
+
+    def _reserve(self, workers: int) -> Any:
+        memory = {"memory": float(self._memory_bytes)} if self._memory_bytes else {}
+        return placement_group([{"CPU": float(self.size.threads), **memory}] * workers, "SPREAD")
 
     def _shortage(self, workers: int) -> str:
         free = ray.available_resources()
@@ -102,21 +106,25 @@ class RayCluster:
         )
 
     def review(self, starting: Collection[str]) -> Review:
-        if not (self._patience.is_elastic and (starting or self._patience.grows)):
-            return Review()
-        free, threads = ray.available_resources(), self.size.threads
-        room = min(free.get("CPU", 0) / threads, free.get("memory", 0) / self._memory_bytes)
+        groups = (self._own_groups[name] for name in starting if name in self._own_groups)
+        if any(placement_group_table(group)["state"] != "CREATED" for group in groups):
+            return Review(self._shortage(len(self._actors)))
+        return Review(spare_workers=self._spare_workers() if self._patience.grows else 0)
+
+    def _spare_workers(self) -> int:
+        def room(resources: Mapping[str, float]) -> int:
+            by_memory = resources.get("memory", 0) / max(1, self._memory_bytes)
+            return int(min(resources.get("CPU", 0) / self.size.threads, by_memory))
+
         # Free cores may be scattered, and an actor that fits no node would make the cluster grow.
-        fitting = workers_for([int(node.get("CPU", 0)) for node in _nodes()], threads)
-        spare = max(0, min(int(room), fitting - len(self._actors)))
-        return Review(
-            self._shortage(len(self._actors)) if starting and not spare else "", (), spare
-        )
+        fitting = sum(map(room, _nodes())) - len(self._actors)
+        return max(0, min(room(ray.available_resources()), fitting))
 
     def launch(self, ticket: Ticket) -> None:
         options: dict[str, Any] = {"num_cpus": self.size.threads, "scheduling_strategy": "SPREAD"}
         if self._group is None:
-            options["memory"] = self._memory_bytes
+            group = self._own_groups[ticket.agent] = self._reserve(1)
+            options["scheduling_strategy"] = PlacementGroupSchedulingStrategy(group)
         elif self._places:
             place = PlacementGroupSchedulingStrategy(self._group, self._places.pop(0))
             options["scheduling_strategy"] = place
@@ -133,16 +141,23 @@ class RayCluster:
         ended = {results[result]: _reason(result) for result in done}
         for name in ended:
             del self._actors[name]
+            if name in self._own_groups:
+                remove_placement_group(self._own_groups.pop(name))
         return ended
 
     def close(self) -> None:
         for actor, _ in self._actors.values():
             ray.kill(actor)
-        if self._group is not None:
-            remove_placement_group(self._group)
-        # The program may have made datasets on this connection meanwhile.
-        if self._connected_here and "ray.data" not in sys.modules:
+        for group in filter(None, [self._group, *self._own_groups.values()]):
+            remove_placement_group(group)
+        if self._connected_here and not _has_datasets():
             ray.shutdown()
+
+
+def _has_datasets() -> bool:
+    """Whether the program has made any on this connection meanwhile: they would end with it."""
+    data = sys.modules.get("ray.data")
+    return data is not None and any(issubclass(type(it), data.Dataset) for it in gc.get_objects())
 
 
 def _nodes() -> list[Mapping[str, float]]:
@@ -171,6 +186,8 @@ def _reason(result: Any) -> str:
     except RayActorError as error:
         if "No module named 'laminar" in str(error):
             return "cannot import Laminar: install the same version on every machine"
+        if error.preempted or "its node has died" in str(error):
+            return f"{MACHINE_LOST} its Ray node"
         return f"terminated: {str(error).splitlines()[0]}"
     except RayError as error:
         return f"terminated: {str(error).splitlines()[0]}"

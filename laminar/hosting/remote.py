@@ -26,7 +26,7 @@ from laminar.errors import ProtocolError, WorkerError
 from laminar.hosting.addresses import driver_addresses
 from laminar.hosting.agent import Ticket, new_agent
 from laminar.hosting.agent_pool import AgentPool
-from laminar.hosting.capacity import IMPATIENT, Patience, Review
+from laminar.hosting.capacity import IMPATIENT, MACHINE_LOST, Patience, Review
 from laminar.hosting.conversation import (
     JOB,
     TLS_REMEDY,
@@ -332,7 +332,7 @@ class RemoteHost:
             for agent in review.withdrawn:
                 self._remove(agent, "is unavailable", is_to_blame=False)
             for agent, why in (await self._call_cluster(self._cluster.ended)).items():
-                self._remove(agent, why)
+                self._remove(agent, why, is_to_blame=not why.startswith(MACHINE_LOST))
             now = anyio.current_time()
             for agent in self._pool.lost(now):
                 self._remove(agent, f"stopped responding: {self._link_failures[agent]}")
@@ -345,7 +345,9 @@ class RemoteHost:
                 self.on_warning(
                     f"waiting: {review.shortage}" if review.shortage else self._absent()
                 )
-            if not (self._machines or review.shortage) and now > started + start_max_s:
+            if review.shortage:
+                started = now
+            elif not self._machines and now > started + start_max_s:
                 raise WorkerError(
                     f"no worker connected to {self._address} within {start_max_s:g} s"
                     + self._tls_hint()
@@ -358,7 +360,8 @@ class RemoteHost:
         timeout_s = self.network.options.reconnect_timeout_s
         if silent_s is not None:
             return silent_s >= WARNING_EVERY * timeout_s
-        return waited_s >= (SHORTAGE_WARNING_S if review.shortage else timeout_s)
+        due_s = SHORTAGE_WARNING_S if review.shortage else timeout_s
+        return waited_s >= min(due_s, self._patience.timeout_s / 2 or due_s)
 
     def _absent(self) -> str:
         return (

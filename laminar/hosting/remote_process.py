@@ -93,6 +93,8 @@ class RemoteProcess(WorkerProcess):
         if isinstance(event, Started):
             self.pid, self.name = event.pid, f"{self._given} (pid {event.pid} on {host})"
         elif isinstance(event, Exit):
+            # A machine that shuts down may signal the worker before its agent.
+            self.is_machine_lost |= event.code == -signal.SIGTERM
             self._ended.set()
             self._order.close()
         self._event_sender.send_nowait(event)

@@ -168,7 +168,7 @@ class WorkerSupervisor:
         Raises :class:`~laminar.errors.WorkerError` if workers keep failing to start.
         """
         event = await self._events.receive()
-        if isinstance(event, Exited) and event.code and not event.worker.ready:
+        if isinstance(event, Exited) and event.code and self._has_failed_to_start(event.worker):
             # Workers that started together often fail together, which is one attempt.
             self._failed_attempts = max(self._failed_attempts, event.worker.attempt + 1)
             if self._failed_attempts >= STARTUP_ATTEMPTS_MAX:
@@ -177,6 +177,11 @@ class WorkerSupervisor:
                 self._failed_attempts - 1, BACKOFF_INITIAL_S, BACKOFF_MAX_S, random.Random()
             )
         return event
+
+    def _has_failed_to_start(self, worker: SupervisedWorker) -> bool:
+        """A lost machine says nothing about the program, if that runs on another."""
+        is_excused = worker.process.is_machine_lost and any(it.ready for it in self._running)
+        return not (worker.ready or is_excused)
 
     def link_failed(
         self,

@@ -252,7 +252,7 @@ class Run:
                 case Exited():
                     self._losses.add(message.reason, None)
                     crashes += not member.process.is_machine_lost
-                    if crashes >= LOSSES_MAX or self._losses.count >= MACHINE_LOSSES_MAX:
+                    if crashes >= LOSSES_MAX or member.incarnation >= MACHINE_LOSSES_MAX:
                         raise self._losses.too_many_losses()
                     self._losses.replaced(0)
                     self.show("starting")
