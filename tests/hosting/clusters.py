@@ -1,10 +1,11 @@
 """Real clusters of Ray and Dask on this machine, of two node processes that can be killed."""
 
 import importlib.util
+import signal
 import subprocess
 import sys
 import time
-from contextlib import ExitStack, suppress
+from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 
 import psutil
@@ -15,6 +16,9 @@ from laminar.hosting.cores import one_per_core
 from tests.wiring import free_addr
 
 START_LIMIT_S = 60
+
+CPU_BYTES = 1 << 30
+"""The memory of a node, per CPU."""
 
 PACKAGES = {"dask": "distributed", "kubernetes": "kubernetes_validate", "ray": "ray"}
 
@@ -36,6 +40,8 @@ class _Servers:
         self.folder = folder
         self._stack = ExitStack()
         self._started = []
+        self.nodes = []
+        """The process of each node, which is the ancestor of its workers."""
 
     def __enter__(self):
         return self
@@ -50,6 +56,27 @@ class _Servers:
             with suppress(psutil.NoSuchProcess):
                 found += root.children(recursive=True)
         return [process for process in found if _is_worker(process)]
+
+    def node_of(self, pid):
+        """The number of the node that runs a process."""
+        ancestors = {pid, *(process.pid for process in psutil.Process(pid).parents())}
+        return next(number for number, node in enumerate(self.nodes) if node.pid in ancestors)
+
+    def remove_node(self, number):
+        """Kill a node, and wait until the cluster has noticed."""
+        self.kill_node(number)
+        wait_for(lambda: self.live_nodes() == 1)
+
+    @contextmanager
+    def frozen(self, number):
+        """Suspend all processes of a node."""
+        processes = [self.nodes[number], *self.nodes[number].children(recursive=True)]
+        _signal_all(processes, signal.SIGSTOP)
+        try:
+            yield
+        finally:
+            self.kill_node(number)
+            _signal_all(processes, signal.SIGKILL)
 
     def start(self, *command, **options):
         """Start ``python …``."""
@@ -80,9 +107,13 @@ def _read_logs(folder):
 def kill_all(process):
     """Kill a process and its descendants."""
     with suppress(psutil.NoSuchProcess):
-        for each in (process, *process.children(recursive=True)):
-            with suppress(psutil.NoSuchProcess):
-                each.kill()
+        _signal_all((process, *process.children(recursive=True)), signal.SIGKILL)
+
+
+def _signal_all(processes, number):
+    for each in processes:
+        with suppress(psutil.NoSuchProcess):
+            each.send_signal(number)
 
 
 def wait_for(condition):
@@ -102,6 +133,7 @@ class DaskServers(_Servers):
         from distributed import Client
 
         scheduler = ["-m", "distributed.cli.dask_scheduler", "--host", "127.0.0.1", "--port", "0"]
+        scheduler += ["--dashboard-address", "127.0.0.1:0"]  # its HTTP server starts regardless
         file = self.folder / "scheduler.json"
         self.scheduler = self.start(*scheduler, "--no-dashboard", "--scheduler-file", str(file))
         wait_for(file.exists)
@@ -117,6 +149,7 @@ class DaskServers(_Servers):
         return self.start(
             *("-m", "distributed.cli.dask_worker", self.address, "--nthreads", str(self.cpus)),
             *("--no-dashboard", "--no-nanny", "--local-directory", str(self.folder)),
+            *("--memory-limit", str(self.cpus * CPU_BYTES)),
         )
 
     def connect(self, sizer=None):
@@ -139,26 +172,58 @@ class DaskServers(_Servers):
     def kill_node(self, number):
         """Simulate a machine failure."""
         self.nodes[number].kill()
+        self.nodes[number].wait()
 
     def restore_nodes(self):
         """Replace killed nodes."""
-        self.nodes = [node if node.poll() is None else self._node() for node in self.nodes]
-        wait_for(lambda: len(self._client.scheduler_info(n_workers=-1)["workers"]) == 2)
+        alive = [node for node in self.nodes if node.poll() is None]
+        wait_for(lambda: self.live_nodes() == len(alive))
+        self.nodes = [node if node in alive else self._node() for node in self.nodes]
+        wait_for(lambda: self.live_nodes() == 2)
+
+    def live_nodes(self):
+        return len(self._workers())
+
+    def _workers(self):
+        return self._client.scheduler_info(n_workers=-1)["workers"]
+
+    def wants_to_grow(self):
+        """What an adaptive cluster would conclude."""
+        return self._client.sync(self._client.scheduler.adaptive_target) > self.live_nodes()
+
+    @contextmanager
+    def paused(self, number):
+        """A Dask worker starts no task while its memory is above a share of its limit."""
+        name = sorted(self._workers())[number]
+
+        def pause_at(share, status):
+            def change(dask_worker):
+                dask_worker.memory_manager.memory_pause_fraction = share
+
+            self._client.run(change, workers=[name])
+            wait_for(lambda: self._workers()[name]["status"] == status)
+
+        pause_at(0.001, "paused")
+        try:
+            yield
+        finally:
+            pause_at(0.8, "running")
 
 
 RAY = """
 import sys
 from ray.cluster_utils import Cluster
-head = {"num_cpus": int(sys.argv[2]), "include_dashboard": True, "dashboard_port": 0}
-head["dashboard_agent_listen_port"] = int(sys.argv[1])
+port, cpus, memory = map(int, sys.argv[1:])
+head = {"num_cpus": 0, "include_dashboard": True, "dashboard_port": 0}
+head["dashboard_agent_listen_port"] = port
+head["_system_config"] = {"health_check_initial_delay_ms": 0, "health_check_period_ms": 200}
 cluster = Cluster(initialize_head=True, head_node_args=head)
-nodes = []
-for line in sys.stdin:
-    if nodes and line == "replace\\n":
-        cluster.remove_node(nodes.pop(), allow_graceful=False)
-    nodes.append(cluster.add_node(num_cpus=int(sys.argv[2])))
-    cluster.wait_for_nodes()
-    raylet = nodes[0].all_processes["raylet"][0].process.pid
+nodes = {}
+for number in sys.stdin:
+    if number in nodes:
+        cluster.remove_node(nodes[number], allow_graceful=False)
+    nodes[number] = cluster.add_node(num_cpus=cpus, memory=memory)
+    raylet = nodes[number].all_processes["raylet"][0].process.pid
     head = cluster.head_node
     print("node", raylet, cluster.address, head.webui_url, head.get_logs_dir_path(), flush=True)
 cluster.shutdown()
@@ -166,7 +231,7 @@ cluster.shutdown()
 
 
 class RayServers(_Servers):
-    """A head, and another node."""
+    """Two nodes, and a head without CPUs, which Ray cannot lose."""
 
     on = "ray"
 
@@ -178,11 +243,10 @@ class RayServers(_Servers):
         # Despite its name, this makes Ray use the loopback address on every platform.
         environment.setenv("RAY_ENABLE_WINDOWS_OR_OSX_CLUSTER", "0")
         pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE}
-        self._driver = self.start(
-            "-c", RAY, free_addr().rpartition(":")[2], str(self.cpus), **pipes
-        )
+        size = str(self.cpus), str(self.cpus * CPU_BYTES)
+        self._driver = self.start("-c", RAY, free_addr().rpartition(":")[2], *size, **pipes)
         self._stack.callback(self._shut_down)
-        self._send_command("add")
+        self.nodes = [self._node(number) for number in range(2)]
         return self
 
     def _shut_down(self):
@@ -191,16 +255,15 @@ class RayServers(_Servers):
             self._driver.wait(START_LIMIT_S)
         self._driver.stdout.close()
 
-    def _send_command(self, command):
-        self._driver.stdin.write(f"{command}\n")
+    def _node(self, number):
+        self._driver.stdin.write(f"{number}\n")
         self._driver.stdin.flush()
         for line in self._driver.stdout:
             if line.startswith("node "):
                 _, pid, self.address, self.dashboard, self._logs = line.split()
-                self._raylet = psutil.Process(int(pid))
-                return
+                return psutil.Process(int(pid))
         self._stack.close()
-        pytest.fail(f"Ray did not start: {_read_logs(self.folder)}")
+        raise AssertionError(f"Ray did not start: {_read_logs(self.folder)}")
 
     def connect(self, sizer=None):
         """Connect as a job does."""
@@ -215,14 +278,34 @@ class RayServers(_Servers):
         where = {"address": f"http://{self.dashboard}", "detail": True}
         return f"{list_actors(**where)} {list_tasks(**where)} {_read_logs(Path(self._logs))}"
 
-    def kill_node(self, _):
-        """Simulate a machine failure; never of the head, which Ray cannot lose."""
-        kill_all(self._raylet)
+    def kill_node(self, number):
+        """Simulate a machine failure."""
+        kill_all(self.nodes[number])
+        wait_for(lambda: not _is_alive(self.nodes[number]))
 
     def restore_nodes(self):
         """Replace killed nodes."""
-        if not self._raylet.is_running() or self._raylet.status() == psutil.STATUS_ZOMBIE:
-            self._send_command("replace")
+        wait_for(lambda: self.live_nodes() <= sum(map(_is_alive, self.nodes)))
+        self.nodes = [it if _is_alive(it) else self._node(n) for n, it in enumerate(self.nodes)]
+
+    def _autoscalers_view(self):
+        from ray.autoscaler.v2.sdk import get_cluster_status
+
+        return get_cluster_status(self.address)
+
+    def live_nodes(self):
+        view = self._autoscalers_view()
+        return len(view.active_nodes) + len(view.idle_nodes) - 1
+
+    def wants_to_grow(self):
+        """Whether an autoscaler would see a demand that the nodes do not meet."""
+        return bool(self._autoscalers_view().resource_demands.placement_group_demand)
+
+
+def _is_alive(process):
+    with suppress(psutil.NoSuchProcess):
+        return process.status() != psutil.STATUS_ZOMBIE
+    return False
 
 
 KINDS = {"ray": RayServers, "dask": DaskServers}

@@ -2,7 +2,10 @@
 
 import pytest
 
+from laminar.batch import task_sizes
+from laminar.query.memory import Memory
 from tests.hosting.clusters import KINDS, missing
+from tests.hosting.gated_jobs import GatedJobs
 
 
 @pytest.fixture(scope="session", params=[pytest.param(kind, marks=missing(kind)) for kind in KINDS])
@@ -10,3 +13,10 @@ def servers(request, tmp_path_factory):
     """A cluster of two nodes, of each kind."""
     with KINDS[request.param](tmp_path_factory.mktemp(request.param)) as servers:
         yield servers
+
+
+@pytest.fixture
+def jobs(tmp_path, monkeypatch):
+    monkeypatch.setattr(Memory, "task_bytes", 0)  # each partition of a query is a task
+    monkeypatch.setattr(task_sizes, "FETCH_BYTES", 0)  # each worker reads some of the input
+    return GatedJobs(tmp_path)

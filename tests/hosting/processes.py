@@ -13,6 +13,7 @@ import pickle, sys
 from laminar.hosting import agent
 agent.run(pickle.load(sys.stdin.buffer))
 """
+POD = PROGRAM.replace("))", "), forwards_sigterm=True)")
 
 
 class ProcessCluster:

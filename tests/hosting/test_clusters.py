@@ -1,5 +1,6 @@
 """Jobs on real clusters of Ray and Dask, as users run them."""
 
+import re
 import subprocess
 import sys
 from contextlib import closing
@@ -69,9 +70,10 @@ def test_a_streaming_job_runs_on_a_cluster(servers, folder):
 def test_a_cluster_without_capacity_is_reported(servers, folder):
     command = ("shuffle", "in.parquet", "--by=id", "--out=out", "--workers=50")
     where = (f"--on={servers.on}", f"--scheduler={servers.address}")
-    printed, stderr = laminar(folder, *command, *where, code=1)
-    (line,) = stderr.splitlines()
-    assert "has no capacity for 50 workers" in line
+    printed, stderr = laminar(folder, *command, *where, "--capacity-timeout=1", code=1)
+    waiting, error = stderr.splitlines()
+    assert re.search("waiting up to 1 s: .* has no capacity for 50 workers", waiting)
+    assert re.search("has no capacity for 50 workers.*waited 1 s: see --capacity-timeout", error)
     assert not printed
 
 

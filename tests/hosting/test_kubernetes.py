@@ -2,8 +2,11 @@
 
 import json
 import os
+import re
+import signal
 import subprocess
 import sys
+import threading
 from contextlib import ExitStack
 from pathlib import Path
 
@@ -13,14 +16,16 @@ import pyarrow as pa
 import pyarrow.parquet as pq
 import pytest
 
+from laminar.batch.scheduling.scheduler import Scheduler
 from laminar.cli.main import main
-from laminar.hosting.kubernetes import API_HOST, INDEX
+from laminar.hosting.kubernetes import API_HOST, INDEX, KEYS_FILE
 from laminar.io.naming import MANIFEST
 from tests.flow.killing import JOB, KilledJob
 from tests.hosting.clusters import kill_all, missing, wait_for
+from tests.hosting.gated_jobs import TOTALS
 from tests.hosts import lan
 from tests.hosts.processes import SOURCES
-from tests.wiring import TEST_LIMIT_S
+from tests.wiring import TEST_LIMIT_S, free_addr
 
 EXAMPLE = Path(__file__).parents[2] / "examples" / "kubernetes" / "node.yaml"
 
@@ -183,10 +188,8 @@ def test_pods_run_a_shuffle(pods, tmp_path):
 
 @lan.missing
 @missing("kubernetes")
-def test_pods_run_a_query_and_a_replaced_first_pod_restarts_it(pods, tmp_path):
-    _, file, _, out = shuffle_of(tmp_path, 10_000)
-    sql = "select id from t\nwhere text = $$some text$$ group by id"
-    start = pods("map", f"--input=t={file}", "--by=t=id", f"--sql={sql}", out)
+def test_a_replaced_first_pod_restarts_a_shuffle(pods, tmp_path):
+    start = pods(*shuffle_of(tmp_path, 10_000))
     first = start(0)  # waits for the other pod
     wait_for(lambda: list(tmp_path.glob(".out.*")))
     kill_all(psutil.Process(first.pid))
@@ -197,12 +200,49 @@ def test_pods_run_a_query_and_a_replaced_first_pod_restarts_it(pods, tmp_path):
 
 @lan.missing
 @missing("kubernetes")
-def test_pods_run_laminar_sql(pods, tmp_path):
-    pq.write_table(pa.table({"id": range(1000)}), tmp_path / "in.parquet")
-    query = "select id % 3 k, count(*) n from t group by 1 order by 1"
-    start = pods("sql", query, f"--input=t={tmp_path}/in.parquet", f"--out={tmp_path}/out")
-    finish(start(0), start(1))
-    assert pq.read_table(tmp_path / "out")["n"].to_pylist() == [334, 333, 333]
+def test_a_shuffle_with_a_pod_that_never_starts_ends_at_the_deadline(pods, tmp_path):
+    first = pods(*shuffle_of(tmp_path, 10_000), "--capacity-timeout=3")(0)
+    _, stderr = first.communicate(timeout=TEST_LIMIT_S)
+    assert first.returncode == 1
+    *before, error = stderr.splitlines()
+    assert any("of 2 workers have connected" in line for line in before)
+    assert re.search("of 2 workers have connected.*waited 3 s: see --capacity-timeout", error)
+    assert not (tmp_path / "out").exists()
+
+
+@lan.missing
+@missing("kubernetes")
+@pytest.mark.parametrize("command", [["sql"], ["map", "--by=t=id", "--sql"]], ids=["sql", "map"])
+def test_a_query_runs_without_a_pod_that_never_starts(pods, tmp_path, command):
+    _, file, _, out = shuffle_of(tmp_path, 10_000)
+    sql = "select id from t\nwhere text = $$some text$$ group by id"
+    finish(pods(*command, sql, f"--input=t={file}", out)(0))
+    check_output(tmp_path, 10_000)
+
+
+@missing("kubernetes")
+def test_a_late_pod_is_used_and_leaves_in_order_at_sigterm(jobs, tmp_path, monkeypatch):
+    is_draining, drain = threading.Event(), Scheduler.worker_draining
+    monkeypatch.setattr(Scheduler, "worker_draining", lambda *it: drain(*it) or is_draining.set())
+    keys = tmp_path / "keys"
+    assert main(["keys", "new", str(keys)]) == 0
+    for name, value in {KEYS_FILE: str(keys), API_HOST: "127.0.0.1", INDEX: "0"}.items():
+        monkeypatch.setenv(name, value)
+    on = {"on": "kubernetes", "advertise": free_addr(), "workers": 2}
+    command = [sys.executable, "-c", f"import laminar; laminar.Context(**{on})"]
+    with jobs.running("sql", **on) as job, ExitStack() as stack:
+        (first,) = jobs.waiting(1)
+        pod = stack.enter_context(psutil.Popen(command, env={**os.environ, INDEX: "1"}))
+        stack.callback(kill_all, pod)
+        (second,) = set(jobs.waiting(2)) - {first}
+        pod.terminate()
+        assert is_draining.wait(TEST_LIMIT_S)
+        jobs.let_pass(second)
+        jobs.wait_until_lost(second)
+        assert pod.wait(TEST_LIMIT_S) == 128 + signal.SIGTERM
+    assert jobs.result() == TOTALS
+    assert job.result().retries == 0
+    assert any("received SIGTERM, and has handed over" in note for note in job.result().notes)
 
 
 @pytest.mark.nightly

@@ -1,10 +1,12 @@
-"""All output of a child is forwarded, and its own children do not delay its exit."""
+"""The environment of a child, its output, and its exit."""
 
 import os
 import signal
 import sys
+from functools import cache
 
 import anyio
+import pyarrow as pa
 import pytest
 
 from laminar.hosting import local
@@ -46,3 +48,26 @@ async def test_a_grandchild_that_keeps_the_pipe_does_not_hide_the_exit(size, pau
                 assert await local.follow(process, discard, discard) == 0
         finally:
             os.killpg(process.pid, signal.SIGKILL)
+
+
+def requests_jemalloc(monkeypatch):
+    monkeypatch.delenv("ARROW_DEFAULT_MEMORY_POOL", raising=False)
+    with monkeypatch.context() as patch:
+        patch.setattr(local, "_has_jemalloc", cache(local._has_jemalloc.__wrapped__))
+        return local.environment().get("ARROW_DEFAULT_MEMORY_POOL") == "jemalloc"
+
+
+@pytest.mark.parametrize("backends", [["mimalloc", "system"], ["jemalloc", "system"]])
+def test_only_an_allocator_that_pyarrow_has_is_requested(monkeypatch, backends):
+    monkeypatch.setattr(pa, "supported_memory_backends", lambda: backends)
+    assert requests_jemalloc(monkeypatch) == ("jemalloc" in backends)
+
+
+def test_the_allocators_are_known_before_pyarrow_is_imported(monkeypatch, tmp_path):
+    monkeypatch.delitem(sys.modules, "pyarrow")
+    assert requests_jemalloc(monkeypatch) == ("jemalloc" in pa.supported_memory_backends())
+    (headers := tmp_path / "pyarrow/include/arrow/util").mkdir(parents=True)
+    (tmp_path / "pyarrow/__init__.py").touch()
+    (headers / "config.h").write_text("/* #undef ARROW_JEMALLOC */\n#define ARROW_MIMALLOC\n")
+    monkeypatch.syspath_prepend(tmp_path)
+    assert not requests_jemalloc(monkeypatch)

@@ -14,12 +14,13 @@ from laminar import map_partitions, run_shuffle
 from laminar.errors import ConfigError, WorkerError
 from laminar.hosting import remote
 from laminar.hosting.agent import new_agent
+from laminar.hosting.capacity import MACHINE_LOST
 from laminar.hosting.conversation import with_roles
 from laminar.hosting.local import environment
 from laminar.hosting.network import NetworkOptions
 from laminar.hosting.remote import RemoteHost
 from laminar.net.link_failure import LinkEnds, Symptom
-from tests.hosting.processes import PROGRAM, ProcessCluster
+from tests.hosting.processes import POD, PROGRAM, ProcessCluster
 from tests.wiring import TEST_LIMIT_S, eventually, limited
 
 ROOT = Path(__file__).parents[2]
@@ -130,6 +131,33 @@ async def test_a_process_ends_with_its_agent_and_the_next_one_gets_another(modul
         async with started(host, name) as replacement:
             await eventually(lambda: replacement.pid)
         assert len(cluster.agents) == 2
+
+
+UNTIL_SIGTERM = """
+import signal, sys
+signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGTERM])
+print("ready", flush=True)
+signal.sigwait([signal.SIGTERM])
+print("draining", flush=True)
+sys.stdin.read()
+"""
+
+
+@limited
+async def test_an_agent_forwards_sigterm_and_leaves_after_its_worker(module):
+    name, cluster, lines = module(UNTIL_SIGTERM), ProcessCluster(1, POD), []
+    cluster.ended = dict  # as on Kubernetes
+    async with RemoteHost(cluster) as host, started(host, name) as process:
+        async with anyio.create_task_group() as tasks:
+            tasks.start_soon(process.follow, lines.append)
+            await eventually(lambda: lines == [b"ready"])
+            (pod,) = cluster.agents.values()
+            pod.terminate()
+            await eventually(lambda: lines == [b"ready", b"draining"])
+            await process.close_input()
+        assert process.is_machine_lost
+        assert process.exit_reason(0).endswith("disconnected")
+    assert pod.returncode == 128 + signal.SIGTERM
 
 
 @limited
@@ -273,6 +301,16 @@ async def test_a_cluster_that_starts_nothing_ends_the_job():
     cluster.start_max_s = 0.1
     cluster.ended = dict
     assert "no worker connected" in await _failure_of(cluster)
+
+
+@limited
+async def test_agents_that_are_lost_with_their_machines_are_launched_again(monkeypatch):
+    monkeypatch.setattr(remote, "POLL_INTERVAL_S", 0.001)
+    cluster = ProcessCluster(1)
+    cluster.launch = cluster.tickets.append
+    cluster.ended = lambda: {it.agent: f"{MACHINE_LOST} its node" for it in cluster.tickets}
+    async with RemoteHost(cluster) as host, started(host, "a_worker"):
+        await eventually(lambda: len(cluster.tickets) > remote.STARTUP_FAILURES_MAX)
 
 
 @limited

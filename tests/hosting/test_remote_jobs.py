@@ -1,6 +1,9 @@
 """Whole jobs on remote workers."""
 
+import os
+import signal
 import time
+from dataclasses import replace
 
 import duckdb
 import pyarrow as pa
@@ -9,11 +12,14 @@ import pytest
 
 from laminar.batch.spec import JobSpec
 from laminar.batch.worker.environment import check_shared
-from laminar.errors import OutputError
+from laminar.errors import OutputError, WorkerError
 from laminar.hosting import supervisor
+from laminar.hosting.capacity import Patience, Review
 from laminar.hosting.remote import RemoteHost
+from laminar.hosting.remote_process import RemoteProcess
+from laminar.repartition import protocol, scheduler
 from laminar.repartition.coordinator.job import run_job
-from tests.hosting.processes import ProcessCluster
+from tests.hosting.processes import POD, ProcessCluster
 from tests.wiring import limited
 
 
@@ -59,6 +65,37 @@ async def test_a_late_worker_gets_its_partitions(job, monkeypatch):
     wanted = f"select id from '{job.inputs[0]}'"
     assert duckdb.sql(f"{wanted} except all {found}").fetchall() == []
     assert summary.rows == 100_000
+
+
+@limited
+async def test_reclaimed_machines_do_not_count_against_a_shuffle(job, monkeypatch):
+    """The signal goes to the agent of the first worker, and then to the second worker itself."""
+    monkeypatch.setattr(scheduler, "LOSSES_MAX", 1)
+    cluster, write, victims = ProcessCluster(1, POD), RemoteProcess.write, []
+
+    async def reclaim_at_first_read(process, data):
+        if len(victims) < 2 and isinstance(protocol.decode(data), protocol.Work):
+            if process not in victims:
+                (agent, *_) = cluster.agents.values()
+                os.kill(process.pid if victims else agent.pid, signal.SIGTERM)
+                victims.append(process)
+        elif process not in victims:
+            await write(process, data)
+
+    monkeypatch.setattr(RemoteProcess, "write", reclaim_at_first_read)
+    summary = await run_job(replace(job, workers=1), host=RemoteHost(cluster))
+    assert pq.read_table(job.out).sort_by("id") == pq.read_table(job.inputs[0])
+    assert summary.notes[-1].startswith("2 workers were lost and replaced")
+
+
+@limited
+async def test_a_shuffle_whose_machines_never_come_ends_at_the_deadline(job):
+    cluster, shown = ProcessCluster(2), []
+    cluster.launch, cluster.review = id, lambda _: Review("no room")
+    with pytest.raises(WorkerError, match=r"^no room \(waited 0.7 s: see --capacity-timeout"):
+        await run_job(job, shown.append, RemoteHost(cluster, patience=Patience(0.7)))
+    assert shown[-1].losses == ("waiting: no room",)
+    assert [path.name for path in job.out.parent.iterdir()] == ["in.parquet"]
 
 
 def test_the_output_folder_must_be_shared(tmp_path):

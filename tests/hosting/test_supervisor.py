@@ -27,7 +27,7 @@ def anyio_backend():
 
 
 class Process(WorkerProcess):
-    """Its name is its script: ``ready`` sends one line, and ``crash`` exits."""
+    """Its name is its script: ``ready`` sends one line; ``crash`` and ``reclaimed`` exit."""
 
     def __init__(self, name):
         super().__init__(name)
@@ -41,7 +41,8 @@ class Process(WorkerProcess):
     async def follow(self, on_message, on_log=None):
         if "ready" in self.name:
             on_message(b"hello")
-        if "crash" in self.name:
+        self.is_machine_lost = "reclaimed" in self.name
+        if "crash" in self.name or self.is_machine_lost:
             return 1
         await self.wait()
         return -9 if self._why else 0
@@ -113,6 +114,16 @@ async def test_a_successful_start_resets_the_attempts():
             while not isinstance(await supervisor.next_event(), Exited):
                 pass
             assert worker.process.closed
+
+
+async def test_a_machine_that_is_lost_at_the_start_is_no_failure_while_others_work():
+    async with supervise(Host(), "module", TIMEOUTS) as supervisor:
+        await supervisor.spawn("ready")
+        for _ in range(STARTUP_ATTEMPTS_MAX):
+            worker = await supervisor.spawn("reclaimed")
+            while not isinstance(await supervisor.next_event(), Exited):
+                pass
+    assert worker.attempt == 0
 
 
 async def test_leaving_the_block_releases_every_process():

@@ -28,6 +28,12 @@ def test_the_default_is_four_threads_per_worker_unless_workers_are_given(servers
             assert cluster.size[:2] == size
 
 
+def test_a_query_has_four_threads_per_worker(servers, jobs):
+    jobs.open()
+    summary = jobs.sql(on=servers.on, scheduler=servers.address)
+    assert (summary.workers, summary.threads) == (2, 4)
+
+
 @pytest.mark.parametrize("servers", [pytest.param("ray", marks=missing("ray"))], indirect=True)
 def test_ray_reserves_the_threads_of_each_worker(servers):
     import ray
@@ -43,4 +49,4 @@ def test_dask_counts_the_threads_of_each_worker(servers):
     with connect(servers, 2, 3) as cluster:
         for name in "ab":
             cluster.launch(Ticket(f"agent-{name}", "127.0.0.1:1", "00" * 16))
-        assert list(cluster._free_threads().values()) == [4 - 3, 4 - 3]
+        assert list(cluster._free_threads(cluster._workers()).values()) == [4 - 3, 4 - 3]

@@ -1,3 +1,6 @@
+import math
+import os
+
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
@@ -5,8 +8,18 @@ from hypothesis import strategies as st
 from laminar.batch import sizing
 from laminar.batch.sizing import PARTITIONS_MAX, Sizing, least_memory_bytes
 from laminar.errors import ConfigError
+from laminar.hosting import cores as machine
+from laminar.hosting import kubernetes
+from laminar.io.memory_budget import FIXED_PART_BYTES
 
 MIB, GIB = 1 << 20, 1 << 30
+
+
+def in_container(monkeypatch, cores, cpus=math.inf, memory_bytes=math.inf):
+    monkeypatch.setattr(os, "sched_getaffinity", lambda _: range(cores), raising=False)
+    monkeypatch.setattr(machine, "cpu_limit", lambda: cpus)
+    for module in (sizing, kubernetes):
+        monkeypatch.setattr(module, "memory_limit_bytes", lambda: memory_bytes)
 
 
 @pytest.mark.parametrize(
@@ -29,8 +42,34 @@ MIB, GIB = 1 << 20, 1 << 30
     ],
 )
 def test_defaults_on_one_machine(monkeypatch, options, cores, expected):
-    monkeypatch.setattr(sizing, "default_workers", lambda: cores)
+    in_container(monkeypatch, cores)
     assert options.on_this_machine() == expected
+
+
+@pytest.mark.parametrize(
+    ("options", "cpus", "memory_bytes", "expected"),
+    [
+        (Sizing(), 0.5, math.inf, (1, 1, GIB)),
+        (Sizing(), 7.5, math.inf, (2, 4, 4 * GIB)),
+        (Sizing(), 4, 2 * GIB, (1, 4, 1536 * MIB)),
+        (Sizing(workers=2), 2, 2 * GIB, (2, 1, 640 * MIB)),
+        (Sizing.of_function(None, None, None), math.inf, 2304 * MIB, (4, 1, 256 * MIB)),
+        (Sizing.of_function(None, None, GIB), math.inf, 3 * GIB, (2, 1, GIB)),
+        (Sizing(), 1, 300 * MIB, (1, 1, 64 * MIB)),
+        (Sizing(8, 2, GIB), 1, GIB, (8, 2, GIB)),
+    ],
+)
+def test_defaults_fit_the_container(monkeypatch, options, cpus, memory_bytes, expected):
+    in_container(monkeypatch, 32, cpus, memory_bytes)
+    assert options.on_this_machine() == expected
+
+
+def test_the_default_memory_limit_fits_the_pod_beside_the_driver(monkeypatch):
+    in_container(monkeypatch, 32, memory_bytes=GIB)
+    monkeypatch.setattr(kubernetes, "_key", str)
+    monkeypatch.setenv(kubernetes.API_HOST, "127.0.0.1")
+    size = kubernetes.KubernetesCluster(Sizing(3, 2).on_cluster).size
+    assert size == (3, 2, GIB - 2 * FIXED_PART_BYTES)
 
 
 @pytest.mark.parametrize(
