@@ -4,7 +4,7 @@ from collections import Counter
 
 import pytest
 
-from laminar.batch.scheduling.orders import Complete, GiveUp
+from laminar.batch.scheduling.orders import Complete, GiveUp, Run
 from laminar.batch.scheduling.retries import CRASHES_MAX, SETBACKS_MAX
 from laminar.batch.scheduling.scheduler import Scheduler
 from laminar.batch.scheduling.stages import Input, StageSpec, TaskId, TaskSpec
@@ -131,3 +131,24 @@ def test_a_stage_cannot_read_one_that_was_released():
     scheduler.release(0)
     with pytest.raises(ValueError, match="stage 1 reads stage 0, which is not held"):
         scheduler.add_stage(1, job.stages[1])
+
+
+def test_a_task_that_waits_for_its_cancelled_attempt_delays_no_other():
+    scheduler, job = Scheduler(), chain(1, 3, exclusive=True)
+    for worker in "ab":
+        scheduler.worker_arrived(worker, 1)
+    for number, stage in enumerate(job.stages):
+        scheduler.add_stage(number, stage)
+    scheduler.attempt_finished(scheduler.orders(0)[0].attempt, "first", "some rows", 0)
+    slow, failing = scheduler.orders(0)[:2]
+    scheduler.outputs_lost(["first"], "lost")
+    scheduler.attempt_failed(failing.attempt, "its input is lost")
+    scheduler.attempt_finished(scheduler.orders(0)[-1].attempt, "second", "other rows", 0)
+    started = []
+    for _ in range(2):
+        started += [it for it in scheduler.orders(0) if isinstance(it, Run)]
+        scheduler.attempt_finished(started[-1].attempt, started[-1].task, None, 0)
+    assert {it.task for it in started} == {TaskId(1, n) for n in range(3)} - {slow.task}
+    assert scheduler.orders(0) == []
+    assert not scheduler.attempt_failed(slow.attempt, "cancelled")
+    assert scheduler.orders(0)[0].task == slow.task

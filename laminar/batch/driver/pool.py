@@ -97,6 +97,8 @@ class Pool:
             try:
                 if self.failure is not None:
                     raise self.failure
+                if self._last_warning.startswith("waiting: "):  # since before this job
+                    job.warn(self._last_warning)
                 job.show()
                 yield job
             except BaseException:
@@ -199,6 +201,8 @@ class Pool:
             self._dispatcher.dispatch()
             if self._job is None or self._dispatcher.scheduler.usable_workers:
                 staffed_at = now
+            if all(member.address for member in self._members):
+                self._last_warning = ""
             if (job := self._job) is None:
                 continue
             if now - staffed_at > self._timeout_s and not self._has_starting_process():

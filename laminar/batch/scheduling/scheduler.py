@@ -9,7 +9,7 @@ from typing import Final, Generic
 from laminar.batch.scheduling.attempts import Attempts
 from laminar.batch.scheduling.durations import Durations, is_slow
 from laminar.batch.scheduling.holders import Holders
-from laminar.batch.scheduling.lineage import Lineage
+from laminar.batch.scheduling.lineage import Lineage, Task
 from laminar.batch.scheduling.orders import Complete, Exclude, H, Order, Retire
 from laminar.batch.scheduling.retries import Retries
 from laminar.batch.scheduling.stages import Input, StageSpec
@@ -187,20 +187,24 @@ class Scheduler(Generic[H]):
 
     def _start_waiting(self, now: float) -> bool:
         """Returns whether no task is left that waits for a slot."""
+        postponed: list[Task[H]] = []
         while task := self._lineage.next_startable():
             if refusal := self._retries.refusal(task.id):
                 self._orders.append(refusal)
                 self._has_failed = True
-                return False
+                break
             if task.stage.is_exclusive and task in self._attempts.by_task:
-                return False  # until its cancelled attempt has ended
-            alone = task.stage.runs_alone or self._retries.runs_alone(task.id)
-            worker = self._workers.newest_idle() if alone else self._workers.least_busy()
-            if worker is None:
-                return False
-            self._attempts.start(task, worker, now, alone=alone)
+                postponed.append(task)  # until its cancelled attempt has ended
+            else:
+                alone = task.stage.runs_alone or self._retries.runs_alone(task.id)
+                worker = self._workers.newest_idle() if alone else self._workers.least_busy()
+                if worker is None:
+                    break
+                self._attempts.start(task, worker, now, alone=alone)
             self._lineage.set_running(task, True)
-        return True
+        for skipped in postponed:
+            self._lineage.set_running(skipped, False)
+        return task is None
 
     def _start_second_attempts(self, now: float) -> None:
         for task, attempts in self._attempts.by_task.items():
