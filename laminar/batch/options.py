@@ -125,6 +125,7 @@ def check_all_taken(caller: str, options: Mapping[str, Any]) -> None:
     for name in options:
         is_for_workers = name in inspect.signature(WorkerOptions).parameters
         hint = ": pass it to Context()" * is_for_workers
+        hint += ": options of a query or an output belong to its call" * (caller == "Context")
         raise TypeError(f"{caller}() got an unexpected keyword argument {name!r}{hint}")
 
 

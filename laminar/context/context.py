@@ -44,6 +44,7 @@ from laminar.batch.results import no_result, read_result
 from laminar.batch.sizing import Sizing
 from laminar.batch.spec import JobSpec, NamedInput
 from laminar.batch.summary import OnProgress, Summary, log_notes
+from laminar.context.inputs import KeptInputs
 from laminar.context.notebook import ProgressBar
 from laminar.context.workers import Workers
 from laminar.errors import ClosedError, ConfigError
@@ -93,19 +94,20 @@ class Context:
         }
         self._staging = reading.staging
         self._views, self._cache = Views(), InputCache()
-        self._modules: dict[str, int] = {}
-        self._turn = threading.Lock()
+        self._state: dict[str, object] = {}
+        """What the workers may have taken from this process."""
+        self._pid, self._turn = os.getpid(), threading.Lock()
         data = checked_data({} if inputs is None else inputs, self._options.on)
         named = with_options(self._named(data), reading.given)
         serve_if_agent(self._options)
         with ExitStack() as kept:
             beside = kept.enter_context(temporary_folder()) / "out" if _is_distributed(data) else ""
-            self._inputs = self._staged(named, data, kept, beside, None)
+            self._inputs = KeptInputs(self._staged(named, data, kept, beside, None))
             self._workers = Workers(self._options)
             kept.callback(self._workers.close)
             if self._is_kept:
                 self._start()
-            self._close = weakref.finalize(self, _close_in, os.getpid(), kept.pop_all())
+            self._close = weakref.finalize(self, _close_in, self._pid, kept.pop_all())
 
     def __enter__(self) -> Self:
         return self
@@ -162,7 +164,7 @@ class Context:
         reading, writing = taken(ReadOptions, options), taken(WriteOptions, options)
         check_all_taken("sql", options)
         data = checked_data({} if inputs is None else inputs, self._options.on)
-        own = [one for one in self._inputs if one.name not in data]
+        own = [one for name, one in self._inputs.by_name.items() if name not in data]
         named = with_options([*own, *self._named(data)], reading.given)
         with self._call() as (result_kept, inputs_kept):
             folder = result_kept.enter_context(temporary_folder()) if out is None else out
@@ -178,19 +180,20 @@ class Context:
             spec = job.spec.with_inputs(
                 self._staged(named, data, inputs_kept, folder, reading.staging)
             )
-            if udfs:
-                self._restart_if_modules_changed()
+            self._restart_if_changed(runs_user_code=bool(udfs))
             if self._is_kept or not explain:
                 spec = spec.resized(self._workers.size(self._for_queries))
-            views, rest = self._without_views(replace(job, spec=spec))
+            job = replace(job, spec=spec)
+            views, rest = self._without_views(job)
             if rest is None:
                 if out is not None or explain:
                     raise ConfigError("out and explain require a query, but there are only views")
                 self._views = views
                 return no_result()
-            if explain:
-                return planning.explain(rest, self._cache)
-            plan = planning.plan_query(rest, self._cache)
+            with views.blaming(rest.text, partial(self._check, job)):
+                if explain:
+                    return planning.explain(rest, self._cache)
+                plan = planning.plan_query(rest, self._cache)
             program = query_program.QueryProgram(rest, plan, self._cache, self._is_remote)
             hidden = [WITHOUT_PANDAS] * (not (udfs or self._is_kept))
             modules = [*hidden, *query_program.WORKER_MODULES]
@@ -239,8 +242,9 @@ class Context:
         check_all_taken("map_partitions", options)
         whole = [broadcast] if isinstance(broadcast, str) else list(broadcast)
         if inputs is None:
-            inputs = [*by] if isinstance(by, Mapping) else [one.name for one in self._inputs]
-        own = self._listed(inputs, () if isinstance(broadcast, Mapping) else whole)
+            inputs = [*by] if isinstance(by, Mapping) else [*self._inputs.by_name]
+        listed = () if isinstance(broadcast, Mapping) else whole
+        own = self._inputs.listed(inputs, listed, self._views.names)
         data = checked_data(
             {} if own and not isinstance(inputs, Mapping) else inputs, self._options.on
         )
@@ -250,7 +254,7 @@ class Context:
             data |= checked_data(broadcast, self._options.on)
         if out is None and (writing.table or writing.partition_by or writing.append):
             raise ConfigError("table, partition_by and append require out")
-        own = [one for one in own if one.name not in data]
+        own = [*self._inputs.used(one for one in own if one.name not in data)]
         named = with_keys(with_options([*own, *self._named(data)], reading.given), by, whole)
         packed = PackedFunction.of(function, [one.name for one in named])
         with self._call() as (result_kept, inputs_kept):
@@ -262,7 +266,7 @@ class Context:
                 os.mkdir(folder)
             spec = self._spec(named, partitions, self._for_functions, folder, writing)
             spec = spec.with_inputs(self._staged(named, data, inputs_kept, folder, reading.staging))
-            self._restart_if_modules_changed()
+            self._restart_if_changed(runs_user_code=True)
             spec = spec.resized(self._workers.size(self._for_functions))
             program = FunctionProgram.of(
                 spec,
@@ -278,17 +282,6 @@ class Context:
     def _named(self, data: Mapping[str, Data]) -> tuple[NamedInput, ...]:
         sources = {name: input_names(one) for name, one in data.items()}
         return reading_inputs(sources, InputOptions(), **self._common)
-
-    def _listed(self, inputs: object, broadcast: Sequence[str]) -> list[NamedInput]:
-        """The inputs of the context that a function gets."""
-        known = {one.name: one for one in self._inputs}
-        names = [] if isinstance(inputs, Mapping) or not known else inputs
-        if isinstance(names, str) or not isinstance(names, Sequence):
-            raise ConfigError("inputs must map names to data, or list inputs of the context")
-        for name in names:
-            if name not in known:
-                raise ConfigError(f"there is no input {name!r}: the context has {', '.join(known)}")
-        return [known[name] for name in dict.fromkeys([*names, *broadcast]) if name in known]
 
     def _staged(
         self,
@@ -323,15 +316,17 @@ class Context:
         """The views after the statements of ``job``, and its query on them."""
         if not self._is_kept:
             return self._views, job
+        views, query = self._views.after(job.text, partial(self._check, job), self._inputs.by_name)
+        return views, None if query is None else self._on_views(job, views, query)
 
-        def on(views: Views, query: str) -> SqlJob:
-            return replace(job, text=query, views=views.needed_by(query))
+    def _on_views(self, job: SqlJob, views: Views, query: str) -> SqlJob:
+        statements = views.needed_by(query)
+        inputs = self._inputs.used(job.spec.named_inputs, " ".join([*statements, query]))
+        return replace(job, text=query, views=statements, spec=job.spec.with_inputs(inputs))
 
-        def check(views: Views, query: str) -> None:
-            planning.plan_query(replace(on(views, query), writes_files=False), self._cache)
-
-        views, query = self._views.after(job.text, check)
-        return views, None if query is None else on(views, query)
+    def _check(self, job: SqlJob, views: Views, query: str) -> None:
+        job = replace(self._on_views(job, views, query), writes_files=False)
+        planning.plan_query(job, self._cache)
 
     # -- workers -----------------------------------------------------------------------------
 
@@ -350,22 +345,28 @@ class Context:
             if not is_remote:
                 await pool.wait_ready()
 
+        self._restart_if_changed(runs_user_code=False)
         self._workers.size(sizing)
         self._workers.run(sizing, modules, start)
 
-    def _restart_if_modules_changed(self) -> None:
-        """A worker cannot forget a module that it has imported."""
-        if self._is_kept:
-            versions = module_versions()
-            if any(
-                versions.get(name, version) != version for name, version in self._modules.items()
-            ):
-                self._workers.stop()
-            self._modules |= versions
+    def _restart_if_changed(self, *, runs_user_code: bool) -> None:
+        """A worker cannot forget a module that it has imported, nor its environment variables."""
+        if not self._is_kept:
+            return
+        state: dict[str, object] = {**module_versions()} if runs_user_code else {}
+        if not self._is_remote:
+            state["os.environ"] = dict(os.environ)
+        if any(state.get(key, old) != old for key, old in self._state.items()):
+            self._workers.stop()
+        self._state |= state
 
     @contextmanager
     def _call(self) -> Iterator[tuple[ExitStack, ExitStack]]:
         """Inputs may be staged inside the result's temporary folder, so they are deleted first."""
+        if os.getpid() != self._pid:
+            raise ClosedError("this context belongs to the parent process: create another one")
+        if self._workers.is_calling:
+            raise ConfigError("on_progress cannot call the context that is running its job")
         with self._turn, ExitStack() as result_kept, ExitStack() as inputs_kept:
             if not self._close.alive:
                 raise ClosedError("this context is closed: create another one")

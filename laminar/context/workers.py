@@ -46,6 +46,12 @@ class Workers:
         self._layouts: dict[Sizing, _Layout] = {}
         self._kept = ExitStack()
         self._portal: BlockingPortal | None = None
+        self._thread: threading.Thread | None = None
+
+    @property
+    def is_calling(self) -> bool:
+        """Whether the caller runs in the background thread, as a progress callback does."""
+        return threading.current_thread() is self._thread
 
     def size(self, sizing: Sizing) -> WorkerSize:
         """Reserve such workers, unless that is done, and return their size.
@@ -82,6 +88,7 @@ class Workers:
         layout = self._layouts[sizing]
         if self._portal is None:
             self._portal = self._kept.enter_context(start_blocking_portal(name=THREAD_NAME))
+            self._thread = self._portal.call(threading.current_thread)
         if layout.pool is None:
             opening = open_pool(layout.host, layout.size, modules, self._options.capacity_timeout_s)
             layout.pool = layout.kept.enter_context(

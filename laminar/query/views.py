@@ -2,14 +2,17 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Mapping
-from contextlib import suppress
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field
-from typing import NamedTuple
+from typing import NamedTuple, TypeAlias
 
 from laminar.errors import QueryError
 from laminar.query.corrections.binding import syntax
 from laminar.query.corrections.faults import UncheckedError
+
+Check: TypeAlias = Callable[["Views", str], None]
+"""Plans a query on these views. Raises :class:`~laminar.errors.QueryError`."""
 
 
 class _View(NamedTuple):
@@ -23,16 +26,21 @@ class Views:
 
     _by_name: Mapping[str, _View] = field(default_factory=dict)
 
-    def after(self, text: str, check: Callable[[Views, str], None]) -> tuple[Views, str | None]:
+    @property
+    def names(self) -> Collection[str]:
+        """In the order of their creation."""
+        return self._by_name.keys()
+
+    def after(self, text: str, check: Check, inputs: Collection[str]) -> tuple[Views, str | None]:
         """Apply the statements that create and drop views; returns the query, if there is one.
 
-        ``check`` plans a query on other views. Raises :class:`~laminar.errors.QueryError`.
+        No view can have the name of one of ``inputs``. Raises :class:`~laminar.errors.QueryError`.
         """
         views, statements = self, syntax.split(text)
         for number, statement in enumerate(statements, 1):
             kind, tree = _parsed(statement)
             if kind == "CreateView":
-                views = views._created(statement, tree, check)
+                views = views._created(statement, tree, check, inputs)
             elif kind == "Drop" and tree["object_type"] == "View":
                 views = views._dropped(tree)
             elif number < len(statements):
@@ -45,8 +53,27 @@ class Views:
 
     def needed_by(self, query: str) -> tuple[str, ...]:
         """The statements of the views that ``query`` reads, each after those that it reads."""
+        return tuple(self._by_name[name].statement for name in self._read_by(query))
+
+    @contextmanager
+    def blaming(self, query: str, check: Check) -> Iterator[None]:
+        """If the block cannot plan ``query`` because of a view, the error names that view."""
+        try:
+            yield
+        except QueryError:
+            for name in self._read_by(query):
+                try:
+                    check(self, _all_of(name))
+                except QueryError as error:
+                    raise QueryError(
+                        f"the view {name} is invalid in this call, which needs its inputs and "
+                        f"udfs; in its statement: {str(error).removeprefix('invalid query: ')}"
+                    ) from error
+            raise
+
+    def _read_by(self, query: str) -> list[str]:
         if not self._by_name:
-            return ()
+            return []
         tree = _parsed(query)[1]
         names = (
             _tables(tree) if tree else {it for it in self._by_name if it.lower() in query.lower()}
@@ -59,22 +86,31 @@ class Views:
                 if name in self._by_name and name not in seen:
                     seen.add(name)
                     add(self._by_name[name].reads)
-                    ordered.append(self._by_name[name].statement)
+                    ordered.append(name)
 
         add(names)
-        return tuple(ordered)
+        return ordered
 
     def _created(
-        self, statement: str, tree: syntax.Node, check: Callable[[Views, str], None]
+        self, statement: str, tree: syntax.Node, check: Check, inputs: Collection[str]
     ) -> Views:
         name = syntax.names_of(tree["name"])[-1]
+        if name.lower() in map(str.lower, inputs):
+            syntax.refuse(tree["name"], f"{name} is an input of the context: use another name")
         if name in self._by_name and not tree["or_replace"]:
             if tree["if_not_exists"]:
                 return self
             syntax.refuse(tree["name"], f"{name} already exists: use another name, or OR REPLACE")
-        views = Views({**self._by_name, name: _View(statement, _tables(tree["query"]))})
-        quoted = name.replace('"', '""')
-        check(views, f'select * from "{quoted}"')
+        if any("Placeholder" in node for node in syntax.nodes(tree["query"])):
+            syntax.refuse(tree["name"], "a view outlasts params: write the values in it")
+        view = _View(statement, _tables(tree["query"]))
+        views = Views({**self._by_name, name: view})
+        try:
+            check(views, _all_of(name))
+        except QueryError as error:
+            if name in view.reads and f"{name}' not found" in str(error):
+                syntax.refuse(tree["name"], f"the view {name} cannot read itself: use another name")
+            raise
         return views
 
     def _dropped(self, tree: syntax.Node) -> Views:
@@ -97,3 +133,7 @@ def _parsed(statement: str) -> tuple[str, syntax.Node]:
 def _tables(tree: syntax.Node) -> frozenset[str]:
     tables = (node["Table"] for node in syntax.nodes(tree) if isinstance(node.get("Table"), dict))
     return frozenset(syntax.names_of(table["name"])[-1] for table in tables if "name" in table)
+
+
+def _all_of(view: str) -> str:
+    return 'select * from "{}"'.format(view.replace('"', '""'))

@@ -83,6 +83,71 @@ def test_a_call_that_fails_creates_no_view(context, text):
         context.sql("drop view v")
 
 
+@pytest.mark.parametrize(
+    ("text", "message"),
+    [
+        ("create or replace view Orders as select 1", "orders is an input of the context"),
+        ("create view v as select * from orders where id = $n", "a view outlasts params"),
+        ("create view v as select 1; create or replace view v as from v", "cannot read itself"),
+    ],
+)
+def test_views_that_would_mislead_are_refused(context, text, message):
+    with pytest.raises(QueryError, match=message):
+        context.sql(text, params={"n": 1})
+
+
+def test_errors_name_the_view(context):
+    more = {"more": pa.table({"id": [1]})}
+    context.sql("create view inner_view as select id from more", more)
+    context.sql("create view outer_view as select id from inner_view", more)
+    with pytest.raises(QueryError, match=r"view inner_view is invalid.* line 1, column 42: .*more"):
+        context.sql("select * from outer_view")
+    with pytest.raises(QueryError, match=r"^invalid query: line 1, column 8"):
+        context.sql("select other from outer_view", more)
+    with pytest.raises(ConfigError, match="'outer_view' is a view"):
+        context.map_partitions(lambda outer_view: None, ["outer_view"], by="id")
+    context.sql("drop view outer_view, inner_view")
+
+
+def test_a_query_depends_only_on_the_inputs_that_it_names(orders, tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    with laminar.Context({**orders, "Later": "later"}, workers=1) as context:
+        assert value(context, "select count(*) from orders") == 1000
+        with pytest.raises(InputError, match="later"):
+            context.sql("select * from later")
+        for folder in (tmp_path, tmp_path / "other"):
+            (folder / "later").mkdir(parents=True)
+            pq.write_table(ORDERS, folder / "later" / "a.parquet")
+        assert value(context, 'select count(*) from "Later"') == 1000
+        monkeypatch.chdir(tmp_path / "other")
+        assert value(context, "select count(*) from orders") == 1000
+        with pytest.raises(ConfigError, match="'Later' is relative to"):
+            context.sql("select * from later")
+        with pytest.raises(ConfigError, match="'Later' is relative to"):
+            context.map_partitions(lambda **_: None, by="id")
+
+
+def test_local_workers_have_the_current_environment(context, monkeypatch):
+    def read(orders):
+        return pa.table({"token": [os.environ["TOKEN"]]})
+
+    for token in ("old", "new"):
+        monkeypatch.setenv("TOKEN", token)
+        assert set(context.map_partitions(read, by="id").read_all()["token"].to_pylist()) == {token}
+
+
+def test_a_progress_callback_cannot_call_it(context):
+    with pytest.raises(ConfigError, match="on_progress cannot call the context"):
+        context.sql(JOIN, on_progress=lambda _: context.sql("select 1"))
+    assert value(context, "select 1") == 1
+
+
+def test_a_forked_child_cannot_call_it(context, monkeypatch):
+    monkeypatch.setattr(context, "_pid", os.getppid())
+    with pytest.raises(ClosedError, match="belongs to the parent process"):
+        context.sql("select 1")
+
+
 def test_every_call_sees_the_files_as_they_are(context, tmp_path):
     def sums():
         inputs = {"t": tmp_path}
