@@ -50,6 +50,7 @@ class KubernetesCluster:
         self.key = _key()
         self.addresses: tuple[str, ...] = (format_addr(_variable(API_HOST), 443),)
         self._launched = 0
+        self._own: list[threading.Timer] = []
 
     def launch(self, ticket: Ticket) -> None:
         """Start the first agent, and any replacement, in this pod; other pods start their own."""
@@ -61,6 +62,7 @@ class KubernetesCluster:
         )
         own.daemon = True
         own.start()
+        self._own.append(own)
 
     def review(self, starting: Collection[str]) -> Review:
         return Review()
@@ -68,7 +70,9 @@ class KubernetesCluster:
     def ended(self) -> Mapping[str, str]:
         return {}
 
-    def close(self) -> None: ...
+    def close(self) -> None:
+        for own in self._own:  # or it would call a driver that has gone
+            own.cancel()
 
 
 def is_first() -> bool:

@@ -53,6 +53,7 @@ class RayCluster:
         """
         self._connected_here = not ray.is_initialized()
         if self._connected_here:
+            self._earlier_datasets = _datasets()
             address = address or os.environ.get("RAY_ADDRESS")
             try:
                 if address not in (None, "auto"):  # Ray would try for more than a minute
@@ -150,14 +151,15 @@ class RayCluster:
             ray.kill(actor)
         for group in filter(None, [self._group, *self._own_groups.values()]):
             remove_placement_group(group)
-        if self._connected_here and not _has_datasets():
+        # Datasets that the program has made on this connection meanwhile would end with it.
+        if self._connected_here and _datasets().keys() <= self._earlier_datasets.keys():
             ray.shutdown()
 
 
-def _has_datasets() -> bool:
-    """Whether the program has made any on this connection meanwhile: they would end with it."""
-    data = sys.modules.get("ray.data")
-    return data is not None and any(issubclass(type(it), data.Dataset) for it in gc.get_objects())
+def _datasets() -> dict[int, object]:
+    """All of this process, by id. Ray keeps no list of them."""
+    kind = getattr(sys.modules.get("ray.data"), "Dataset", None)
+    return {id(it): it for it in gc.get_objects() if issubclass(type(it), kind)} if kind else {}
 
 
 def _nodes() -> list[Mapping[str, float]]:

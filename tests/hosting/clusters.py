@@ -250,6 +250,8 @@ class RayServers(_Servers):
         return self
 
     def _shut_down(self):
+        if ray := sys.modules.get("ray"):
+            ray.shutdown()  # Ray kills a process that is connected to a stopped cluster
         self._driver.stdin.close()
         with suppress(psutil.TimeoutExpired):
             self._driver.wait(START_LIMIT_S)

@@ -1,6 +1,5 @@
 """Batch jobs on real clusters of Ray and Dask whose machines come, pause and go."""
 
-import gc
 import os
 import signal
 import socket
@@ -117,15 +116,14 @@ def test_a_query_that_fits_no_machine_ends_at_the_deadline(servers, on, jobs):
 def test_a_connection_to_ray_outlasts_its_job_only_for_the_datasets_on_it(servers):
     import ray.data
 
-    gc.collect()  # the datasets of other tests
-    servers.connect().close()
-    assert not ray.is_initialized()
     try:
         with closing(servers.connect()):
             dataset = ray.data.from_items([1, 2])
         assert dataset.count() == 2
     finally:
         ray.shutdown()
+    servers.connect().close()
+    assert not ray.is_initialized()
 
 
 def test_an_agent_that_is_lost_with_its_machine_has_not_failed_to_start(servers, on):

@@ -18,7 +18,7 @@ import pytest
 
 from laminar.batch.scheduling.scheduler import Scheduler
 from laminar.cli.main import main
-from laminar.hosting.kubernetes import API_HOST, INDEX, KEYS_FILE
+from laminar.hosting.kubernetes import API_HOST, INDEX, KEYS_FILE, serve
 from laminar.io.naming import MANIFEST
 from tests.flow.killing import JOB, KilledJob
 from tests.hosting.clusters import kill_all, missing, wait_for
@@ -242,6 +242,8 @@ def test_a_late_pod_is_used_and_leaves_in_order_at_sigterm(jobs, tmp_path, monke
         assert pod.wait(TEST_LIMIT_S) == 128 + signal.SIGTERM
     assert jobs.result() == TOTALS
     assert job.result().retries == 0
+    timers = [it for it in threading.enumerate() if isinstance(it, threading.Timer)]
+    wait_for(lambda: not any(it.is_alive() for it in timers if it.function is serve))
     assert any("received SIGTERM, and has handed over" in note for note in job.result().notes)
 
 
