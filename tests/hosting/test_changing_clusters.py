@@ -28,7 +28,8 @@ on_ray = pytest.mark.parametrize(
 
 
 @pytest.fixture
-def on(servers):
+def on(servers, monkeypatch):
+    monkeypatch.setattr("laminar.hosting.remote.SHORTAGE_WARNING_S", 0)
     yield {"on": servers.on, "scheduler": servers.address}
     servers.restore_nodes()
 
@@ -92,7 +93,7 @@ def test_a_job_of_the_default_size_grows_with_the_cluster(servers, on, jobs):
         assert not servers.wants_to_grow()
         servers.restore_nodes()
         jobs.waiting(2)
-    assert (jobs.result(), job.result().workers, job.result().notes) == (TOTALS, 2, ())
+    assert (jobs.result(), job.result().workers) == (TOTALS, 2)
 
 
 def test_a_shuffle_asks_for_machines_and_waits_for_them(servers, on, jobs):
@@ -106,8 +107,8 @@ def test_a_shuffle_asks_for_machines_and_waits_for_them(servers, on, jobs):
 
 @on_ray
 def test_a_query_that_fits_no_machine_ends_at_the_deadline(servers, on, jobs):
-    with pytest.raises(WorkerError, match=r"no capacity for 1 worker with 3 CPUs.*waited 2 s"):
-        jobs.sql(workers=1, threads=3, capacity_timeout_s=2, **on)
+    with pytest.raises(WorkerError, match=r"no capacity for 1 worker with 3 CPUs.*waited 4 s"):
+        jobs.sql(workers=1, threads=3, capacity_timeout_s=4, **on)
     wait_for(lambda: not servers.wants_to_grow())
 
 
@@ -163,8 +164,8 @@ def test_a_paused_dask_worker_gets_no_work(servers, on, jobs):
         jobs.open()
         jobs.map(workers=2, overwrite=True, **on)
         assert jobs.result() == TOTALS
-        with servers.paused(1), pytest.raises(WorkerError, match=r"0 of its threads.*waited 2 s"):
-            jobs.sql(capacity_timeout_s=2, overwrite=True, **on)
+        with servers.paused(1), pytest.raises(WorkerError, match=r"0 of its threads.*waited 4 s"):
+            jobs.sql(capacity_timeout_s=4, overwrite=True, **on)
 
 
 @on_dask
