@@ -87,7 +87,8 @@ class Context:
         self._for_queries = Sizing(*size)
         # A call of a function has a worker to itself, and by default each core has one.
         self._for_functions = Sizing.of_function(*size)
-        if self._is_kept and size[:2] != (None, None):
+        # Pods end with their workers, so there is no second set.
+        if self._is_kept and (size[:2] != (None, None) or self._options.on == "kubernetes"):
             self._for_functions = self._for_queries
         self._common = {
             name: it for name, it in reading.given.items() if not isinstance(it, Mapping)
