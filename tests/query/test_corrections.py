@@ -13,6 +13,7 @@ from laminar.errors import QueryError
 from laminar.query.corrections.faults import Fault
 from laminar.query.engine import SETTINGS, reason_of
 from laminar.query.plan import operators
+from laminar.query.worker.feeds import Fetch
 from tests.query.generated import dialect
 from tests.query.workers import assert_same, duckdb_alone, rows_of, run
 
@@ -415,6 +416,8 @@ def test_a_correction_keeps_the_names_and_types_of_the_result(text, tables):
 def test_percentile_cont_still_merges_only_the_first_state_of_a_batch(tables, monkeypatch):
     text = "select percentile_cont(0.5) within group (order by value) from "
     text += "(select * from range(250) union all select * from range(250, 1000))"
+    fetched = Fetch.batches  # which divides the rows as they happen to arrive
+    monkeypatch.setattr(Fetch, "batches", lambda *it: [pa.concat_batches(list(fetched(*it)))])
     assert rows_of(run(text, tables, workers=2).table) == [(499.5,)]
     monkeypatch.setattr(operators, "merges_totals", lambda _: False)
     assert rows_of(run(text, tables, workers=2).table) != [(499.5,)]
