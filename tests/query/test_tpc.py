@@ -4,10 +4,19 @@ from functools import cache
 
 import pytest
 
+from laminar.query.memory import Memory
 from tests import tpc
 from tests.query.workers import assert_same, duckdb_alone, run
 
 pytestmark = pytest.mark.tpc
+
+
+@pytest.fixture(autouse=True)
+def few_pieces(spilling, monkeypatch):
+    """With no memory at all, each join of a chain would multiply the number of tasks."""
+    if spilling:
+        monkeypatch.setattr(Memory, "task_bytes", 1 << 17)
+        monkeypatch.setattr(Memory, "build_bytes", 1 << 19)
 
 
 @pytest.fixture(scope="session")
