@@ -9,9 +9,10 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager
 from dataclasses import replace
 from functools import partial
+from importlib import import_module
 from importlib.util import find_spec
 from pathlib import Path
-from typing import Any, Literal, Self, overload
+from typing import Any, Final, Literal, Self, overload
 
 import pyarrow as pa
 
@@ -59,6 +60,9 @@ from laminar.query.views import Views
 from laminar.repartition.compute.function import WORKER_MODULES, PackedFunction
 from laminar.repartition.compute.keys import with_keys
 from laminar.repartition.compute.program import FunctionProgram
+
+TEXT_HASHING: Final = ("polars", "polars_hash")
+"""A worker otherwise imports these at its first text key, which would delay that call."""
 
 
 class Context:
@@ -339,16 +343,14 @@ class Context:
         """Workers on this machine are ready when it returns; those of a cluster are requested."""
         has_sql = find_spec("datafusion") is not None
         sizing = self._for_queries if has_sql else self._for_functions
-        modules = query_program.WORKER_MODULES if has_sql else WORKER_MODULES
-
-        async def start(pool: Pool, is_remote: bool = self._is_remote) -> None:
-            await pool.start()
-            if not is_remote:
-                await pool.wait_ready()
-
+        modules = [*(query_program.WORKER_MODULES if has_sql else WORKER_MODULES), *TEXT_HASHING]
         self._restart_if_changed(runs_user_code=False)
         self._workers.size(sizing)
-        self._workers.run(sizing, modules, start)
+        self._workers.run(sizing, modules, Pool.start)
+        if has_sql:
+            import_module("datafusion")  # while the workers start, rather than in the first query
+        if not self._is_remote:
+            self._workers.run(sizing, modules, Pool.wait_ready)
 
     def _restart_if_changed(self, *, runs_user_code: bool) -> None:
         """A worker cannot forget a module that it has imported, nor its environment variables."""

@@ -96,7 +96,8 @@ def decoder(kind: type[T]) -> Callable[[bytes], T]:
 
 def encode(message: object) -> bytes:
     """Encode ``message`` as the body of the frame of the same name."""
-    packed: bytes = msgpack.packb(msgspec.to_builtins(message, builtin_types=(bytes,)))
+    plain = msgspec.to_builtins(message, builtin_types=(bytes,))
+    packed: bytes = msgpack.packb(plain, buf_size=256)  # it grows; the default maps fresh pages
     return packed
 
 

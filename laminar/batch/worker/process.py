@@ -43,6 +43,9 @@ PEERS_PER_S_MAX: Final = 32
 """A report collects the statistics of every peer, so more workers report less often."""
 
 MEMORY_POLL_INTERVAL_S: Final = 0.02
+MEMORY_POLL_MAX_S: Final = 0.2
+"""A process grows only while it runs, so one that gets little of a core is polled less often."""
+
 GROWTH_BYTES: Final = 16 * MIB
 """Freed memory is released again once the process has grown by this much."""
 
@@ -125,7 +128,7 @@ class _Process:
 
     def release_memory(self, executor: Executor, worker: Resources) -> NoReturn:
         """Return freed memory whenever the process grows beyond its limit, and when it is idle."""
-        lowest = 0
+        lowest, clocks = 0, (time.monotonic(), time.process_time())
         while True:
             if not executor.is_busy.wait(IDLE_RELEASE_S):
                 pa.default_memory_pool().release_unused()
@@ -136,7 +139,10 @@ class _Process:
                 for release in worker.memory_releases.copy().values():
                     release()
                 lowest = rss_bytes()
-            time.sleep(MEMORY_POLL_INTERVAL_S * (1 if 2 * size > self._limit_bytes else 5))
+            before, clocks = clocks, (time.monotonic(), time.process_time())
+            elapsed_s, cpu_s = (b - a for a, b in zip(before, clocks, strict=True))
+            wait_s = MEMORY_POLL_INTERVAL_S * (1 if 2 * size > self._limit_bytes else 5)
+            time.sleep(min(MEMORY_POLL_MAX_S, wait_s * max(1, elapsed_s / (cpu_s or 1e-9))))
 
 
 def main(name: str, threads: int, limit_bytes: int, cluster: str) -> NoReturn:

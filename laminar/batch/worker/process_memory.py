@@ -10,8 +10,12 @@ _STATUS = Path("/proc/self/status")
 
 
 def rss_bytes() -> int:
-    """Resident memory now."""
-    return _status("VmRSS:") or _peak()
+    """Resident memory now. Workers poll it, and ``statm`` is the cheapest to read."""
+    try:
+        with open("/proc/self/statm", "rb", buffering=0) as file:
+            return int(file.read(128).split()[1]) * resource.getpagesize()
+    except FileNotFoundError:  # not Linux
+        return _peak()
 
 
 def peak_rss_bytes() -> int:

@@ -42,6 +42,9 @@ TINY_BYTES: Final = 1 << 20
 SINGLE_SORT_BYTES: Final = 16 << 20
 """One task sorts a result up to this size sooner than ranges can be made of it."""
 
+SHUFFLE_COST: Final = 2
+"""The CPU time of shuffling a byte, over that of a byte of a hash table."""
+
 DIRECT_FILTER_SHARE: Final = 8
 """A build side up to this fraction of the memory for broadcasts filters rows as it is."""
 
@@ -221,7 +224,7 @@ class StagePlanner:
 
     def _is_worth_sending(self, build: Size, probe: Plan, *, filters: bool) -> bool:
         """Whether a hash table on every worker costs less than a shuffle of the probe side."""
-        saved = self._scanned_bytes(probe)
+        saved = SHUFFLE_COST * self._scanned_bytes(probe)
         if filters or (ops.contains(probe, Kind.HASH_JOIN) and ops.contains(probe, Kind.FILTER)):
             saved *= FILTER_SHARE  # most of its rows would not reach the shuffle
         return (self._workers - 1) * hash_table_bytes(*build) + build.size_bytes <= saved
