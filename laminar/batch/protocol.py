@@ -6,7 +6,7 @@
                       for each job: BeginJob; DefineStage and Inputs, before the first RunTask
                       that needs them; CancelTask, CopyOutput and DropOutput; EndJob
     worker → driver   Ready; Report, periodically; Draining; LinkFailure
-                      for each RunTask: Notice and FilePiece; then Finished or Failed
+                      for each RunTask: Notice and FilePiece; Flushing; then Finished or Failed
                       Copied, for each CopyOutput
 
 Both directions are pickled. The driver unpickles only Laminar's own values, so that a worker cannot
@@ -180,6 +180,13 @@ class FilePiece:
 
 
 @dataclass(frozen=True, slots=True)
+class Flushing:
+    """An attempt has left its thread, and waits until its files are durable."""
+
+    attempt: int
+
+
+@dataclass(frozen=True, slots=True)
 class Finished:
     """An attempt has ended with an output."""
 
@@ -230,7 +237,16 @@ ToWorker: TypeAlias = (
     | EndJob
 )
 FromWorker: TypeAlias = (
-    Ready | Report | Draining | LinkFailure | Notice | FilePiece | Finished | Failed | Copied
+    Ready
+    | Report
+    | Draining
+    | LinkFailure
+    | Notice
+    | FilePiece
+    | Flushing
+    | Finished
+    | Failed
+    | Copied
 )
 
 

@@ -47,7 +47,8 @@ def preload(module):
     if hasattr(entry_point, "load"):
         entry_point.load()
     if module == "laminar.batch":
-        entry_point.prepare(sys.argv[3], sys.argv[5])
+        threadless = " ".join(it for it in sys.argv[5].split() if "polars" not in it)
+        entry_point.prepare(sys.argv[3], threadless)
     for name in PRELOADED.get(module, ()):
         import_module(name)
     del sys.modules[entry_point.__name__]

@@ -2,7 +2,6 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from laminar.batch.sizing import MEMORY_LIMIT_BYTES_MIN, PEER_BYTES_MIN, SHUFFLE_WORKERS_MAX
-from laminar.repartition.worker.process import shuffle_config
 from laminar.config import WORKERS_MAX
 from laminar.io.memory_budget import (
     BATCH_ROWS_MAX,
@@ -16,6 +15,7 @@ from laminar.io.memory_budget import (
     divide,
     readers_max,
 )
+from laminar.repartition.worker.process import shuffle_config
 
 
 @given(st.integers(MEMORY_LIMIT_BYTES_MIN, 1 << 40), st.integers(1, 32), st.integers(0, 1 << 38))

@@ -45,6 +45,7 @@ class Attempt:
     worker: str
     inputs: list
     is_live: bool = True
+    is_flushing: bool = False
 
 
 class Ledger:
@@ -95,7 +96,8 @@ class Ledger:
 
     def run(self, order, inputs):
         task, worker = order.task, order.worker
-        busy = sum(attempt.worker == worker for attempt in self.attempts.values())
+        own = [attempt for attempt in self.attempts.values() if attempt.worker == worker]
+        busy = len(own) - sum(attempt.is_flushing for attempt in own)
         require(busy < self.slots[worker] and worker not in self.draining, "slots", order)
         require([output.task for output in inputs] == self.job.inputs(task), "inputs", order)
         require(all(it in self.kept and it not in self.worthless for it in inputs), "inputs", order)

@@ -58,7 +58,9 @@ class Machine:
             case Run(attempt, _, task):
                 self.running.add(attempt)
                 seconds = job.spec(task).size_bytes * self._rng.uniform(0.8, 1.2)
-                self._later(seconds * self._rng.random(), self._read, order, job, inputs)
+                self._later(0.9 * seconds * self._rng.random(), self._read, order, job, inputs)
+                if job.stages[task.stage].is_durable:
+                    self._later(0.9 * seconds, self._flush, attempt)
                 self._later(seconds, self._write, order, job, inputs)
             case Cancel(attempt) if self._rng.random() < 0.5:  # or it cannot be interrupted
                 self._later(0, self._stop, attempt, self._world.failed, ())
@@ -77,6 +79,10 @@ class Machine:
             self._stop(order.attempt, self._world.failed, lost)
         elif order.task == job.poison and order.attempt in self.running:
             self._world.kill(self, crashed=True)
+
+    def _flush(self, attempt):
+        if attempt in self.running and attempt % 2:
+            self.report(self._world.flushing, attempt)
 
     def _write(self, order, job, inputs):
         if order.attempt not in self.running:

@@ -8,10 +8,12 @@ from laminar.batch.scheduling.orders import Complete, GiveUp, Run
 from laminar.batch.scheduling.retries import CRASHES_MAX, SETBACKS_MAX
 from laminar.batch.scheduling.scheduler import Scheduler
 from laminar.batch.scheduling.stages import Input, StageSpec, TaskId, TaskSpec
+from laminar.batch.scheduling.workers import FLUSHES_MAX
 from tests.task_simulation.plan import FAULTS, Job, Plan
 from tests.task_simulation.world import World, run_seed
 
 EVENTS = {"Cancel", "Copy", "Drop", "Exclude", "GiveUp", "Retire", "failed read", "failed copy"}
+EVENTS |= {"flushing"}
 
 
 def chain(*sizes, exclusive=False, **options):
@@ -152,3 +154,25 @@ def test_a_task_that_waits_for_its_cancelled_attempt_delays_no_other():
     assert scheduler.orders(0) == []
     assert not scheduler.attempt_failed(slow.attempt, "cancelled")
     assert scheduler.orders(0)[0].task == slow.task
+
+
+def test_attempts_that_wait_for_storage_leave_their_slot_and_share_no_blame():
+    scheduler = Scheduler()
+    scheduler.worker_arrived("w", 1)
+    scheduler.add_stage(0, StageSpec([TaskSpec(1)] * 20, is_durable=True, runs_alone=True))
+    started = []
+    while orders := scheduler.orders(0):
+        started += orders
+        scheduler.attempt_flushing(orders[0].attempt)
+    assert len(started) == FLUSHES_MAX + 1
+    scheduler.attempt_finished(started[0].attempt, "files", None, 0)
+    [computing] = scheduler.orders(0)
+    scheduler.attempt_finished(started[1].attempt, "more files", None, 0)
+    assert scheduler.orders(0) == []
+    for number in range(CRASHES_MAX):
+        scheduler.worker_lost("w", "crashed", crashed=True)
+        scheduler.worker_arrived("w", 1)
+        while isinstance(order := scheduler.orders(0)[0], Run) and order.task != computing.task:
+            scheduler.attempt_flushing(order.attempt)
+        assert isinstance(order, GiveUp) == (number == CRASHES_MAX - 1)
+    assert order.task == computing.task

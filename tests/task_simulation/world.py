@@ -98,6 +98,12 @@ class World:
         self._arrive(slots)
         self._after("arrival")
 
+    def flushing(self, attempt):
+        if attempt in self.ledger.attempts:
+            self.ledger.attempts[attempt].is_flushing = True
+        self.scheduler.attempt_flushing(attempt)
+        self._after("flushing", attempt)
+
     def finished(self, attempt, output):
         self.ledger.ended(attempt, output)
         for _ in range(self.rng.choice([1, 1, 2])):  # a report can be repeated

@@ -87,13 +87,10 @@ class Dispatcher:
             case protocol.LinkFailure(peer, reason, lost) if peer in self._members.by_node:
                 target = self._members.by_node[peer].worker
                 self._supervisor.link_failed(member.worker, target, reason, lost=lost)
+            case protocol.Flushing(attempt):
+                self.scheduler.attempt_flushing(attempt)
             case protocol.Finished(attempt, output):
-                member.attempts.pop(attempt, None)
-                if job and (task := job.progress.task_of(attempt)):
-                    job.finished(attempt, task, self._known(output))
-                self.scheduler.attempt_finished(
-                    attempt, output, output.digest, anyio.current_time()
-                )
+                self._finished(member, attempt, output)
             case protocol.Failed():
                 member.attempts.pop(message.attempt, None)
                 self._failed(member, message)
@@ -102,6 +99,12 @@ class Dispatcher:
                 copy = self._known(replace(original, handle=handle)) if handle else None
                 self.scheduler.copy_ended(number, copy)
         self.dispatch()
+
+    def _finished(self, member: Member, attempt: int, output: Output) -> None:
+        member.attempts.pop(attempt, None)
+        if (job := self.job) and (task := job.progress.task_of(attempt)):
+            job.finished(attempt, task, self._known(output))
+        self.scheduler.attempt_finished(attempt, output, output.digest, anyio.current_time())
 
     def _known(self, output: Output) -> Output:
         if output.handle is not None and self.job is not None:
@@ -137,7 +140,7 @@ class Dispatcher:
             if member.is_retired:
                 job.warn(f"{member.name} received SIGTERM, and has handed over its work")
             else:
-                what = f" (while {job.activity(tasks[0])})" if tasks else ""
+                what = f" (while {job.activity(tasks[-1])})" if tasks else ""
                 job.progress.worker_lost(f"{reason}{what}; starting a replacement", member.progress)
         member.progress = None
         self.dispatch()

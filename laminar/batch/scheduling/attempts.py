@@ -46,9 +46,16 @@ class Attempts(Generic[H]):
         self.next_number += 1
         self.by_number[attempt.number] = attempt
         self.by_task.setdefault(task, []).append(attempt)
-        worker.attempts[attempt.number], worker.is_reserved = None, alone
+        worker.attempts[attempt.number] = None
+        worker.reserved_by = attempt.number if alone else None
         self._workers.changed(worker)
         self._emit(Run(attempt.number, worker.name, task.id))
+
+    def flush(self, number: int) -> None:
+        """It needs its slot no longer."""
+        if attempt := self.by_number.get(number):
+            attempt.worker.flushing.add(number)
+            self._workers.changed(attempt.worker)
 
     def cancel(self, task: Task[H]) -> list[Attempt[H]]:
         """Returns those that were live."""
@@ -62,7 +69,9 @@ class Attempts(Generic[H]):
         """Free its slot; None if it has ended before."""
         if attempt := self.by_number.pop(number, None):
             del attempt.worker.attempts[number]
-            attempt.worker.is_reserved = False
+            attempt.worker.flushing.discard(number)
+            if attempt.worker.reserved_by == number:
+                attempt.worker.reserved_by = None
             self._workers.changed(attempt.worker)
             self.by_task[attempt.task].remove(attempt)
             if not self.by_task[attempt.task]:

@@ -91,7 +91,7 @@ class Scheduler(Generic[H]):
         """``crashed`` if the process died by itself, and not with its machine or by an order."""
         if worker := self._workers.by_name.get(name):
             for number in list(worker.attempts):
-                self._fail(number, reason, crashed=crashed)
+                self._fail(number, reason, crashed=crashed and number not in worker.flushing)
             self.outputs_lost(list(worker.outputs), reason)
             self._holders.forget_target(worker)
             self._workers.remove(worker)
@@ -109,6 +109,10 @@ class Scheduler(Generic[H]):
             self._pause(worker, now)
 
     # -- attempts and outputs ----------------------------------------------------------------
+
+    def attempt_flushing(self, number: int) -> None:
+        """It has computed its output, and waits for storage; its worker can start another task."""
+        self._attempts.flush(number)
 
     def attempt_finished(self, number: int, output: H, digest: Hashable, now: float) -> None:
         """Outputs of one task may have equal digests only if they have the same rows."""

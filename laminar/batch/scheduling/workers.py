@@ -8,6 +8,9 @@ from typing import Final, Generic
 
 from laminar.batch.scheduling.orders import H
 
+FLUSHES_MAX: Final = 8
+"""Attempts of a worker that wait for storage without a slot. Slow storage then holds it back."""
+
 PAUSE_INITIAL_S: Final = 5.0
 PAUSE_MAX_S: Final = 300.0
 """A slow worker gets no tasks for a time that doubles whenever it is found slow again."""
@@ -22,8 +25,10 @@ class Worker(Generic[H]):
     attempts: dict[int, None] = field(default_factory=dict)
     """Those that occupy a slot, whether or not they are cancelled."""
     outputs: dict[H, None] = field(default_factory=dict)
-    is_reserved: bool = False
-    """Its attempt runs alone."""
+    flushing: set[int] = field(default_factory=set)
+    """Those of its attempts that only wait for storage."""
+    reserved_by: int | None = None
+    """The attempt that runs alone."""
     is_draining: bool = False
     is_full: bool = False
     evicted_before: int = 0
@@ -32,6 +37,11 @@ class Worker(Generic[H]):
     """Attempts with a lower number may read an output that has since moved away from it."""
     paused_until: float | None = None
     pause_s: float = PAUSE_INITIAL_S
+
+    @property
+    def load(self) -> int:
+        """Its occupied slots."""
+        return len(self.attempts) - min(FLUSHES_MAX, len(self.flushing))
 
     @property
     def is_usable(self) -> bool:
@@ -69,7 +79,7 @@ class Workers(Generic[H]):
 
     def changed(self, worker: Worker[H]) -> None:
         """Its attempts or its state have changed."""
-        if worker.is_active and not worker.is_reserved and len(worker.attempts) < worker.slots:
+        if worker.is_active and worker.reserved_by is None and worker.load < worker.slots:
             self._free[worker] = None
         else:
             self._free.pop(worker, None)
@@ -77,12 +87,12 @@ class Workers(Generic[H]):
     def least_busy(self, other_than: Collection[Worker[H]] = ()) -> Worker[H] | None:
         """One with a free slot; of equals, the one that has had it for longest."""
         candidates = (worker for worker in self._free if worker not in other_than)
-        return min(candidates, key=lambda it: len(it.attempts) / it.slots, default=None)
+        return min(candidates, key=lambda it: it.load / it.slots, default=None)
 
     def newest_idle(self) -> Worker[H] | None:
         """It has the fewest outputs to lose, and its machine is the least likely to go next."""
         newest_first = reversed(self.by_name.values())
-        return next((it for it in newest_first if it.is_active and not it.attempts), None)
+        return next((it for it in newest_first if it.is_active and not it.load), None)
 
     def pause(self, worker: Worker[H], now: float) -> None:
         """Give a slow worker no tasks for a while."""

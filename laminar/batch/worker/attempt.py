@@ -7,7 +7,7 @@ from collections.abc import Callable, Hashable, Iterable, Iterator, Mapping, Seq
 from dataclasses import dataclass, field
 from pathlib import Path
 from threading import Lock
-from typing import Any, Protocol, TypeVar
+from typing import Any, Protocol, TypeAlias, TypeVar
 
 import pyarrow as pa
 
@@ -20,11 +20,14 @@ from laminar.shuffle.retained.handle import Partitions, ShuffleOutput
 
 T = TypeVar("T")
 
+Flush: TypeAlias = Callable[[], Output]
+"""Waits until the files of a task are durable. Meanwhile, its thread runs the next task."""
+
 
 class Work(Protocol):
     """The code and data that all tasks of a stage share. A worker has one copy for its threads."""
 
-    def run(self, attempt: Attempt, argument: Any) -> Output:
+    def run(self, attempt: Attempt, argument: Any) -> Output | Flush:
         """Run a task. An exception fails the job, unless an input was lost or the disk is full."""
 
 

@@ -15,10 +15,11 @@ from typing import Final
 import pyarrow as pa
 
 from laminar.batch import protocol
-from laminar.batch.protocol import Copied, Failed, Finished, Output, Report
+from laminar.batch.protocol import Copied, Failed, Finished, Flushing, Output, Report
 from laminar.batch.scheduling.holders import COPIES_MAX
+from laminar.batch.scheduling.workers import FLUSHES_MAX
 from laminar.batch.summary import WorkerProgress, packed
-from laminar.batch.worker.attempt import Attempt, JobState, Resources
+from laminar.batch.worker.attempt import Attempt, Flush, JobState, Resources
 from laminar.batch.worker.process_memory import peak_rss_bytes, rss_bytes
 from laminar.error_groups import root_cause
 from laminar.errors import LaminarError, OutputError, SpillError
@@ -79,6 +80,7 @@ class Executor:
         """Set while it has a job."""
         self._worker, self._node, self._on_bug = worker, worker.node, on_bug
         self._threads = ThreadPoolExecutor(threads, "task")
+        self._flushers = ThreadPoolExecutor(FLUSHES_MAX, "flush")
         self._copiers = ThreadPoolExecutor(COPIES_MAX, "copy")
         self._job: _Job | None = None
         self._attempts: dict[int, Attempt] = {}
@@ -119,6 +121,7 @@ class Executor:
         """End the current job, and wait for the threads."""
         self.handle(protocol.EndJob())
         self._threads.shutdown()
+        self._flushers.shutdown()
         self._copiers.shutdown()
 
     def _change_peers(self, command: protocol.Peers) -> None:
@@ -166,10 +169,18 @@ class Executor:
         threads.submit(use).add_done_callback(ended)
 
     def _run(self, job: _Job, attempt: Attempt, argument: object) -> None:
+        work = job.state.works[attempt.task.stage]
+        self._step(job, attempt, partial(work.run, attempt, argument))
+
+    def _step(self, job: _Job, attempt: Attempt, step: Callable[[], Output | Flush]) -> None:
         message: Finished | Failed
         try:
-            output: Output = job.state.works[attempt.task.stage].run(attempt, argument)
+            output = step()
             attempt.check()  # its code may have ignored the error of a read
+            if not isinstance(output, Output):
+                self._worker.send(Flushing(attempt.number))
+                self._start(self._flushers, job, self._step, attempt, output)
+                return
             spilled = output.spilled_bytes + job.new_spills()
             message = Finished(attempt.number, replace(output, spilled_bytes=spilled))
         except Exception as error:  # noqa: BLE001 - reported to the driver

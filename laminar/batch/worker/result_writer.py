@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import replace
+from functools import partial
 from itertools import chain
 from typing import Final
 
@@ -38,11 +39,13 @@ class ResultWriter:
         self._group_bytes = min(ROW_GROUP_BYTES_MAX, budget.holding_bytes // 4)
         self._layouts: dict[tuple[str, ...], tuple[Layout, tuple[str, ...]]] = {}
 
-    def write(self, partition: int, run_id: str, batches: Iterator[pa.RecordBatch]) -> TaskFiles:
-        """Write the batches of one partition, and wait until its files are durable."""
+    def write(
+        self, partition: int, run_id: str, batches: Iterator[pa.RecordBatch]
+    ) -> Callable[[], TaskFiles]:
+        """Write the batches of one partition; the result waits until its files are durable."""
         first = next((batch for batch in batches if batch.num_columns), None)
         if first is None:
-            return TaskFiles()
+            return TaskFiles
         spec, budget, columns = self._spec, self._budget, _columns(first.schema)
         if columns not in self._layouts:
             try:
@@ -51,7 +54,7 @@ class ResultWriter:
                 if first.num_rows:
                     raise
                 # Its types may be guesses. The note is shown if no other result is written.
-                return TaskFiles(notes=(f"an empty result was not written: {error}",))
+                return partial(TaskFiles, notes=(f"an empty result was not written: {error}",))
         layout, notes = self._layouts[columns]
         groups = self._row_groups(partition, chain([first], batches), first.schema, layout)
         del first
@@ -68,8 +71,8 @@ class ResultWriter:
                 output.write(group, last=True)
             del group
             group = next(groups, None)
-        files = durable_files(self._files, {partition: output.close()})
-        return TaskFiles(files, layout.schema, columns, notes)
+        written = {partition: output.close()}
+        return lambda: TaskFiles(durable_files(self._files, written), layout.schema, columns, notes)
 
     def _row_groups(
         self, partition: int, batches: Iterator[pa.RecordBatch], first: pa.Schema, layout: Layout

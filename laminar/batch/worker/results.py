@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 from collections.abc import Iterator
 from contextlib import contextmanager
+from functools import partial
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Final
@@ -14,7 +15,7 @@ import pyarrow as pa
 from laminar.batch.protocol import FilePiece, Output
 from laminar.batch.publisher import Destination
 from laminar.batch.results import TaskFiles
-from laminar.batch.worker.attempt import Attempt
+from laminar.batch.worker.attempt import Attempt, Flush
 from laminar.batch.worker.environment import check_shared
 from laminar.errors import OutputError
 from laminar.io.memory_budget import Budget
@@ -25,8 +26,8 @@ PIECE_BYTES: Final = 45 << 10
 
 def write_files(
     attempt: Attempt, to: Destination, budget: Budget, batches: Iterator[pa.RecordBatch]
-) -> Output:
-    """Write ``batches`` with the job's output options, and wait until they are durable."""
+) -> Flush:
+    """Write ``batches`` with the job's output options."""
     # Most queries return their rows, and need not import the writers.
     from laminar.batch.worker.result_writer import ResultWriter
     from laminar.io.write.part_files import part_files
@@ -38,8 +39,11 @@ def write_files(
             if place == to.place:
                 attempt.job.shared[place] = writer
         name = f"{to.run_id}{attempt.number:x}"
-        written = writer.write(attempt.task.task, name, attempt.checked(batches))
-    return _output(attempt, written)
+        flush = writer.write(attempt.task.task, name, attempt.checked(batches))
+        if place == to.place:
+            return lambda: _output(attempt, flush())
+        written = flush()  # before its folder is deleted
+    return partial(_output, attempt, written)
 
 
 def write_stream(

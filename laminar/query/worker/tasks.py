@@ -176,7 +176,7 @@ class StageWork:
         if to.is_private:
             return write_stream(attempt, to, schema, chain([first], rows))
         budget = divide(self.memory.limit_bytes // (2 * self.memory.threads), 1)
-        return write_files(attempt, to, budget, chain([first], rows))
+        return write_files(attempt, to, budget, chain([first], rows))()
 
 
 class _WorkerState:

@@ -15,7 +15,7 @@ from laminar.batch.planner.inputs import InputCache
 from laminar.batch.protocol import Output
 from laminar.batch.publisher import Destination
 from laminar.batch.spec import JobSpec
-from laminar.batch.worker.attempt import Attempt
+from laminar.batch.worker.attempt import Attempt, Flush
 from laminar.batch.worker.results import write_files
 from laminar.errors import SpillError
 from laminar.io.memory_budget import divide
@@ -95,7 +95,7 @@ class CallWork:
     destination: Destination
     _prepared: tuple[object, Call, list[FunctionInput]] | None = field(default=None, init=False)
 
-    def run(self, attempt: Attempt, shares: Sequence[Share | None]) -> Output:
+    def run(self, attempt: Attempt, shares: Sequence[Share | None]) -> Flush:
         """``shares`` has one for each input that has a key."""
         is_first, partition = self._prepared is None, attempt.task.task
         function, call, inputs = self._prepared = self._prepared or self._prepare(attempt)
