@@ -449,3 +449,24 @@ def test_a_construct_that_the_corrections_lack_runs_with_a_note(tables):
     assert outcome.notes == (
         "the query runs without the corrections of DataFusion's known faults: pipe operators",
     )
+
+
+@pytest.mark.parametrize(
+    ("kind", "values"),
+    [
+        (pa.binary(2), [bytes(2), b"ab"]),
+        (pa.uuid(), [bytes(16), b"x" * 16]),
+        (pa.large_binary(), [b"", b"a"]),
+        (pa.binary_view(), [b"", b"a"]),
+        (pa.json_(), ["0", "1"]),
+        (pa.decimal32(5, 2), [0, 1]),
+        (pa.list_(pa.binary()), [[], [b""]]),
+    ],
+    ids=lambda it: str(it) * isinstance(it, pa.DataType),
+)
+def test_null_safe_joins_accept_types_that_duckdb_does_not_write(kind, values, tmp_path):
+    table = pa.table({"n": range(3), "k": pa.array([*values, None], kind)})
+    with pa.ipc.new_file(tmp_path / "t.arrow", table.schema) as writer:
+        writer.write(table)
+    query = "select a.n, b.n m from t a left join t b on a.k is not distinct from b.k order by 1"
+    assert rows_of(run(query, {"t": tmp_path}, workers=1).table) == [(0, 0), (1, 1), (2, 2)]

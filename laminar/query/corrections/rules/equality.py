@@ -139,22 +139,29 @@ def with_plain_join_keys(rows: Relation, catalog: Catalog) -> Relation:
         catalog.faults.add(Fault.NULL_SAFE_JOIN)
         if any(pat.is_null(catalog.type_of(arg)) for arg in test.args):
             return ex.all_of(ex.postfix("IS NULL", arg) for arg in test.args)
-        if (filler := _some_value(test.args[0], catalog)) is None:
+        values, filler = test.args, _some_value(test.args[0], catalog)
+        if any(_is_binary(catalog.type_of(it)) for it in values):  # coalesce cannot mix their types
+            *rest, filler = (ex.cast(it, "LargeBinary") for it in (*values, ex.string("")))
+            values = tuple(rest)
+        if filler is None:
             return ex.infix("=", *(ex.call("make_array", arg) for arg in test.args))
         nulls = ex.infix("=", *(ex.postfix("IS NULL", arg) for arg in test.args))
         return ex.all_of(
-            [ex.infix("=", *(ex.call("coalesce", it, filler) for it in test.args)), nulls]
+            [ex.infix("=", *(ex.call("coalesce", it, filler) for it in values)), nulls]
         )
 
     return rows.mapped(lambda condition: ex.all_of(map(plain, ex.conjuncts(condition))))
+
+
+def _is_binary(kind: pa.DataType) -> bool:
+    stored = kind.storage_type if isinstance(kind, pa.BaseExtensionType) else kind
+    return not pat.is_nested(stored) and "binary" in str(stored)
 
 
 def _some_value(like: Expr, catalog: Catalog) -> Expr | None:
     kind = catalog.type_of(like)
     if pat.is_nested(kind) or pat.is_interval(kind):
         return None
-    if "binary" in str(kind):
-        return ex.cast(ex.string(""), "Binary")
     zero = ex.cast(ex.number(0), "Int32") if pat.is_time32(kind) else ex.number(0)
     return ex.cast(zero, catalog.name_of(kind))
 
