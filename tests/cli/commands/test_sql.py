@@ -14,8 +14,8 @@ from laminar.batch.summary import StageProgress
 from laminar.cli.display import line, render
 from laminar.cli.main import main
 from laminar.cli.result_table import json_lines, table_lines
+from tests.batch.test_activity import NOW, SPEC
 from tests.hosting.test_clusters import laminar
-from tests.repartition.coordinator.test_activity import NOW, SPEC
 
 QUERY = "select city, sum(amount) total from sales group by 1 order by 2 desc"
 INPUT = "--input=sales=sales.csv"

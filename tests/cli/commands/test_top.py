@@ -21,7 +21,7 @@ from laminar.admin.overview import Recorder
 from laminar.batch.activity import run_activity
 from laminar.cli.commands.top import STEPS_MAX, render, steps
 from tests.admin.fake_run import Run, served
-from tests.repartition.coordinator.test_activity import NOW, SPEC
+from tests.batch.test_activity import NOW, SPEC
 from tests.wiring import limited
 
 ROWS = 2_000_000
