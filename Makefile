@@ -2,6 +2,7 @@
 #
 #   make demo      repartition six million rows and check the result with another engine
 #   make test      run the tests
+#   make test-slow  run the tests that take ten seconds or more
 #   make test-clusters  run the tests on clusters of Ray and Dask
 #   make test-tpc  check the results of laminar.sql on TPC-H and TPC-DS
 #   make test-interop  run the tests against Spark, Kafka, MinIO, Kubernetes and older releases
@@ -67,9 +68,9 @@ WHEEL_DIR := $(BUILD)/wheel
 
 .DEFAULT_GOAL := help
 .DELETE_ON_ERROR:
-.PHONY: help demo test test-wheel test-clusters test-tpc test-interop test-lowest test-latest \
-    nightly simulate simulate-gossip simulate-jobs simulate-consensus simulate-tasks compare-sql \
-    verify check docs bench fuzz fmt requirements clean
+.PHONY: help demo test test-slow test-wheel test-clusters test-tpc test-interop test-lowest \
+    test-latest nightly simulate simulate-gossip simulate-jobs simulate-consensus simulate-tasks \
+    compare-sql verify check docs bench fuzz fmt requirements clean
 
 help:
 	@sed -n 's/^#   //p' Makefile
@@ -148,7 +149,10 @@ demo: $(VENV)/demo/.ready $(DEMO_DIR)/lineitem.parquet
 PYTEST := python -m pytest -n logical --dist worksteal
 
 test: $(VENV)/dev/.ready
-	$(DEV)/$(PYTEST) $(PYTEST_ARGS)
+	$(DEV)/$(PYTEST) -m "not (slow or nightly or interop or tpc)" $(PYTEST_ARGS)
+
+test-slow: $(VENV)/dev/.ready
+	$(DEV)/$(PYTEST) -m "slow and not (nightly or interop or tpc)" $(PYTEST_ARGS)
 
 # The tests and what they run are copied away first: beside the source tree they would import that.
 test-wheel: $(VENV)/dev/.ready $(VENV)/wheel/.installed

@@ -135,6 +135,7 @@ def test_two_busy_threads_on_one_core_wait_and_still_count_after_they_exit() -> 
 
 
 @pytest.mark.parametrize("system", ["laminar", "serf"])
+@pytest.mark.slow
 def test_a_fleet_runs_a_scenario_and_reports_measurements(tmp_path, system) -> None:
     try:
         child = Child(

@@ -338,6 +338,7 @@ def test_a_node_logs_that_no_seed_responds(pair, start):
         assert "laminar doctor" in x.wait_event("alone")["text"]
 
 
+@pytest.mark.slow
 def test_a_node_exits_when_a_newer_node_takes_its_id(a, start):
     with start("d", "--seed", a.addr) as earlier:
         admin = earlier.wait_event("admin")["addr"]

@@ -34,6 +34,7 @@ JOBS = {
 
 
 @pytest.mark.parametrize("job", JOBS)
+@pytest.mark.slow
 def test_sparse_json_fields(job, tmp_path):
     rows = [{"k": k, "m": {f"f{n}": n for n in range(k, 3_400, 20)}} for k in range(20)]
     (tmp_path / "in/a.jsonl").write_text("\n".join(map(json.dumps, rows)))

@@ -29,6 +29,7 @@ def _slow_link(monkeypatch):
 
 @pytest.mark.parametrize("commit", PEER_RELEASES)
 @limited
+@pytest.mark.slow
 async def test_a_release_is_a_peer_with_every_setting(commit):
     async with with_release_peer(commit, ECHO) as (node, address, _):
         for compression in ("auto", "lz4", "zstd"):

@@ -61,6 +61,7 @@ def test_every_operator_and_bounded_source_resumes(tmp_path, unpack):
     assert output(tmp_path) == expected(OPERATOR_RESULTS)
 
 
+@pytest.mark.slow
 def test_a_watched_folder_a_fold_and_a_pending_parquet_commit_resume(tmp_path, unpack):
     def stop(progress):
         if len(output(tmp_path)) >= ROWS or progress.seconds > 60:

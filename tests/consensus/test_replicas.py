@@ -11,6 +11,7 @@ pytestmark = missing
 ROUNDS = 200
 
 
+@pytest.mark.slow
 def test_no_acknowledged_write_is_lost_under_single_node_faults(tmp_path):
     with Lan(*NAMES) as lan, Replicas(lan, tmp_path, Random(1)) as replicas:
         for fault in FAULTS:

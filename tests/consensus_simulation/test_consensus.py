@@ -17,6 +17,7 @@ def test_invariants_hold_on_the_seeds_that_find_planted_bugs(seed):
 
 
 @pytest.mark.parametrize("first", range(0, 500, 50))
+@pytest.mark.slow
 def test_invariants_hold_under_faults(first):
     for seed in range(first, first + 50):
         run_seed(seed)

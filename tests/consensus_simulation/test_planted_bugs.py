@@ -120,6 +120,7 @@ def finds(seed):
 
 
 @pytest.mark.parametrize(("hint", "places"), BUGS.values(), ids=BUGS.keys())
+@pytest.mark.slow
 def test_a_planted_bug_is_found(monkeypatch, hint, places):
     for place in places:
         plant(monkeypatch, *place)

@@ -27,6 +27,7 @@ def kernel(tmp_path, monkeypatch):
     manager.shutdown_kernel(now=True)
 
 
+@pytest.mark.slow
 def test_a_context_shows_progress_and_survives_an_interrupt(kernel):
     manager, client = kernel
 

@@ -3,6 +3,8 @@
 The oracle is DuckDB for rows in any order, and a row-at-a-time model for rows in event-time order.
 """
 
+import pytest
+
 from laminar import flow
 from laminar.flow.operators import grouping, row_buffer, windows
 from tests.flow import model_jobs
@@ -48,6 +50,7 @@ def test_rows_in_order_give_the_output_of_the_row_model(seed):
 
 
 @seeds(1, 6)
+@pytest.mark.slow
 def test_random_jobs_match_their_oracles_after_rescaling_real_workers(seed, tmp_path):
     def build(**options):
         # The order of a running top's updates is not kept across files.

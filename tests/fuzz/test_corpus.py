@@ -40,6 +40,7 @@ PYTHON_ONLY = [name for name in NAMES if name not in NATIVE]
 
 
 @pytest.mark.parametrize("name", PYTHON_ONLY)
+@pytest.mark.slow
 def test_the_corpus_and_its_mutants_break_nothing(name):
     check = target(name).check
     for _, data in (*inputs(name), *mutants(name)):

@@ -282,6 +282,7 @@ async def test_agents_that_cannot_connect_fail_the_job_with_their_reason():
 
 @limited
 @pytest.mark.parametrize("encryption", [True, False])
+@pytest.mark.slow
 async def test_agents_with_other_encryption_settings_are_refused(encryption):
     program = PROGRAM.replace(
         "agent.run(pickle.load(sys.stdin.buffer))",

@@ -3,6 +3,7 @@
 from contextlib import AsyncExitStack, asynccontextmanager
 
 import anyio
+import pytest
 
 from laminar.config import ConsensusConfig
 from laminar.consensus.replicated_log import ReplicatedLog
@@ -30,6 +31,7 @@ async def running(folder, voters, others=()):
         yield sorted(nodes, key=lambda node: node.id == leader)
 
 
+@pytest.mark.slow
 async def test_contract(tmp_path):
     """Through a follower and a non-voter."""
     async with running(tmp_path, "abc", "x") as nodes:

@@ -56,6 +56,7 @@ def leaders(tmp_path):
         process.wait()
 
 
+@pytest.mark.slow
 def test_another_node_leads_when_the_leader_is_killed(leaders):
     for name in VOTERS:
         leaders.start(name)

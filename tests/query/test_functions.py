@@ -106,6 +106,7 @@ def _elements(value):
 
 
 @pytest.mark.parametrize("variant", VARIANTS, ids=lambda it: "".join(map("-x".__getitem__, it)))
+@pytest.mark.slow
 def test_all_aggregates_in_one_query(variant, inputs):
     check(AGGREGATES, variant, inputs)
 

@@ -11,6 +11,7 @@ PER_TEST = 10
 
 
 @pytest.mark.parametrize("start", SEEDS[::PER_TEST])
+@pytest.mark.slow
 def test_generated_queries_equal_duckdb(start, typed_tables):
     """Replay a seed with ``python -m tests.query.generated SEED``."""
     failures = {}

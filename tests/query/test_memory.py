@@ -47,6 +47,7 @@ def check(name, folder, limit_bytes, workers, threads):
 @pytest.mark.parametrize(
     "name", [it if it in QUICK else pytest.param(it, marks=pytest.mark.nightly) for it in QUERIES]
 )
+@pytest.mark.slow
 def test_two_tasks_share_a_tenth_of_the_input(name, small):
     check(name, small, TINY_BYTES, workers=1, threads=2)
 
@@ -68,6 +69,7 @@ def test_a_sort_of_converted_input(small, tmp_path):
     assert query.is_answer(result, keys_for(10 * TINY_BYTES))
 
 
+@pytest.mark.slow
 def test_groups_are_sorted_by_many_tasks_and_merged(small):
     text = "select k, s from t group by k, s order by k"
     result = laminar.sql(text, {"t": small}, workers=1, threads=2, memory_limit_bytes=TINY_BYTES)

@@ -120,6 +120,7 @@ async def test_a_shard_killed_during_startup_stops_all_shards():
 
 
 @limited
+@pytest.mark.slow
 async def test_all_shards_restart_when_one_is_killed(tmp_path):
     """Also when it leaves a child that holds its file descriptors."""
     work = partial(functions.idle, str(tmp_path))

@@ -152,6 +152,7 @@ def test_only_a_window_that_is_set_replaces_the_default_budget():
 
 
 @simulated
+@pytest.mark.slow
 async def test_a_holder_stays_within_its_budget_with_stalled_readers(world):
     peers, holder = await world.start(40), await world.retained("hub")
     output = await holder.write("s", fresh(8 * MIB), WriteOptions(memory_limit=0))

@@ -65,6 +65,7 @@ def finish(job, processes):
     return stderr
 
 
+@pytest.mark.slow
 def test_another_node_takes_over_when_the_coordinator_dies(job, nodes):
     nodes[0].kill()
     finish(job, nodes[1:])

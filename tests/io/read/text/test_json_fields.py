@@ -86,6 +86,7 @@ def without_nulls(value):
 
 @pytest.mark.parametrize("form", ["lines", "array", "after the sample", "selected", "bad row"])
 @pytest.mark.parametrize("in_list", [False, True])
+@pytest.mark.slow
 def test_sparse_fields_keep_their_values(tmp_path, monkeypatch, form, in_list):
     objects = [{f"u{n}": (n, str(n), 0.5)[n % 3] for n in range(k, COUNT, 20)} for k in range(20)]
     rows = [{"id": n, "m": [it] if in_list else it} for n, it in enumerate(objects)]
