@@ -68,10 +68,8 @@ class Dispatcher:
         match message:
             case protocol.Report():
                 if message.job == member.job and message.progress:
-                    member.progress, member.job = (
-                        message.progress,
-                        member.job * (not message.is_last),
-                    )
+                    member.progress = message.progress
+                    member.job = 0 if message.is_last else member.job
                 return
             case protocol.FilePiece() if job and job.number == message.job:
                 job.keep(message)
@@ -160,11 +158,12 @@ class Dispatcher:
         if job and job.failure is not None and job.stages:
             self.scheduler.end_job()  # start nothing more
         for order in self.scheduler.orders(anyio.current_time()):
-            if isinstance(order, orders.Complete | orders.GiveUp):
+            if isinstance(order, orders.Complete):
                 if job:
-                    job.complete(order) if isinstance(order, orders.Complete) else job.give_up(
-                        order
-                    )
+                    job.complete(order)
+            elif isinstance(order, orders.GiveUp):
+                if job:
+                    job.give_up(order)
             elif member := self._members.by_node.get(order.worker or ""):
                 self._carry_out(member, order, job)
         if self._draining and self._is_stuck():  # a replacement needs the place of one of them
@@ -217,9 +216,8 @@ class Dispatcher:
             member.send(stage.definition)
         sources = stage.spec.tasks[index].inputs
         for source in sources:
-            if member.input_versions.get(source) != (
-                version := self.scheduler.version(source.stage)
-            ):
+            version = self.scheduler.version(source.stage)
+            if member.input_versions.get(source) != version:
                 member.input_versions[source] = version
                 member.send(self._inputs(source, version))
         member.send(protocol.RunTask(order.attempt, order.task, sources, stage.arguments[index]))
