@@ -176,6 +176,22 @@ def test_a_frozen_dask_worker_loses_its_work_to_another(servers, on, jobs, monke
 
 
 @on_dask
+def test_an_overloaded_dask_worker_does_not_hide_the_room_on_another(servers, on, monkeypatch):
+    from laminar.hosting.capacity import Patience
+    from laminar.hosting.dask_cluster import DaskCluster
+
+    patience = Patience(60, is_elastic=True)
+    with (
+        socket.create_server(("127.0.0.1", 0)) as silent,
+        closing(DaskCluster(servers.address, Sizing(2).on_cluster, patience)) as cluster,
+    ):
+        monkeypatch.setattr(cluster, "_free_threads", lambda _: {"busy": -5, "free": 1})
+        for name in ("agent-a", "agent-b"):
+            cluster.launch(Ticket(name, f"127.0.0.1:{silent.getsockname()[1]}", "00" * 16))
+        assert [place for place, _ in cluster._tasks.values()] == ["free", "free"]
+
+
+@on_dask
 def test_a_frozen_dask_scheduler_is_reported(servers, on, monkeypatch):
     from laminar.hosting.capacity import Patience
     from laminar.hosting.dask_cluster import DaskCluster

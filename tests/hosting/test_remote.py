@@ -14,7 +14,7 @@ from laminar import map_partitions, run_shuffle
 from laminar.errors import ConfigError, WorkerError
 from laminar.hosting import remote
 from laminar.hosting.agent import new_agent
-from laminar.hosting.capacity import MACHINE_LOST
+from laminar.hosting.capacity import MACHINE_LOST, Review
 from laminar.hosting.conversation import with_roles
 from laminar.hosting.local import environment
 from laminar.hosting.network import NetworkOptions
@@ -302,6 +302,16 @@ async def test_a_cluster_that_starts_nothing_ends_the_job():
     cluster.start_max_s = 0.1
     cluster.ended = dict
     assert "no worker connected" in await _failure_of(cluster)
+
+
+@limited
+async def test_the_time_to_connect_begins_when_the_cluster_has_room(monkeypatch):
+    monkeypatch.setattr(remote, "POLL_INTERVAL_S", 0.01)
+    cluster, reviews = ProcessCluster(1), [Review("no room")] * 20
+    cluster.start_max_s, cluster.launch = 0.05, id
+    cluster.review = lambda _: reviews.pop() if reviews else Review()
+    assert "no worker connected" in await _failure_of(cluster)
+    assert not reviews
 
 
 @limited

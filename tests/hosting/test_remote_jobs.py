@@ -10,6 +10,7 @@ import pyarrow as pa
 import pyarrow.parquet as pq
 import pytest
 
+from laminar.batch.planner.request import PlanRequest
 from laminar.batch.spec import JobSpec
 from laminar.batch.worker.environment import check_shared
 from laminar.errors import OutputError, WorkerError
@@ -86,6 +87,28 @@ async def test_reclaimed_machines_do_not_count_against_a_shuffle(job, monkeypatc
     summary = await run_job(replace(job, workers=1), host=RemoteHost(cluster))
     assert pq.read_table(job.out).sort_by("id") == pq.read_table(job.inputs[0])
     assert summary.notes[-1].startswith("2 workers were lost and replaced")
+
+
+@limited
+@pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGKILL])
+async def test_only_crashes_count_against_a_shuffle_while_it_plans(job, number, monkeypatch):
+    monkeypatch.setattr("laminar.repartition.coordinator.run.LOSSES_MAX", 1)
+    write, victims = RemoteProcess.write, []
+
+    async def end_the_first_planner(process, data):
+        if not victims and isinstance(protocol.decode(data), PlanRequest):
+            os.kill(process.pid, number)
+            victims.append(process)
+        elif process not in victims:
+            await write(process, data)
+
+    monkeypatch.setattr(RemoteProcess, "write", end_the_first_planner)
+    running = run_job(replace(job, workers=1), host=RemoteHost(ProcessCluster(1)))
+    if number == signal.SIGKILL:
+        with pytest.raises(WorkerError, match="SIGKILL"):
+            await running
+    else:
+        assert (await running).rows == 100_000
 
 
 @limited
