@@ -75,4 +75,5 @@ class _Scans:
         self._closed = True
         with suppress(ClosedError):  # the node is closed, and its reads with it
             for reader in list(self._readers):
-                self._thread.call(reader.aclose)
+                if not reader._is_complete:  # which holds nothing
+                    self._thread.call(reader.aclose)

@@ -49,7 +49,15 @@ def mechanisms(stages, added):
     nodes = [node for stage in stages if stage.plan for node in ops.walk(stage.plan)]
     operators = [node for node in nodes if isinstance(node, Operator)]
     reads = Counter(node.stage for node in nodes if isinstance(node, Read))
-    hashed = Counter(it.stage for it in nodes if isinstance(it, Read) and it.distribution == "hash")
+    plans = (stage.plan for stage in stages if stage.plan and stage.output != "bloom")
+    keyed = [
+        it
+        for plan in plans
+        for it in ops.walk(plan)
+        if isinstance(it, Read)
+        and it.distribution in ("hash", "gather")
+        and stages[it.stage - 1].keys
+    ]
     builds = [
         it.inputs[0]
         for it in operators
@@ -64,7 +72,8 @@ def mechanisms(stages, added):
             for it in builds
         ),
         "Bloom filter": any(stage.filters for stage in stages),
-        "reuse": any(count > 1 for count in hashed.values()),
+        "reuse": any(count > 1 for count in Counter(it.stage for it in keyed).values()),
+        "one task": any(it.distribution == "gather" for it in keyed),
         "ranges": any(stage.output == "range" for stage in stages),
         "in place": any(it.partitioned_by for it in operators),
         "merge": any(len(it.partitions) > 1 for it in fetches),

@@ -113,6 +113,23 @@ def test_a_join_whose_partitions_are_swapped_and_split_equals_duckdb(seed, tmp_p
     assert used & {"swap", "split"} or "full" in text or "distinct" in text
 
 
+@pytest.mark.parametrize(
+    "text",
+    [
+        f"{GROUPS} order by k desc",
+        f"{GROUPS} having sum(v) > 2 order by 2, 1 limit 9",
+        f"select max(k), count(*) from ({GROUPS})",
+    ],
+)
+def test_few_groups_are_finished_by_the_task_that_returns_them(text, inputs, monkeypatch):
+    outcomes = [run(text, inputs, 2)]
+    monkeypatch.setattr(stages, "TINY_BYTES", outcomes[0].sizes[0].size_bytes // 2)
+    outcomes.append(run(text, inputs, 2))
+    assert [len(outcome.stages) for outcome in outcomes] == [2, 3]
+    for outcome in outcomes:
+        assert_same(outcome.table, duckdb_alone(text, inputs), ordered=True)
+
+
 # -- repeated exchanges --------------------------------------------------------------------------
 
 

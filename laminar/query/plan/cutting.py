@@ -122,8 +122,8 @@ class _Cutter:
         if ops.stops_early(plan):
             return None
         rows = self.visit(_unsorted(plan.inputs[0]), _Needs())
-        names, keys, order = self.schema_of(rows).names, ops.required_order(plan), []
-        own = [(name, ops.column(name, position)) for position, name in enumerate(names)]
+        exchange, keys, order = self._exchange(rows, "range"), ops.required_order(plan), []
+        own = [(name, ops.column(name, at)) for at, name in enumerate(exchange.schema.names)]
         columns = own.copy()
         for index, (value, *direction) in enumerate(map(ops.sort_key, keys)):
             # A computed key becomes a column, so that the range and the sort see the same value.
@@ -132,7 +132,8 @@ class _Cutter:
                 columns.append((found.name, value))
             keys[index] = ops.key_on(keys[index], ops.column(*found))
             order.append(ops.SortKey(found.position, *direction))
-        exchange = self._exchange(ops.project(rows, columns) if columns != own else rows, "range")
+        if columns != own:
+            exchange = self._exchange(ops.project(rows, columns), "range")
         types = exchange.schema.types
         if not (order := list(takewhile(lambda key: _has_ranges(types[key.position]), order))):
             return None
@@ -187,8 +188,11 @@ class _Cutter:
 
     def _hash(self, rows: Plan, keys: tuple[Expression, ...]) -> Exchange:
         exchange = self._exchange(rows, "hash")
-        computed = ops.project(exchange, ((f"key {n}", key) for n, key in enumerate(keys)))
-        types = tuple(_checked(self.schema_of(computed)).types)
+        columns = list(filter(None, map(ops.as_column, keys)))
+        types = tuple(exchange.schema.field(column.position).type for column in columns)
+        if len(columns) < len(keys):
+            computed = ops.project(exchange, ((f"key {n}", key) for n, key in enumerate(keys)))
+            types = tuple(_checked(self.schema_of(computed)).types)
         for kind in types:
             try:
                 check_key_type(kind, "key")

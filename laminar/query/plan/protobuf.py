@@ -9,6 +9,8 @@ from typing import Final
 _VARINT: Final = 0
 _LENGTH_DELIMITED: Final = 2
 
+_CACHED_BYTES_MAX: Final = 4096
+
 
 @dataclass(frozen=True, slots=True)
 class Message:
@@ -71,11 +73,11 @@ class Message:
 
     def messages(self, number: int) -> list[Message]:
         """The values of a repeated field of messages."""
-        return list(map(Message.decode, self.repeated(number)))
+        return list(map(_decoded, self.repeated(number)))
 
     def message(self, number: int) -> Message:
         """A message field; empty if it is absent."""
-        return Message.decode(b"".join(self.repeated(number)))
+        return _decoded(b"".join(self.repeated(number)))
 
     def text(self, number: int) -> str:
         """A text field; empty if it is absent."""
@@ -85,6 +87,14 @@ class Message:
         """This message with other values of a field, or without it."""
         kept = tuple(field for field in self.fields if field[0] != number)
         return Message((*kept, *((number, _primitive(value)) for value in values)))
+
+
+_decode_cached = lru_cache(maxsize=512)(Message.decode)
+
+
+def _decoded(data: bytes) -> Message:
+    """Planning asks for the same nested messages many times."""
+    return _decode_cached(data) if len(data) <= _CACHED_BYTES_MAX else Message.decode(data)
 
 
 def _primitive(value: int | bytes | str | Message) -> int | bytes:

@@ -48,6 +48,8 @@ SHUFFLE_COST: Final = 2
 DIRECT_FILTER_SHARE: Final = 8
 """A build side up to this fraction of the memory for broadcasts filters rows as it is."""
 
+_ADDING_NO_ROWS: Final = (Kind.AGGREGATE, Kind.PROJECTION, Kind.FILTER, Kind.SORT)
+
 
 @dataclass(frozen=True, slots=True)
 class Stage:
@@ -127,7 +129,7 @@ class StagePlanner:
         self._workers = workers
         self._broadcast_bytes = memory.broadcast_bytes
         self._scanned_bytes = scanned_bytes
-        self._can_reuse = not has_functions  # they may be volatile
+        self._has_functions = has_functions  # they may be volatile, or slow on few rows
         self._stages: list[Stage] = []
         self._further_reads: Counter[int] = Counter()
         """How often the output of a stage is still read, less one."""
@@ -141,7 +143,7 @@ class StagePlanner:
         self, root: Plan | None, schema: pa.Schema, shared: Iterable[Exchange] = ()
     ) -> Steps[None]:
         """The stages of a query whose result has ``schema``."""
-        self._repeated = _repeated(root) if root and self._can_reuse else []
+        self._repeated = _repeated(root) if root and not self._has_functions else []
         for exchange in shared:
             self._shared += ((yield from self._hold(exchange)),)
         scope = _Scope(self._broadcast_bytes, ops.depth(root) if root else 0)
@@ -166,9 +168,7 @@ class StagePlanner:
         if isinstance(plan, Exchange):
             if plan.stored_key:
                 return (yield from self._resolve(by_partition(plan.input, plan.stored_key), scope))
-            if plan.distribution == "range":
-                return (yield from self._ranges(plan, scope))
-            return (yield from self._exchange(plan, scope.scalars))
+            return (yield from self._moved(plan, scope))
         if plan.kind is Kind.SCALAR_SUBQUERIES:
             exchanges = (one for one in plan.inputs[1:] if isinstance(one, Exchange))
             scope.scalars = scalars = yield from _side_by_side(map(self._hold, exchanges))
@@ -181,6 +181,29 @@ class StagePlanner:
                 return (yield from self._join(plan, build, probe, scope))
         inputs = yield from _side_by_side(self._resolve(one, scope) for one in plan.inputs)
         return plan.over(*inputs)
+
+    def _moved(self, exchange: Exchange, scope: _Scope) -> Steps[Plan]:
+        """A stage that would have one task, and one reader, becomes part of that reader."""
+        if below := self._only_input(exchange, scope):
+            read = yield from self._exchange(below, scope.scalars)
+            size = yield from self._measure(read)
+            if size and size.size_bytes <= min(TINY_BYTES, SINGLE_SORT_BYTES):
+                return _over(exchange.input, replace(read, distribution="gather"))
+            exchange = replace(exchange, input=_over(exchange.input, read))
+        if exchange.distribution == "range":
+            return (yield from self._ranges(exchange, scope))
+        return (yield from self._exchange(exchange, scope.scalars))
+
+    def _only_input(self, exchange: Exchange, scope: _Scope) -> Exchange | None:
+        """The hash exchange below operators that add no rows, if one task may take them all."""
+        if self._has_functions or exchange.distribution not in ("gather", "merge", "range"):
+            return None
+        plan = exchange.input
+        while isinstance(plan, Operator) and plan.kind in _ADDING_NO_ROWS:
+            [plan] = plan.inputs
+        fits = scope.depth + ops.depth(exchange.input) < ops.DEPTH_MAX
+        is_hashed = isinstance(plan, Exchange) and plan.keys and not plan.stored_key
+        return plan if isinstance(plan, Exchange) and is_hashed and fits else None
 
     def _stays_in_place(self, build: Exchange, probe: Plan, scope: _Scope) -> bool:
         """Unless a broadcast of it would spare the other side its shuffle."""
@@ -329,6 +352,13 @@ class StagePlanner:
         reads = [stage for stage in reads if stage not in self._held]
         self._further_reads.subtract(reads)
         return tuple(stage for stage in dict.fromkeys(reads) if self._further_reads[stage] < 0)
+
+
+def _over(operators: Plan, rows: Read) -> Plan:
+    """A chain of operators, with ``rows`` in place of the exchange at its end."""
+    if isinstance(operators, Operator):
+        return operators.over(_over(operators.inputs[0], rows))
+    return rows
 
 
 def _repeated(root: Plan) -> list[Exchange]:

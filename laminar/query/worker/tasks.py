@@ -185,17 +185,18 @@ class _WorkerState:
     def __init__(self, worker: Resources, memory: Memory) -> None:
         self.links, self.plans = Links(), LoadedPlans(memory.broadcast_bytes)
         self._memory, self._folder = memory, worker.folder()
-        self._engine: tuple[object, Engine] | None = None
+        self._engine: tuple[str | None, Engine] | None = None
         self._lock = Lock()
         worker.memory_releases[ScanMemory] = ScanMemory(self._folder).release
 
     def engine(self, batch_rows: int, time_zone: str | None) -> Engine:
         with self._lock:
-            if self._engine is None or self._engine[0] != (batch_rows, time_zone):
+            if self._engine is None or self._engine[0] != time_zone:
                 memory, session = self._memory, Session(time_zone=time_zone)
                 engine = Engine(self._folder, memory, memory.threads, batch_rows, session)
                 engine.prepare_spilling()
-                self._engine = (batch_rows, time_zone), engine
+                self._engine = time_zone, engine
+            self._engine[1].set_batch_rows(batch_rows)
             return self._engine[1]
 
 
