@@ -41,7 +41,7 @@ def parse(text: str) -> list[Node]:
 def split(text: str) -> list[str]:
     """The statements, each after white space that keeps its lines and columns."""
     with suppress(UncheckedError):
-        if len(parse(text)) <= 1:
+        if ";" not in text or len(parse(text)) <= 1:
             return [text]
     statements, start = [], 0
     for end in (index for index, character in enumerate(text) if character == ";"):
