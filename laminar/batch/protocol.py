@@ -93,6 +93,8 @@ class Inputs:
 
     source: Input
     outputs: tuple[ShuffleOutput, ...]
+    digest: bytes
+    """It stays the same when outputs move, or are computed again with the same rows."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -25,11 +25,12 @@ def test_the_first_rows_of_a_task_do_not_depend_on_the_tasks_before_it(inputs, m
         assert (first.tasks, first.rows) == (3, 6)
 
 
-def killing(stage):
+def killing(stage, watch=id):
     """Two workers; the one that is given the fourth task of ``stage`` dies."""
     tasks = []
 
     def on_command(worker, command):
+        watch(command)
         if isinstance(command, protocol.RunTask) and command.task.stage == stage:
             tasks.append(command.task)
             if len(tasks) == 4:
@@ -63,3 +64,15 @@ def test_rows_with_other_random_keys_are_neither_lost_nor_repeated(
     assert sorted(outcome.table["k"].to_pylist()) == list(range(ROWS))
     assert len(tasks) > len(set(tasks))
     assert mechanism in {"", *outcome.mechanisms}
+
+
+@pytest.mark.parametrize(("source", "versions"), [("(select k, k r from t)", 1), (RANDOM_KEYS, 2)])
+def test_workers_learn_whether_a_rerun_has_changed_an_input(source, versions, inputs, monkeypatch):
+    """They keep their broadcast tables unless it has."""
+    without_memory(monkeypatch)
+    commands = []
+    host, _ = killing(2, commands.append)
+    run(f"select r, sum(k) from {source} group by r", inputs, workers=2, host=host)
+    sent = [it for it in commands if isinstance(it, protocol.Inputs)]
+    assert len({it.outputs for it in sent}) == 2
+    assert len({it.digest for it in sent}) == versions

@@ -8,6 +8,7 @@ from dataclasses import replace
 from typing import Final
 
 import anyio
+from xxhash import xxh3_128_digest
 
 from laminar.batch import protocol
 from laminar.batch.driver.job import Job
@@ -227,7 +228,9 @@ class Dispatcher:
     def _inputs(self, source: Input, version: int) -> bytes:
         """Handles are pickled once, and sent once to each worker that reads them."""
         if self._encoded_inputs.get(source, (None,))[0] != version:
-            handles = tuple(it.handle for it in self.scheduler.outputs(source) if it.handle)
-            data = protocol.encode_command(protocol.Inputs(source, handles))
+            outputs = self.scheduler.outputs(source)
+            handles = tuple(it.handle for it in outputs if it.handle)
+            digest = xxh3_128_digest(b" ".join(it.digest for it in outputs))
+            data = protocol.encode_command(protocol.Inputs(source, handles, digest))
             self._encoded_inputs[source] = version, data
         return self._encoded_inputs[source][1]

@@ -11,7 +11,7 @@ from typing import Any, Protocol, TypeAlias, TypeVar
 
 import pyarrow as pa
 
-from laminar.batch.protocol import FromWorker, Notice, Output
+from laminar.batch.protocol import FromWorker, Inputs, Notice, Output
 from laminar.batch.scheduling.stages import Input, TaskId
 from laminar.blocking.node import BlockingNode
 from laminar.errors import ClosedError, OutputLostError
@@ -63,7 +63,7 @@ class JobState:
     buffers: Callable[[], BufferPool]
     """Returns the same pool each time. Raises :class:`~laminar.errors.SpillError`."""
     works: dict[int, Work] = field(default_factory=dict)
-    inputs: dict[Input, tuple[ShuffleOutput, ...]] = field(default_factory=dict)
+    inputs: dict[Input, Inputs] = field(default_factory=dict)
     shared: dict[Hashable, Any] = field(default_factory=dict)
     """What its tasks have in common beyond their stage."""
     on_end: list[Callable[[], None]] = field(default_factory=list)
@@ -81,7 +81,7 @@ class Attempt:
         self,
         number: int,
         task: TaskId,
-        inputs: Mapping[Input, tuple[ShuffleOutput, ...]],
+        inputs: Mapping[Input, Inputs],
         job: JobState,
         worker: Resources,
     ) -> None:

@@ -106,8 +106,8 @@ class Executor:
         match command:
             case protocol.DefineStage(stage, work):
                 job.state.works[stage] = work
-            case protocol.Inputs(source, outputs):
-                job.state.inputs[source] = outputs
+            case protocol.Inputs(source):
+                job.state.inputs[source] = command
             case protocol.RunTask(number, task, sources, argument):
                 inputs = {source: job.state.inputs[source] for source in sources}
                 self._attempts[number] = Attempt(number, task, inputs, job.state, self._worker)

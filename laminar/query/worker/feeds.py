@@ -96,7 +96,7 @@ class Fetch:
     def batches(self, attempt: Attempt) -> Iterator[pa.RecordBatch]:
         """In the types of a shuffle."""
         columns = list(range(len(self.schema)))
-        for batch in attempt.read(attempt.inputs[self.source], self.partitions):
+        for batch in attempt.read(attempt.inputs[self.source].outputs, self.partitions):
             yield batch.select(columns)
 
     def prepare(self, place: Place) -> None:

@@ -1,7 +1,7 @@
 """The plans that a worker has loaded. The tasks of a stage share one, and so its broadcast tables.
 
 Invariant: no partition of a loaded plan runs twice, since operators keep state. A plan is shared
-only by tasks that read the same versions of its broadcasts.
+only by tasks that read the same rows as its broadcasts.
 """
 
 from __future__ import annotations

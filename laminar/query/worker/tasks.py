@@ -126,7 +126,7 @@ class StageWork:
         if state.plans.close_idle not in attempt.job.on_end:
             attempt.job.on_end.append(state.plans.close_idle)
         broadcasts = tuple(
-            attempt.inputs[it.source] for it in bound.shared if isinstance(it, Fetch)
+            attempt.inputs[it.source].digest for it in bound.shared if isinstance(it, Fetch)
         )
         # A top-k would drop rows in favour of those of another attempt, which may not count.
         owner = attempt.number if ops.has_top_k(bound.plan) else None
@@ -202,14 +202,14 @@ class _WorkerState:
 
 def _bloom_filter(attempt: Attempt, source: Input) -> Any:
     """A worker keeps the filters of the stage that it has run last."""
-    outputs, stage = attempt.inputs[source], attempt.task.stage
+    words, stage = attempt.inputs[source], attempt.task.stage
     with attempt.job.lock:
         if attempt.job.shared.get(_bloom_filter, (None,))[0] != stage:
             attempt.job.shared[_bloom_filter] = stage, {}
         known = attempt.job.shared[_bloom_filter][1]
-    if outputs not in known:
-        known[outputs] = bloom.words_of(attempt.read(outputs))
-    return known[outputs]
+    if (key := (source, words.digest)) not in known:
+        known[key] = bloom.words_of(attempt.read(words.outputs))
+    return known[key]
 
 
 def _encoded(plan: Plan, engine: Engine, prefix: str) -> bytes:

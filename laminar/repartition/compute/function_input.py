@@ -138,7 +138,7 @@ class FunctionInput:
             )
             size = round(count * self._layout.row_bytes)
         else:
-            rows = partial(attempt.read, attempt.inputs[share.source], partition)
+            rows = partial(attempt.read, attempt.inputs[share.source].outputs, partition)
             if count * self._layout.row_bytes > limit:
                 size = max(size, sum(map(self._decoded_bytes, rows())))
         if size > limit and (warning := self._hot_key(partition, rows(), count, size)):
