@@ -6,22 +6,32 @@ only by tasks that read the same rows as its broadcasts.
 
 from __future__ import annotations
 
+import math
 from collections.abc import Callable, Hashable, Iterator
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass, field
 from itertools import count
 from threading import Condition, Lock
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 WAIT_S: Final = 0.1
+
+
+class Need(NamedTuple):
+    """The plan that a task runs. Tasks with equal ones can share it."""
+
+    key: Hashable
+    stage: int
+    broadcast_bytes: int
+    only_scans: bool
+    """Whether it reads no shuffled rows, which could need all the memory."""
 
 
 @dataclass(slots=True, eq=False)
 class Loaded:
     """The first task loads ``plan`` while it holds ``lock``."""
 
-    key: Hashable
-    broadcast_bytes: int
+    need: Need
     prefix: str
     """Starts the names of its files."""
     plan: Any = None
@@ -29,6 +39,7 @@ class Loaded:
     lock: Lock = field(default_factory=Lock)
     started: set[int] = field(default_factory=set)
     users: int = 0
+    has_failed: bool = False
     spilled_bytes: int = 0
 
 
@@ -42,12 +53,10 @@ class LoadedPlans:
         self._numbers = count()
 
     @contextmanager
-    def using(
-        self, key: Hashable, partition: int, broadcast_bytes: int, check: Callable[[], None]
-    ) -> Iterator[Loaded]:
+    def using(self, need: Need, partition: int, check: Callable[[], None]) -> Iterator[Loaded]:
         """Wait until there is room for the plan; ``check`` raises if that is of no more use."""
         with self._changed:
-            while (loaded := self._find(key, partition, broadcast_bytes)) is None:
+            while (loaded := self._find(need, partition)) is None:
                 check()
                 self._changed.wait(WAIT_S)
             loaded.users += 1
@@ -55,28 +64,35 @@ class LoadedPlans:
         try:
             yield loaded
         except BaseException:
-            loaded.key = None  # DataFusion would repeat the error of a shared build side
+            loaded.has_failed = True  # DataFusion would repeat the error of a shared build side
             raise
         finally:
             with self._changed:
                 loaded.users -= 1
                 self._changed.notify_all()
 
-    def _find(self, key: Hashable, partition: int, broadcast_bytes: int) -> Loaded | None:
+    def _find(self, need: Need, partition: int) -> Loaded | None:
         for loaded in self._plans:
-            if loaded.key == key and partition not in loaded.started:
+            if loaded.need == need and not loaded.has_failed and partition not in loaded.started:
                 return loaded
-        self.close_idle()
-        held = sum(loaded.broadcast_bytes for loaded in self._plans)
-        if held and broadcast_bytes and held + broadcast_bytes > self._bytes_max:
+        self.close_idle(need.stage)  # after a rerun of this stage, a later one continues
+        if not (need.only_scans and self._has_room(need.broadcast_bytes)):
+            self.close_idle()
+        if not self._has_room(need.broadcast_bytes):
             return None
-        self._plans.append(Loaded(key, broadcast_bytes, f"input-{next(self._numbers)}-"))
+        self._plans.append(Loaded(need, f"input-{next(self._numbers)}-"))
         return self._plans[-1]
 
-    def close_idle(self) -> None:
-        """Free the plans that no task uses."""
+    def _has_room(self, size: int) -> bool:
+        held = sum(loaded.need.broadcast_bytes for loaded in self._plans)
+        return not (held and size) or held + size <= self._bytes_max
+
+    def close_idle(self, last_stage: float = math.inf) -> None:
+        """Free the plans up to that stage that no task uses."""
         with self._changed:
-            for loaded in [it for it in self._plans if not it.users]:
+            for loaded in [
+                it for it in self._plans if not it.users and it.need.stage <= last_stage
+            ]:
                 self._plans.remove(loaded)
                 loaded.plan = None
                 loaded.kept.close()

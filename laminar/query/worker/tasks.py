@@ -32,7 +32,7 @@ from laminar.query.worker import bloom
 from laminar.query.worker.digest import Digest
 from laminar.query.worker.feeds import Feed, Fetch, Links, Place
 from laminar.query.worker.freed_memory import ScanMemory
-from laminar.query.worker.loaded_plans import Loaded, LoadedPlans
+from laminar.query.worker.loaded_plans import Loaded, LoadedPlans, Need
 from laminar.query.worker.ranges import Ranges, Sampler
 from laminar.query.worker.single_task import run_script
 from laminar.shuffle.arrow.codec import empty_batch
@@ -130,10 +130,10 @@ class StageWork:
         )
         # A top-k would drop rows in favour of those of another attempt, which may not count.
         owner = attempt.number if ops.has_top_k(bound.plan) else None
-        key = attempt.job.number, attempt.task.stage, task.plan, broadcasts, owner
-        loaded = kept.enter_context(
-            state.plans.using(key, partition, bound.broadcast_bytes, attempt.check)
-        )
+        key = attempt.job.number, task.plan, broadcasts, owner
+        only_scans = not any(isinstance(feed, Fetch) for feed in task.feeds)
+        need = Need(key, attempt.task.stage, bound.broadcast_bytes, only_scans)
+        loaded = kept.enter_context(state.plans.using(need, partition, attempt.check))
         with loaded.lock:
             if loaded.plan is None:
                 for feed in bound.shared:
