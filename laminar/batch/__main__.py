@@ -7,16 +7,10 @@ from collections.abc import Callable, Iterable
 from importlib import import_module
 
 from laminar.batch.worker.allocators import PURGE_DELAY_MS, SMALL_LIMIT_BYTES, keep_freed_pages
+from laminar.batch.worker.without_pandas import PandasHider
 
 WITHOUT_PANDAS = "-pandas"
-"""Among the modules: keep pyarrow from importing pandas for the later ones, which takes a third of
-the start. Only a user's function can need pyarrow to know pandas."""
-
-
-class _WithoutPandas:
-    def find_spec(self, name: str, *_: object, **__: object) -> None:
-        if name == "pandas":
-            raise ModuleNotFoundError(name)
+"""Among the modules: import the later ones without pandas."""
 
 
 def load(*modules: str) -> Callable[[], None]:
@@ -49,7 +43,7 @@ def _import_all(modules: Iterable[str]) -> None:
     try:
         for module in modules:
             if module == WITHOUT_PANDAS:
-                sys.meta_path.insert(0, _WithoutPandas())
+                sys.meta_path.insert(0, PandasHider())
             else:
                 import_module(module)
     finally:

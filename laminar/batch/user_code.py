@@ -6,6 +6,7 @@ import sys
 from collections.abc import Mapping
 from dataclasses import dataclass
 
+from laminar.batch.worker.without_pandas import reveal_pandas
 from laminar.hosting.user_modules import install_modules, pack_modules
 from laminar.hosting.worker_output import log_levels, set_log_levels
 
@@ -29,3 +30,4 @@ class UserCode:
         install_modules(self.modules)
         set_log_levels(self.log_levels)
         sys.path[:] = dict.fromkeys([*self.path, *sys.path])
+        reveal_pandas()

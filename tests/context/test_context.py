@@ -306,3 +306,15 @@ def test_resources_stay_flat(orders, calls, tmp_path, monkeypatch):
     assert files == 0
     assert max(worker, driver) < 32 << 20
     assert not os.listdir(tmp_path)
+
+
+@pytest.mark.fresh_processes
+def test_pyarrow_knows_pandas_in_a_function_although_the_worker_started_without():
+    pd = pytest.importorskip("pandas")
+
+    def nulls(t):
+        return pa.table({"nulls": [pa.array(pd.Series([1.0, float("nan")])).null_count]})
+
+    with laminar.Context({"t": pa.table({"k": [1]})}, workers=1) as context:
+        result = context.map_partitions(nulls, by="k", partitions=1).read_all()
+    assert result["nulls"].to_pylist() == [1]
