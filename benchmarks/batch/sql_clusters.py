@@ -22,8 +22,8 @@ SINGLE_THREADS = "Laminar, 32 workers of 1 thread"
 DATAFUSION = "DataFusion, 32 partitions"
 QUERY_TIMEOUT_SECONDS = 1800
 
-DISK_BYTES_PER_SCALE = 650_000_000
-"""The tables, and what a query spills."""
+DISK_BYTES_PER_SCALE = 720_000_000
+"""The tables, and what query 5 spills."""
 
 METHOD = f"""\
 Queries {", ".join(map(str, NUMBERS))} of TPC-H on warm workers, compared with DuckDB's results. Two
