@@ -135,7 +135,9 @@ class DaskCluster:
             parse_timedelta(dask.config.get(f"distributed.{name}"))
             for name in ("adaptive.target-duration", "scheduler.unknown-task-duration")
         )
-        count = workers * (self.size.threads if usable else 1) * math.ceil(target_s / task_s)
+        threads = workers * (self.size.threads if usable else 1)
+        # Dask rounds up, and does count an agent until it has started.
+        count = (threads - 1) * math.ceil(target_s / task_s) + 1 if threads else 0
         if count != len(self._demand):
             keys = [f"{NOWHERE}-{secrets.token_hex(16)}" for _ in range(count)]
             self._demand = self._client.map(int, range(count), key=keys, workers=[NOWHERE])
