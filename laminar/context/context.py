@@ -16,7 +16,6 @@ from typing import Any, Final, Literal, Self, overload
 
 import pyarrow as pa
 
-from laminar.batch.__main__ import WITHOUT_PANDAS
 from laminar.batch.distributed_input import engine_of
 from laminar.batch.driver.pool import Pool
 from laminar.batch.driver.running import Program, run_program
@@ -60,8 +59,6 @@ from laminar.query.views import Views
 from laminar.repartition.compute.function import WORKER_MODULES, PackedFunction
 from laminar.repartition.compute.keys import with_keys
 from laminar.repartition.compute.program import FunctionProgram
-
-QUERY_MODULES: Final = (WITHOUT_PANDAS, *query_program.WORKER_MODULES)
 
 TEXT_HASHING: Final = ("polars", "polars_hash")
 """A worker otherwise imports these at its first text key, which would delay that call."""
@@ -202,7 +199,8 @@ class Context:
                     return planning.explain(rest, self._cache)
                 plan = planning.plan_query(rest, self._cache)
             program = query_program.QueryProgram(rest, plan, self._cache, self._is_remote)
-            result = self._run(program, self._for_queries, QUERY_MODULES, on_progress, result_kept)
+            modules = query_program.WORKER_MODULES
+            result = self._run(program, self._for_queries, modules, on_progress, result_kept)
             self._views = views
             return result
 
@@ -343,7 +341,7 @@ class Context:
         """Workers on this machine are ready when it returns; those of a cluster are requested."""
         has_sql = find_spec("datafusion") is not None
         sizing = self._for_queries if has_sql else self._for_functions
-        modules = [*(QUERY_MODULES if has_sql else WORKER_MODULES), *TEXT_HASHING]
+        modules = [*(query_program.WORKER_MODULES if has_sql else WORKER_MODULES), *TEXT_HASHING]
         self._restart_if_changed(runs_user_code=False)
         self._workers.size(sizing)
         self._workers.run(sizing, modules, Pool.start)

@@ -11,6 +11,7 @@ from typing import Final
 import anyio.to_thread
 
 from laminar.batch import task_sizes
+from laminar.batch.__main__ import WITHOUT_PANDAS
 from laminar.batch.driver import job as batch
 from laminar.batch.driver.pool import Pool
 from laminar.batch.driver.running import Outcome
@@ -38,7 +39,7 @@ from laminar.query.worker.feeds import Fetch
 from laminar.query.worker.ranges import Ranges
 from laminar.query.worker.tasks import BoundPlan, Emission, StageWork, Task
 
-WORKER_MODULES: Final = ("datafusion", "laminar.query.worker.tasks")
+WORKER_MODULES: Final = (WITHOUT_PANDAS, "datafusion", "laminar.query.worker.tasks")
 
 RANGES_PER_TASK: Final = 4
 """A sample divides rows unevenly, so ranges are small, and are merged by their measured sizes."""

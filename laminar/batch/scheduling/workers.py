@@ -23,7 +23,7 @@ class Worker(Generic[H]):
     name: str
     slots: int
     attempts: dict[int, None] = field(default_factory=dict)
-    """Those that occupy a slot, whether or not they are cancelled."""
+    """Those that have not ended, whether or not they are cancelled."""
     outputs: dict[H, None] = field(default_factory=dict)
     flushing: set[int] = field(default_factory=set)
     """Those of its attempts that only wait for storage."""

@@ -12,7 +12,6 @@ from dataclasses import replace
 from functools import partial
 from pathlib import Path
 
-from laminar.batch.__main__ import WITHOUT_PANDAS
 from laminar.batch.driver.pool import open_pool
 from laminar.batch.driver.running import run_program
 from laminar.batch.hosts import open_cluster, serve_if_agent
@@ -62,8 +61,9 @@ def run(arguments: argparse.Namespace) -> int:
         host = cluster or LocalHost(job.spec.workers, options.network)
 
         async def query(show: OnProgress) -> Summary:
-            modules = (WITHOUT_PANDAS, *WORKER_MODULES)
-            async with open_pool(host, job.spec.size, modules, options.capacity_timeout_s) as pool:
+            async with open_pool(
+                host, job.spec.size, WORKER_MODULES, options.capacity_timeout_s
+            ) as pool:
                 return await run_program(program, pool, show, wants_totals=job.writes_files)
 
         report = None if job.writes_files else partial(_print_result, job, arguments.json)

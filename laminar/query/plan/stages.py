@@ -201,9 +201,9 @@ class StagePlanner:
         plan = exchange.input
         while isinstance(plan, Operator) and plan.kind in _ADDING_NO_ROWS:
             [plan] = plan.inputs
-        fits = scope.depth + ops.depth(exchange.input) < ops.DEPTH_MAX
-        is_hashed = isinstance(plan, Exchange) and plan.keys and not plan.stored_key
-        return plan if isinstance(plan, Exchange) and is_hashed and fits else None
+        if not isinstance(plan, Exchange) or not plan.keys or plan.stored_key:
+            return None
+        return plan if scope.depth + ops.depth(exchange.input) < ops.DEPTH_MAX else None
 
     def _stays_in_place(self, build: Exchange, probe: Plan, scope: _Scope) -> bool:
         """Unless a broadcast of it would spare the other side its shuffle."""
