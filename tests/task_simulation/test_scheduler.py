@@ -176,3 +176,17 @@ def test_attempts_that_wait_for_storage_leave_their_slot_and_share_no_blame():
             scheduler.attempt_flushing(order.attempt)
         assert isinstance(order, GiveUp) == (number == CRASHES_MAX - 1)
     assert order.task == computing.task
+
+
+def test_a_second_attempt_may_start_beside_attempts_that_wait_for_storage():
+    scheduler = Scheduler()
+    for name in "abcd":
+        scheduler.worker_arrived(name, 1)
+    scheduler.add_stage(0, StageSpec([TaskSpec(1)] * 4, is_durable=True, runs_alone=True))
+    *quick, flushing, slow = scheduler.orders(0)
+    for order in quick:
+        scheduler.attempt_finished(order.attempt, f"files of {order.task}", None, 1)
+        scheduler.worker_lost(order.worker, "reclaimed", crashed=False)
+    scheduler.attempt_flushing(flushing.attempt)
+    started = {(order.task, order.worker) for order in scheduler.orders(100)}
+    assert started == {(slow.task, flushing.worker)}

@@ -219,9 +219,9 @@ class Scheduler(Generic[H]):
             if live[0].worker.paused_until is not None:
                 expected_s = 0
             if task.has_inputs and is_slow(now - live[0].started_at, expected_s):
-                worker = self._workers.least_busy([attempt.worker for attempt in attempts])
                 alone = task.stage.runs_alone
-                if worker is not None and not (alone and worker.attempts):
+                choose = self._workers.newest_idle if alone else self._workers.least_busy
+                if worker := choose([attempt.worker for attempt in attempts]):
                     self._attempts.start(task, worker, now, alone=alone)
 
     def _drain(self) -> None:

@@ -89,10 +89,10 @@ class Workers(Generic[H]):
         candidates = (worker for worker in self._free if worker not in other_than)
         return min(candidates, key=lambda it: it.load / it.slots, default=None)
 
-    def newest_idle(self) -> Worker[H] | None:
+    def newest_idle(self, other_than: Collection[Worker[H]] = ()) -> Worker[H] | None:
         """It has the fewest outputs to lose, and its machine is the least likely to go next."""
-        newest_first = reversed(self.by_name.values())
-        return next((it for it in newest_first if it.is_active and not it.load), None)
+        idle = (it for it in reversed(self.by_name.values()) if it.is_active and not it.load)
+        return next((it for it in idle if it not in other_than), None)
 
     def pause(self, worker: Worker[H], now: float) -> None:
         """Give a slow worker no tasks for a while."""
