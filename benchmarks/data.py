@@ -12,7 +12,7 @@ from pathlib import Path
 
 from benchmarks.process import PeerMissing
 
-GENERATE_TIMEOUT_SECONDS = 1200
+GENERATE_TIMEOUT_SECONDS = 3600
 _GENERATING = ContextVar("generating", default=True)
 
 

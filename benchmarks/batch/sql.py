@@ -118,7 +118,9 @@ def check_results(
 
 def _expected(text: str, tables: dict[str, str], cached: Path) -> Any:
     if not cached.exists():
-        with duckdb.connect() as connection:
+        # DuckDB's default limit is most of the machine's memory, and it can exceed its limit.
+        spill = f"{cached}.spill"
+        with duckdb.connect(config={"memory_limit": "12GB", "temp_directory": spill}) as connection:
             for name, folder in tables.items():
                 connection.read_parquet(f"{folder}/*.parquet").create_view(name)
             cached.write_bytes(pickle.dumps(connection.sql(text).fetchall()))
