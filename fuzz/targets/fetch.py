@@ -85,7 +85,7 @@ def _serve(message: Message) -> None:
 
 def _read(message: Message) -> None:
     for selection in messages.decode_response(message, OUTPUT._location.largest_bytes):
-        plan = ReadPlan([OUTPUT], None, 1 << 20)
+        plan = ReadPlan([OUTPUT], None, 2 << 20)
         (part,) = plan.to_request(1 << 20)
         plan.resolve(part, selection)
         rows = sum(len(_partitions(slices)) for _, slices in plan.take())

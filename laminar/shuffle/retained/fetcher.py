@@ -35,7 +35,7 @@ from laminar.shuffle.retained.messages import (
     decode_response,
     encode_request,
 )
-from laminar.shuffle.retained.read_plan import PARTS_AHEAD, Delivery, Part, ReadPlan, requests_of
+from laminar.shuffle.retained.read_plan import Delivery, Part, ReadPlan, part_size, requests_of
 from laminar.shuffle.retained.store import OutputStore
 from laminar.shuffle.sender import ShuffleSender
 from laminar.wire.channel_name import BLOCKS_CHANNEL, FETCH_CHANNEL
@@ -111,7 +111,8 @@ class Fetcher:
         self._store, self._sender, self._inbox = store, sender, inbox
         self._numbers = count(first)
         self._budget_bytes = NetworkMemory.of(sender.config).prefetch_bytes
-        self._part_bytes = max(1, self._budget_bytes // (2 * PARTS_AHEAD))
+        self._ahead_bytes = self._budget_bytes // 2
+        """What one read may prefetch."""
         self._reads: WeakSet[Read] = WeakSet()
         """Weak, so that a reader that is abandoned returns its share of the budget."""
         self._holders: dict[NodeId, _Holder] = {}
@@ -132,7 +133,7 @@ class Fetcher:
         new = {output.node for output in outputs} - sender._links.keys() - {sender.local_id}
         purpose = f"reading from {len(new):,} more nodes"
         reserve_descriptors(2 * len(new) * sender._uses_sockets, purpose)
-        read = Read(ReadPlan(outputs, wanted, self._part_bytes))
+        read = Read(ReadPlan(outputs, wanted, self._ahead_bytes))
         self._reads.add(read)
         self._prefetch(read)
         return read
@@ -179,7 +180,7 @@ class Fetcher:
                 read.plan.resolve(part, Selection(0, [], True, _gone(part.output.node)))
             else:
                 remote.append(part)
-        for group in requests_of(remote, self._part_bytes):
+        for group in requests_of(remote, part_size(self._ahead_bytes)):
             self._send(group[0].output.node, _Pending(read, group))
         read.wake()
 

@@ -21,10 +21,18 @@ from laminar.shuffle.retained.messages import PARTITIONS_MAX, PARTS_MAX, PartReq
 
 Delivery: TypeAlias = tuple[ShuffleOutput, list[BlockSlice]]
 
-PARTS_AHEAD: Final = 8
-"""A read that has the budget for it prefetches this many parts of full size."""
+PART_BYTES: Final = 2 << 20
+"""Each part costs a request and several thread switches, which take as long as copying 1 MiB."""
+
+PARTS_AHEAD_MIN, PARTS_AHEAD_MAX = 2, 8
+"""How many parts of full size a read prefetches."""
 
 PART_PARTITIONS_MAX: Final = 1024
+
+
+def part_size(ahead_bytes: int) -> int:
+    """The size of the parts of a read that prefetches ``ahead_bytes``."""
+    return max(1, ahead_bytes // PARTS_AHEAD_MAX, min(PART_BYTES, ahead_bytes // PARTS_AHEAD_MIN))
 
 
 class Part:
@@ -40,16 +48,17 @@ class Part:
 
 
 class ReadPlan:
-    """A read of the ``wanted`` partitions of ``outputs``, in parts of about ``part_bytes``."""
+    """A read of the ``wanted`` partitions of ``outputs``, which prefetches ``ahead_bytes``."""
 
     def __init__(
-        self, outputs: Sequence[ShuffleOutput], wanted: Numbers | None, part_bytes: int
+        self, outputs: Sequence[ShuffleOutput], wanted: Numbers | None, ahead_bytes: int
     ) -> None:
         self.outputs = outputs
         self.reserved_bytes = 0
         """The size of the parts that are requested and not yet delivered."""
         self.lost: dict[ShuffleOutput, str] = {}
-        self._part_bytes = part_bytes
+        self._ahead_bytes = ahead_bytes
+        self._part_bytes = part_bytes = part_size(ahead_bytes)
         self._later = (part for it in outputs for part in _parts_of(it, wanted, part_bytes))
         self._next = next(self._later, None)
         self._requested: deque[Part] = deque()
@@ -69,7 +78,7 @@ class ReadPlan:
     def to_request(self, free_bytes: int, *, needed: bool = False) -> list[Part]:
         """The next parts, within ``free_bytes``; beyond them, the one that is ``needed`` now."""
         parts, self._again = self._again, []
-        free_bytes = min(free_bytes, PARTS_AHEAD * self._part_bytes - self.reserved_bytes)
+        free_bytes = min(free_bytes, self._ahead_bytes - self.reserved_bytes)
         if self.lost or 2 * free_bytes < self.reserved_bytes > 0:
             return parts  # wait for more room, so that a request has many small parts
         while (part := self._next) and (
