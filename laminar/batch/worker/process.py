@@ -49,6 +49,10 @@ MEMORY_POLL_MAX_S: Final = 0.2
 GROWTH_BYTES: Final = 16 * MIB
 """Freed memory is released again once the process has grown by this much."""
 
+LIBRARY_BYTES: Final = 100 * MIB
+"""Resident, but not rows. Counting it against a small limit would return the pages of every batch,
+only to fault them in again. An engine with an allocator of its own needs that room."""
+
 IDLE_RELEASE_S: Final = 10.0
 NETWORK_BYTES_MIN: Final = 16 * MIB
 
@@ -134,7 +138,8 @@ class _Process:
                 pa.default_memory_pool().release_unused()
                 continue
             lowest = min(lowest, size := rss_bytes())
-            if size > max(self._limit_bytes, lowest + GROWTH_BYTES):
+            limit = self._limit_bytes + (0 if worker.memory_releases else LIBRARY_BYTES)
+            if size > max(limit, lowest + GROWTH_BYTES):
                 release_freed_memory()  # engines cannot reuse what the other allocators keep
                 for release in worker.memory_releases.copy().values():
                     release()
