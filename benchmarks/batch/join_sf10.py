@@ -13,8 +13,8 @@ TENTH = f"{OURS}, a tenth of the rows"
 
 
 def contests(settings: Settings) -> Iterator[Contest]:
-    """Without a warm-up, because a trial takes up to a minute."""
-    contest = join(settings, 10, {"DuckDB": 2.5, "polars": 0.8})
+    """Without a warm-up, because a trial takes minutes."""
+    contest = join(settings, 10, {"DuckDB": 2.5, "polars": 0.8, "Dask": 4.0, "Spark": 4.0})
     yield replace(
         contest,
         groups=[[Contestant.from_trial(TENTH, trial_of(OURS, 1, settings)), *contest.groups[0]]],
