@@ -27,6 +27,9 @@ OUT_OF_MEMORY: Final = "out of memory (add memory, or lower --memory-limit or --
 FIXED_PART_BYTES: Final = 256 * MIB
 """The memory that a worker process may use beyond its limit, regardless of input size."""
 
+LIBRARY_BYTES: Final = 100 * MIB
+"""The share of the fixed part that a worker's libraries take."""
+
 STREAM_LIMIT_BYTES: Final = 1024 * MIB
 """The limit within which files are read by a job that has none of its own."""
 

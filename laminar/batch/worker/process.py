@@ -32,7 +32,7 @@ from laminar.hosting.host import raise_file_limit, take_stdin
 from laminar.hosting.link_reports import report_links
 from laminar.hosting.network import WorkerNetwork
 from laminar.io.allocators import release_freed_memory
-from laminar.io.memory_budget import MIB
+from laminar.io.memory_budget import LIBRARY_BYTES, MIB
 from laminar.io.write.temporary_folder import temporary_folder, temporary_place
 from laminar.node.config import NodeConfig
 from laminar.node.node import Node
@@ -48,10 +48,6 @@ MEMORY_POLL_MAX_S: Final = 0.2
 
 GROWTH_BYTES: Final = 16 * MIB
 """Freed memory is released again once the process has grown by this much."""
-
-LIBRARY_BYTES: Final = 100 * MIB
-"""Resident, but not rows. Counting it against a small limit would return the pages of every batch,
-only to fault them in again. An engine with an allocator of its own needs that room."""
 
 IDLE_RELEASE_S: Final = 10.0
 NETWORK_BYTES_MIN: Final = 16 * MIB
@@ -138,6 +134,8 @@ class _Process:
                 pa.default_memory_pool().release_unused()
                 continue
             lowest = min(lowest, size := rss_bytes())
+            # Counting the libraries against a small limit would return the pages of every batch,
+            # only to fault them in again. An engine with an allocator of its own needs that room.
             limit = self._limit_bytes + (0 if worker.memory_releases else LIBRARY_BYTES)
             if size > max(limit, lowest + GROWTH_BYTES):
                 release_freed_memory()  # engines cannot reuse what the other allocators keep

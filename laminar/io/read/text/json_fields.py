@@ -18,7 +18,7 @@ import numpy as np
 import pyarrow as pa
 
 from laminar.errors import InputError
-from laminar.io.memory_budget import FIXED_PART_BYTES, MIB
+from laminar.io.memory_budget import FIXED_PART_BYTES, LIBRARY_BYTES, MIB
 from laminar.io.nested import FieldPath, walk
 from laminar.io.read.text.json_blocks import blocks_of, is_too_deep
 from laminar.io.read.text.json_parser import VERBATIM, objects_in
@@ -35,7 +35,7 @@ ROWS_HELD_MAX: Final = 12_288
 """A field costs more with each row, until rows are written as fast as they are read."""
 RECORD_CELL_BYTES: Final = 18
 """For each field and each object of a list: a record is parsed and written as a whole."""
-SPARE_BYTES: Final = FIXED_PART_BYTES - 100 * MIB
+SPARE_BYTES: Final = FIXED_PART_BYTES - LIBRARY_BYTES
 """The part of a worker's fixed memory that its libraries leave free."""
 
 SPARSE_NOTE: Final = (
