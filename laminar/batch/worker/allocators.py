@@ -13,8 +13,9 @@ SMALL_LIMIT_BYTES: Final = 512 << 20
 """DataFusion's allocator keeps up to 150 MiB of freed pages, for which a smaller limit has no room.
 Returning them at once would slow a query that does not spill by about 40%."""
 
-PURGE_DELAY_MS: Final = "1000"
-"""For larger limits. With the default of 10, each task would fault in its predecessor's pages."""
+PURGE_DELAY_MS: Final = "100"
+"""For larger limits. With the default of 10, each task would fault in its predecessor's pages. With
+1000, the hash tables that an aggregation has outgrown would keep 200 MiB, beyond every budget."""
 
 
 def keep_freed_pages() -> None:
