@@ -14,6 +14,8 @@ from laminar.redaction import without_secrets
 
 _log = logging.getLogger(__name__)
 
+PEERS_PER_S_MAX = 32
+
 
 @dataclass(frozen=True, slots=True)
 class WorkerProgress:
@@ -35,6 +37,11 @@ class WorkerProgress:
     """Total seconds of backpressure per receiver, also packed."""
     bytes_unencoded: int = 0
     """What ``bytes_sent`` would be without the wire encoding."""
+
+
+def report_interval_min_s(peers: int) -> float:
+    """A report collects the statistics of every peer, so more workers report less often."""
+    return min(1.0, peers / PEERS_PER_S_MAX)
 
 
 def packed(numbers: Mapping[int, float]) -> str:

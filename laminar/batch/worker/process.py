@@ -20,6 +20,7 @@ import pyarrow as pa
 
 from laminar.batch import protocol
 from laminar.batch.protocol import Draining, FromWorker, LinkFailure, Ready
+from laminar.batch.summary import report_interval_min_s
 from laminar.batch.worker.attempt import Resources
 from laminar.batch.worker.environment import FRAME_BYTES_MAX, HEAP_BLOCK_BYTES, leave
 from laminar.batch.worker.executor import Executor
@@ -39,8 +40,6 @@ from laminar.node.node import Node
 
 REPORT_INTERVAL_S: Final = 0.25
 IDLE_REPORT_INTERVAL_S: Final = 1.0
-PEERS_PER_S_MAX: Final = 32
-"""A report collects the statistics of every peer, so more workers report less often."""
 
 MEMORY_POLL_INTERVAL_S: Final = 0.02
 MEMORY_POLL_MAX_S: Final = 0.2
@@ -122,8 +121,7 @@ class _Process:
     def report_periodically(self, executor: Executor, worker: Resources) -> NoReturn:
         while True:
             if executor.is_busy.wait(IDLE_REPORT_INTERVAL_S):
-                spread_s = min(IDLE_REPORT_INTERVAL_S, len(worker.peers) / PEERS_PER_S_MAX)
-                time.sleep(max(REPORT_INTERVAL_S, spread_s))
+                time.sleep(max(REPORT_INTERVAL_S, report_interval_min_s(len(worker.peers))))
             executor.report()
 
     def release_memory(self, executor: Executor, worker: Resources) -> NoReturn:

@@ -25,7 +25,7 @@ from anyio import CapacityLimiter
 from anyio.streams.memory import MemoryObjectReceiveStream
 
 from laminar.batch.planner.split_reader import SplitReader
-from laminar.batch.summary import WorkerProgress, packed
+from laminar.batch.summary import WorkerProgress, packed, report_interval_min_s
 from laminar.batch.worker.process_memory import peak_rss_bytes, rss_bytes
 from laminar.io.memory_budget import FIXED_PART_BYTES
 from laminar.io.read.text.long_records import PROCESS_LOCK
@@ -62,9 +62,6 @@ from laminar.shuffle.sender import ShuffleSender
 REPORT_INTERVAL_S = 0.2
 REPORTS_PER_S_MAX = 500
 """Limit for all workers together, to bound the load on the coordinator."""
-
-PEERS_PER_S_MAX = 32
-"""A report collects the statistics of every peer, so more workers report less often."""
 
 REPORTS_WITH_OLD_ROWS = 5
 """Rows per partition are recomputed once in this many reports: there may be many partitions."""
@@ -260,7 +257,7 @@ class ShuffleWorker:
     async def _report(self, fabric: Fabric) -> None:
         workers = self._job.spec.workers
         interval_s = max(
-            REPORT_INTERVAL_S, min(1.0, workers / PEERS_PER_S_MAX), workers / REPORTS_PER_S_MAX
+            REPORT_INTERVAL_S, report_interval_min_s(workers), workers / REPORTS_PER_S_MAX
         )
         for number in count():
             if number % REPORTS_WITH_OLD_ROWS == 0:
