@@ -9,6 +9,7 @@ import pyarrow.compute as pc
 
 from laminar.io.dialects.logical_types import is_variant
 from laminar.io.dialects.variant import unshred
+from laminar.io.exact import exactly, may_fit
 from laminar.io.nested import Field, child_arrays, children, is_list, map_child_arrays
 
 
@@ -58,7 +59,7 @@ def _convert(array: Any, kind: Any) -> Any:
     sizes = {getattr(one, "list_size", None) for one in (array.type, kind)}
     if children(kind) and array.type.id == kind.id and len(sizes) == 1:
         return map_child_arrays(array, kind, _convert_child)
-    return array.cast(kind)
+    return exactly(array, kind) if may_fit(array.type, kind) else array.cast(kind)
 
 
 def _with_offsets(array: Any) -> Any:

@@ -7,11 +7,12 @@ from typing import Any, Final
 
 import pyarrow as pa
 
-from laminar.batch.planner.appending import check_appendable
+from laminar.batch.planner.appending import check_appendable, existing_schema
 from laminar.batch.spec import JobSpec
 from laminar.errors import FunctionError, OutputError
 from laminar.io.commit.table_schema import untyped_notes
 from laminar.io.commit.tables import as_stored, open_table
+from laminar.io.exact import may_fit
 from laminar.io.hive import check_folders
 from laminar.io.nested import leaves
 from laminar.io.read.plan import Layout
@@ -38,6 +39,8 @@ def result_layout(spec: JobSpec, first: pa.RecordBatch) -> tuple[Layout, tuple[s
     schema = with_derived(schema, writing.derived, RESULT)
     if (table := open_table(spec.target)) is not None:
         schema = as_stored(schema, table, spec.target)
+    elif (existing := existing_schema(spec)) is not None:
+        schema = pa.schema(_as_existing(field, existing) for field in schema)
     check_columns(schema, (*writing.partition_by, *(key.column for key in writing.order)), RESULT)
     check_sortable(schema, writing.order)
     check_folders(schema, writing.partition_by)
@@ -54,6 +57,13 @@ def result_layout(spec: JobSpec, first: pa.RecordBatch) -> tuple[Layout, tuple[s
     else:
         notes += untyped_notes(schema)
     return Layout(pack_schema(schema), (), 0.0, categories=categories), notes
+
+
+def _as_existing(field: pa.Field[Any], existing: pa.Schema) -> pa.Field[Any]:
+    """With the type of the files that it is appended to, if its values may fit that."""
+    position = existing.get_field_index(field.name)
+    fits = position >= 0 and may_fit(field.type, existing.types[position])
+    return field.with_type(existing.types[position]) if fits else field
 
 
 def check_result_types(spec: JobSpec, schema: pa.Schema) -> tuple[str, ...]:

@@ -11,6 +11,7 @@ from laminar.errors import OutputError
 from laminar.io.dialects import int96, spark, variant
 from laminar.io.dialects.logical_types import is_variant
 from laminar.io.dialects.metadata import FIELD_ID, LENGTH_MAX
+from laminar.io.exact import may_fit
 from laminar.io.nested import (
     Field,
     children,
@@ -29,8 +30,8 @@ from laminar.io.schema_union import wider
 def fit(schema: pa.Schema, written: Collection[str], wanted: pa.Schema, table: str) -> pa.Schema:
     """``schema`` with the types and field ids of ``wanted`` for the columns ``written``.
 
-    Raises :class:`~laminar.errors.OutputError` if a type cannot hold the values. Ranges, precision
-    and nulls are checked later, by the cast of each batch.
+    Raises :class:`~laminar.errors.OutputError` if a type cannot hold such values. Whether each
+    value fits exactly is checked later, by the cast of each batch.
     """
     names = [name for name in schema.names if name in written]
     _check_names(names, {field.name: field for field in wanted}, "", table)
@@ -118,7 +119,7 @@ def _primitive(ours: Any, there: Any) -> Any:
         return there
     if types.is_fixed_size_binary(ours) and (is_bytes(there) or storage(there) == ours):
         return there
-    return there if wider(there, as_decimal128(ours)) == there else None
+    return there if may_fit(ours, there) or wider(there, as_decimal128(ours)) == there else None
 
 
 def is_same_type(ours: Any, there: Any) -> bool:

@@ -92,8 +92,8 @@ def test_rows_get_the_types_of_the_table(lake):
     DeltaTable.create(str(lake), existing)
     found = unpack_schema(plan(rows, lake).layout.schema)
     assert found.types == [pa.int64(), pa.timestamp("us")]
-    with pytest.raises(OutputError, match=r"column 'at' is string, and timestamp\[us\] in delta:"):
-        plan(rows.set_column(1, "at", pa.array(["x"])), lake)
+    with pytest.raises(OutputError, match=r"column 'at' is bool, and timestamp\[us\] in delta:"):
+        plan(rows.set_column(1, "at", pa.array([True])), lake)
     with pytest.raises(OutputError, match="has no column 'more': add it to the table"):
         plan(rows.append_column("more", rows["id"]), lake)
 
@@ -160,10 +160,8 @@ def test_an_iceberg_table_is_rewritten_and_conflicts_are_refused(orders, lake, m
     assert source.refresh().scan().count() == 1_600 + 2_000
     catalog.create_table("shop.lists", pa.schema({"d": pa.list_(pa.decimal128(9, 2))}))
     lists = job(lake / "4", "iceberg:lake.shop.lists")
-    with pytest.raises(OutputError, match="element' is decimal256"):
-        as_stored(
-            pa.schema({"d": pa.list_(pa.decimal256(50, 2))}), open_table(lists.target), lists.target
-        )
+    with pytest.raises(OutputError, match="element' is bool"):
+        as_stored(pa.schema({"d": pa.list_(pa.bool_())}), open_table(lists.target), lists.target)
 
 
 @pytest.mark.parametrize("value", [None, [None], {"a": None}, [{"a": []}]])
