@@ -14,6 +14,7 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from laminar.errors import InputError
+from laminar.io.schema import physical_type
 from laminar.io.sort_key import SortKey
 from laminar.partition.gather import Positions, array_of, gather_rows, no_rows
 from laminar.shuffle.arrow.codec import concat
@@ -24,7 +25,7 @@ def check_sortable(schema: pa.Schema, keys: Sequence[SortKey]) -> None:
     for key in keys:
         kind: Any = schema.field(key.column).type
         try:
-            positions(pa.record_batch({key.column: no_rows(kind)}), [key])
+            positions(pa.record_batch({key.column: no_rows(physical_type(kind))}), [key])
         except (pa.ArrowNotImplementedError, pa.ArrowTypeError) as error:
             raise InputError(
                 f"column {key.column!r} is {kind}: rows cannot be sorted by it"
