@@ -9,6 +9,7 @@ from __future__ import annotations
 import logging
 import math
 import os
+import re
 import secrets
 import time
 from collections.abc import Iterator, Sequence
@@ -44,7 +45,11 @@ _log = logging.getLogger(__name__)
 Codec: TypeAlias = Literal["snappy", "zstd", "lz4", "gzip", "brotli", "none"]
 
 HIDDEN: Final = ".flow-"
-FORMAT: Final = 2
+MARKS: Final = "published"
+"""A hidden folder with an empty file for the last transaction that each writer has published.
+Readers of a folder skip empty files; polars would refuse others, even if they are hidden."""
+
+FORMAT: Final = 3
 
 
 class Prepared(msgspec.Struct, frozen=True):
@@ -148,10 +153,19 @@ class ParquetFolder:
                     transactions.append(Prepared(name, files, slot=slot))
                     self._publish(store, transactions[-1])
             kept = {file.name for one in transactions for file in one.files}
-            kept.update(map(_mark, transactions))
+            writers = {one.writer for one in transactions}
+            for writer in writers:
+                if (number := _number_in_file(store, writer)) >= 0:
+                    _mark(store, writer, number)
             listed = store.files.names(store.prefix.removesuffix(HIDDEN))
             hidden = {name.removeprefix(HIDDEN) for name in listed if name.startswith(HIDDEN)}
-            store.files.delete(store.prefix + it for it in hidden - kept if epoch_of(it) < epoch)
+            unused = [it for it in hidden - kept - {MARKS} if epoch_of(it) < epoch]
+            unused += (
+                f"{MARKS}/{name}"
+                for name, writer, _ in _marks(store)
+                if writer not in writers and epoch_of(name) < epoch
+            )
+            store.files.delete(store.prefix + it for it in unused)
 
     def __str__(self) -> str:
         return display_name(location(self.path))
@@ -206,18 +220,18 @@ class ParquetFolder:
         return files
 
     def _publish(self, store: SegmentStore, transaction: Prepared) -> None:
-        files, mark = store.files, store.prefix + _mark(transaction)
+        files = store.files
         moves = {store.prefix + file.name: published_name(file) for file in transaction.files}
         hidden = [name for name in moves if files.size(name) is not None]
         gone = [name for name in moves.keys() - hidden if files.size(moves[name]) is None]
         # The mark is written before the moves and read after looking: consumers may take files.
-        if _marked(files, mark) < transaction.number:
+        if _marked(store, transaction.writer) < transaction.number:
             if gone:
                 raise OutputError(
                     f"{self}/{gone[0]} is missing. It holds unpublished rows of a committed "
                     "checkpoint: restore it, or use the job's previous output folder"
                 )
-            files.replace(mark, str(transaction.number).encode())
+            _mark(store, transaction.writer, transaction.number)
         for name in hidden:
             files.move(name, moves[name])
         files.sync(moves.values(), content=False)
@@ -324,14 +338,29 @@ def _columns(schema: pa.Schema) -> str:
     return ", ".join(f"{it.name} {it.type}{'' if it.nullable else ' not null'}" for it in schema)
 
 
-def _mark(transaction: Prepared) -> str:
-    """The file with the number of the last transaction that its writer has published."""
-    return f"{transaction.writer}.published"
+def _marks(store: SegmentStore) -> list[tuple[str, str, int]]:
+    """The name of each mark, with its writer and its number."""
+    found = (re.fullmatch(r"(\d+-.+)-(\d+)", it) for it in store.files.names(store.prefix + MARKS))
+    return [(it[0], it[1], int(it[2])) for it in found if it]
 
 
-def _marked(files: StagedFolder, mark: str) -> int:
+def _mark(store: SegmentStore, writer: str, number: int) -> None:
+    folder = store.prefix + MARKS
+    store.files.replace(f"{folder}/{writer}-{number}", b"")
+    earlier = (name for name, own, at in _marks(store) if own == writer and at < number)
+    store.files.delete(f"{folder}/{name}" for name in earlier)
+
+
+def _marked(store: SegmentStore, writer: str) -> int:
+    """The number of the last transaction that a writer has published."""
+    old = _number_in_file(store, writer)  # first, because a recovery turns it into a mark
+    return max([old, *(number for _, own, number in _marks(store) if own == writer)])
+
+
+def _number_in_file(store: SegmentStore, writer: str) -> int:
+    """The mark of formats 1 and 2."""
     try:
-        with files.open(mark) as file:
+        with store.files.open(f"{store.prefix}{writer}.published") as file:
             return int(file.read())
     except FileNotFoundError:
         return -1

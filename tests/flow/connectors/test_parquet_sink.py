@@ -72,7 +72,7 @@ def test_published_files_may_be_deleted(sink):
     sink.commit([prepared])  # again, after a failure
     assert visible_files(sink) == []
     sink.abandon(3, [])
-    assert os.listdir(sink.path) == []
+    assert [files for _, _, files in os.walk(sink.path) if files] == []
 
 
 def test_no_rows_make_no_file(sink):
@@ -169,7 +169,7 @@ def test_a_file_spans_checkpoints_until_it_is_old_enough(tmp_path, monkeypatch):
     assert contents(sink) == [[1, 2]]
     checkpoint(sink, 5, rows(4), last=True)
     assert contents(sink) == [[1, 2], [3, 4]]
-    assert [path.suffix for path in tmp_path.glob(".*")] == [".published"]
+    assert [path.name for path in tmp_path.glob(".*")] == [".flow-published"]
 
 
 def test_files_are_rolled_by_size(tmp_path):
@@ -199,8 +199,8 @@ def test_a_too_long_partition_folder_name_fails_before_the_checkpoint(tmp_path):
 
 
 def test_a_newer_format_is_refused(sink):
-    with pytest.raises(NewerFormatError, match="file sink format version 3"):
-        sink.abandon(2, [{"version": 3}])
+    with pytest.raises(NewerFormatError, match="file sink format version 4"):
+        sink.abandon(2, [{"version": 4}])
 
 
 def watched(folder):

@@ -107,7 +107,7 @@ def test_exactly_once_through_crashes_and_rescaling(kind, seed, tmp_path, reques
     job.worker().commit(checkpoint)
     assert len(expected) > 10
     assert job.numbers() == expected
-    assert {path.suffix for path in tmp_path.rglob(".flow-*")} <= {".published"}
+    assert {path.name for path in tmp_path.rglob(".flow-*")} <= {".flow-published"}
 
 
 @pytest.mark.parametrize("kind", ["delta", "iceberg"])
