@@ -7,6 +7,7 @@ all epochs, and is skipped if the table already has that version or a later one.
 from __future__ import annotations
 
 import os
+import secrets
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from functools import cached_property
@@ -18,6 +19,7 @@ from laminar.errors import ConfigError, OutputError
 from laminar.flow.connectors.parquet_sink import (
     HIDDEN,
     Codec,
+    FileTransaction,
     ParquetFolder,
     Prepared,
     absolute,
@@ -27,6 +29,7 @@ from laminar.flow.connectors.parquet_sink import (
 )
 from laminar.flow.connectors.sink_context import SinkContext
 from laminar.flow.connectors.sinks import Sink
+from laminar.flow.connectors.table_changes import in_types, rows_of
 from laminar.io.commit.table_schema import untyped_notes
 from laminar.io.commit.tables import (
     COMMIT_ATTEMPTS_MAX,
@@ -38,7 +41,7 @@ from laminar.io.commit.tables import (
 )
 from laminar.io.output_options import OutputOptions
 from laminar.io.target import File, Target
-from laminar.io.write.segments import SegmentStore
+from laminar.io.write.segments import RollingPolicy, SegmentStore
 from laminar.io.write.staged_folder import StagedFolder
 
 
@@ -111,20 +114,61 @@ class TableSink(ParquetFolder):
 
     def _publish(self, store: SegmentStore, transaction: Prepared) -> None:
         super()._publish(store, transaction)
-        files = [
-            File(published_name(it), 0, it.rows, it.size_bytes, "") for it in transaction.files
-        ]
+        files, own = _files(transaction), self._attached
         version = epoch_of(transaction.name) << 36 | transaction.number
+        # A table that changes under a running job fails it, so that the user can choose a remedy.
+        if epoch_of(transaction.name) < own.context.epoch:
+            with own.lock, table_errors(self.writing):
+                if own.table.has(transaction.slot, version):
+                    return
+                columns = None if own.table.accepts(files) else own.table.schema_for(pa.schema([]))
+            files = files if columns is None else self._rewritten(store, files, columns)
 
         def attempt() -> bool:
-            with self._attached.lock, table_errors(self.writing):
-                return self._attached.table.add_once(files, transaction.slot, version)
+            with own.lock, table_errors(self.writing):
+                return own.table.add_once(files, transaction.slot, version)
 
         if not commit_with_retries(attempt):
             raise OutputError(
                 f"cannot commit to {self}: {COMMIT_ATTEMPTS_MAX} conflicts with other writers; "
                 "raise file_age_s to commit less often, and run the job again"
             )
+
+    def _rewritten(
+        self, store: SegmentStore, files: Sequence[File], columns: pa.Schema
+    ) -> list[File]:
+        """The rows of ``files`` as the table now stores them. Each attempt has names of its own."""
+        name = f"{self._attached.context.epoch:06}-{secrets.token_hex(6)}-0"
+        rewrite = FileTransaction(self, name, RollingPolicy(self.file_bytes, 0))
+        derived = [column.name for column in self.writing.derived]
+        for file in files:
+            place = f"{self}/{file.name}"
+            with store.files.open(file.name) as raw:
+                for batch in rows_of(raw, file.name, with_folders=self.kind == "delta"):
+                    self._warn_once(
+                        [
+                            f"the table has lost column {it!r}; its last values stay in {place}"
+                            for it in batch.schema.names
+                            if it not in columns.names
+                        ]
+                    )
+                    try:
+                        rewrite.write(in_types(batch, columns, derived))
+                    except (OutputError, pa.ArrowException) as error:
+                        raise OutputError(
+                            f"{place} has rows of the last checkpoint that no longer fit the table "
+                            f"({error}): change the table to take them, and run the job again"
+                        ) from error
+        prepared = Prepared.decode(rewrite.finish())
+        for segment in prepared.files:
+            store.files.move(store.prefix + segment.name, published_name(segment))
+        store.files.sync(map(published_name, prepared.files), content=False)
+        store.files.delete(store.prefix + it for it in prepared.merged)
+        return _files(prepared)
+
+
+def _files(transaction: Prepared) -> list[File]:
+    return [File(published_name(it), 0, it.rows, it.size_bytes, "") for it in transaction.files]
 
 
 def delta(

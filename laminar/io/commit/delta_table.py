@@ -84,12 +84,24 @@ class DeltaTable:
         removed = self._replaced(files)
         return self._attempt(lambda: self._commit(folder, files, once, removed))
 
-    def add_once(self, files: Sequence[File], writer: str, version: int) -> bool:
-        """See :meth:`.tables.Table.add_once`."""
+    def has(self, writer: str, version: int) -> bool:
+        """See :meth:`.tables.Table.has`."""
         self._refresh()
         if self._table is None:
             raise OutputError("the table no longer exists")
-        if (self._table.transaction_version(writer) or 0) >= version:
+        return bool((self._table.transaction_version(writer) or 0) >= version)
+
+    def accepts(self, files: Sequence[File]) -> bool:
+        """See :meth:`.tables.Table.accepts`."""
+        try:
+            self._actions(self.folder, files, self._table.schema())
+        except (OutputError, KeyError, pa.ArrowInvalid):  # the last two are from partition values
+            return False
+        return True
+
+    def add_once(self, files: Sequence[File], writer: str, version: int) -> bool:
+        """See :meth:`.tables.Table.add_once`."""
+        if self.has(writer, version):
             return True
         once = _properties(deltalake.Transaction(writer, version))
         return self._attempt(lambda: self._commit(self.folder, files, once))
@@ -198,6 +210,10 @@ class DeltaTable:
             for path, column in columns.items():
                 if path not in fields or not is_same_type(column.field.type, fields[path].type):
                     raise OutputError(f"column {'.'.join(path)!r} no longer matches the table")
+            present = {*self._partition_by, *(path[0] for path in columns)}
+            for name in (it.name for it in wanted if columns and not it.nullable):
+                if name not in present:
+                    raise OutputError(f"the table now requires column {name!r}")
             values = delta_schema.delta_partition(file.name, wanted)
             if list(values) != self._partition_by:
                 raise OutputError(f"{file.name} does not match the table's partition columns")

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import replace
 from pathlib import Path
@@ -20,12 +21,14 @@ from pyiceberg.typedef import Record
 from pyiceberg.types import DoubleType, FloatType
 
 from laminar.errors import OutputError
+from laminar.io.commit import iceberg_retention
 from laminar.io.commit.iceberg_catalog import VerifyingCatalog
 from laminar.io.commit.iceberg_partitions import partition_reader
 from laminar.io.commit.replacement import EMPTY, LiveFile, Removal, replaced_files
 from laminar.io.commit.statistics import Column, read_statistics
 from laminar.io.dialects.metadata import FIELD_ID
 from laminar.io.hive import keys_of
+from laminar.io.library_errors import library_reason
 from laminar.io.nested import FieldPath, tag, walk
 from laminar.io.output_options import OutputOptions
 from laminar.io.read.sources import local_path, plain_name
@@ -36,6 +39,8 @@ from laminar.storage.cloud.clients import iceberg_properties, with_profile_endpo
 
 FORMAT_VERSION_MAX: Final = 2
 _NAME_MAPPING: Final = "schema.name-mapping.default"
+
+_log = logging.getLogger(__name__)
 
 
 class IcebergTable:
@@ -107,13 +112,42 @@ class IcebergTable:
             if (number := tag(field, FIELD_ID)) and int(number) != self._planned_ids.get(path):
                 raise OutputError(f"column {'.'.join(path)!r} has a field id of another table")
         self._load()
-        return self._commit(folder, files, {})
+        return self._commit(folder, files, {}, {})
+
+    def has(self, writer: str, version: int) -> bool:
+        """See :meth:`.tables.Table.has`. A table property outlasts expired snapshots."""
+        self._load()
+        return int(self._table.properties.get(writer, 0)) >= version
+
+    def accepts(self, files: Sequence[File]) -> bool:
+        """See :meth:`.tables.Table.accepts`. Only a table that was created anew does not."""
+        specs = [[it.field_id for it in _effective(spec)] for spec in self._table.specs().values()]
+        schemas = (walk(schema.as_arrow()) for schema in self._table.schemas().values())
+        known = {(path, tag(field, FIELD_ID)) for fields in schemas for path, field in fields}
+        return all(
+            list(_folders(file)) in specs
+            and all((path, tag(it.field, FIELD_ID)) in known for path, it in columns.items())
+            for file, columns in zip(files, read_statistics(self.folder, files), strict=True)
+        )
 
     def add_once(self, files: Sequence[File], writer: str, version: int) -> bool:
-        """See :meth:`.tables.Table.add_once`. A table property outlasts expired snapshots."""
-        self._load()
-        is_committed = int(self._table.properties.get(writer, 0)) >= version
-        return is_committed or self._commit(self.folder, files, {writer: str(version)})
+        """See :meth:`.tables.Table.add_once`."""
+        if self.has(writer, version):
+            return True
+        properties = iceberg_retention.missing_properties(self._table.properties)
+        if not self._commit(
+            self.folder, files, properties | {writer: str(version)}, iceberg_retention.MARK
+        ):
+            return False
+        try:
+            iceberg_retention.expire(self._table)
+        except CommitFailedException:
+            pass  # another writer was first; the next commit tries again
+        except Exception as error:  # noqa: BLE001 - the rows are committed, so the job goes on
+            _log.warning(
+                "cannot expire snapshots of %s: %s", self._identifier, library_reason(error)
+            )
+        return True
 
     def _load(self) -> None:
         table = self._catalog.load_table(self._identifier)
@@ -160,7 +194,13 @@ class IcebergTable:
         fields = walk(self._table.schema().as_arrow())
         return {path: int(tag(field, FIELD_ID) or 0) for path, field in fields}
 
-    def _commit(self, folder: str, files: Sequence[File], properties: dict[str, str]) -> bool:
+    def _commit(
+        self,
+        folder: str,
+        files: Sequence[File],
+        properties: dict[str, str],
+        summary: dict[str, str],
+    ) -> bool:
         """False if a concurrent commit won."""
         table = self._table
         spec = self._spec_of(files[0]) if files else table.spec()
@@ -179,7 +219,7 @@ class IcebergTable:
         if self.writing.replace_rows and removed:
             change.delete(AlwaysTrue())
             removed = []
-        update = change.update_snapshot()
+        update = change.update_snapshot(summary)
         append = update.merge_append if files else update.fast_append
         with update.overwrite() if removed else append() as snapshot:
             for file in removed:

@@ -61,6 +61,12 @@ class Table(Protocol):
     def add(self, folder: str, files: Sequence[File], schema: pa.Schema) -> bool:
         """Append the files in ``folder``, or replace rows with theirs; see :meth:`add_once`."""
 
+    def has(self, writer: str, version: int) -> bool:
+        """Whether ``writer`` has committed ``version`` or later. Loads the latest version."""
+
+    def accepts(self, files: Sequence[File]) -> bool:
+        """Whether files in :attr:`folder` have the columns and the partitioning of the table."""
+
     def add_once(self, files: Sequence[File], writer: str, version: int) -> bool:
         """Append files in :attr:`folder`, unless ``writer`` has committed ``version`` or later.
 
